@@ -1,4 +1,4 @@
-//! `types`: prints what a validator's public key is called on its chain.
+//! `types`: prints the consensus address of a validator's public key.
 //!
 //!     cargo run --example address -- cosmos 11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=
 
@@ -15,6 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let key =
         BASE64.decode(key.as_deref().unwrap_or("11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo="))?;
     let key = PublicKey::ed25519(key.as_slice().try_into()?);
+
     println!("{}", key.valcons(&prefix));
     Ok(())
 }

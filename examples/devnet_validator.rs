@@ -1,7 +1,8 @@
-//! A validator for devnets without CometBFT: asks a signer for every signature of every block, as a
-//! chain's only validator does, and verifies each.
+//! A simulated node for devnets without CometBFT. It requests and verifies every signature of every
+//! block, as the node of a chain's only validator would.
 //!
-//! `cargo run --example devnet_validator -- --listen tcp://127.0.0.1:26659 --chain-id devnet-1 --blocks 20`
+//! `cargo run --example devnet_validator -- --listen tcp://127.0.0.1:26659 --chain-id devnet-1
+//! --blocks 20`
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -66,6 +67,7 @@ async fn main() -> ExitCode {
             }
         };
     }
+
     let chain = arguments.chain_id.unwrap_or_default();
     let mut node = match Node::listen(&arguments.listen, &chain).await {
         Ok(node) => node,
@@ -75,24 +77,26 @@ async fn main() -> ExitCode {
         }
     };
     println!("listening on {} for chain {}", node.address(), node.chain());
+
     let plan = Plan {
         height: arguments.height,
         blocks: arguments.blocks,
         interval: Duration::from_millis(arguments.interval_ms),
         extension_bytes: arguments.extension_bytes,
         public_key: arguments.public_key,
-        patience: Duration::from_secs(arguments.patience_s),
+        height_timeout: Duration::from_secs(arguments.patience_s),
     };
     let mut summary = Summary::default();
-    let ended = tokio::select! {
-        ended = drive(&mut node, &plan, &mut summary, |block| println!("{block}")) => ended,
+    let result = tokio::select! {
+        result = drive(&mut node, &plan, &mut summary, |block| println!("{block}")) => result,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
+
     println!("{summary}");
-    match ended {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(stopped) => {
-            eprintln!("{stopped}");
+        Err(error) => {
+            eprintln!("{error}");
             ExitCode::FAILURE
         }
     }

@@ -1,4 +1,4 @@
-//! `watermark`: asks the double-sign rule about two votes at one height, round and step.
+//! `watermark`: applies the double-sign rule to conflicting votes at one height, round and step.
 //!
 //!     cargo run --example double_sign
 
@@ -19,11 +19,13 @@ fn vote(block: u8) -> Result<Fields, Box<dyn Error>> {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let (chain, now) = (ChainId::new("test-1")?, UnixMillis(1_700_000_000_000));
+    let chain = ChainId::new("test-1")?;
+    let now = UnixMillis(1_700_000_000_000);
     let mut record = Record::never_signed(now);
+
     for block in [1, 1, 2] {
         match decide(&record, &chain, &vote(block)?, now, JumpLimit::default()) {
-            // In a signer this record is on the disk before anything is signed.
+            // A real signer must write this record to disk before it signs.
             Ok(Decision::Advance(next)) => {
                 println!("block {block}: may be signed");
                 record = *next;
@@ -32,5 +34,6 @@ fn main() -> Result<(), Box<dyn Error>> {
             Err(denial) => println!("block {block}: {denial}"),
         }
     }
+
     Ok(())
 }

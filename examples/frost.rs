@@ -1,4 +1,5 @@
-//! `frost`: splits a key among three, lets two of them sign, and checks the ordinary Ed25519 signature.
+//! `frost`: splits a key 2-of-3, signs with two shares, and verifies the ordinary Ed25519
+//! signature.
 //!
 //!     cargo run --example frost
 
@@ -13,21 +14,23 @@ fn main() -> Result<(), Box<dyn Error>> {
     let dealt = deal(&[7; 32], Threshold::new(2, 3)?, &mut SysRng)?;
     let key = VerifyingKey::from_public_key(&dealt.public_key)?;
 
-    // Round one, before there is a message: nonces stay with their signer, commitments are told.
+    // Round one needs no message. Each signer keeps its nonces and publishes its commitment.
     let hedge = HedgeSecret::random(&mut SysRng)?;
-    let (mut signers, mut commitments) = (Vec::new(), BTreeMap::new());
+    let mut signers = Vec::new();
+    let mut commitments = BTreeMap::new();
     for (&member, share) in dealt.shares.iter().take(2) {
         let (nonces, commitment) = commit(&hedge, &mut SysRng)?;
         signers.push((member, share, nonces));
         commitments.insert(member, commitment);
     }
 
-    // Round two: each signer gives a share, and whoever has all of them adds them up.
+    // Round two: each signer makes a signature share, and the coordinator aggregates the shares.
     let package = SigningPackage::new(&key, &commitments, b"message")?;
     let mut shares = BTreeMap::new();
     for (member, share, nonces) in signers {
         shares.insert(member, sign(nonces, member, share, &package)?);
     }
+
     let signature = package.aggregate(&shares, &dealt.verifying_shares)?;
     key.verify(b"message", &signature)?;
     println!("{}", hex::encode(signature));

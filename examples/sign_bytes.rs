@@ -16,6 +16,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         block_id: None,
         timestamp: Timestamp::new(1_700_000_000, 0)?,
     });
+
     let bytes = sign_bytes(&chain, &nil_vote);
     println!("{}", hex::encode(&bytes));
     println!("{:?}", parse_sign_bytes(&bytes)?);

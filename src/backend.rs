@@ -1,14 +1,21 @@
-//! Whole keys: one trait with three implementations.
+//! Whole keys: the [`WholeKey`] trait and its three backends.
 //!
-//! A [`WholeKey`] signs only with a [`Permit`], which is made of a receipt. For votes and proposals
-//! that is a [`Approved`], which needs a complete set of approvals from one session (I7), with the
-//! receipt of the own watermark among them (I3). For a node alone its own approval is the complete set.
-//! Raw bytes need a [`RawAllowed`](crate::privval::RawAllowed). Bytes of gRPC clients need a
-//! [`ServiceMessage`], which exists only for keys that no chain uses.
+//! A [`WholeKey`] signs only with a [`Permit`], which wraps a receipt: a value that proves that the
+//! required checks have passed.
 //!
-//! - [`service`](ServiceKey): the receipt that no chain uses a key.
-//! - `file`: a key file in memory.
-//! - `pkcs11`: a token behind its PKCS#11 module. Cargo feature `pkcs11`.
+//! - A vote or proposal needs an [`Approved`]. That requires a complete set of approvals from one
+//!   session (I7), including the receipt for this cosigner's own watermark write (I3). For a
+//!   standalone signer, its own approval is the complete set.
+//! - Raw bytes need a [`RawAllowed`](crate::privval::RawAllowed).
+//! - The payload of a gRPC client needs a [`ServiceMessage`]. Only a [`ServiceKey`] can create one,
+//!   and a `ServiceKey` exists only for a key that no chain uses.
+//!
+//! A permit restricts only this process. It cannot stop another program that has access to the key.
+//!
+//! The backends are:
+//!
+//! - `file`: a key file, loaded into memory.
+//! - `pkcs11`: a token, accessed through its PKCS#11 module. Cargo feature `pkcs11`.
 //! - `awskms`: AWS KMS. Cargo feature `awskms`.
 
 #[cfg(feature = "awskms")]
@@ -33,7 +40,7 @@ mod tests_support;
 
 use crate::types::PublicKey;
 
-pub use cosigner_core::approvals::{ApprovalSet, Approved, Approving};
+pub use cosigner_core::approvals::{ApprovalSet, ApprovalSubject, Approved};
 pub use fault::KeyFault;
 #[cfg(fuzzing)]
 #[doc(hidden)]
@@ -43,29 +50,29 @@ pub use open::{Backends, OpenError};
 pub use permit::{Permit, Signatures};
 pub use secret_file::{SecretFileError, read as read_secret_file};
 pub use service::{
-    ConsensusKeys, DIGEST_BYTES, NotADigest, NotForService, ServiceKey, ServiceMessage, ToSign,
+    ConsensusKeys, DIGEST_BYTES, NotADigest, ServiceKey, ServiceKeyError, ServiceMessage, ToSign,
 };
 pub use source::{AwsKmsSource, FileSource, Pin, Pkcs11Source, Source, Token};
 
-/// A whole private key, wherever it is stored. Calls block, so each key has a thread of its own.
+/// A whole private key in any backend. Calls block, so each key has its own thread.
 pub trait WholeKey: Send {
-    /// Its public key with the algorithm. This is known before the private key can be reached.
+    /// The public key and its algorithm. It is available even while the backend is unreachable.
     fn public_key(&self) -> &PublicKey;
 
-    /// Signs every message of the permit, or nothing. The caller verifies the signatures (I5).
-    /// Fails with [`KeyFault`]; the next call tries to recover.
+    /// Signs every message of the permit, or none. The caller verifies the signatures (I5). After a
+    /// [`KeyFault`], the next call tries to recover.
     fn sign(&mut self, permit: Permit<'_>) -> Result<Signatures, KeyFault>;
 
-    /// Checks whether the key can sign now. Tries to recover if it could not before.
+    /// Checks whether the key can sign now, and tries to recover from an earlier fault.
     fn health(&mut self) -> Result<(), KeyFault>;
 
-    /// The longest message that it signs, in bytes; `None` if there is no limit.
+    /// The maximum message length in bytes, or `None` if there is no known limit.
     fn message_limit(&self) -> Option<usize> {
         None
     }
 
-    /// Returns another handle to the key, if it signs a vote faster than another thread wakes up.
-    /// Votes are then signed without its thread.
+    /// Returns a second handle to the key if signing a vote is faster than waking another thread.
+    /// Votes then bypass the key's thread.
     fn at_once(&self) -> Option<Box<dyn WholeKey>> {
         None
     }

@@ -1,16 +1,17 @@
-//! A pause that doubles with each failure, and begins anew after a long time without one.
+//! Exponential backoff: a delay that doubles with each failure, and resets after a long time
+//! without failures.
 
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Pauses {
-    pub first: Duration,
-    pub longest: Duration,
-    /// So long after a pause has ended, the next one is a first one again.
-    pub forgiven_after: Duration,
+pub struct BackoffPolicy {
+    pub initial_delay: Duration,
+    pub max_delay: Duration,
+    /// The delay is reset if this much time passes between the end of a delay and the next failure.
+    pub reset_after: Duration,
 }
 
-/// The failures of one member or service.
+/// The backoff state for one peer or service.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backoff {
     failures: u32,
@@ -18,14 +19,15 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Counts a failure, and returns when its pause ends.
-    pub fn pause(&mut self, pauses: Pauses, now: Instant) -> Instant {
-        if self.until.is_some_and(|until| now >= until + pauses.forgiven_after) {
+    /// Counts a failure, and returns the time at which its delay ends.
+    pub fn record_failure(&mut self, policy: BackoffPolicy, now: Instant) -> Instant {
+        if self.until.is_some_and(|until| now >= until + policy.reset_after) {
             self.failures = 0;
         }
-        let pause = pauses.first.saturating_mul(2_u32.saturating_pow(self.failures));
+
+        let delay = policy.initial_delay.saturating_mul(2_u32.saturating_pow(self.failures));
         self.failures = self.failures.saturating_add(1);
-        *self.until.insert(now + pause.min(pauses.longest))
+        *self.until.insert(now + delay.min(policy.max_delay))
     }
 
     pub fn is_paused(&self, now: Instant) -> bool {
@@ -38,16 +40,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_the_longest_and_are_forgiven_in_the_end() {
+    fn backoff_doubles_up_to_the_maximum_and_eventually_resets() {
         let [first, longest, forgiven_after] = [2, 10, 60].map(Duration::from_secs);
-        let (mut backoff, mut now) = (Backoff::default(), Instant::now());
+        let mut backoff = Backoff::default();
+        let mut now = Instant::now();
         let mut pause = |after: u64| {
             now += Duration::from_secs(after);
             assert!(!backoff.is_paused(now));
-            let until = backoff.pause(Pauses { first, longest, forgiven_after }, now);
+            let until = backoff.record_failure(
+                BackoffPolicy {
+                    initial_delay: first,
+                    max_delay: longest,
+                    reset_after: forgiven_after,
+                },
+                now,
+            );
             assert!(backoff.is_paused(now));
             (until - std::mem::replace(&mut now, until)).as_secs()
         };
+
         assert_eq!([0, 0, 0, 0, 59, 60].map(&mut pause), [2, 4, 8, 10, 10, 2]);
         assert!((0..100).all(|_| pause(0) <= 10));
     }

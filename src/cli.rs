@@ -1,49 +1,21 @@
-//! The commands.
+//! The command line: parses the arguments, runs a command and sets the exit code.
 //!
-//! One file per command. A command's answer goes to standard output, everything else to standard
-//! error. Exit codes: 0 done, 1 failed while running, 2 bad usage or configuration, 3 refused for
-//! safety.
+//! Each command has its own module. A command's result goes to standard output, and everything else
+//! to standard error. Exit codes: 0 success, 1 runtime failure, 2 invalid usage or configuration, 3
+//! refused for safety.
 
-mod add_chain;
 mod address;
-mod backup;
-mod begin;
-mod bring_key;
-mod certificate;
-mod chain;
-mod chain_table;
-mod change;
-mod check;
-mod completions;
-mod conformance;
-mod doctor;
-mod drain;
-mod explain;
-mod failure;
+mod chains;
+mod common;
 mod help;
-mod init;
-mod keygen;
+mod inspect;
 mod keys;
-mod leader;
-mod localnet;
-mod man;
-mod member;
-mod network;
-mod overrides;
-mod peer_id;
+mod membership;
 mod provision;
-mod reload;
-mod reshare;
-mod resume;
-mod rpc;
-mod running;
-mod share;
-mod show;
-mod split_key;
-mod start;
+mod run;
+mod setup;
 mod state;
-mod status;
-mod variables;
+mod tools;
 
 use std::ffi::OsString;
 use std::fmt::Arguments;
@@ -56,8 +28,8 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcomm
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 
 use crate::home::Home;
-use crate::ops::{VERSION, write_last};
-use failure::Failure;
+use crate::ops::{VERSION, write_exit_message};
+use common::failure::Failure;
 #[doc(hidden)]
 pub use help::GROUPS;
 
@@ -88,45 +60,45 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    SplitKey(split_key::Args),
-    Init(Box<init::Args>),
-    Keygen(keygen::Args),
-    Start(start::Args),
-    Status(status::Args),
-    Doctor(doctor::Args),
-    Explain(explain::Args),
-    Leader(leader::Args),
-    Reload(reload::Args),
-    Drain(drain::Args),
-    Invite(change::invitation::Args),
-    Join(change::join::Args),
-    Propose(change::propose::Args),
-    Approve(change::approve::Args),
-    Begin(begin::Args),
-    Resume(resume::Args),
-    Reshare(reshare::Args),
-    Backup(backup::Args),
-    Restore(backup::restore::Args),
-    Localnet(localnet::Args),
-    Conformance(conformance::Args),
+    SplitKey(setup::split_key::Args),
+    Init(Box<setup::init::Args>),
+    Keygen(keys::keygen::Args),
+    Start(run::start::Args),
+    Status(inspect::status::Args),
+    Doctor(inspect::doctor::Args),
+    Explain(inspect::explain::Args),
+    Leader(run::leader::Args),
+    Reload(run::reload::Args),
+    Drain(run::drain::Args),
+    Invite(membership::change::invitation::Args),
+    Join(membership::change::join::Args),
+    Propose(membership::change::propose::Args),
+    Approve(membership::change::approve::Args),
+    Begin(chains::begin::Args),
+    Resume(chains::resume::Args),
+    Reshare(membership::reshare::Args),
+    Backup(keys::backup::Args),
+    Restore(keys::backup::restore::Args),
+    Localnet(tools::localnet::Args),
+    Conformance(tools::conformance::Args),
     #[command(subcommand)]
-    Chain(chain::ChainCommand),
+    Chain(chains::chain::ChainCommand),
     #[command(subcommand)]
-    Member(member::MemberCommand),
+    Member(membership::member::MemberCommand),
     #[command(subcommand)]
     State(state::StateCommand),
     #[command(subcommand)]
-    Share(share::ShareCommand),
+    Share(keys::share::ShareCommand),
     #[command(subcommand)]
-    Keys(keys::KeysCommand),
+    Keys(keys::encryption::KeysCommand),
     #[command(subcommand)]
-    Certificate(certificate::CertificateCommand),
+    Certificate(membership::certificate::CertificateCommand),
     Address(address::Args),
-    PeerId(peer_id::Args),
+    PeerId(inspect::peer_id::Args),
     #[command(subcommand)]
     Config(ConfigCommand),
-    Completions(completions::Args),
-    Man(man::Args),
+    Completions(tools::completions::Args),
+    Man(tools::man::Args),
     /// Print the version
     #[command(after_help = "Example:\n  cosigner version")]
     Version,
@@ -136,67 +108,80 @@ enum Command {
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Example:\n  cosigner config check --home /var/lib/cosigner")]
 enum ConfigCommand {
-    Check(check::Args),
-    Show(show::Args),
+    Check(inspect::check::Args),
+    Show(inspect::show::Args),
 }
 
-/// The home of the package's systemd unit.
+/// The home directory that the package's systemd unit uses.
 const PACKAGED_HOME: &str = "/var/lib/cosigner";
 
-/// How long a node that ends waits for whoever reads its last log lines.
-const LAST_LINES: Duration = Duration::from_secs(1);
+/// How long an exiting cosigner waits for its last log lines to be read.
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reads the command line, runs the command, and says how it ended.
+/// Parses the command line, runs the command, and prints its error if it fails.
 pub fn main() -> ExitCode {
     hide_memory();
-    // Whatever this process makes, sled's files too, is for its owner alone.
+    // Make every file that this process creates private to its owner, including sled's files.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-    // Bad usage ends here, with exit code 2.
-    let program = variables::without_empty(help::with_groups(Cli::command()), &variables::is_empty);
-    let user = std::env::home_dir().filter(|_| !Path::new("~").exists());
-    let arguments = std::env::args_os().map(|argument| in_home(argument, user.as_deref()));
+
+    // On invalid usage, clap exits here with code 2.
+    let program = common::variables::without_empty(
+        help::with_groups(Cli::command()),
+        &common::variables::is_empty,
+    );
+    let user_home = std::env::home_dir().filter(|_| !Path::new("~").exists());
+    let arguments =
+        std::env::args_os().map(|argument| expand_tilde(argument, user_home.as_deref()));
     let matches = program.get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let is_node = matches!(cli.command, Command::Start(_));
+
+    let is_start = matches!(cli.command, Command::Start(_));
     let (code, text) = match run(cli, &matches) {
         Ok(()) => (ExitCode::SUCCESS, String::new()),
-        Err(Failure { exit, message }) => {
-            (ExitCode::from(exit as u8), format!("cosigner: {}\n", shown(&shortened(message))))
-        }
+        Err(Failure { exit, message }) => (
+            ExitCode::from(exit as u8),
+            format!("cosigner: {}\n", replace_control_chars(&truncate_middle(message))),
+        ),
     };
-    if is_node {
-        write_last(&text, LAST_LINES);
+
+    if is_start {
+        write_exit_message(&text, LOG_FLUSH_TIMEOUT);
     } else {
-        // Nobody may read it, and the exit code says that it failed.
+        // Ignore write errors: stderr may be closed, and the exit code still reports the failure.
         let _ = io::stderr().write_all(text.as_bytes());
     }
     code
 }
 
-/// No shell has said what `~` is in `--out=~/x`.
-fn in_home(argument: OsString, user: Option<&Path>) -> OsString {
+/// Expands the `~` in `--out=~/x`, which shells leave unexpanded.
+fn expand_tilde(argument: OsString, user_home: Option<&Path>) -> OsString {
     let flag = argument.to_str().filter(|text| text.starts_with("--"));
-    let Some(((flag, path), user)) = flag.and_then(|text| text.split_once("=~/")).zip(user) else {
+    let Some(((flag, path), user_home)) =
+        flag.and_then(|text| text.split_once("=~/")).zip(user_home)
+    else {
         return argument;
     };
-    let mut whole = OsString::from(format!("{flag}="));
-    whole.push(user.join(path));
-    whole
+
+    let mut expanded = OsString::from(format!("{flag}="));
+    expanded.push(user_home.join(path));
+    expanded
 }
 
-/// A message that a value of megabytes has got into: only its beginning and its end, which say where and what to do.
-fn shortened(message: String) -> String {
-    const END: usize = 20_000;
-    let left_out = message.chars().count().saturating_sub(2 * END);
-    if left_out == 0 {
+/// Cuts out the middle of a message that quotes a huge value. The beginning and the end are kept,
+/// because they say where the problem is and how to fix it.
+fn truncate_middle(message: String) -> String {
+    const MAX_CHARS_PER_END: usize = 20_000;
+    let omitted = message.chars().count().saturating_sub(2 * MAX_CHARS_PER_END);
+    if omitted == 0 {
         return message;
     }
-    let first: String = message.chars().take(END).collect();
-    let last: String = message.chars().skip(END.saturating_add(left_out)).collect();
-    format!("{first} … ({left_out} characters omitted) … {last}")
+
+    let first: String = message.chars().take(MAX_CHARS_PER_END).collect();
+    let last: String = message.chars().skip(MAX_CHARS_PER_END.saturating_add(omitted)).collect();
+    format!("{first} … ({omitted} characters omitted) … {last}")
 }
 
-/// The program with all its commands and flags, each with its full name: for pages and completions.
+/// Builds the complete command tree, with full command names, for man pages and completions.
 #[doc(hidden)]
 pub fn program() -> clap::Command {
     let mut program = help::with_groups(Cli::command()).disable_help_subcommand(true);
@@ -204,61 +189,63 @@ pub fn program() -> clap::Command {
     program
 }
 
-/// Keys and nonces stay in memory: no core dump, and no look from another process of this user.
+/// Protects the keys and nonces in memory: disables core dumps, and prevents other processes of the
+/// same user from reading this process's memory.
 fn hide_memory() {
-    let none = Rlimit { current: Some(0), maximum: Some(0) };
-    // Neither can fail on Linux; and a cosigner that cannot hide still has to sign.
-    let _ = setrlimit(Resource::Core, none);
+    let zero_limit = Rlimit { current: Some(0), maximum: Some(0) };
+    // Neither call can fail on Linux. Even if one did, the cosigner should still sign.
+    let _ = setrlimit(Resource::Core, zero_limit);
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
 }
 
 fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let home = cli.home.filter(|home| !home.as_os_str().is_empty());
-    // A command that creates a home never picks the package's by itself.
+    // A command that creates a home directory never defaults to the packaged one.
     let is_creating =
         matches!(cli.command, Command::Init(_) | Command::Join(_) | Command::Restore(_));
     let home = || home_or_default(home, is_creating);
+
     match cli.command {
-        Command::SplitKey(args) => split_key::run(&args),
-        Command::Init(args) => init::run(home, &args),
-        Command::Keygen(args) => keygen::run(&home()?, &args),
-        Command::Reshare(args) => reshare::run(&home()?, &args),
-        Command::Invite(args) => change::invitation::run(&home()?, &args),
-        Command::Join(args) => change::join::run(&home()?, &args),
-        Command::Propose(args) => change::propose::run(&home()?, &args),
-        Command::Approve(args) => change::approve::run(&home()?, &args),
-        Command::Begin(args) => begin::run(&home()?, &args),
-        Command::Resume(args) => resume::run(&home()?, &args),
-        Command::Backup(args) => backup::run(&home()?, &args),
-        Command::Restore(args) => backup::restore::run(&home()?, &args),
-        Command::Start(args) => start::run(&home()?, &args),
-        Command::Status(args) => status::run(&home()?, &args),
-        Command::Doctor(args) => doctor::run(&home()?, &args),
-        Command::Explain(args) => explain::run(&home()?, &args),
-        Command::Leader(args) => leader::run(&home()?, &args),
-        Command::Reload(args) => reload::run(&home()?, &args),
-        Command::Drain(args) => drain::run(&home()?, &args),
-        Command::Localnet(args) => localnet::run(args),
-        Command::Conformance(args) => conformance::run(&args),
-        Command::Chain(command) => chain::run(&home()?, &command),
-        Command::Member(command) => member::run(&home()?, &command),
+        Command::SplitKey(args) => setup::split_key::run(&args),
+        Command::Init(args) => setup::init::run(home, &args),
+        Command::Keygen(args) => keys::keygen::run(&home()?, &args),
+        Command::Reshare(args) => membership::reshare::run(&home()?, &args),
+        Command::Invite(args) => membership::change::invitation::run(&home()?, &args),
+        Command::Join(args) => membership::change::join::run(&home()?, &args),
+        Command::Propose(args) => membership::change::propose::run(&home()?, &args),
+        Command::Approve(args) => membership::change::approve::run(&home()?, &args),
+        Command::Begin(args) => chains::begin::run(&home()?, &args),
+        Command::Resume(args) => chains::resume::run(&home()?, &args),
+        Command::Backup(args) => keys::backup::run(&home()?, &args),
+        Command::Restore(args) => keys::backup::restore::run(&home()?, &args),
+        Command::Start(args) => run::start::run(&home()?, &args),
+        Command::Status(args) => inspect::status::run(&home()?, &args),
+        Command::Doctor(args) => inspect::doctor::run(&home()?, &args),
+        Command::Explain(args) => inspect::explain::run(&home()?, &args),
+        Command::Leader(args) => run::leader::run(&home()?, &args),
+        Command::Reload(args) => run::reload::run(&home()?, &args),
+        Command::Drain(args) => run::drain::run(&home()?, &args),
+        Command::Localnet(args) => tools::localnet::run(args),
+        Command::Conformance(args) => tools::conformance::run(&args),
+        Command::Chain(command) => chains::chain::run(&home()?, &command),
+        Command::Member(command) => membership::member::run(&home()?, &command),
         Command::State(command) => state::run(&home()?, &command),
-        Command::Share(command) => share::run(&home()?, &command),
-        Command::Keys(command) => keys::run(&home()?, &command),
-        Command::Certificate(command) => certificate::run(&home()?, &command),
+        Command::Share(command) => keys::share::run(&home()?, &command),
+        Command::Keys(command) => keys::encryption::run(&home()?, &command),
+        Command::Certificate(command) => membership::certificate::run(&home()?, &command),
         Command::Address(args) => address::run(&home()?, &args),
-        Command::PeerId(args) => peer_id::run(&home()?, &args),
-        Command::Config(ConfigCommand::Check(args)) => check::run(&home()?, &args),
+        Command::PeerId(args) => inspect::peer_id::run(&home()?, &args),
+        Command::Config(ConfigCommand::Check(args)) => inspect::check::run(&home()?, &args),
         Command::Config(ConfigCommand::Show(args)) => {
-            show::run(&home()?, &args, innermost(matches))
+            inspect::show::run(&home()?, &args, innermost(matches))
         }
-        Command::Completions(args) => completions::run(&args),
-        Command::Man(args) => man::run(&args),
+        Command::Completions(args) => tools::completions::run(&args),
+        Command::Man(args) => tools::man::run(&args),
         Command::Version => print(&format!("cosigner {VERSION}\n")),
     }
 }
 
-/// The matches of the command itself, `config show` say.
+/// Returns the matches of the innermost subcommand, such as `config show`.
 fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
     while let Some((_, inner)) = matches.subcommand() {
         matches = inner;
@@ -267,24 +254,24 @@ fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
 }
 
 fn home_or_default(given: Option<PathBuf>, is_creating: bool) -> Result<Home, Failure> {
-    let of_user = std::env::home_dir().map(|home| home.join(".cosigner"));
+    let user_home = std::env::home_dir().map(|home| home.join(".cosigner"));
     let packaged = (!is_creating).then(|| PathBuf::from(PACKAGED_HOME));
-    let path = given.or_else(|| default_home(of_user, packaged));
+    let path = given.or_else(|| default_home(user_home, packaged));
     let path = path.ok_or_else(|| {
         Failure::usage("cannot find a home directory. Pass --home DIR or set COSIGNER_HOME")
     })?;
     Ok(Home::new(&path))
 }
 
-/// The user's own home, unless only the packaged one exists.
-fn default_home(of_user: Option<PathBuf>, packaged: Option<PathBuf>) -> Option<PathBuf> {
-    // Another user may not look into the packaged home, and should be told so.
+/// Chooses the user's home directory, unless only the packaged one exists.
+fn default_home(user_home: Option<PathBuf>, packaged: Option<PathBuf>) -> Option<PathBuf> {
+    // An unreadable packaged home counts as in use, so that the user sees the permission error.
     let is_in_use =
         |path: &PathBuf| !matches!(Home::new(path).cosigner_toml().try_exists(), Ok(false));
-    if of_user.as_ref().is_some_and(|path| path.exists()) {
-        return of_user;
+    if user_home.as_ref().is_some_and(|path| path.exists()) {
+        return user_home;
     }
-    packaged.filter(is_in_use).or(of_user)
+    packaged.filter(is_in_use).or(user_home)
 }
 
 fn warn(warnings: &[String]) {
@@ -293,24 +280,28 @@ fn warn(warnings: &[String]) {
     }
 }
 
-/// What a terminal may be given: texts of other programs and members could write on it with control characters.
-fn shown(text: &str) -> String {
-    text.replace(|it: char| it.is_control() && !matches!(it, '\n' | '\t'), " ")
+/// Replaces control characters other than newline and tab with spaces. Text from peers and other
+/// programs could otherwise send escape sequences to the terminal.
+fn replace_control_chars(text: &str) -> String {
+    text.replace(|c: char| c.is_control() && !matches!(c, '\n' | '\t'), " ")
 }
 
-/// Writes a command's answer. It is lost if nobody reads it, which is an error.
+/// Prints a command's result to stdout. A write error fails the command, because the result is
+/// lost.
 fn print(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    out.write_all(shown(text).as_bytes()).and_then(|()| out.flush()).map_err(no_output)
+    out.write_all(replace_control_chars(text).as_bytes())
+        .and_then(|()| out.flush())
+        .map_err(stdout_failure)
 }
 
-/// Says a line beside the answer. A command goes on where nobody reads that.
+/// Prints a line to stderr, ignoring write errors.
 fn note(line: Arguments<'_>) {
     let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
 }
 
-fn no_output(why: io::Error) -> Failure {
-    Failure::failed(format!("cannot write to standard output: {why}"))
+fn stdout_failure(error: io::Error) -> Failure {
+    Failure::failed(format!("cannot write to standard output: {error}"))
 }
 
 #[cfg(test)]
@@ -318,75 +309,75 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_programs_do_not_write_on_the_terminal() {
-        let said = "down\x1b]0;title\x07\u{9b}2J\tsince\r1\n";
-        assert_eq!(shown(said), "down ]0;title  2J\tsince 1\n");
+    fn control_characters_in_untrusted_text_are_replaced() {
+        let untrusted = "down\x1b]0;title\x07\u{9b}2J\tsince\r1\n";
+        assert_eq!(replace_control_chars(untrusted), "down ]0;title  2J\tsince 1\n");
     }
 
     #[test]
-    fn the_packaged_home_is_the_default_only_while_the_user_has_none() {
+    fn packaged_home_is_the_default_only_if_the_user_has_no_home() {
         let root = tempfile::tempdir().unwrap();
-        let [of_user, packaged] = ["user", "packaged"].map(|name| root.path().join(name));
-        let chosen = || default_home(Some(of_user.clone()), Some(packaged.clone())).unwrap();
+        let [user_home, packaged] = ["user", "packaged"].map(|name| root.path().join(name));
+        let chosen = || default_home(Some(user_home.clone()), Some(packaged.clone())).unwrap();
 
         std::fs::create_dir(&packaged).unwrap();
-        assert_eq!(chosen(), of_user, "the packaged home is empty");
+        assert_eq!(chosen(), user_home, "the packaged home is empty");
         std::fs::write(packaged.join("cosigner.toml"), "").unwrap();
         assert_eq!(chosen(), packaged);
-        std::fs::create_dir(&of_user).unwrap();
-        assert_eq!(chosen(), of_user);
+        std::fs::create_dir(&user_home).unwrap();
+        assert_eq!(chosen(), user_home);
     }
 
-    /// The program and all its commands.
-    fn every(command: clap::Command, all: &mut Vec<clap::Command>) {
+    /// Appends `command` and all its subcommands to `all`, recursively.
+    fn collect_commands(command: clap::Command, all: &mut Vec<clap::Command>) {
         for inner in command.get_subcommands() {
-            every(inner.clone(), all);
+            collect_commands(inner.clone(), all);
         }
         all.push(command);
     }
 
     fn commands() -> Vec<clap::Command> {
         let mut all = Vec::new();
-        every(program(), &mut all);
+        collect_commands(program(), &mut all);
         assert!(all.len() > 15, "{}", all.len());
         all
     }
 
     #[test]
-    fn a_path_behind_an_equals_sign_begins_in_the_users_home_directory_too() {
+    fn tilde_after_an_equals_sign_is_expanded() {
         let user = Some(Path::new("/home/ann"));
-        for (given, meant) in [
+        for (given, expected) in [
             ("--out=~/homes", "--out=/home/ann/homes"),
             ("--out=./~/homes", "--out=./~/homes"),
             ("~/homes", "~/homes"),
         ] {
-            assert_eq!(in_home(given.into(), user), meant);
-            assert_eq!(in_home(given.into(), None), given, "none, or `~` is there");
+            assert_eq!(expand_tilde(given.into(), user), expected);
+            assert_eq!(expand_tilde(given.into(), None), given, "none, or `~` is there");
         }
     }
 
     #[test]
-    fn a_message_of_megabytes_is_shown_without_its_middle() {
-        assert_eq!(shortened("x".repeat(40_000)), "x".repeat(40_000));
-        let text = shortened(format!("file:3: {}: use info", "é".repeat(3_000_000)));
+    fn huge_message_is_truncated_in_the_middle() {
+        assert_eq!(truncate_middle("x".repeat(40_000)), "x".repeat(40_000));
+        let text = truncate_middle(format!("file:3: {}: use info", "é".repeat(3_000_000)));
         assert!(text.starts_with("file:3: é") && text.ends_with("é: use info"), "{text}");
         assert!(text.chars().count() < 40_100 && text.contains("characters omitted"), "{text}");
     }
 
     #[test]
-    fn the_help_of_every_command_has_an_example_that_begins_with_it() {
+    fn every_command_has_its_own_example_in_its_help() {
         for command in commands() {
             let name = command.get_bin_name().unwrap_or("cosigner").to_owned();
             let help = command.clone().render_long_help().to_string();
             let example = help.contains("Example:\n") || help.contains("Examples:\n");
             assert!(example || name == "cosigner", "{name} --help has no example:\n{help}");
-            let shown = help.lines().any(|line| line.starts_with(&format!("  {name}")));
-            assert!(shown, "{name} --help has no example of {name}:\n{help}");
+            let has_own_example = help.lines().any(|line| line.starts_with(&format!("  {name}")));
+            assert!(has_own_example, "{name} --help has no example of {name}:\n{help}");
         }
     }
 
     #[test]
-    fn every_command_and_flag_says_what_it_is_for() {
+    fn every_command_and_flag_has_help_text() {
         for command in commands() {
             let name = command.get_bin_name().unwrap_or("cosigner").to_owned();
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();

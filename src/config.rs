@@ -1,8 +1,8 @@
-//! `cosigner.toml` and `cluster.toml`: text, and the checked settings in it. Opens no file.
+//! Parses, validates and renders `cosigner.toml` and `cluster.toml`. This module opens no files.
 //!
-//! Text becomes checked values here and nowhere else. An error names the file, the line, what is
-//! wrong there and what to do; an unknown key is an error, because a misspelt safety setting that is
-//! silently ignored is worse than a node that does not start.
+//! Configuration text becomes validated values only here. An error names the file, the line, the
+//! problem and the remedy. An unknown key is an error, because silently ignoring a misspelt safety
+//! setting is worse than refusing to start.
 
 mod cluster_file;
 mod duration;
@@ -23,7 +23,7 @@ pub use cluster_file::{parse_cluster, render_cluster};
 pub use duration::GiveUp;
 pub use effective_settings::{EffectiveSetting, effective_settings};
 pub use error::ConfigError;
-pub(crate) use error::share_alone;
+pub(crate) use error::share_without_cluster;
 pub use key_source::{BadField, KeyFields, KeySource, Spelling, with_paths};
 pub use keys_secret::KeysSecret;
 pub use log::{LogFormat, LogLevel};

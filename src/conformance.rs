@@ -1,8 +1,13 @@
-//! Plays a validator's node for any signer, and says which of CometBFT's rules it keeps.
+//! The conformance test: simulates a node for any remote signer, and reports which of CometBFT's
+//! rules the signer follows.
 //!
-//! It asks for votes in conflict, so it must never meet a key in use. Three things see to that: every connection shows the key that was
-//! named before it is asked for anything else, the chain id is one that no chain has, and the run ends unless a first prevote is signed
-//! for that id.
+//! The test requests conflicting votes, so it must never reach a key that is in use. There are
+//! three safeguards:
+//!
+//! - Every connection must report the key that the operator specified before it gets any other
+//!   request.
+//! - The chain ID is one that no real chain has.
+//! - The run ends unless the signer signs a first prevote for that chain ID.
 
 mod checks;
 mod malformed;
@@ -14,50 +19,57 @@ use std::io;
 
 use crate::types::ChainId;
 pub use malformed::malformed;
-pub use report::{Line, Report, Verdict};
+pub use report::{Report, RuleResult, Verdict};
 pub use rules::RULES;
-use session::{Session, Trouble};
+use session::{CheckError, Session};
 
-/// What each chain id of a run begins with.
+/// The prefix of every chain ID that the test uses.
 pub const CHAIN_PREFIX: &str = "cosigner-conformance-";
 
-/// What is asked of whom.
+/// The parameters of a run.
 pub struct Plan<'p> {
     /// One or two addresses that the signer dials.
     pub listen: &'p [String],
     /// The address of the only key that is asked to sign.
     pub key: [u8; 20],
-    /// Begins with [`CHAIN_PREFIX`].
+    /// Starts with [`CHAIN_PREFIX`].
     pub chain: ChainId,
-    /// Ends the signer, and starts it again; `None` if nobody can.
+    /// Stops and restarts the signer. Without it, the restart checks are skipped.
     pub restart: Option<&'p dyn Fn() -> Result<(), String>>,
-    /// Takes a sentence about what is going on.
-    pub say: &'p dyn Fn(&str),
+    /// Receives progress messages.
+    pub on_progress: &'p dyn Fn(&str),
 }
 
-/// Asks all that the rules need, one after the other. Fails if it cannot listen.
+/// Checks every rule in order. Fails if it cannot listen.
 pub fn run(plan: &Plan<'_>) -> io::Result<Report> {
     let mut session = Session::listen(plan)?;
     let mut report = Report::new(&plan.chain, &plan.key);
     let mut has_ended = false;
+
     for rule in RULES {
         if has_ended {
-            report.add(rule, Verdict::NotAsked, report::AFTER_THE_END.to_owned());
+            report.add(rule, Verdict::NotAsked, report::RUN_ENDED_EARLY.to_owned());
             continue;
         }
-        let checked = (rule.check)(&mut session);
-        let is_unsafe = matches!(checked, Err(Trouble::Unsafe(_)));
-        has_ended = is_unsafe || matches!(checked, Err(Trouble::Gone(_)));
+
+        let result = (rule.check)(&mut session);
+        let is_unsafe = matches!(result, Err(CheckError::Unsafe(_)));
+        has_ended = is_unsafe || matches!(result, Err(CheckError::Disconnected(_)));
         report.was_refused |= is_unsafe;
-        let (verdict, seen) = match checked {
-            Ok(seen) => (Verdict::Passed, seen),
-            Err(Trouble::NotAsked(why)) => (Verdict::NotAsked, why),
-            Err(Trouble::Broken(seen) | Trouble::Gone(seen) | Trouble::Unsafe(seen)) => {
-                (Verdict::Failed, seen)
-            }
+
+        let (verdict, observed) = match result {
+            Ok(observed) => (Verdict::Passed, observed),
+            Err(CheckError::Skipped(reason)) => (Verdict::NotAsked, reason),
+            Err(
+                CheckError::Violation(observed)
+                | CheckError::Disconnected(observed)
+                | CheckError::Unsafe(observed),
+            ) => (Verdict::Failed, observed),
         };
-        (plan.say)(&format!("{}: {verdict}", rule.name));
-        report.add(rule, verdict, seen);
+
+        (plan.on_progress)(&format!("{}: {verdict}", rule.name));
+        report.add(rule, verdict, observed);
     }
+
     Ok(report)
 }

@@ -1,19 +1,23 @@
-//! Shares made by members that run: of a new key, of one that another program has split, or new ones of a key
-//! that signs meanwhile.
+//! Creates key shares on running cosigners: for a new key (DKG), for an imported key, or in a
+//! reshare while the key keeps signing.
 //!
-//! The member on which the command runs leads, and asks all members step by step: [`Member::new_key`],
-//! [`Member::adopt`], [`Member::renew`]. Each member answers with [`Member::answer`], and relies on nothing that the leader
-//! says of others: it asks them itself. For a while the members hold several generations of shares.
-//! Three rules see to it that there is always one that all of them hold, wherever a run ends:
+//! The cosigner on which the command runs leads a *run*, and calls all cosigners step by step:
+//! [`Member::new_key`], [`Member::adopt`], [`Member::reshare`]. Each cosigner responds in
+//! [`Member::answer`]. It never relies on what the leader says about its peers, and asks them
+//! itself.
 //!
-//! - a member puts a generation in force only if all members hold it,
-//! - it forgets earlier ones only if all members have this one in force,
-//! - and it never goes back to an earlier one.
+//! During a run, the cosigners hold several *generations* of shares. Three rules ensure that they
+//! always have one generation in common, wherever the run stops:
 //!
-//! No two contents are signed at one height meanwhile: any two signing sets of these generations have a
-//! member in common, and a member's watermark belongs to the key. For the same holders that is always so. Where others
-//! get shares, one member joins or leaves at a time (`holders`), and the next step begins when all holders know what was
-//! signed with the shares that are gone.
+//! - A cosigner activates a generation only when all cosigners hold it.
+//! - It wipes earlier generations only when all cosigners have activated the new one.
+//! - It never returns to an earlier generation.
+//!
+//! A run cannot cause a double sign, because any two signing sets of these generations overlap, and
+//! a cosigner has one watermark for all generations of a key. The sets always overlap if the share
+//! holders stay the same. Otherwise, one cosigner joins or leaves at a time (see `holders`). The
+//! next step starts only when the change is *settled*, which means that all holders know what was
+//! signed with the retired shares.
 
 mod adopt;
 mod begin;
@@ -27,8 +31,8 @@ mod last_signed;
 mod member;
 mod secret;
 
-pub use adopt::{Adoption, Brought, Past, PublicShard, Shard};
-pub use begin::{ApprovedStates, BeginReplies, BeginReply, LateState, NotTheLast, WayBack};
+pub use adopt::{Adoption, ImportExtras, PublicShard, Shard, SigningHistory};
+pub use begin::{AbortCheck, ApprovedStates, BeginReplies, BeginReply, LateState, StaleStateError};
 pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use chain_action::{
     APPROVAL_TIMEOUT, ChainAction, ChainApprovals, ChainProposal, ExportError, HolderReport,
@@ -36,9 +40,9 @@ pub use chain_action::{
 };
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;
-pub use holders::Wish;
+pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
-pub use member::{Local, Member, Peers, Vault};
+pub use member::{LocalKeyState, Member, Peers, Vault};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};
 

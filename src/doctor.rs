@@ -1,7 +1,8 @@
-//! What is unfit about a machine, a home and its cluster: before the first start, and beside a running node.
+//! Diagnoses problems with a machine, a home directory and its cluster, either before the first
+//! start or while the cosigner is running.
 //!
-//! A check reads, and changes nothing; only the one of the disk writes to a file of its own in `state/`, and removes
-//! it. No check fails: what cannot be looked at is a finding, too.
+//! The checks are read-only, except that the disk check writes a temporary file in `state/`. No
+//! check returns an error: anything that cannot be checked becomes a finding too.
 
 mod chain;
 mod cluster;
@@ -12,30 +13,30 @@ mod signer_port;
 use serde::Serialize;
 
 pub use chain::compare_with_chain;
-pub use cluster::{look_at_status, reach_members, refusing_members};
-pub use disk::look_at_disk;
-pub use machine::{lock_holder, look_at_machine};
+pub use cluster::{check_status, reach_members, refusing_members};
+pub use disk::check_disk;
+pub use machine::{check_machine, lock_holder};
 pub use signer_port::reach_nodes;
 
-/// How bad a finding is, the worst first.
+/// The severity of a finding, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// Votes are lost, or will be.
+    /// Votes are being lost, or will be.
     Problem,
-    /// Votes are signed, but something is missing or not known.
+    /// Votes are being signed, but something is missing or unknown.
     Warning,
-    /// As it should be.
+    /// The check passed.
     Ok,
 }
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
     pub level: Level,
-    /// What was checked, a word for scripts.
+    /// The name of the check, for scripts.
     pub check: &'static str,
     pub text: String,
-    /// What to do; absent if nothing has to be done.
+    /// Absent if no action is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
 }

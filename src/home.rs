@@ -1,4 +1,5 @@
-//! A home: its paths, modes and lock, and everything in it opened and checked as a whole.
+//! The home directory: its paths, permissions and lock, and the loading and validation of its
+//! contents.
 
 mod approval;
 mod certificates;
@@ -20,20 +21,20 @@ pub use certificates::{
 pub use directory::{Home, HomeError, HomeLock, read_cluster};
 pub use history_files::{read_histories, write_history};
 pub use incarnation_store::{
-    IncarnationError, IncarnationStore, StoredIncarnations, check_owner, forget_incarnations,
-    put_incarnation, put_lost, put_made_anew, put_owner, put_proven_in, put_refuted, put_trusted,
-    put_unproven, read_incarnations,
+    IncarnationError, IncarnationStore, StoredIncarnations, check_owner, clear_proven_in,
+    forget_incarnations, put_incarnation, put_lost, put_owner, put_proven_in, put_refuted,
+    put_trusted, put_unproven, read_incarnations,
 };
 pub use keys_secret::{open_keys, read_keys_secret};
 pub use load::{
     KnownMembers, LoadError, Loaded, LoadedChain, LoadedKey, LoadedService, LoadedServiceKey,
-    LoadedWatermark, Membership, TakenState, check_beside, consensus_keys, identity_of,
-    known_members, load, load_with, take_state,
+    LoadedWatermark, LockedState, Membership, check_without_lock, consensus_keys, identity_of,
+    known_members, load, load_with, lock_state,
 };
 pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
 pub use stored_shares::{
-    KnownShares, StoredShares, generation_of, known_shares, lowest_of_first_share,
+    KnownShares, StoredShares, generation_of, known_shares, min_generation_for_first_share,
 };

@@ -1,10 +1,15 @@
-//! This node's identity and its key shares, at rest in `keys/`, with the sealed setup.
+//! This cosigner's identity and key shares, stored in `keys/`.
 //!
-//! *Sealed*: the hashes of the member list that the shares were dealt with. `cluster.toml` lies open
-//! and can be edited; before anything signs, it is compared with what was sealed (I6: t and n come
-//! from here, not from an editable file alone).
+//! `cluster.toml` is an editable plaintext file, so t and n must not come from it alone (I6). The
+//! keystore therefore *seals* the setup: it stores the hashes of the member list for which the
+//! shares were dealt. `cluster.toml` is compared with the seal before anything is signed.
 //!
-//! All of it can be encrypted, with a secret that is not on the same disk.
+//! Here a seal is only that binding by hashes, and involves no encryption. The exceptions are the
+//! re-exported [`seal_share`], [`seal_backup`] and [`SealedBackup`], where "seal" means to encrypt
+//! a file with a passphrase.
+//!
+//! Independently of the seal, the whole keystore can be encrypted with a secret that is kept on
+//! another disk.
 
 mod backup_file;
 mod cipher;
@@ -33,26 +38,28 @@ pub use backup_file::{
 };
 pub use cipher::SecretKind;
 pub use generations::HeldGeneration;
-pub use rewrite::remove_former;
+pub use rewrite::remove_spare;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use share_file::fuzz_share_content;
 pub use share_file::{
-    LONGEST_SHARE_FILE, SHORTEST_PASSPHRASE, ShareContent, ShareFileError, ShareHead,
+    MAX_SHARE_FILE_BYTES, MIN_PASSPHRASE_CHARS, ShareContent, ShareFileError, ShareHead,
     check_passphrase, open_share, read_head, seal_share,
 };
 pub use stored_keys::{KeysCipher, StoredKeys};
 
-const NODE: &str = "node";
+/// The namespace of the identity and the sealed members.
+const IDENTITY_NAMESPACE: &str = "node";
 const IDENTITY: &[u8] = b"identity";
 const MEMBERS: &[u8] = b"members";
 /// The members of the next list, while `cluster.toml` is being replaced.
 const NEXT_MEMBERS: &[u8] = b"next members";
 const SHARES: &str = "share";
-/// Shares of keys that a chain has had before, by chain and public key.
-const FORMER: &str = "former";
+/// The namespace for shares of a chain's previous keys, by chain and public key.
+const PREVIOUS_KEYS: &str = "former";
 
-/// The open keystore. What it says is not yet compared with the member list: see [`Keystore::keys`].
+/// An open keystore. Its contents have not been compared with the member list yet: see
+/// [`Keystore::keys`].
 #[derive(Debug)]
 pub struct Keystore {
     path: PathBuf,
@@ -61,7 +68,7 @@ pub struct Keystore {
     records: Records,
 }
 
-/// What this node holds of one chain's key. The share is wiped when this is dropped.
+/// This cosigner's share of one chain's key, with its sealed setup. The share is wiped on drop.
 pub struct HeldShare {
     /// The secret.
     pub share: KeyShare,
@@ -69,14 +76,15 @@ pub struct HeldShare {
     pub threshold: Threshold,
     pub generation: u32,
     pub public_key: PublicKey,
-    /// Hash of members and this key, named in every message about the chain.
+    /// The hash of the members and this key. Every message about the chain names it.
     pub key_hash: SetupHash,
 }
 
 impl Keystore {
-    /// Makes `keys/` of a new home: identity, shares, and the seal of the list they belong to, in
-    /// one write.
-    /// Fails if the shares are not those of `me` in the list, or the disk refuses.
+    /// Creates `keys/` for a new home directory. The identity, the shares and the sealed member
+    /// list are stored in one write.
+    ///
+    /// Fails if the shares do not belong to `me` in the list, or on a disk error.
     pub fn create(
         path: &Path,
         me: MemberId,
@@ -86,49 +94,64 @@ impl Keystore {
     ) -> Result<(), KeystoreError> {
         let mut sealed_shares = Vec::new();
         for (chain, share) in shares {
-            sealed_shares.push((chain, sealed(me, cluster, chain, share)?));
+            sealed_shares.push((chain, seal_checked(me, cluster, chain, share)?));
         }
+
         let records = Records::create(path, None)?;
-        let members = SealedMembers::of(me, cluster).encode();
-        let mut batch = records.put(Batch::new(), NODE, IDENTITY, identity)?;
-        batch = records.put(batch, NODE, MEMBERS, &members)?;
+        let members = SealedMembers::new(me, cluster).encode();
+        let mut batch = records.put(Batch::new(), IDENTITY_NAMESPACE, IDENTITY, identity)?;
+        batch = records.put(batch, IDENTITY_NAMESPACE, MEMBERS, &members)?;
         for (chain, sealed) in sealed_shares {
             batch = records.put(batch, SHARES, chain.as_str().as_bytes(), &sealed)?;
         }
+
         records.commit(batch)
     }
 
-    /// Accepts the present list, and one with other members, too. Each share stays what it is: the next list must have its
-    /// holders. When that is in its place, [`Self::seal_to`] follows: so the shares fit it whenever the process dies.
-    /// Fails if the shares do not fit the present list, or the disk refuses.
-    pub fn accept_next(&self, present: &Cluster, next: &Cluster) -> Result<(), KeystoreError> {
-        self.compare_members(present)?;
-        let sealed = |cluster| SealedMembers::of(self.me(), cluster).encode();
-        let batch = self.records.put(Batch::new(), NODE, MEMBERS, &sealed(present))?;
-        self.records.commit(self.records.put(batch, NODE, NEXT_MEMBERS, &sealed(next))?)
+    /// Accepts both the current member list and a next one with different members. The shares do
+    /// not change, so the next list must contain their holders.
+    ///
+    /// Call [`Self::seal_to`] once the next list is in place. The keystore then matches
+    /// `cluster.toml` wherever the process crashes.
+    ///
+    /// Fails if `current` does not match the seal, or on a disk error.
+    pub fn accept_next(&self, current: &Cluster, next: &Cluster) -> Result<(), KeystoreError> {
+        self.compare_members(current)?;
+        let sealed = |cluster| SealedMembers::new(self.me(), cluster).encode();
+        let batch =
+            self.records.put(Batch::new(), IDENTITY_NAMESPACE, MEMBERS, &sealed(current))?;
+        self.records.commit(self.records.put(
+            batch,
+            IDENTITY_NAMESPACE,
+            NEXT_MEMBERS,
+            &sealed(next),
+        )?)
     }
 
     /// Accepts only this list from now on.
     pub fn seal_to(&self, cluster: &Cluster) -> Result<(), KeystoreError> {
-        let members = SealedMembers::of(self.me(), cluster).encode();
-        let batch = Batch::new().delete(NODE, NEXT_MEMBERS);
-        self.records.commit(self.records.put(batch, NODE, MEMBERS, &members)?)
+        let members = SealedMembers::new(self.me(), cluster).encode();
+        let batch = Batch::new().delete(IDENTITY_NAMESPACE, NEXT_MEMBERS);
+        self.records.commit(self.records.put(batch, IDENTITY_NAMESPACE, MEMBERS, &members)?)
     }
 
-    /// Compares a list with those that are accepted.
+    /// Checks that the list has the sealed members, or the accepted next ones.
     fn compare_members(&self, cluster: &Cluster) -> Result<(), KeystoreError> {
         let is_next = |next: &SealedMembers| next.compare(cluster).is_ok();
         if self.next_members.as_ref().is_some_and(is_next) {
             return Ok(());
         }
+
         self.members.compare(cluster).map_err(|mismatch| {
             let listed = || cluster.members().keys();
-            // The same cluster: members have joined or left between the two.
+            // The same hash with different IDs means the same cluster, in which members have joined
+            // or left. That case gets its own advice below.
             if self.members.hash != cluster.members_hash() || listed().eq(self.members.pins.keys())
             {
-                return self.differs(&mismatch);
+                return self.mismatch_error(&mismatch);
             }
-            KeystoreError::Unfit(format!(
+
+            KeystoreError::Invalid(format!(
                 "{} is for {}, but cluster.toml lists {}. If cluster.toml is outdated, copy it \
                  from another cosigner. If keys/ was restored from a backup, restore cluster.toml \
                  from the same backup, then repeat the later membership changes here with \
@@ -140,9 +163,13 @@ impl Keystore {
         })
     }
 
-    /// Puts one more chain's share beside the others, sealed to this list, in the place of another share of the same
-    /// key. That of another key is kept: it may be all that is left of it, and serves again with a list that names it.
-    /// Fails if the members are not the sealed ones, if the share is not this member's in the list, or if the disk refuses.
+    /// Stores a chain's share, sealed to this list, and replaces any share of the same key.
+    ///
+    /// A share of a different key is kept, because it may be the last copy. It is used again with a
+    /// list that names its key.
+    ///
+    /// Fails if the members do not match the seal, if the share does not belong to this cosigner in
+    /// the list, or on a disk error.
     pub fn add(
         &self,
         cluster: &Cluster,
@@ -150,39 +177,49 @@ impl Keystore {
         share: &KeyShare,
     ) -> Result<(), KeystoreError> {
         self.compare_members(cluster)?;
-        self.records.commit(self.put_present(cluster, chain, share)?)
+        self.records.commit(self.put_current(cluster, chain, share)?)
     }
 
-    fn put_present(
+    fn put_current(
         &self,
         cluster: &Cluster,
         chain: &ChainId,
         share: &KeyShare,
     ) -> Result<Batch, KeystoreError> {
         let name = chain.as_str().as_bytes();
-        let sealed = sealed(self.me(), cluster, chain, share)?;
+        let sealed = seal_checked(self.me(), cluster, chain, share)?;
         let mut batch = self.records.put(Batch::new(), SHARES, name, &sealed)?;
-        if let Some(former) = self.records.get(SHARES, name)? {
-            let key = self.decoded(&former)?.public_key;
+
+        if let Some(previous) = self.records.get(SHARES, name)? {
+            let key = self.decode_share(&previous)?.public_key;
             if key != cluster_key(cluster, chain)?.public_key {
-                batch = self.records.put(batch, FORMER, &former_name(chain, &key), &former)?;
+                batch = self.records.put(
+                    batch,
+                    PREVIOUS_KEYS,
+                    &previous_key_name(chain, &key),
+                    &previous,
+                )?;
             }
         }
         Ok(batch)
     }
 
-    /// Opens `keys/` that is not encrypted.
-    /// Fails if it is missing, damaged, encrypted, in use or readable by others.
+    /// Opens an unencrypted `keys/`.
+    ///
+    /// Fails if it is missing, damaged, encrypted, in use or readable by other users.
     pub fn open(path: &Path) -> Result<Self, KeystoreError> {
         StoredKeys::open(path)?.read(None)
     }
 
     fn read(path: &Path, records: Records) -> Result<Self, KeystoreError> {
         let what = "the sealed member list";
-        let members = records.get(NODE, MEMBERS)?.ok_or_else(|| lost(path, what, "missing"))?;
-        let decoded =
-            |bytes: &[u8]| SealedMembers::decode(bytes).ok_or_else(|| lost(path, what, "damaged"));
-        let next_members = records.get(NODE, NEXT_MEMBERS)?;
+        let members = records
+            .get(IDENTITY_NAMESPACE, MEMBERS)?
+            .ok_or_else(|| corruption_error(path, what, "missing"))?;
+        let decoded = |bytes: &[u8]| {
+            SealedMembers::decode(bytes).ok_or_else(|| corruption_error(path, what, "damaged"))
+        };
+        let next_members = records.get(IDENTITY_NAMESPACE, NEXT_MEMBERS)?;
         let next_members = next_members.map(|next| decoded(&next)).transpose()?;
         let members = decoded(&members)?;
         Ok(Self { path: path.to_owned(), members, next_members, records })
@@ -192,14 +229,15 @@ impl Keystore {
         self.members.me
     }
 
-    /// This node's identity: opaque secret bytes, which `protocol` made.
+    /// This cosigner's identity: the TLS certificate and private key with which it authenticates to
+    /// its peers. The `protocol` module encodes them, and the keystore treats them as opaque bytes.
     pub fn identity(&self) -> Result<Zeroizing<Vec<u8>>, KeystoreError> {
-        let bytes = self.records.get(NODE, IDENTITY)?;
-        bytes.ok_or_else(|| lost(&self.path, "this cosigner's identity", "missing"))
+        let bytes = self.records.get(IDENTITY_NAMESPACE, IDENTITY)?;
+        bytes.ok_or_else(|| corruption_error(&self.path, "this cosigner's identity", "missing"))
     }
 
-    /// The shares of these chains, after comparing members and keys with what was sealed.
-    /// The error names what differs.
+    /// Returns the shares of these chains, after comparing the members and keys with the seal. The
+    /// error names the difference.
     pub fn keys<'c>(
         &self,
         cluster: &Cluster,
@@ -208,7 +246,7 @@ impl Keystore {
         self.compare_members(cluster)?;
         let mut keys = BTreeMap::new();
         for chain in chains {
-            keys.insert(chain.clone(), self.held(cluster, chain)?);
+            keys.insert(chain.clone(), self.checked_share(cluster, chain)?);
         }
         Ok(keys)
     }
@@ -217,25 +255,25 @@ impl Keystore {
         Ok(self.records.get(SHARES, chain.as_str().as_bytes())?.is_some())
     }
 
-    /// The share of this chain's present key, as it was sealed. Without a member list to compare it
-    /// with, it must not sign.
-    pub fn present_share(&self, chain: &ChainId) -> Result<Option<HeldShare>, KeystoreError> {
+    /// The share of this chain's current key, as sealed. It has not been compared with a member
+    /// list, so it must not be used to sign.
+    pub fn current_share(&self, chain: &ChainId) -> Result<Option<HeldShare>, KeystoreError> {
         self.share_at(SHARES, chain.as_str().as_bytes())
     }
 
-    /// The latest generation of this very key of which there is, or was, a share for the chain.
+    /// The latest generation of this key for which the chain has or had a share.
     pub fn latest_generation(
         &self,
         chain: &ChainId,
         key: &PublicKey,
     ) -> Result<Option<u32>, KeystoreError> {
-        let beside = self.all_generations(chain)?.into_iter().map(|held| held.key);
-        let beside = beside.filter(|held| held.public_key == *key).map(|held| held.generation);
-        Ok(beside.chain(self.last_in_force(chain, key)?).max())
+        let stored = self.all_generations(chain)?.into_iter().map(|held| held.key);
+        let stored = stored.filter(|held| held.public_key == *key).map(|held| held.generation);
+        Ok(stored.chain(self.last_active_generation(chain, key)?).max())
     }
 
-    /// The generation of the share of this very key that was last in force for the chain.
-    pub fn last_in_force(
+    /// The generation of this key that was last active for the chain.
+    pub fn last_active_generation(
         &self,
         chain: &ChainId,
         key: &PublicKey,
@@ -246,19 +284,24 @@ impl Keystore {
             .map(|held| held.generation))
     }
 
-    /// Whether there is, or was, a share of this very key for the chain.
+    /// Whether the chain has or had a share of this key.
     pub fn knows(&self, chain: &ChainId, key: &PublicKey) -> Result<bool, KeystoreError> {
         Ok(self.latest_generation(chain, key)?.is_some())
     }
 
-    fn held(&self, cluster: &Cluster, chain: &ChainId) -> Result<HeldShare, KeystoreError> {
+    /// The share of the key that `cluster` lists for the chain, checked against the seal.
+    fn checked_share(
+        &self,
+        cluster: &Cluster,
+        chain: &ChainId,
+    ) -> Result<HeldShare, KeystoreError> {
         let key = cluster_key(cluster, chain)?;
-        let held = match self.of_generation(cluster, chain)? {
+        let held = match self.generation_share(cluster, chain)? {
             Some(held) => Some(held),
             None => self.share_of(chain, &key.public_key)?,
         };
         let held = held.ok_or_else(|| {
-            KeystoreError::Unfit(format!(
+            KeystoreError::Invalid(format!(
                 "{}: no share of the key of chain {chain}. If this cosigner has been removed from \
                  the cluster, never start it again, and destroy its home directory. Otherwise, \
                  remove that [[chain]] from cosigner.toml, or use the home directory that \
@@ -266,8 +309,9 @@ impl Keystore {
                 self.path.display()
             ))
         })?;
+
         if held.public_key == key.public_key && held.generation < key.generation {
-            return Err(KeystoreError::Unfit(format!(
+            return Err(KeystoreError::Invalid(format!(
                 "{}: the share of chain {chain} predates a reshare (share generation {}, but \
                  cluster.toml has {}), so it does not match the other cosigners' shares. Restore \
                  keys/ from a newer backup. If you have none, restore the cluster.toml that \
@@ -278,35 +322,37 @@ impl Keystore {
                 key.generation
             )));
         }
-        held.compare(cluster, key).map_err(|mismatch| self.differs(&mismatch))?;
+
+        held.compare(cluster, key).map_err(|mismatch| self.mismatch_error(&mismatch))?;
         check_share(chain, self.me(), &held.share, key)?;
         Ok(held)
     }
 
-    /// The chain's present share; in its place that of a former key, if the present one is of another.
+    /// The chain's share of `key`, whether that is its current or a previous key. Falls back to the
+    /// current share if there is none.
     fn share_of(
         &self,
         chain: &ChainId,
         key: &PublicKey,
     ) -> Result<Option<HeldShare>, KeystoreError> {
-        let present = self.present_share(chain)?;
-        if present.as_ref().is_some_and(|held| held.public_key == *key) {
-            return Ok(present);
+        let current = self.current_share(chain)?;
+        if current.as_ref().is_some_and(|held| held.public_key == *key) {
+            return Ok(current);
         }
-        Ok(self.share_at(FORMER, &former_name(chain, key))?.or(present))
+        Ok(self.share_at(PREVIOUS_KEYS, &previous_key_name(chain, key))?.or(current))
     }
 
     fn share_at(&self, namespace: &str, name: &[u8]) -> Result<Option<HeldShare>, KeystoreError> {
         let sealed = self.records.get(namespace, name)?;
-        sealed.map(|sealed| self.decoded(&sealed)).transpose()
+        sealed.map(|sealed| self.decode_share(&sealed)).transpose()
     }
 
-    fn decoded(&self, sealed: &[u8]) -> Result<HeldShare, KeystoreError> {
-        HeldShare::decode(sealed).ok_or_else(|| lost(&self.path, "a share", "damaged"))
+    fn decode_share(&self, sealed: &[u8]) -> Result<HeldShare, KeystoreError> {
+        HeldShare::decode(sealed).ok_or_else(|| corruption_error(&self.path, "a share", "damaged"))
     }
 
-    fn differs(&self, mismatch: &str) -> KeystoreError {
-        KeystoreError::Unfit(format!(
+    fn mismatch_error(&self, mismatch: &str) -> KeystoreError {
+        KeystoreError::Invalid(format!(
             "cluster.toml does not match the member list sealed in {}: {mismatch}. Compare it with \
              cluster.toml from another cosigner. Only addresses may be edited manually",
             self.path.display()
@@ -314,12 +360,12 @@ impl Keystore {
     }
 }
 
-/// No chain id has a zero byte.
-fn former_name(chain: &ChainId, key: &PublicKey) -> Vec<u8> {
+/// The zero byte is an unambiguous separator, because no chain ID contains one.
+fn previous_key_name(chain: &ChainId, key: &PublicKey) -> Vec<u8> {
     [chain.as_str().as_bytes(), &[0], key.id().as_bytes()].concat()
 }
 
-fn sealed(
+fn seal_checked(
     me: MemberId,
     cluster: &Cluster,
     chain: &ChainId,
@@ -331,7 +377,7 @@ fn sealed(
     Ok(sealed)
 }
 
-/// The share times the base point is this member's public share, or it is another member's share.
+/// Checks that the share times the base point is this cosigner's verifying share.
 fn check_share(
     chain: &ChainId,
     me: MemberId,
@@ -342,13 +388,14 @@ fn check_share(
     if key.verifying_shares.get(&me) == Some(public) {
         return Ok(());
     }
+
     let other = key.verifying_shares.iter().find(|(_, theirs)| *theirs == public);
-    let whose = other.map_or_else(
+    let owner = other.map_or_else(
         || " or to any other cosigner in cluster.toml".to_owned(),
         |(member, _)| format!(" but to cosigner {member}"),
     );
-    Err(KeystoreError::Unfit(format!(
-        "the share of chain {chain} in keys/ does not belong to cosigner {me}{whose}. Restore this \
+    Err(KeystoreError::Invalid(format!(
+        "the share of chain {chain} in keys/ does not belong to cosigner {me}{owner}. Restore this \
          cosigner's own keys/"
     )))
 }
@@ -358,16 +405,16 @@ fn cluster_key<'c>(cluster: &'c Cluster, chain: &ChainId) -> Result<&'c ClusterK
 }
 
 fn not_in_cluster(chain: &ChainId) -> KeystoreError {
-    KeystoreError::Unfit(format!(
+    KeystoreError::Invalid(format!(
         "cluster.toml has no [[key]] with a threshold for chain {chain}. Copy the file from \
          another cosigner"
     ))
 }
 
-/// Something in `keys/` is missing or damaged.
-fn lost(path: &Path, what: &str, how: &str) -> KeystoreError {
+/// The error for a missing or damaged record in `keys/`.
+fn corruption_error(path: &Path, what: &str, how: &str) -> KeystoreError {
     let path = path.display();
-    KeystoreError::Unfit(format!(
+    KeystoreError::Invalid(format!(
         "{path}: {what} is {how}. Restore keys/ (never state/) from a backup; see docs/backups.md"
     ))
 }
@@ -385,13 +432,13 @@ impl std::fmt::Debug for HeldShare {
 #[cfg(test)]
 mod tests;
 
-/// Why `keys/` was not made, or nothing in it may be used. All but [`KeystoreError::Secret`] are about safety: exit
-/// code 3.
+/// Why `keys/` was not created or must not be used. All variants except [`KeystoreError::Secret`]
+/// concern safety, and lead to exit code 3.
 #[derive(Debug, thiserror::Error)]
 pub enum KeystoreError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("{path}: {source}{}", restore(source), path = path.display())]
+    #[error("{path}: {source}{}", restore_advice(source), path = path.display())]
     Open { path: PathBuf, source: StoreError },
     #[error(
         "{path} is encrypted with a different secret. Provide the correct secret; the shares \
@@ -399,15 +446,15 @@ pub enum KeystoreError {
          --old-secret …`", path = .0.display()
     )]
     WrongSecret(PathBuf),
-    /// A secret that cannot be used: it is too short, say.
+    /// The secret is unusable, for example because it is too short.
     #[error("{0}")]
     Secret(String),
-    /// Something in it is missing or damaged, or does not belong to this member or member list.
+    /// A record is missing or damaged, or does not belong to this cosigner or member list.
     #[error("{0}")]
-    Unfit(String),
+    Invalid(String),
 }
 
-const fn restore(source: &StoreError) -> &'static str {
+const fn restore_advice(source: &StoreError) -> &'static str {
     match source {
         StoreError::InUse { .. }
         | StoreError::LooseMode { .. }

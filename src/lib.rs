@@ -1,21 +1,23 @@
-//! `cosigner`, a threshold remote signer for CometBFT validators: the program, and four modules for others.
+//! `cosigner` is a threshold remote signer for CometBFT validators. This crate contains the
+//! program, and four modules that other projects can use:
 //!
-//! - [`types`]: chains, heights, members, thresholds, keys, checked when they are made.
-//! - [`privval`]: a validator's messages, and the bytes that are signed for them.
-//! - [`frost`]: RFC 9591 for Ed25519, pure.
-//! - [`watermark`]: the double-sign rule, and the file that remembers what was signed.
+//! - [`types`]: chains, heights, members, thresholds and keys, validated on construction.
+//! - [`privval`]: a node's messages, and their sign bytes.
+//! - [`frost`]: RFC 9591 for Ed25519, without I/O.
+//! - [`watermark`]: the double-sign rule, and the file that records what was signed.
 //!
-//! Each has a program in `examples/`. What stands here stays as it is within a minor version; the other modules are
-//! the program's own, and may change at any time.
+//! Each has a program in `examples/`. These four modules are stable within a minor version. The
+//! other modules are internal, and may change at any time.
 //!
-//! A signature travels through the modules in this order: `validator` receives the request, `privval`
-//! turns it into checked fields, `signing` coordinates it, `watermark` rules on it at every member,
-//! `frost` makes the shares, `peer` carries them. `node` puts the modules together.
+//! A signature travels through the modules in this order: `validator` receives the request,
+//! `privval` parses it into validated fields, `signing` coordinates it, `watermark` applies the
+//! double-sign rule on every cosigner, `frost` creates the signature shares, and `peer` carries
+//! them. `node` connects the modules.
 
-// They panic where nobody reads any more, and wait for whoever reads slowly.
+// `println!` panics on a closed pipe and blocks on a full one.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
-// Only `watermark::transition` changes the state of a key, and only `rollback` opens a watermark for
-// writing; see clippy.toml.
+// Only `watermark::transition` changes the state of a key, and only `rollback` opens a watermark
+// for writing. See clippy.toml.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod privval;
@@ -72,6 +74,6 @@ pub mod validator;
 #[doc(hidden)]
 pub mod wire_text;
 
-/// Helpers of `tests/support` name this crate as the tests there do.
+/// The helpers in `tests/support` refer to this crate as `cosigner`, also in unit tests.
 #[cfg(test)]
 extern crate self as cosigner;

@@ -1,69 +1,45 @@
 //! The composition root: the only module that joins sockets, files, clocks and threads.
 //!
-//! A node has two runtimes. The *signing* runtime has a thread of its own: it runs the validators'
-//! connections, the links to the other members and the [`crate::signing::Engine`]. The background
-//! runtime runs Raft, the health endpoints, the gRPC service and the signal handlers; a signature
-//! never waits for it.
+//! A cosigner has two runtimes. The *signing* runtime has its own thread. It runs the node
+//! connections, the links to peers and the [`crate::signing::Engine`]. The *background* runtime
+//! runs Raft, the health endpoints, the gRPC service and the signal handlers. A signature never
+//! waits for it.
 //!
 //! Blocking work has threads of its own: one for incarnations and boot records (I8), one for each
 //! watermark file, one for each whole key (of a chain or of the gRPC service) and one for long
 //! computations. Nothing here decides what is signed.
+//!
+//! The parts are layered, and each uses only those before it: `runtime` (threads), `control` (the
+//! protocol of commands), `chain_check`, `lifecycle`, `shares`, `key_state`, `membership`, `status`,
+//! `server`, and `start`, which puts them together. `tests/project/layers.rs` checks the order.
 
-mod background;
-mod backups;
-mod begin_keeper;
-mod certificate_keeper;
-mod chain_actions;
 mod chain_check;
 mod chains;
-mod change_keeper;
 mod clock;
-mod command_channels;
-mod compute;
-mod control_socket;
-mod cutover_watch;
-mod deferred_work;
-mod drain;
-mod engine_thread;
+mod control;
 mod error;
-mod event;
-mod explainer;
-mod incarnation_keeper;
-mod kept_history;
-mod key_shares;
-mod key_threads;
+mod keepers;
+mod key_state;
+mod lifecycle;
 mod listen;
-mod member_keeper;
-mod observer;
-mod present;
-mod raft_transport;
-mod reload;
+mod membership;
+mod runtime;
+mod server;
 mod service;
-mod share_answers;
-mod share_calls;
-mod share_maker;
+mod shares;
 mod signals;
-mod signing_thread;
 mod start;
-mod status_source;
-mod steps;
-mod systemd;
-mod unserved_key;
-mod writers;
+mod status;
 
-pub use backups::{BackupRecord, ask_statuses, changes_since_backup, inventory_of};
-pub use begin_keeper::{BeginRequest, Beginning, Withdrawal};
-pub use chain_actions::{ChainReply, ChainRequest};
-pub use chain_check::{KeyReport, KeyReports, ResumeRequest};
-pub use change_keeper::{
-    ChangeRequest, Welcome, ask_for_welcomes, check_change, list_for, roster_of,
+pub use crate::custody::Shard;
+pub use control::{
+    ActivationProgress, BeginRequest, CertificateChange, ChainReply, ChainRequest, ChangeRequest,
+    ControlCall, ControlReply, ControlRequest, CreatedShares, CutoverRpc, KeyReport, KeyReports,
+    LeaderAddress, Reload, ResumeRequest, Withdrawal, ask_cosigner,
 };
-pub use control_socket::line::CertificateChange;
-pub use control_socket::{
-    ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, Shard, ask_node,
-};
-pub use cutover_watch::CutoverRpc;
 pub use error::NodeError;
-pub use reload::{Origin, Reload, try_keys};
+pub use lifecycle::reload::{Origin, try_keys};
+pub use membership::changes::{Welcome, ask_for_welcomes, check_change, list_for, roster_of};
 pub use signals::survive_hangup;
 pub use start::run;
+pub use status::backups::{BackupRecord, ask_statuses, changes_since_backup, inventory_of};

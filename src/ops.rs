@@ -1,4 +1,4 @@
-//! The live page, health, status, metrics and log lines for operators.
+//! The status page, health checks, status, metrics and logs for operators.
 //!
 //! Nothing here decides what is signed. The `node` module supplies the data.
 
@@ -10,6 +10,7 @@ mod line;
 mod live;
 mod log;
 mod log_queue;
+mod log_targets;
 mod metrics;
 mod overview;
 mod page;
@@ -20,23 +21,23 @@ mod status;
 mod view;
 
 pub use durations::{Durations, SharedDurations};
-pub use findings::{Timeline, judge, refusal_status};
+pub use findings::{Timeline, evaluate, refusal_status};
 pub use inventory::{Inventory, InventoryChanges, KeyVersion};
 pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
-pub use log_queue::write_last;
+pub use log_queue::write_exit_message;
 pub use metrics::{Metric, Sample, descriptions};
-pub use request_stats::{Answered, RequestStats};
+pub use request_stats::{RequestStats, RequestSummary};
 pub use server::serve;
 pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
-    ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, Counts, Finding, GET_KEY,
-    KeyFaultStatus, LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus,
-    MissingStatus, PendingAction, RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus,
+    ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, Counts, Finding, KeyFaultStatus,
+    LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus, MissingStatus,
+    NO_KEY_REMEDY, PendingAction, RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus,
     ServiceCounts, ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 
-/// The version of this program. Between two releases it names the commit.
+/// The version of this binary. For a build between two releases, it includes the commit.
 pub const VERSION: &str = env!("COSIGNER_VERSION");

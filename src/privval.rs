@@ -1,5 +1,5 @@
-//! The validator's protocol. Messages and sign bytes are those of `cosigner-core`; here are the transports that carry them:
-//! framing, SecretConnection, noise.
+//! CometBFT's remote signer protocol (privval). The messages and sign bytes come from
+//! `cosigner-core`. This module adds the transports: framing, SecretConnection and Noise.
 
 mod framing;
 pub mod noise;
@@ -10,7 +10,7 @@ pub mod secret_connection;
 pub use cosigner_core::privval::*;
 pub use framing::{FramingError, MAX_REQUEST_BYTES, MessageReader, write_message};
 
-/// Puts the length in front of a message.
+/// Prefixes a message with its length.
 #[cfg(test)]
 fn delimited(body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -1,5 +1,5 @@
-//! The messages between cosigners: requests for shares and approvals, their answers, and the identity
-//! of the sender. This module uses no sockets.
+//! The messages between cosigners: requests for shares and approvals, their answers, and the
+//! identity of the sender. This module uses no sockets.
 
 mod certificates;
 mod identity;
@@ -20,7 +20,7 @@ pub use signed_incarnation::{
     MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError, UncheckedIncarnation,
 };
 
-/// Version of the protocol between members. Members of different versions do not connect.
+/// The version of the peer protocol. Cosigners with different versions do not connect.
 pub const PROTOCOL: u32 = 4;
 
 /// Every failure, for tests that encode and decode them all.

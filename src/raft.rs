@@ -1,8 +1,8 @@
-//! A narrow module around openraft: it elects a leader, and replicates the newest signatures to
-//! every member.
+//! A thin wrapper around openraft that elects a leader and replicates the newest signatures to
+//! every cosigner.
 //!
 //! No signature waits for Raft, and nothing read from Raft may deny one. The double-sign rule holds
-//! whatever Raft does: two leaders, a lost entry or a wrong one cost time, not safety.
+//! regardless of Raft: two leaders, a lost entry or a wrong entry can only delay a signature.
 
 #![expect(clippy::result_large_err, reason = "openraft's traits ask for its own storage error")]
 
@@ -29,7 +29,7 @@ pub use handle::{FIRST_GENERATION, Raft};
 pub use id::{RaftId, RaftIdError, create_state, raft_generation_of};
 pub use leadership::{Leadership, RaftStatus, Role};
 pub use network::{Transport, TransportError};
-pub use offline::{forget_in, settled_in};
-pub use settled::{Settled, SettledError};
-use signatures::Signatures;
+pub use offline::{read_settled_signatures, remove_settled_signatures};
+pub use settled::{SettledError, SettledSignature};
+use signatures::SignatureBatch;
 pub use timing::Timing;

@@ -1,7 +1,7 @@
 //! Detects a disk that was rolled back (I8), and is the only source of writable watermark files.
 //!
-//! Every write raises the counts by which a rollback is recognised. So a start and a command take
-//! the same steps in the same order:
+//! Every write raises the counts that reveal a rollback, so a write could hide one. A start and a
+//! command therefore take the same steps in the same order:
 //!
 //! 1. Read the evidence: the watermark files, the boot records, and what earlier verdicts recorded.
 //! 2. Let `cosigner_core::state_current` reach the [`Verdict`].
@@ -11,8 +11,8 @@
 //! A start gets its [`Watermarks`] from [`MemberStart`] or [`start_standalone`], and a command
 //! writes through [`StoppedDisk`]. `clippy.toml` forbids opening a watermark for writing elsewhere.
 //!
-//! The limits are in `docs/restarts.md`. A snapshot that includes memory is not noticed, and neither
-//! is a standalone signer's disk that is restored across a reboot.
+//! The limits are in `docs/restarts.md`. A restored snapshot that includes memory is not detected,
+//! and neither is a standalone signer's disk that is restored across a reboot.
 
 mod boot_record_writer;
 mod command;
@@ -38,7 +38,7 @@ use crate::types::UnixMillis;
 pub use boot_record_writer::BootRecordWriter;
 pub use command::StoppedDisk;
 pub use cosigner_core::state_current::Verdict;
-pub use error::{KeepError, RollbackError};
+pub use error::{PersistError, RollbackError};
 pub use history::history_of;
 #[cfg(test)]
 pub(crate) use member_start::tests::membership;
@@ -59,7 +59,7 @@ pub struct OpenDisk {
     /// The watermarks of chains that are not in the settings.
     pub unconfigured_chains: Vec<UnconfiguredChain>,
     pub boot_record: BootRecordWriter,
-    /// Note these on the disk once the boot record has begun.
+    /// Call [`BootRecordPlaces::save`] once the boot record has been written.
     pub places: BootRecordPlaces,
 }
 

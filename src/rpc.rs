@@ -1,7 +1,7 @@
 //! Reads a chain through the RPC of its CometBFT nodes.
 //!
-//! Nothing that a node says lets anything be signed. Its claims can refuse a command or hold back one
-//! height, and only a signature that verifies can suspend a key.
+//! No response from a node can cause anything to be signed. A node's claims can make a command fail
+//! or hold back one height, but only a verified signature can suspend a key.
 
 mod answers;
 mod client;
@@ -14,7 +14,7 @@ mod url;
 
 pub use answers::{Commit, NodeStatus, UnverifiedVote};
 pub use client::{RpcClient, RpcError};
-pub use comparison::{Compared, Comparison};
+pub use comparison::{Comparison, ComparisonStep};
 pub use http::{LocalError, block_on, get_local};
 pub use reader::{ChainReader, LaterVote, Node, Search, most_current};
 pub use url::{RpcUrl, RpcUrls};

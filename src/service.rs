@@ -1,9 +1,9 @@
 //! The gRPC service `cosmos.kms.signerservice`, which signs with keys that no chain uses.
 //!
-//! Each key has a thread of its own, which checks that no chain uses the key, and on which its
-//! calls block. Callers are known by their certificates; on loopback every process of the machine
-//! may call. Each call checks which keys its caller may use. Only this service listens here, and a
-//! validator's signature never waits for it.
+//! Each key has its own thread, which checks that no chain uses the key and makes the blocking
+//! calls to its backend. Callers are identified by their certificates. Without TLS, the service
+//! runs on loopback only, and any local process may call it. Every call checks whether its caller
+//! may use the key. The service has its own listener, and consensus signing never waits for it.
 //!
 //! - `callers`: the permitted callers of a key.
 //! - `worker`: the thread of one key.
@@ -19,16 +19,16 @@ mod rpc;
 mod tls;
 mod worker;
 
-pub use accept::{Serving, serve};
+pub use accept::{ServerSetup, serve};
 pub use callers::{Callers, CallersError};
-pub use directory::{Directory, KeyFacts, KeyStatus, Trouble};
+pub use directory::{Directory, KeyProblem, KeyStatus, ServiceKeyInfo};
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use proto::{GetKeyRequest, SignRequest, payload::Kind};
 pub use tls::{Identity, IdentityError};
-pub use worker::{Open, Opened, Worker};
+pub use worker::{KeySetup, OpenKeyFn, Worker};
 
-/// Longest payload, in bytes: the greatest length of a vote extension.
+/// The maximum payload size, which equals the maximum size of a vote extension.
 pub const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 
 /// Generated from `proto/signerservice.proto`; its documentation is there.

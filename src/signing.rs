@@ -1,16 +1,19 @@
-//! How one signature is made: the coordinator asks, participants give shares, an [`Engine`] joins them.
+//! The signing engine. A coordinator requests signature shares, participants release them, and an
+//! [`Engine`] connects both roles within one cosigner.
 //!
 //! Everything in this module is a state machine without sockets, clocks or disks. Time and
 //! randomness are inputs; writes and messages are effects that the composition root carries out. A
 //! test can therefore run a whole cluster in one thread and repeat the run exactly: collections are
 //! iterated in a fixed order, never in the order of a hash.
 //!
-//! - [`Participant`]: the member's side, in `cosigner-core`. Rule, watermark, nonces, shares.
-//! - [`coordinator`](Coordinator): the leader's side. It orders requests, chooses signing sets and
-//!   aggregates shares. For a whole key it collects approvals.
-//! - `raw`: signatures over raw bytes that cannot be a vote. They take a path of their own.
-//! - `requests`: a validator's request until it is answered, and which member coordinates it.
-//! - [`Engine`]: one node's participant and coordinator, and the messages between them and others.
+//! - [`Participant`]: the signer's role, in `cosigner-core`. It applies the double-sign rule, and
+//!   owns the watermark, the nonces and the shares.
+//! - [`coordinator`](Coordinator): the leader's role. It orders requests, chooses signing sets and
+//!   aggregates shares. For a whole key it collects approvals. Raw bytes, which cannot be a vote,
+//!   take a separate path through it.
+//! - `requests`: tracks a node's request until it is answered, and chooses its coordinator.
+//! - `recovery`: the messages and writes of state recovery (I8).
+//! - [`Engine`]: one cosigner's participant and coordinator, and their messages to and from peers.
 
 mod coordinator;
 mod engine;
@@ -26,7 +29,7 @@ pub use crate::protocol::{Misbehaviour, Verdict};
 pub use coordinator::raw_session::{RawReply, RawRequestTrace, RawVerdict};
 pub use coordinator::{Coordinator, Origin};
 pub use cosigner_core::key::{ChainKey, ChainKeyError, WholeKeyInfo};
-pub use cosigner_core::participant::{Participant, Starting};
+pub use cosigner_core::participant::{InitialChainState, Participant};
 pub use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 pub use cosigner_core::state_current::{DiskAtStart, Holders, Start, StateCurrent};
 pub use engine::{

@@ -1,8 +1,11 @@
-//! sled behind one module that is durable.
+//! A durable key-value store on top of sled.
 //!
-//! sled's own `flush` reaches the kernel, not the drive: in a power cut it loses acknowledged writes.
-//! So every commit here is one atomic sled batch, then `flush`, then `fdatasync` on the database file,
-//! by one writer thread that nobody bypasses. No type of sled leaves this module.
+//! sled's own `flush` reaches the kernel but not the drive, so a power cut can lose acknowledged
+//! writes. Every commit here is therefore one atomic sled batch, then `flush`, then `fdatasync` on
+//! the database file. A single writer thread performs all commits, and no sled type leaves this
+//! module.
+//!
+//! Durability depends on a drive that honours `fdatasync`.
 
 mod batch;
 mod directory;
@@ -26,47 +29,47 @@ use writer::Writer;
 pub use batch::Batch;
 pub use record::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
-/// Memory that sled may fill with pages.
+/// The size of sled's page cache.
 const CACHE_BYTES: u64 = 16 << 20;
-/// sled moves a tree node larger than a quarter of this into a file that it never syncs, and a
-/// node holds up to 20 values: with [`MAX_VALUE_BYTES`] each they stay below that quarter.
+/// sled moves a tree node that is larger than a quarter of a segment into a file that it never
+/// syncs. A node holds up to 20 values, and 20 values of [`MAX_VALUE_BYTES`] stay below that limit.
 const SEGMENT_BYTES: usize = 2 << 20;
-/// How long a lock that is still held is waited for. sled's background threads keep the file open a
-/// moment longer than the database that used it.
-const LOCK_PATIENCE: Duration = Duration::from_millis(500);
-/// Pause between two attempts to get the lock.
-const LOCK_RETRY: Duration = Duration::from_millis(10);
+/// How long to wait for the database lock. sled's background threads keep the file open for a
+/// moment after the database is dropped.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const FORMAT_NAMESPACE: &str = "store";
 const FORMAT_KEY: &[u8] = b"format";
 const FORMAT: &[u8] = b"cosigner store 1";
 
 pub type Entry = (Vec<u8>, Vec<u8>);
 
-/// Makes durable what was written to the file. A parameter so that tests can be the drive.
+/// Makes the writes to a file durable. It is a parameter so that tests can simulate the drive.
 pub(crate) type SyncFile = Box<dyn FnMut(&File) -> io::Result<()> + Send>;
 
-/// A durable, ordered key-value store in a directory of its own. Clones share it; the last one to be
-/// dropped waits for writes that are still queued.
+/// A durable, ordered key-value store in its own directory. Clones share the store, and dropping
+/// the last clone waits for the queued writes.
 #[derive(Clone)]
 pub struct Store {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    // Dropped, and joined, before the database handle.
+    // Declared first, so that the thread is joined before the database handle is dropped.
     writer: Writer,
     db: Db,
 }
 
 impl Store {
-    /// Makes an empty store in a directory that does not exist yet, or is empty.
-    /// Fails if the directory holds anything, or the disk refuses.
+    /// Creates an empty store in a directory that is empty or does not exist yet. Fails if the
+    /// directory contains anything, or on an I/O error.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
         Self::create_with(path, Box::new(File::sync_data))
     }
 
-    /// Opens a store that was made before. Never makes one: a store that is missing is damage (I2).
-    /// Fails if it is missing, readable by others, in use, damaged, or the disk refuses.
+    /// Opens an existing store. Never creates one, because a missing store means that state was
+    /// lost (I2). Fails if the store is missing, readable by other users, in use or damaged, or on
+    /// an I/O error.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::open_with(path, Box::new(File::sync_data))
     }
@@ -77,23 +80,25 @@ impl Store {
         store.commit_blocking(Batch::new().put(FORMAT_NAMESPACE, FORMAT_KEY, FORMAT))?;
         drop(store);
         directory::sync_new(path)?;
-        // A database that was opened once is in a better state than a new one: recovery
-        // preallocates and syncs the file (measured: closes the window of the first writes).
+
+        // Reopen the database, because sled's recovery preallocates and syncs the file.
+        // Measurements show that this protects the first writes to a new database.
         Self::open_with(path, sync)
     }
 
     pub(crate) fn open_with(path: &Path, sync: SyncFile) -> Result<Self, StoreError> {
         directory::check(path)?;
         let store = Self::start(path, sync)?;
+
         match store.get(FORMAT_NAMESPACE, FORMAT_KEY)? {
             Some(format) if format == FORMAT => Ok(store),
-            Some(format) => Err(StoreError::Unfit(format!(
+            Some(format) => Err(StoreError::Invalid(format!(
                 "the database at {} has format {:?}, but this release reads {:?}",
                 path.display(),
                 String::from_utf8_lossy(&format),
                 String::from_utf8_lossy(FORMAT)
             ))),
-            None => Err(StoreError::Unfit(format!(
+            None => Err(StoreError::Invalid(format!(
                 "the database at {} has no format record, so it is damaged or was never fully \
                  created",
                 path.display()
@@ -103,20 +108,24 @@ impl Store {
 
     fn start(path: &Path, sync: SyncFile) -> Result<Self, StoreError> {
         let db = open_db(path)?;
-        // What recovery read may only have been in the page cache of a process that was killed
-        // between write and sync; it is made durable before anyone acts on it.
+
+        // The previous process may have been killed between a write and its sync, so sled may have
+        // recovered data that is only in the page cache. Make it durable before any caller acts on
+        // it.
         db.flush().map_err(|error| StoreError::engine("flush after opening", &error))?;
         let file = directory::open_database_file(path)?;
         file.sync_data()
             .map_err(|source| StoreError::io("sync the database file in", path, source))?;
+
         let writer = Writer::start(db.clone(), file, path, sync)?;
         Ok(Self { shared: Arc::new(Shared { writer, db }) })
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     ///
-    /// A value may be seen a moment before its commit is durable, never before it is atomic.
-    /// Fails with [`StoreError::Unfit`] if the value's checksum does not fit; the first write error after there was one.
+    /// A value may become visible just before its commit is durable, but a partial commit is never
+    /// visible. Fails with [`StoreError::Invalid`] if the value's checksum does not match. After a
+    /// write has failed, every read returns the error of that write.
     pub fn get(&self, namespace: &str, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.shared.writer.poison.check()?;
         let stored_key = record::key(namespace, key)?;
@@ -134,18 +143,21 @@ impl Store {
         self.range(namespace, keys)?.collect()
     }
 
-    pub fn everything(&self) -> Result<Vec<(String, Entry)>, StoreError> {
+    /// Returns every entry with its namespace, except the format record.
+    pub fn all_entries(&self) -> Result<Vec<(String, Entry)>, StoreError> {
         self.shared.writer.poison.check()?;
+
         let mut all = Vec::new();
         for item in self.shared.db.iter() {
             let (stored_key, value) = item.map_err(|error| StoreError::engine("read", &error))?;
             let value = record::open_value(&stored_key, &value)?;
             let (namespace, key) = record::split(&stored_key)?;
-            // Every store has its own.
+            // Every store writes its own format record.
             if namespace != FORMAT_NAMESPACE {
                 all.push((namespace, (key, value)));
             }
         }
+
         Ok(all)
     }
 
@@ -161,6 +173,7 @@ impl Store {
         self.shared.writer.poison.check()?;
         let range = record::range(namespace, keys)?;
         let found = (!range.is_empty()).then(|| self.shared.db.range(range));
+
         Ok(found.into_iter().flatten().map(move |item| {
             let (stored_key, value) = item.map_err(|error| StoreError::engine("read", &error))?;
             let value = record::open_value(&stored_key, &value)?;
@@ -168,39 +181,41 @@ impl Store {
         }))
     }
 
-    /// Queues a batch at once, in the order of the calls; the future ends when it is durable.
+    /// Queues a batch immediately, in call order. The future completes when the batch is durable.
     /// Dropping the future does not cancel the write.
-    /// Fails if a key or value is too large (nothing is written then), or the disk refused: then this store is finished, every
-    /// later call fails with the same error.
+    ///
+    /// Fails without writing anything if a key or value is too large. If the write itself fails,
+    /// the store is poisoned, and every later call fails with the same error.
     pub fn commit(
         &self,
         batch: Batch,
     ) -> impl Future<Output = Result<(), StoreError>> + Send + 'static {
-        let (answer, answered) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         let queued = self.shared.writer.submit(
             batch,
             Box::new(move |result| {
-                // The caller may have stopped waiting; the write stands all the same.
-                let _ = answer.send(result);
+                // The caller may have stopped waiting, which does not undo the write.
+                let _ = sender.send(result);
             }),
         );
+
         let poison = self.shared.writer.poison.clone();
         async move {
             queued?;
-            answered.await.unwrap_or_else(|_| Err(poison.first()))
+            receiver.await.unwrap_or_else(|_| Err(poison.first()))
         }
     }
 
-    /// The same for callers outside a runtime: returns when the batch is durable.
+    /// Like [`Self::commit`], for callers outside a runtime. Returns when the batch is durable.
     pub fn commit_blocking(&self, batch: Batch) -> Result<(), StoreError> {
-        let (answer, answered) = std::sync::mpsc::sync_channel(1);
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         self.shared.writer.submit(
             batch,
             Box::new(move |result| {
-                let _ = answer.send(result);
+                let _ = sender.send(result);
             }),
         )?;
-        answered.recv().unwrap_or_else(|_| Err(self.shared.writer.poison.first()))
+        receiver.recv().unwrap_or_else(|_| Err(self.shared.writer.poison.first()))
     }
 }
 
@@ -210,46 +225,47 @@ impl std::fmt::Debug for Store {
     }
 }
 
-/// Opens sled. Only its own lock, held by another process, is waited for.
+/// Opens sled. Retries only while another process holds sled's lock.
 fn open_db(path: &Path) -> Result<Db, StoreError> {
     let config = sled::Config::new()
         .path(path)
         .cache_capacity(CACHE_BYTES)
         .segment_size(SEGMENT_BYTES)
         .flush_every_ms(None);
-    let patience = Instant::now();
+
+    let started = Instant::now();
     loop {
         directory::remove_unfinished(path)?;
         match config.open() {
             Ok(db) => return Ok(db),
-            Err(error) if is_lock(&error) => {
-                if patience.elapsed() >= LOCK_PATIENCE {
+            Err(error) if is_lock_error(&error) => {
+                if started.elapsed() >= LOCK_TIMEOUT {
                     return Err(StoreError::InUse { path: path.to_owned() });
                 }
-                thread::sleep(LOCK_RETRY);
+                thread::sleep(LOCK_RETRY_INTERVAL);
             }
             Err(error) => return Err(StoreError::engine("open", &error)),
         }
     }
 }
 
-/// sled has no error of its own for this (`config.rs`, `try_lock`).
-fn is_lock(error: &sled::Error) -> bool {
+/// sled has no error variant for a held lock (`config.rs`, `try_lock`).
+fn is_lock_error(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(io) if io.to_string().starts_with("could not acquire lock"))
 }
 
 #[cfg(test)]
 mod tests;
 
-/// Why a store could not be made, opened, read or written.
+/// An error in creating, opening, reading or writing a store.
 ///
-/// Clonable, because the first write error is the answer to everything that comes after it.
+/// It is `Clone` because every call after a failed write returns that write's error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// There is no store, or one is in the way; it is unfinished, of another format, or damaged; or a key, a value or a
-    /// namespace has another length than allowed.
+    /// The store is missing, incomplete, damaged or in another format, or the directory for a new
+    /// store is not empty. Also used for a key, value or namespace with an invalid length.
     #[error("{0}")]
-    Unfit(String),
+    Invalid(String),
     #[error(
         "{} has permissions {mode:04o}, but at most 0700 is allowed; run: chmod 700 {}",
         path.display(),
@@ -286,7 +302,8 @@ impl StoreError {
             sled::Error::Io(source) if source.kind() == io::ErrorKind::StorageFull => {
                 Self::Full { doing }
             }
-            // Neither is a word about what is stored: no rights, no more files, a disk that does not answer.
+            // Neither error means that the stored data is damaged. Typical causes are permissions,
+            // the open file limit or an unresponsive disk.
             sled::Error::Io(source) if source.raw_os_error().is_some() => {
                 Self::Refused { doing, error: source.to_string() }
             }

@@ -1,8 +1,8 @@
-//! The connection to a validator: dial, handshake, answer requests, redial.
+//! The connection to a node: dial, handshake, answer requests, redial.
 //!
-//! A validator (the CometBFT process) listens and uses one signer at a time. Every cosigner dials
-//! it; all but one wait in its backlog as hot standbys. Requests on a connection are answered
-//! strictly in order. [`Sign`] decides what is signed.
+//! The node (the CometBFT process, which the settings call `validator`) listens, and uses one
+//! signer at a time. Every cosigner dials it, and all but one wait in its backlog as hot standbys.
+//! Requests on a connection are answered strictly in order. [`Sign`] decides what is signed.
 
 mod address;
 mod connection_log;
@@ -21,13 +21,12 @@ use crate::privval::{Dialect, RawBytes, RawMessage, RawRefused, SignRequest, Vot
 use crate::signing::{RawVerdict, Verdict};
 use crate::types::{ChainId, PublicKey};
 
-/// Answers the requests of validators. Cheap to clone: every connection holds one.
+/// Answers the requests of nodes. It must be cheap to clone, because every connection holds one.
 pub trait Sign: Clone + Send + Sync + 'static {
-    /// The consensus public key of a chain. Keep it in memory: validators ask for it at every
-    /// height.
+    /// The consensus public key of a chain. Keep it in memory: nodes ask for it at every height.
     fn public_key(&self, chain: &str) -> Option<PublicKey>;
 
-    /// The privval dialect of a chain's validators, from the settings.
+    /// The privval dialect of a chain's nodes, from the settings.
     fn dialect(&self, _chain: &ChainId) -> Dialect {
         Dialect::default()
     }
@@ -37,11 +36,11 @@ pub trait Sign: Clone + Send + Sync + 'static {
         VoteEncoding::default()
     }
 
-    /// Reports that a validator's request contradicts this signer's settings; `None` when they
-    /// match again.
-    fn misfit(&self, _chain: &ChainId, _why: Option<String>) {}
+    /// Reports that a node's request contradicts this signer's settings, or `None` when they match
+    /// again.
+    fn misfit(&self, _chain: &ChainId, _reason: Option<String>) {}
 
-    /// Decides on a request. The future is dropped if its validator no longer waits. Dropping it
+    /// Decides on a request. The future is dropped if the node is no longer waiting. Dropping it
     /// must not stop anything that I1 to I5 depend on.
     fn sign(&self, chain: ChainId, request: SignRequest) -> impl Future<Output = Verdict> + Send;
 

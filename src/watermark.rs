@@ -1,5 +1,5 @@
-//! The double-sign rule and the file that records what was signed, which are those of `cosigner-core`, and the state files of other
-//! programs, in and out.
+//! The double-sign rule and the watermark file, re-exported from `cosigner-core`, plus the import
+//! and export of other signers' state files.
 
 mod export;
 mod import;
@@ -11,7 +11,8 @@ pub use import::{Dialect, ImportError, Verify, read_state};
 
 use crate::types::{Hrs, Round, Step};
 
-/// Whether this is a height that an operator has given, as [`Record::floor`] writes it, and not the step of a signature.
+/// Whether `hrs` is a height that an operator has set, as [`Record::floor`] writes it, rather than
+/// the position of a signature.
 pub(crate) fn is_floor(hrs: Hrs) -> bool {
     hrs.round == Round::MAX && hrs.step == Step::Precommit
 }

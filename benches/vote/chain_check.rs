@@ -1,4 +1,5 @@
-//! What the chain check costs a vote, and whether it keeps up with a fast chain behind a slow RPC.
+//! Measures the chain check's cost per vote, and whether it keeps up with a fast chain and a slow
+//! RPC.
 
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -6,9 +7,9 @@ use std::time::Duration;
 
 use crate::row::{Goal, Row, percentile};
 use crate::run::Run;
-use crate::site::{Site, nth};
-use crate::support::asker::Ending;
-use crate::support::cluster::Shape;
+use crate::site::{Site, nth_vote};
+use crate::support::asker::SignOutcome;
+use crate::support::cluster::ClusterSpec;
 use crate::support::rpc::{Chain, SignedVote, serve, set_rpc};
 use crate::support::wait::TIMEOUT;
 
@@ -21,26 +22,26 @@ const SLOW_RPC_BLOCK_INTERVAL: Duration = Duration::from_millis(300);
 /// What was measured on one cluster.
 struct Sample {
     took: Vec<Duration>,
-    /// The most final commits that were waiting to be checked.
+    /// The largest number of final commits that were waiting to be checked.
     backlog: i64,
 }
 
 pub(crate) fn measure(run: &mut Run) {
-    let heights = run.heights_over(4);
-    let usual = sample(None, heights, BLOCK_INTERVAL).took;
-    run.add(Row::of_votes("2-of-3 without rpc, blocks of 50 ms", &usual));
+    let heights = run.scaled_heights(4);
+    let baseline = sample(None, heights, BLOCK_INTERVAL).took;
+    run.add(Row::from_votes("2-of-3 without rpc, blocks of 50 ms", &baseline));
 
     for (name, hangs) in [("the same with rpc", false), ("the same while the RPC hangs", true)] {
         let took = sample(Some(Chain { hangs, ..Chain::default() }), heights, BLOCK_INTERVAL).took;
-        let ratio = percentile(&took, 50) / percentile(&usual, 50);
-        let row = Row::of_votes(name, &took);
+        let ratio = percentile(&took, 50) / percentile(&baseline, 50);
+        let row = Row::from_votes(name, &took);
         run.add(row.figure("p50 / p50 without rpc", ratio, "", Goal::AtMost(1.1)));
     }
 
     let slow = Chain { latency: SLOW_RPC_LATENCY, ..Chain::default() };
     let Sample { took, backlog } =
-        sample(Some(slow), run.heights_over(10), SLOW_RPC_BLOCK_INTERVAL);
-    let row = Row::of_votes("blocks of 0.3 s, an RPC that takes 0.2 s", &took);
+        sample(Some(slow), run.scaled_heights(10), SLOW_RPC_BLOCK_INTERVAL);
+    let row = Row::from_votes("blocks of 0.3 s, an RPC that takes 0.2 s", &took);
     run.add(row.figure("largest backlog", backlog as f64, "blocks", Goal::AtMost(5.0)));
 }
 
@@ -48,7 +49,7 @@ pub(crate) fn measure(run: &mut Run) {
 fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
     let has_rpc = chain.is_some();
     let chain = Arc::new(Mutex::new(chain.unwrap_or_default()));
-    let mut site = Site::start_after(Shape::new(2, 3), |cluster| {
+    let mut site = Site::start_after(ClusterSpec::new(2, 3), |cluster| {
         let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
         cluster.ids().into_iter().filter(|_| has_rpc).for_each(|id| set_rpc(cluster, id, &url));
     });
@@ -58,8 +59,8 @@ fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
     for height in 1..=heights {
         let asker = &mut site.askers[leader - 1];
         let [_, precommit] = [2 * height - 2, 2 * height - 1].map(|number| {
-            let ask = nth(number);
-            let Ending::Signed(signed) = asker.ask(&ask, TIMEOUT) else {
+            let ask = nth_vote(number);
+            let SignOutcome::Signed(signed) = asker.ask(&ask, TIMEOUT) else {
                 panic!("height {height}")
             };
             // The first vote waits for the first check.
@@ -76,5 +77,6 @@ fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
         sample.backlog = sample.backlog.max(height - compared);
         thread::sleep(interval / 2);
     }
+
     sample
 }

@@ -1,4 +1,4 @@
-//! One cluster that signs for many chains, each with its own key and validators.
+//! Sets up one cluster that signs for many chains, each with its own key and nodes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,14 +11,14 @@ use crate::support::cluster::{CHAIN, Cluster, command};
 use crate::support::key;
 use crate::support::node::{Node, content};
 
-/// A chain and its validators.
+/// A chain and its mock nodes.
 pub(crate) struct Chain<const VALIDATORS: usize> {
     id: String,
     pub(crate) key: PublicKey,
     pub(crate) nodes: Option<[Node; VALIDATORS]>,
 }
 
-/// A key for each chain, split among the members as an operator adds one.
+/// Creates the chains, and splits a key for each additional chain as an operator would.
 pub(crate) async fn make_chains<const VALIDATORS: usize>(
     cluster: &Cluster,
     count: usize,
@@ -29,8 +29,9 @@ pub(crate) async fn make_chains<const VALIDATORS: usize>(
         let key = if number == 0 {
             cluster.public_key()
         } else {
-            join(cluster, &id, cluster.directory())
+            add_split_key(cluster, &id, cluster.directory())
         };
+
         let mut nodes = Vec::new();
         for _ in 0..VALIDATORS {
             nodes.push(Node::listen("tcp://127.0.0.1:0", &id).await.unwrap());
@@ -41,9 +42,10 @@ pub(crate) async fn make_chains<const VALIDATORS: usize>(
     chains
 }
 
-fn join(cluster: &Cluster, chain: &str, directory: &Path) -> PublicKey {
+fn add_split_key(cluster: &Cluster, chain: &str, directory: &Path) -> PublicKey {
     let key_file = directory.join(format!("{chain}.json"));
     let public = key::write_throwaway(&key_file);
+
     let mut split = command();
     split.args(["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"]);
     split
@@ -51,23 +53,25 @@ fn join(cluster: &Cluster, chain: &str, directory: &Path) -> PublicKey {
         .arg(&key_file)
         .arg("--join")
         .args(cluster.ids().iter().map(|id| cluster.home(*id)));
-    let done = split.output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+
+    let output = split.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     PublicKey::ed25519(public)
 }
 
-/// Gives each validator a member that dials it, in turn.
+/// Assigns the nodes to the cosigners round-robin, and writes them to each `cosigner.toml`.
 pub(crate) fn configure<const VALIDATORS: usize>(cluster: &Cluster, chains: &[Chain<VALIDATORS>]) {
-    let mut of_member: BTreeMap<usize, Vec<toml::Value>> = BTreeMap::new();
+    let mut by_member: BTreeMap<usize, Vec<toml::Value>> = BTreeMap::new();
     for (number, chain) in chains.iter().enumerate() {
-        for (second, node) in chain.nodes.iter().flatten().enumerate() {
+        for (index, node) in chain.nodes.iter().flatten().enumerate() {
             let mut entry = toml::Table::new();
             entry.insert("chain_id".into(), chain.id.clone().into());
             entry.insert("address".into(), node.address().into());
-            of_member.entry(1 + (number + second) % 3).or_default().push(entry.into());
+            by_member.entry(1 + (number + index) % 3).or_default().push(entry.into());
         }
     }
-    for (id, validators) in of_member {
+
+    for (id, validators) in by_member {
         let path = cluster.home(id).join("cosigner.toml");
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
         config.insert("validator".into(), validators.into());
@@ -75,7 +79,7 @@ pub(crate) fn configure<const VALIDATORS: usize>(cluster: &Cluster, chains: &[Ch
     }
 }
 
-/// The votes of a chain from height `first` on: a prevote, its precommit, the next height's prevote …
+/// The vote with this number, counting a prevote and a precommit per height from height `first`.
 pub(crate) fn vote(first: i64, number: u64) -> Fields {
     let height = first + i64::try_from(number / 2).unwrap();
     let kind = if number.is_multiple_of(2) { VoteKind::Prevote } else { VoteKind::Precommit };

@@ -1,4 +1,5 @@
-//! The disk alone: what it takes now and then nobody can go around here, where all members write to it.
+//! Measures the disk by itself. All cosigners share it here, so none can avoid its occasional
+//! stalls.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -16,13 +17,12 @@ use crate::run::Run;
 /// A slot of a watermark file.
 const SLOT: [u8; 4096] = [0x5a; 4096];
 
-/// For each height of a sample: it is the rare ones that are looked for.
-const WRITES: i64 = 10;
+/// Writes per height of the sample size. Rare stalls only show in a large sample.
+const WRITES_PER_HEIGHT: i64 = 10;
 
-/// Between two writes.
-const PAUSE: Duration = Duration::from_millis(3);
+const WRITE_INTERVAL: Duration = Duration::from_millis(3);
 
-/// A file that is written as a watermark is.
+/// A file that is written in the same way as a watermark file.
 pub(crate) struct Disk {
     file: File,
     writes: u64,
@@ -50,36 +50,42 @@ impl Disk {
     }
 }
 
-/// Writes while nothing else runs: one at a time, and two as the signers of a vote make them.
+/// Measures writes on an idle machine: one at a time, and two at once as in a vote.
 pub(crate) fn measure(run: &mut Run) {
-    let one = writes(run.heights * WRITES, 1);
+    let one = time_writes(run.heights * WRITES_PER_HEIGHT, 1);
     let longest = milliseconds(one.iter().max().copied().unwrap());
-    let row = Row::of_votes("the disk alone: one synchronous write", &one);
+    let row = Row::from_votes("the disk alone: one synchronous write", &one);
     run.add(row.figure("longest write", longest, "ms", Goal::Told));
 
-    let two = Row::of_votes("the disk alone: two at once", &writes(run.heights, 2));
+    let two = Row::from_votes("the disk alone: two at once", &time_writes(run.heights, 2));
     let ratio = two.percentile(50).unwrap() / percentile(&one, 50);
     run.add(two.figure("p50 / p50 of one", ratio, "", Goal::Told));
 }
 
-/// How long it took each time until so many writes that began together were done.
-fn writes(times: i64, together: usize) -> Vec<Duration> {
+/// Times `rounds` rounds of `concurrency` simultaneous writes. Each round lasts until its slowest
+/// write ends.
+fn time_writes(rounds: i64, concurrency: usize) -> Vec<Duration> {
     let directory = tempfile::tempdir().unwrap();
-    let mut disks: Vec<Disk> =
-        (0..together).map(|number| Disk::new(&directory.path().join(number.to_string()))).collect();
+    let mut disks: Vec<Disk> = (0..concurrency)
+        .map(|number| Disk::new(&directory.path().join(number.to_string())))
+        .collect();
+
     let write = |_| {
-        thread::sleep(PAUSE);
-        let start = Barrier::new(together);
-        let took = |disk: &mut Disk| {
+        thread::sleep(WRITE_INTERVAL);
+        let start = Barrier::new(concurrency);
+        let timed_write = |disk: &mut Disk| {
             start.wait();
-            let began = Instant::now();
+            let started = Instant::now();
             disk.write();
-            began.elapsed()
+            started.elapsed()
         };
+
         thread::scope(|scope| {
-            let writing: Vec<_> = disks.iter_mut().map(|disk| scope.spawn(|| took(disk))).collect();
-            writing.into_iter().map(|one| one.join().unwrap()).max().unwrap()
+            let writing: Vec<_> =
+                disks.iter_mut().map(|disk| scope.spawn(|| timed_write(disk))).collect();
+            writing.into_iter().map(|handle| handle.join().unwrap()).max().unwrap()
         })
     };
-    (0..times).map(write).collect()
+
+    (0..rounds).map(write).collect()
 }

@@ -1,7 +1,8 @@
-//! What a vote takes at least on this machine, measured in the same run, between the votes: one small
-//! round trip to another process and back as the validator's request makes it, then one to each other
-//! signer (where there are any), and at the same time a synchronous write of 4 KiB by each signer, all in
-//! the file system of the members' state.
+//! Measures the *floor*: the least time that any vote can take on this machine.
+//!
+//! The floor is one small round trip to another process, like the node's request, followed by one
+//! round trip to each other signer. During the latter, every signer writes 4 KiB synchronously to
+//! the file system of the cosigners' state. The floor is measured between the votes of a run.
 
 use std::env;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -12,27 +13,27 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::disk::Disk;
-use crate::support::delay::Delay;
+use crate::support::delay::DelayProxy;
 
-/// One sealed frame of a SecretConnection: what a request and its reply are on the wire.
+/// One sealed SecretConnection frame, which is the size of a request or reply on the wire.
 const FRAME_BYTES: usize = 1044;
 
-/// Every byte of a frame that is sent back at once,
+/// Fills a frame that is echoed immediately.
 const RETURN: u8 = 7;
 
-/// and of one that a signer sends back, after a synchronous write.
+/// Fills a frame that is echoed after a synchronous write, as a signer would.
 const WRITE_FIRST: u8 = 8;
 
-/// Makes this program the other end of the round trips. Its files are in the directory behind it.
-const ECHO: &str = "--echo";
+/// The flag that runs this binary as the echo server. Its argument is the directory to write in.
+const ECHO_FLAG: &str = "--echo";
 
-/// A process that sends back what it gets, on any number of connections.
+/// A child process that echoes frames on any number of connections.
 struct Echo {
     child: Child,
     port: u16,
 }
 
-/// The other end of the round trips.
+/// Runs the echo server.
 pub(crate) fn echo(directory: &Path) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     println!("{}", listener.local_addr().unwrap().port());
@@ -45,7 +46,8 @@ pub(crate) fn echo(directory: &Path) {
 }
 
 fn answer(mut stream: TcpStream, file: &Path) {
-    let (mut frame, mut disk) = ([0; FRAME_BYTES], None);
+    let mut frame = [0; FRAME_BYTES];
+    let mut disk = None;
     while stream.read_exact(&mut frame).is_ok() {
         if frame.starts_with(&[WRITE_FIRST]) {
             disk.get_or_insert_with(|| Disk::new(file)).write();
@@ -59,11 +61,12 @@ fn answer(mut stream: TcpStream, file: &Path) {
 impl Echo {
     fn start(directory: &Path) -> Self {
         let mut child = Command::new(env::current_exe().unwrap())
-            .arg(ECHO)
+            .arg(ECHO_FLAG)
             .arg(directory)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         let mut line = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
         Self { child, port: line.trim().parse().unwrap() }
@@ -87,57 +90,60 @@ impl Drop for Echo {
     }
 }
 
-/// Does what every vote has to do, and nothing else.
+/// Performs only the I/O that every vote needs.
 pub(crate) struct Floor {
     validator: TcpStream,
-    /// The other signers; none for a node alone.
+    /// Connections to the other signers. Empty for a standalone signer.
     peers: Vec<TcpStream>,
     disk: Disk,
-    /// To the other signers, if they are far away.
-    _line: Option<Delay>,
-    /// Dropped last: its end closes the connections.
+    /// The proxy that delays traffic to the other signers, if they are distant.
+    _delay: Option<DelayProxy>,
+    /// Dropped last, because its exit closes the connections.
     _echo: Echo,
 }
 
-/// How long that took once.
+/// One measurement of the floor.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Least {
+pub(crate) struct FloorSample {
     to_validator: Duration,
-    /// The round trips to the other signers and the writes: a vote cannot do without either.
+    /// The round trips to the other signers and the writes, both of which every vote needs.
     pub(crate) to_peers_and_disk: Duration,
 }
 
-impl Least {
+impl FloorSample {
     pub(crate) fn total(self) -> Duration {
         self.to_validator + self.to_peers_and_disk
     }
 }
 
 impl Floor {
-    /// `directory` is on the disk of the members' state. So many signers take part in a vote, with this
-    /// round trip between any two of them.
-    pub(crate) fn new(directory: &Path, signers: usize, apart: Duration) -> Self {
+    /// `directory` must be on the same disk as the cosigners' state. `signers` take part in a vote,
+    /// with `round_trip` between any two of them.
+    pub(crate) fn new(directory: &Path, signers: usize, round_trip: Duration) -> Self {
         let echo = Echo::start(directory);
         let disk = Disk::new(&directory.join("floor"));
-        let line = (!apart.is_zero()).then(|| Delay::towards(echo.address(), apart));
-        let peer = |_| connect(line.as_ref().map_or(echo.address(), Delay::address));
+        let delay =
+            (!round_trip.is_zero()).then(|| DelayProxy::towards(echo.address(), round_trip));
+        let peer = |_| connect(delay.as_ref().map_or(echo.address(), DelayProxy::address));
         let peers = (1..signers).map(peer).collect();
         let validator = connect(echo.address());
-        let mut floor = Self { validator, peers, disk, _line: line, _echo: echo };
-        // Makes the files of the other signers.
+        let mut floor = Self { validator, peers, disk, _delay: delay, _echo: echo };
+
+        // The first measurement creates the other signers' files.
         floor.measure();
         floor
     }
 
-    pub(crate) fn measure(&mut self) -> Least {
-        let began = Instant::now();
+    pub(crate) fn measure(&mut self) -> FloorSample {
+        let started = Instant::now();
         send(&mut self.validator, RETURN);
         receive(&mut self.validator);
-        let to_validator = began.elapsed();
+        let to_validator = started.elapsed();
+
         self.peers.iter_mut().for_each(|peer| send(peer, WRITE_FIRST));
         self.disk.write();
         self.peers.iter_mut().for_each(receive);
-        Least { to_validator, to_peers_and_disk: began.elapsed() - to_validator }
+        FloorSample { to_validator, to_peers_and_disk: started.elapsed() - to_validator }
     }
 }
 

@@ -1,4 +1,4 @@
-//! A real CometBFT node whose signer dies: how long until another one signs.
+//! Measures the time to the next signature after a real CometBFT node's cosigner is killed.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,37 +6,38 @@ use std::time::Duration;
 
 use crate::log::{newest_first, now, since};
 use crate::row::{Goal, Row, milliseconds};
-use crate::run::{Run, left_out};
-use crate::support::cluster::{Cluster, Shape};
+use crate::run::{Run, report_skipped};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{self, Comet, Signer};
 use crate::support::story::wait_holder;
 use crate::support::{ports, wait};
 
-/// The worst of so many counts.
+/// The worst of these kills is reported.
 const KILLS: usize = 5;
 
-/// Blocks before the first kill, and between two.
+/// The number of blocks before the first kill, and between kills.
 const BLOCKS: i64 = 20;
 
-/// For every step besides what is measured. The machine may be busy with other work.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous, because the machine may be busy with other work.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure(run: &mut Run) {
     let version = comet::version();
     let name = format!("CometBFT {version}, the member that it is connected to dies");
-    if let Err(why) = build(&version) {
-        return left_out(&name, &why);
+    if let Err(reason) = build(&version) {
+        return report_skipped(&name, &reason);
     }
+
     let mut node = Comet::init(false);
     let address = format!("tcp://127.0.0.1:{}", ports::free());
-    let shape = Shape::new(2, 3)
+    let shape = ClusterSpec::new(2, 3)
         .key_file(node.take_key())
         .validator_of_all(&address)
         .give_up_after("never");
     let mut cluster = Cluster::new(shape);
     cluster.start_all();
     node.start(&Signer::Remote(address));
-    node.wait_height(BLOCKS, PATIENCE);
+    node.wait_height(BLOCKS, STEP_TIMEOUT);
 
     let mut gaps = Vec::new();
     for _ in 0..KILLS {
@@ -44,36 +45,38 @@ pub(crate) fn measure(run: &mut Run) {
         let killed = now();
         cluster.kill(holder);
         let signed = || first_signature(&cluster, killed);
-        gaps.push(wait::some(PATIENCE, || "a signature of another member".to_owned(), signed));
+        gaps.push(wait::some(STEP_TIMEOUT, || "a signature of another member".to_owned(), signed));
+
         cluster.start(holder);
         cluster.wait_ready(holder);
         cluster.wait_all_linked();
-        node.wait_blocks(BLOCKS, PATIENCE);
+        node.wait_blocks(BLOCKS, STEP_TIMEOUT);
     }
+
     node.assert_healthy();
     let longest = milliseconds(gaps.into_iter().max().unwrap());
-    let what = format!("longest time to the next signature, of {KILLS}");
-    run.add(Row::of_figures(name).figure(what, longest, "ms", Goal::AtMost(500.0)));
+    let label = format!("longest time to the next signature, of {KILLS}");
+    run.add(Row::without_votes(name).figure(label, longest, "ms", Goal::AtMost(500.0)));
 }
 
-/// Builds the node, if it is not there already.
+/// Builds the node unless it is already built.
 fn build(version: &str) -> Result<(), String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cometbft");
     let built = Command::new(script).arg(version).output().map_err(|error| error.to_string())?;
     if built.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&built.stderr);
-    Err(said.lines().last().unwrap_or_default().to_owned())
+    let stderr = String::from_utf8_lossy(&built.stderr);
+    Err(stderr.lines().last().unwrap_or_default().to_owned())
 }
 
-/// From a time of the day to the first line after it that says `signed`, at any member that runs.
+/// The time from `from` (a time of day) until any running cosigner next logs `signed`.
 fn first_signature(cluster: &Cluster, from: Duration) -> Option<Duration> {
     let after = |id| {
         let log = cluster.log(id);
         let lines = newest_first(&log).map_while(|line| Some((since(from, line.at)?, line)));
         let signed = lines.filter(|(_, line)| line.text("message") == Some("signed"));
-        signed.map(|(passed, _)| passed).min()
+        signed.map(|(elapsed, _)| elapsed).min()
     };
     cluster.running().into_iter().filter_map(after).min()
 }

@@ -1,35 +1,35 @@
-//! The leader dies, hangs or is cut off while the others' validators vote.
+//! Measures failover: the leader dies, hangs or is cut off while the followers' nodes are voting.
 
 use std::thread;
 use std::time::Duration;
 
-use crate::load::{Load, PACE, longest_gap, lost, signed};
+use crate::load::{Load, VOTE_INTERVAL, longest_gap, lost, signed};
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
 use crate::site::{Site, with_lost};
-use crate::support::cluster::Shape;
+use crate::support::cluster::ClusterSpec;
 
-/// The worst of so many counts.
+/// The worst of these failovers is reported.
 const FAIL_OVERS: u32 = 5;
 
-/// Votes before the leader meets its fate.
-const BEFORE: Duration = Duration::from_millis(200);
+/// How long the nodes vote before the leader fails.
+const TIME_BEFORE_FAULT: Duration = Duration::from_millis(200);
 
-/// Votes after that: a second gap would count, too.
-const AFTER: Duration = Duration::from_secs(2);
+/// How long the nodes vote afterwards. It is long enough to catch a second gap.
+const TIME_AFTER_FAULT: Duration = Duration::from_secs(2);
 
 /// What happens to the leader.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Fate {
+pub(crate) enum LeaderFault {
     /// `kill -9`: its connections break at once.
     Dies,
-    /// SIGSTOP: its connections stay open, and nothing is answered.
+    /// SIGSTOP: its connections stay open, but it answers nothing.
     Hangs,
-    /// The same for the others, but it goes on by itself.
+    /// Looks like a hang to its peers, but the leader keeps running.
     CutOff,
 }
 
-impl Fate {
+impl LeaderFault {
     fn name(self) -> &'static str {
         match self {
             Self::Dies => "2-of-3, the leader dies",
@@ -47,41 +47,48 @@ impl Fate {
     }
 }
 
-pub(crate) fn measure(run: &mut Run, fate: Fate) {
-    let shape = Shape::new(2, 3);
-    let site = match fate {
-        Fate::Dies | Fate::Hangs => Site::start(shape),
-        Fate::CutOff => Site::start_apart(shape, Duration::ZERO),
+pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
+    let shape = ClusterSpec::new(2, 3);
+    let site = match fault {
+        LeaderFault::Dies | LeaderFault::Hangs => Site::start(shape),
+        LeaderFault::CutOff => Site::start_apart(shape, Duration::ZERO),
     };
     let Site { mut cluster, askers, mesh, .. } = site;
     let load = Load::new(askers);
-    let (mut votes, mut gaps) = (Vec::new(), Vec::new());
+
+    let mut votes = Vec::new();
+    let mut gaps = Vec::new();
     for number in 0..FAIL_OVERS {
         let leader = cluster.wait_leader();
         let followers: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
-        load.ask_at(&followers);
+        load.set_active_members(&followers);
+
         let voted = load.during(|| {
-            // Each time at another phase of the pace.
-            thread::sleep(BEFORE + PACE * number / FAIL_OVERS);
-            match fate {
-                Fate::Dies => cluster.kill(leader),
-                Fate::Hangs => cluster.stop(leader),
-                Fate::CutOff => mesh.as_ref().unwrap().cut_off(leader),
+            // Fail at a different point of the vote interval each time.
+            thread::sleep(TIME_BEFORE_FAULT + VOTE_INTERVAL * number / FAIL_OVERS);
+            match fault {
+                LeaderFault::Dies => cluster.kill(leader),
+                LeaderFault::Hangs => cluster.stop(leader),
+                LeaderFault::CutOff => mesh.as_ref().unwrap().cut_off(leader),
             }
-            thread::sleep(AFTER);
+            thread::sleep(TIME_AFTER_FAULT);
         });
-        match fate {
-            Fate::Dies => cluster.start(leader),
-            Fate::Hangs => cluster.cont(leader),
-            Fate::CutOff => mesh.as_ref().unwrap().heal(leader),
+
+        match fault {
+            LeaderFault::Dies => cluster.start(leader),
+            LeaderFault::Hangs => cluster.cont(leader),
+            LeaderFault::CutOff => mesh.as_ref().unwrap().heal(leader),
         }
         cluster.wait_ready(leader);
         cluster.wait_all_linked();
+
         gaps.push(longest_gap(&voted));
         votes.extend(voted);
     }
+
     let longest = milliseconds(gaps.into_iter().max().unwrap());
-    let what = format!("longest time without a signature, of {FAIL_OVERS}");
-    let row = Row::of_votes(fate.name(), &signed(&votes)).figure(what, longest, "ms", fate.goal());
+    let label = format!("longest time without a signature, of {FAIL_OVERS}");
+    let row =
+        Row::from_votes(fault.name(), &signed(&votes)).figure(label, longest, "ms", fault.goal());
     run.add(with_lost(row, lost(&votes)));
 }

@@ -1,111 +1,113 @@
-//! Validators that vote on, at the pace of a very fast chain, while something happens to the cluster.
+//! Background load: nodes that vote like a very fast chain while the cluster is being disrupted.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::site::{nth, settle, vote};
-use crate::support::asker::Asker;
+use crate::site::{nth_vote, vote, wait_for_signer};
+use crate::support::asker::MockNode;
 
-/// One vote in so much time.
-pub(crate) const PACE: Duration = Duration::from_millis(5);
+pub(crate) const VOTE_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) struct Load {
-    /// The validator of member 1 comes first.
-    askers: Vec<Mutex<Asker>>,
-    /// The members whose validators ask. Locked while a vote is asked for.
-    asked: Mutex<Vec<usize>>,
+    /// One mock node per cosigner, in order of member ID.
+    askers: Vec<Mutex<MockNode>>,
+    /// The members whose nodes send requests. Locked while a vote is in progress.
+    active_members: Mutex<Vec<usize>>,
     /// The number of the next vote.
     next: AtomicI64,
 }
 
-/// A vote that all validators asked for at once.
-pub(crate) struct Voted {
-    /// When the last of them had an answer.
+/// A vote that all active nodes requested at once.
+pub(crate) struct VoteResult {
+    /// When the last node got its response.
     pub(crate) at: Instant,
-    /// How long the one took that waited longest; `None` if one of them got no signature.
+    /// The slowest node's latency, or `None` if any node got no signature.
     pub(crate) took: Option<Duration>,
 }
 
-/// Ends the votes, also when the test that they go on for fails.
-struct End<'run>(&'run AtomicBool);
+/// Stops the voting when dropped, even if the measurement panics.
+struct StopGuard<'run>(&'run AtomicBool);
 
-impl Drop for End<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 impl Load {
-    /// Of validators that have not asked for anything yet.
-    pub(crate) fn new(askers: Vec<Asker>) -> Self {
+    /// The nodes must not have requested anything yet.
+    pub(crate) fn new(askers: Vec<MockNode>) -> Self {
         let askers = askers.into_iter().map(Mutex::new).collect();
-        Self { askers, asked: Mutex::default(), next: AtomicI64::new(0) }
+        Self { askers, active_members: Mutex::default(), next: AtomicI64::new(0) }
     }
 
-    /// From the next vote on the validators of these members ask. Nobody asks at another one any more
-    /// when this returns.
-    pub(crate) fn ask_at(&self, members: &[usize]) {
-        let before = self.asked.lock().unwrap().clone();
+    /// Makes only these members' nodes send requests, from the next vote on. When this returns, no
+    /// request to another member is in progress.
+    pub(crate) fn set_active_members(&self, members: &[usize]) {
+        let before = self.active_members.lock().unwrap().clone();
         for member in members.iter().filter(|member| !before.contains(member)) {
-            settle(&mut self.askers[*member - 1].lock().unwrap());
+            wait_for_signer(&mut self.askers[*member - 1].lock().unwrap());
         }
-        *self.asked.lock().unwrap() = members.to_vec();
+        *self.active_members.lock().unwrap() = members.to_vec();
     }
 
-    /// Votes from before `act` begins until it has ended.
-    pub(crate) fn during(&self, act: impl FnOnce()) -> Vec<Voted> {
+    /// Keeps voting while `action` runs.
+    pub(crate) fn during(&self, action: impl FnOnce()) -> Vec<VoteResult> {
         let has_ended = AtomicBool::new(false);
         thread::scope(|scope| {
             let votes = scope.spawn(|| self.vote_until(&has_ended));
-            let end = End(&has_ended);
-            act();
-            drop(end);
+            let guard = StopGuard(&has_ended);
+            action();
+            drop(guard);
             votes.join().unwrap()
         })
     }
 
-    fn vote_until(&self, has_ended: &AtomicBool) -> Vec<Voted> {
+    fn vote_until(&self, has_ended: &AtomicBool) -> Vec<VoteResult> {
         let mut votes = Vec::new();
         let mut due = Instant::now();
         while !has_ended.load(Ordering::Relaxed) {
             votes.push(self.vote());
-            // A chain that was held up goes on at its pace: it does not make up for it.
-            due = (due + PACE).max(Instant::now());
+            // A delayed chain resumes at its usual pace and does not catch up.
+            due = (due + VOTE_INTERVAL).max(Instant::now());
             thread::sleep(due.saturating_duration_since(Instant::now()));
         }
         votes
     }
 
-    fn vote(&self) -> Voted {
-        let ask = nth(self.next.fetch_add(1, Ordering::Relaxed));
-        let asked = self.asked.lock().unwrap();
+    fn vote(&self) -> VoteResult {
+        let ask = nth_vote(self.next.fetch_add(1, Ordering::Relaxed));
+        let asked = self.active_members.lock().unwrap();
+
         let took = thread::scope(|scope| {
             let ask_at = |member: &usize| {
-                let (asker, ask) = (&self.askers[*member - 1], &ask);
+                let asker = &self.askers[*member - 1];
+                let ask = &ask;
                 scope.spawn(move || vote(&mut asker.lock().unwrap(), ask))
             };
             let waiting: Vec<_> = asked.iter().map(ask_at).collect();
-            let took: Vec<_> = waiting.into_iter().map(|one| one.join().unwrap()).collect();
+            let took: Vec<_> = waiting.into_iter().map(|handle| handle.join().unwrap()).collect();
             took.into_iter().collect::<Option<Vec<Duration>>>()
         });
-        Voted { at: Instant::now(), took: took.and_then(|took| took.into_iter().max()) }
+
+        VoteResult { at: Instant::now(), took: took.and_then(|took| took.into_iter().max()) }
     }
 }
 
-/// How long each vote took that was signed.
-pub(crate) fn signed(votes: &[Voted]) -> Vec<Duration> {
+/// The latencies of the signed votes.
+pub(crate) fn signed(votes: &[VoteResult]) -> Vec<Duration> {
     votes.iter().filter_map(|vote| vote.took).collect()
 }
 
-/// Votes that somebody got no signature for.
-pub(crate) fn lost(votes: &[Voted]) -> u32 {
+/// The number of votes for which a node got no signature.
+pub(crate) fn lost(votes: &[VoteResult]) -> u32 {
     u32::try_from(votes.iter().filter(|vote| vote.took.is_none()).count()).unwrap()
 }
 
 /// The longest time between two votes that were signed.
-pub(crate) fn longest_gap(votes: &[Voted]) -> Duration {
+pub(crate) fn longest_gap(votes: &[VoteResult]) -> Duration {
     let signed: Vec<Instant> =
         votes.iter().filter(|vote| vote.took.is_some()).map(|vote| vote.at).collect();
     signed.windows(2).map(|pair| pair[1] - pair[0]).max().expect("votes before and after")

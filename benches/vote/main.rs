@@ -1,8 +1,9 @@
-//! How long a vote takes with real `cosigner` processes on loopback: while all is well, beside what it must
-//! take on this machine (`floor`), and while members die, hang, are far away or are restarted.
+//! Measures vote latency with real `cosigner` processes on loopback. Healthy clusters are compared
+//! with the least time possible on this machine (`floor`). Other groups measure cosigners that die,
+//! hang, are distant or are restarted.
 //!
-//! Every figure has its goal beside it. Goals are printed, never judged: a busy machine is no reason to fail
-//! a build. What could not be measured at all is one. `-- --help` names the flags.
+//! Each figure is printed with its goal. A missed goal does not fail the run, because the machine
+//! may be busy, but a group that cannot be measured does. `-- --help` lists the flags.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
@@ -39,14 +40,14 @@ use std::process::ExitCode;
 
 use clap::{Parser, value_parser};
 
-use leaders::Fate;
-use members::Trouble;
+use leaders::LeaderFault;
+use members::MemberFault;
 use row::Report;
 use run::Run;
 
-/// One cluster goes through two samples, and members refuse what is too far ahead: a key's height may rise by
-/// 10 000 at once, and by 20 a second.
-const MOST_HEIGHTS: i64 = 5_000;
+/// One cluster runs two samples, and cosigners refuse heights that are too far ahead: a key's
+/// height may rise by 10,000 at once, plus 20 per second.
+const MAX_HEIGHTS: i64 = 5_000;
 
 /// Measures how long votes take with real `cosigner` processes on loopback.
 #[derive(Parser)]
@@ -57,7 +58,7 @@ struct Arguments {
         long,
         value_name = "N",
         default_value_t = 1000,
-        value_parser = value_parser!(i64).range(1..=MOST_HEIGHTS)
+        value_parser = value_parser!(i64).range(1..=MAX_HEIGHTS)
     )]
     heights: i64,
     /// Measures only the groups whose name contains WORD; can be repeated
@@ -73,7 +74,7 @@ struct Arguments {
     #[arg(long)]
     crowd: bool,
     /// Chains of the crowd
-    #[arg(long, value_name = "N", default_value_t = 20, requires = "crowd")]
+    #[arg(long, value_name = "N", default_value_t = 20, requires = "crowd", value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(3..))]
     chains: usize,
     /// Votes of each validator of the crowd
     #[arg(long, value_name = "N", default_value_t = 1000, requires = "crowd")]
@@ -86,7 +87,7 @@ struct Arguments {
     _bench: bool,
 }
 
-/// What is measured together.
+/// Measurements that run together, and that `--only` selects by name.
 struct Group {
     name: &'static str,
     measure: fn(&mut Run),
@@ -98,17 +99,20 @@ const GROUPS: &[Group] = &[
     Group { name: "bls", measure: healthy::bls },
     Group { name: "key file", measure: healthy::files },
     Group { name: "far apart", measure: far::measure },
-    Group { name: "trouble: dead", measure: |run| members::measure(run, Trouble::Dead) },
-    Group { name: "trouble: stopped", measure: |run| members::measure(run, Trouble::Stopped) },
-    Group { name: "trouble: far", measure: |run| members::measure(run, Trouble::Far) },
-    Group { name: "trouble: slow disk", measure: |run| members::measure(run, Trouble::SlowDisk) },
+    Group { name: "trouble: dead", measure: |run| members::measure(run, MemberFault::Dead) },
+    Group { name: "trouble: stopped", measure: |run| members::measure(run, MemberFault::Stopped) },
+    Group { name: "trouble: far", measure: |run| members::measure(run, MemberFault::Far) },
+    Group {
+        name: "trouble: slow disk",
+        measure: |run| members::measure(run, MemberFault::SlowDisk),
+    },
     Group {
         name: "trouble: slow disk of the leader",
-        measure: |run| members::measure(run, Trouble::SlowLeader),
+        measure: |run| members::measure(run, MemberFault::SlowLeader),
     },
-    Group { name: "leader dies", measure: |run| leaders::measure(run, Fate::Dies) },
-    Group { name: "leader hangs", measure: |run| leaders::measure(run, Fate::Hangs) },
-    Group { name: "leader cut off", measure: |run| leaders::measure(run, Fate::CutOff) },
+    Group { name: "leader dies", measure: |run| leaders::measure(run, LeaderFault::Dies) },
+    Group { name: "leader hangs", measure: |run| leaders::measure(run, LeaderFault::Hangs) },
+    Group { name: "leader cut off", measure: |run| leaders::measure(run, LeaderFault::CutOff) },
     Group { name: "on purpose", measure: planned::measure },
     Group { name: "real node", measure: holder::measure },
     Group { name: "many chains", measure: many::measure },
@@ -144,21 +148,24 @@ fn measure(arguments: &Arguments) -> ExitCode {
         eprintln!("no group's name contains {}; --list names all", words.join(" or "));
         return ExitCode::from(2);
     }
+
     let mut run = Run::new(arguments.heights);
     let mut failed = Vec::new();
     for group in wanted {
-        // What the other groups bring is worth having all the same.
+        // If one group panics, the other groups' results are still useful.
         let measured = catch_unwind(AssertUnwindSafe(|| (group.measure)(&mut run)));
         if measured.is_err() {
             failed.push(group.name);
         }
     }
+
     let Run { rows, waterfalls, .. } = run;
     let report = Report { machine: machine::machine(), date: machine::date(), rows, waterfalls };
     println!("{}", table::text(&report));
     if let Some(directory) = &arguments.out {
-        write(&report, directory);
+        write_report(&report, directory);
     }
+
     if failed.is_empty() {
         return ExitCode::SUCCESS;
     }
@@ -166,7 +173,7 @@ fn measure(arguments: &Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn write(report: &Report, directory: &Path) {
+fn write_report(report: &Report, directory: &Path) {
     fs::create_dir_all(directory).unwrap();
     let files = [
         ("vote.json", serde_json::to_string_pretty(report).unwrap()),

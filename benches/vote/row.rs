@@ -1,4 +1,4 @@
-//! What a run has measured: one row for each question, with its goal.
+//! The results of a run: one row per measurement, with its goals.
 
 use std::time::Duration;
 
@@ -9,77 +9,77 @@ use serde::Serialize;
 pub(crate) struct Row {
     /// What was measured.
     pub(crate) name: String,
-    /// How long each vote took, in ms, shortest first; empty where single votes were not timed.
+    /// The latency of each vote in ms, ascending. Empty if individual votes were not timed.
     pub(crate) votes: Vec<f64>,
-    /// What a vote takes at least on this machine in this run, in ms, at the median.
+    /// The median floor in ms: the least time that a vote can take on this machine in this run.
     pub(crate) floor: Option<f64>,
-    /// What is judged.
+    /// The values that are compared with goals.
     pub(crate) figures: Vec<Figure>,
 }
 
-/// One number and what it should be.
+/// A measured value and its goal.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Figure {
-    /// As `p50 / floor`.
+    /// For example, `p50 / floor`.
     pub(crate) what: String,
     pub(crate) value: f64,
-    /// As `ms`; empty for a ratio or a count.
+    /// For example, `ms`. Empty for a ratio or a count.
     pub(crate) unit: &'static str,
     pub(crate) goal: Goal,
 }
 
-/// What a figure should be.
+/// The target for a figure.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Goal {
     AtMost(f64),
     AtLeast(f64),
-    /// Said for its own sake.
+    /// The figure is informational and has no target.
     Told,
 }
 
-/// Something that happened while one vote was signed.
+/// One step in signing a vote.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Moment {
-    /// As `validator`, `member 1 (leader)`.
+    /// For example, `validator` or `member 1 (leader)`.
     pub(crate) place: String,
-    /// As `share computed`.
+    /// For example, `share computed`.
     pub(crate) step: String,
-    /// Since the validator began to ask, in µs.
+    /// The time since the node started its request, in µs.
     pub(crate) at: f64,
 }
 
-/// Where the time of one vote went.
+/// The timeline of one vote.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Waterfall {
-    /// What signed it, as `2-of-3`.
+    /// The kind of cluster, for example `2-of-3`.
     pub(crate) name: String,
-    /// The vote at the median, in order.
+    /// The steps of the median vote, in order.
     pub(crate) moments: Vec<Moment>,
 }
 
-/// Everything that one run has brought.
+/// All results of one run.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
-    /// The machine, as `2 × Intel Xeon, Linux 6.1, ext4`.
+    /// For example, `2 × Intel Xeon, Linux 6.1, ext4`.
     pub(crate) machine: String,
-    /// As `2026-12-17`.
+    /// For example, `2026-12-17`.
     pub(crate) date: String,
     pub(crate) rows: Vec<Row>,
     pub(crate) waterfalls: Vec<Waterfall>,
 }
 
 impl Row {
-    /// A row of single votes.
-    pub(crate) fn of_votes(name: impl Into<String>, took: &[Duration]) -> Self {
+    /// A row of individually timed votes.
+    pub(crate) fn from_votes(name: impl Into<String>, took: &[Duration]) -> Self {
         let mut votes: Vec<f64> = took.iter().copied().map(milliseconds).collect();
         votes.sort_by(f64::total_cmp);
         Self { name: name.into(), votes, floor: None, figures: Vec::new() }
     }
 
     /// A row that only has figures.
-    pub(crate) fn of_figures(name: impl Into<String>) -> Self {
-        Self::of_votes(name, &[])
+    pub(crate) fn without_votes(name: impl Into<String>) -> Self {
+        Self::from_votes(name, &[])
     }
 
     pub(crate) fn floor(mut self, floor: f64) -> Self {
@@ -98,7 +98,7 @@ impl Row {
         self
     }
 
-    /// The vote that so many percent did not take longer than, in ms; `None` without votes.
+    /// The latency at this percentile in ms, or `None` if the row has no votes.
     pub(crate) fn percentile(&self, percent: usize) -> Option<f64> {
         let last = self.votes.len().checked_sub(1)?;
         self.votes.get(last * percent / 100).copied()
@@ -106,11 +106,11 @@ impl Row {
 }
 
 impl Figure {
-    /// Whether it is as good as wanted; `None` if nothing was.
+    /// Whether the goal is met, or `None` if there is no goal.
     pub(crate) fn is_met(&self) -> Option<bool> {
         match self.goal {
-            Goal::AtMost(most) => Some(self.value <= most),
-            Goal::AtLeast(least) => Some(self.value >= least),
+            Goal::AtMost(max) => Some(self.value <= max),
+            Goal::AtLeast(min) => Some(self.value >= min),
             Goal::Told => None,
         }
     }
@@ -120,7 +120,7 @@ pub(crate) fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// That which so many percent do not exceed, in ms.
+/// The duration at this percentile, in ms.
 pub(crate) fn percentile(durations: &[Duration], percent: usize) -> f64 {
-    Row::of_votes("", durations).percentile(percent).expect("something was measured")
+    Row::from_votes("", durations).percentile(percent).expect("something was measured")
 }

@@ -1,9 +1,9 @@
-//! What is measured goes here, and is said as soon as it is there.
+//! Collects the results of a run, and prints each one as soon as it is measured.
 
 use crate::row::{Figure, Goal, Row, Waterfall};
 
-/// Fewer heights say nothing.
-const LEAST_HEIGHTS: i64 = 10;
+/// A smaller sample would be meaningless.
+const MIN_HEIGHTS: i64 = 10;
 
 /// One run of the benchmark.
 pub(crate) struct Run {
@@ -18,30 +18,30 @@ impl Run {
         Self { heights, rows: Vec::new(), waterfalls: Vec::new() }
     }
 
-    /// The size of a sample where every height takes so many times as long as usual.
-    pub(crate) fn heights_over(&self, times: i64) -> i64 {
-        (self.heights / times).max(LEAST_HEIGHTS)
+    /// The sample size for a measurement whose heights take `slowdown` times as long as usual.
+    pub(crate) fn scaled_heights(&self, slowdown: i64) -> i64 {
+        (self.heights / slowdown).max(MIN_HEIGHTS)
     }
 
     pub(crate) fn add(&mut self, row: Row) {
-        let figures: Vec<String> = row.figures.iter().map(said).collect();
+        let figures: Vec<String> = row.figures.iter().map(format_figure).collect();
         eprintln!("{}: {}", row.name, figures.join("; "));
         self.rows.push(row);
     }
 }
 
-fn said(figure: &Figure) -> String {
+fn format_figure(figure: &Figure) -> String {
     let Figure { what, value, unit, .. } = figure;
     let missed = if figure.is_met() == Some(false) { " (missed)" } else { "" };
     format!("{what} {value:.3} {unit}").trim_end().to_owned() + missed
 }
 
-/// A goal that follows from other figures, to a hundredth of a millisecond.
-pub(crate) fn at_most_ms(most: f64) -> Goal {
-    Goal::AtMost((most * 100.0).round() / 100.0)
+/// A goal derived from other figures, rounded to a hundredth of a millisecond.
+pub(crate) fn at_most_ms(limit: f64) -> Goal {
+    Goal::AtMost((limit * 100.0).round() / 100.0)
 }
 
-/// Says what could not be measured here.
-pub(crate) fn left_out(what: &str, why: &str) {
-    eprintln!("LEFT OUT: {what}, because {why}");
+/// Reports a measurement that is not possible on this machine.
+pub(crate) fn report_skipped(name: &str, reason: &str) {
+    eprintln!("LEFT OUT: {name}, because {reason}");
 }

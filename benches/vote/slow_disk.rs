@@ -1,32 +1,42 @@
-//! A disk that is slow from one moment on: `strace` holds up every write of a running member's watermark.
+//! Simulates a slow disk by having `strace` delay every watermark write of a running cosigner.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// What every write takes longer.
+/// The delay that is added to every write.
 pub(crate) const DELAY: Duration = Duration::from_millis(500);
 
-/// What the threads that write watermarks are called.
-const WRITER: &str = "watermark-";
+/// The name prefix of the threads that write watermarks.
+const WRITER_THREAD_PREFIX: &str = "watermark-";
 
-/// Slow as long as this lives.
+/// The disk stays slow until this is dropped.
 pub(crate) struct SlowDisk(Child);
 
 impl SlowDisk {
-    /// Slow when this returns; `None` if `strace` is missing or may not trace.
+    /// Returns once the disk is slow, or `None` if `strace` is missing or is not allowed to trace.
     ///
-    /// Only the writing thread is traced: the tracer stops a thread at every system call, which would make
-    /// all of the member slow, not its disk.
-    pub(crate) fn of(pid: u32) -> Option<Self> {
+    /// Only the writer thread is traced. `strace` stops a thread at every system call, so tracing
+    /// all threads would slow down the whole cosigner.
+    pub(crate) fn attach(pid: u32) -> Option<Self> {
         let inject = format!("inject=pwritev2:delay_enter={}", DELAY.as_micros());
         let mut strace = Command::new("strace");
-        strace.args(["-o", "/dev/null", "-e", "trace=pwritev2", "-e", &inject, "-p", &writer(pid)]);
+        strace.args([
+            "-o",
+            "/dev/null",
+            "-e",
+            "trace=pwritev2",
+            "-e",
+            &inject,
+            "-p",
+            &writer_thread_id(pid),
+        ]);
         let mut slow = Self(strace.stderr(Stdio::piped()).spawn().ok()?);
-        let mut said = String::new();
-        BufReader::new(slow.0.stderr.take()?).read_line(&mut said).ok()?;
-        said.contains("attached").then_some(slow)
+
+        let mut first_line = String::new();
+        BufReader::new(slow.0.stderr.take()?).read_line(&mut first_line).ok()?;
+        first_line.contains("attached").then_some(slow)
     }
 }
 
@@ -37,12 +47,12 @@ impl Drop for SlowDisk {
     }
 }
 
-/// The number of the thread that writes the watermark of a member with one chain.
-fn writer(pid: u32) -> String {
+/// The ID of the watermark writer thread of a cosigner with one chain.
+fn writer_thread_id(pid: u32) -> String {
     let mut threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(Result::unwrap);
     let is_writer = |thread: &fs::DirEntry| {
         let name = fs::read_to_string(thread.path().join("comm"));
-        name.is_ok_and(|name| name.starts_with(WRITER))
+        name.is_ok_and(|name| name.starts_with(WRITER_THREAD_PREFIX))
     };
     let writer = threads.find(is_writer).expect("a thread that writes the watermark");
     writer.file_name().into_string().unwrap()

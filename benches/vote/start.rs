@@ -1,33 +1,36 @@
-//! The first signature after a start that everything waits for.
+//! Measures the time to the first signature after starting a cosigner that the quorum needs.
 
 use std::time::Instant;
 
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
-use crate::site::{Site, nth, settle, vote};
-use crate::support::cluster::Shape;
+use crate::site::{Site, nth_vote, vote, wait_for_signer};
+use crate::support::cluster::ClusterSpec;
 
-/// The longest of so many counts.
+/// The slowest of these starts is reported.
 const STARTS: i64 = 5;
 
-/// Two of three run, and one of them is restarted: the validator of the other one asks meanwhile.
+/// With two of three cosigners running, restarts one while the other's node requests a vote.
 pub(crate) fn measure(run: &mut Run) {
-    let Site { mut cluster, mut askers, .. } = Site::start(Shape::new(2, 3));
+    let Site { mut cluster, mut askers, .. } = Site::start(ClusterSpec::new(2, 3));
     cluster.terminate(3);
+
     let mut longest = 0.0_f64;
     for number in 0..STARTS {
         let (restarted, stays) = if number % 2 == 0 { (1, 2) } else { (2, 1) };
         cluster.wait_leader();
         let asker = &mut askers[stays - 1];
-        settle(asker);
+        wait_for_signer(asker);
+
         cluster.terminate(restarted);
-        let began = Instant::now();
+        let started = Instant::now();
         cluster.start(restarted);
-        vote(asker, &nth(number)).expect("a signature after the start");
-        longest = longest.max(milliseconds(began.elapsed()));
+        vote(asker, &nth_vote(number)).expect("a signature after the start");
+        longest = longest.max(milliseconds(started.elapsed()));
         cluster.wait_all_ready();
     }
-    let what = format!("longest time to the first signature, of {STARTS}");
-    let row = Row::of_figures("2-of-3, the second member starts, the third is away");
-    run.add(row.figure(what, longest, "ms", Goal::AtMost(1000.0)));
+
+    let label = format!("longest time to the first signature, of {STARTS}");
+    let row = Row::without_votes("2-of-3, the second member starts, the third is away");
+    run.add(row.figure(label, longest, "ms", Goal::AtMost(1000.0)));
 }

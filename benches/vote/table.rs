@@ -1,4 +1,4 @@
-//! A report in words: a table for the terminal and one for docs/internals/speed.md.
+//! Formats a report as tables: one for the terminal and one for docs/internals/speed.md.
 
 use std::iter;
 
@@ -10,8 +10,8 @@ const GAP: &str = "  ";
 const HEADER: [&str; 10] =
     ["times in ms", "floor", "p50", "p90", "p99", "max", "figure", "value", "goal", ""];
 
-/// Columns of [`HEADER`] that hold words; numbers stand at the right, so that their digits meet.
-const WORDS: [usize; 4] = [0, 6, 8, 9];
+/// The columns of [`HEADER`] that hold text and are left-aligned. Numbers are right-aligned.
+const TEXT_COLUMNS: [usize; 4] = [0, 6, 8, 9];
 
 /// A cell for each column of [`HEADER`].
 type Line = Vec<String>;
@@ -20,16 +20,18 @@ type Line = Vec<String>;
 pub(crate) fn text(report: &Report) -> String {
     let header = HEADER.map(String::from).to_vec();
     let lines: Vec<Line> = iter::once(header).chain(report.rows.iter().flat_map(lines)).collect();
+
     let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max();
     let widths: Vec<usize> = (0..HEADER.len()).filter_map(width).collect();
     let table: String = lines.iter().map(|line| aligned(line, &widths) + "\n").collect();
+
     let judged: Vec<bool> =
         report.rows.iter().flat_map(|row| &row.figures).filter_map(Figure::is_met).collect();
     let met = judged.iter().filter(|is_met| **is_met).count();
     format!("{}\n\n{table}\n{met} of {} goals met\n", origin(report), judged.len())
 }
 
-/// A line for each row, as Markdown; each goal stands behind its figure.
+/// A Markdown table with one line per row. Each goal follows its figure.
 pub(crate) fn markdown(report: &Report) -> String {
     let rows: String = report.rows.iter().map(markdown_row).collect();
     format!(
@@ -38,7 +40,7 @@ pub(crate) fn markdown(report: &Report) -> String {
     )
 }
 
-/// A number as short as it can be told from its like: whole, or three digits that count.
+/// Formats a number as an integer if it is one, and otherwise to three significant digits.
 pub(crate) fn number(value: f64) -> String {
     if value.fract() == 0.0 {
         return value.to_string();
@@ -51,16 +53,18 @@ fn origin(report: &Report) -> String {
     format!("{}, {}", report.machine, report.date)
 }
 
-/// A line for each figure, and one for a row without any; only the first says what was measured.
+/// One line per figure, or a single line if the row has none. Only the first line has the name.
 fn lines(row: &Row) -> Vec<Line> {
     let percentiles = [50, 90, 99, 100].map(|percent| row.percentile(percent));
     let times = iter::once(row.floor).chain(percentiles).map(time);
     let start: Line = iter::once(row.name.clone()).chain(times).collect();
     let blank = vec![String::new(); start.len()];
+
     let mut ends: Vec<[String; 4]> = row.figures.iter().map(judgement).collect();
     if ends.is_empty() {
         ends.push(Default::default());
     }
+
     let starts = iter::once(start).chain(iter::repeat(blank));
     starts.zip(ends).map(|(start, end)| start.into_iter().chain(end).collect()).collect()
 }
@@ -76,7 +80,11 @@ fn judgement(figure: &Figure) -> [String; 4] {
 
 fn aligned(line: &[String], widths: &[usize]) -> String {
     let cell = |(column, (cell, &width)): (usize, (&String, &usize))| {
-        if WORDS.contains(&column) { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
+        if TEXT_COLUMNS.contains(&column) {
+            format!("{cell:<width$}")
+        } else {
+            format!("{cell:>width$}")
+        }
     };
     let cells: Vec<String> = line.iter().zip(widths).enumerate().map(cell).collect();
     cells.join(GAP).trim_end().to_owned()
@@ -86,11 +94,12 @@ fn markdown_row(row: &Row) -> String {
     let [floor, median, ninety_ninth] =
         [row.floor, row.percentile(50), row.percentile(99)].map(time);
     let figures: Vec<String> = row.figures.iter().map(markdown_figure).collect();
-    let (name, figures) = (row.name.replace('|', "\\|"), figures.join("; "));
+    let name = row.name.replace('|', "\\|");
+    let figures = figures.join("; ");
     format!("| {name} | {floor} | {median} | {ninety_ninth} | {figures} |\n")
 }
 
-/// What misses its goal is bold.
+/// A figure that misses its goal is bold.
 fn markdown_figure(figure: &Figure) -> String {
     let mark = if figure.is_met() == Some(false) { "**" } else { "" };
     let goal = match figure.goal {
@@ -114,8 +123,8 @@ fn measured(figure: &Figure) -> String {
 
 fn goal(goal: Goal) -> String {
     match goal {
-        Goal::AtMost(most) => format!("≤ {most}"),
-        Goal::AtLeast(least) => format!("≥ {least}"),
+        Goal::AtMost(max) => format!("≤ {max}"),
+        Goal::AtLeast(min) => format!("≥ {min}"),
         Goal::Told => String::new(),
     }
 }

@@ -1,9 +1,13 @@
-//! Counts approvals, and creates the receipt for a complete set.
+//! Counts the approvals to use a whole key, and creates the receipt for a complete set.
 //!
-//! With an approval a member states that its double-sign rule permits these bytes, and that its
-//! watermark for them is on disk. A whole key is used only with ⌊n/2⌋+1 approvals of one session,
-//! including the own one (I7). Any two such sets have a member in common, and no member approves two
-//! contents at one height, round and step (I1). So a whole key never signs two.
+//! With an approval, a cosigner states that its double-sign rule permits these bytes, and that its
+//! watermark for them is on disk. A whole key is used only with ⌊n/2⌋+1 approvals from one session,
+//! including the coordinator's own (I7). Any two such sets have a cosigner in common, and no
+//! cosigner approves two contents at one height, round and step (I1). So a whole key never signs
+//! two.
+//!
+//! Approvals are not signed. The caller must attribute each one to the link that delivered it. They
+//! cannot stop a malicious cosigner that has access to the key itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +21,18 @@ use crate::types::{ChainId, Incarnation, KeyId, MemberId};
 /// purpose.
 const DOMAIN: &[u8] = b"cosigner grant v2";
 
-/// The request that members are asked to approve: the key and what to sign with it.
+/// What the cosigners are asked to approve: the key, and what to sign with it.
 #[derive(Clone, Debug)]
-pub struct Approving {
-    /// The id of the session. Each set of approvals has its own.
+pub struct ApprovalSubject {
+    /// The ID of the session. Each set of approvals has its own.
     pub session: SessionId,
-    /// The member that collects the approvals: this one.
+    /// This cosigner, which collects the approvals.
     pub coordinator: MemberId,
-    /// Each member that was asked, with its incarnation.
+    /// Each cosigner that was asked, with its incarnation.
     pub asked: BTreeMap<MemberId, Incarnation>,
     /// The chain.
     pub chain: ChainId,
-    /// The privval dialect, which also determines the raw bytes that this member may sign.
+    /// The privval dialect, which also determines the raw bytes that this cosigner may sign.
     pub dialect: Dialect,
     /// How this cosigner builds the sign bytes of a vote.
     pub vote_encoding: VoteEncoding,
@@ -42,7 +46,8 @@ pub struct Approving {
     pub wants_vote: bool,
 }
 
-/// The receipt that this member has approved: its disk is current, its rule has agreed, and its watermark is on disk (I3).
+/// The receipt for this cosigner's own approval: its disk is current, its rule has agreed, and its
+/// watermark is on disk (I3).
 ///
 /// ```
 /// # use cosigner_core::{approvals::OwnApproval, participant::Evidence};
@@ -56,24 +61,24 @@ pub struct Approving {
 pub struct OwnApproval {
     pub(crate) session: SessionId,
     pub(crate) approval: Approval,
-    /// How many members must approve a use of the key: ⌊n/2⌋+1.
+    /// How many cosigners must approve a use of the key: ⌊n/2⌋+1.
     pub(crate) needed: usize,
 }
 
 /// Counts the approvals of one session.
 #[derive(Debug)]
 pub struct ApprovalSet {
-    approving: Approving,
+    subject: ApprovalSubject,
     content: [u8; 32],
     vote: Vec<u8>,
     non_rp: Option<RawAllowed>,
     approved: BTreeSet<MemberId>,
-    /// Known as soon as this member has approved.
+    /// The quorum size, which is known once this cosigner has approved.
     needed: Option<usize>,
 }
 
-/// The receipt that a quorum, including this member, has approved exactly these bytes in one session
-/// (I7). Only a complete [`ApprovalSet`] creates it, and using the key consumes it.
+/// The receipt that a quorum, including this cosigner, has approved exactly these bytes in one
+/// session (I7). Only a complete [`ApprovalSet`] creates it, and using the key consumes it.
 ///
 /// ```
 /// # use cosigner_core::approvals::{ApprovalSet, Approved};
@@ -99,7 +104,7 @@ pub enum ApprovalFault {
     /// It was given to another coordinator.
     #[error("the approval is for coordinator {found}, but this is cosigner {expected}")]
     OtherCoordinator {
-        /// This member.
+        /// This cosigner.
         expected: MemberId,
         /// The coordinator in the approval.
         found: MemberId,
@@ -107,10 +112,10 @@ pub enum ApprovalFault {
     /// It is for other bytes.
     #[error("the approval is for different bytes")]
     OtherContent,
-    /// The member was not asked.
+    /// It comes from a cosigner that was not asked.
     #[error("the approval is from cosigner {0}, which was not asked")]
     NotAsked(MemberId),
-    /// It comes from another incarnation of the member than the one that was asked.
+    /// It comes from another incarnation of the cosigner than the one that was asked.
     #[error("the approval is from incarnation {found}, but incarnation {expected} was asked")]
     OtherIncarnation {
         /// The incarnation that was asked.
@@ -118,12 +123,12 @@ pub enum ApprovalFault {
         /// The incarnation in the approval.
         found: Incarnation,
     },
-    /// The own approval has no receipt of a durable write that covers it (I3).
+    /// This cosigner's own approval lacks the receipt of a durable write that covers it (I3).
     #[error("this cosigner's watermark does not cover these bytes yet")]
     NotWatermarked,
 }
 
-/// Returns a hash of everything that an approval permits: the key, the sign bytes of the vote, and the
+/// Hashes everything that an approval permits: the key, the sign bytes of the vote, and the
 /// extension.
 ///
 /// The extension is included by its digest. Its sign bytes follow from that and from the chain,
@@ -142,38 +147,46 @@ pub fn content_hash(key: &KeyId, vote: &[u8], extension: Option<&Extension>) -> 
 }
 
 impl ApprovalSet {
-    /// Creates a set without approvals. Builds the sign bytes from the fields.
-    /// Fails if an extension without replay protection is forbidden, by this member's settings or because of its bytes.
-    pub fn new(approving: Approving) -> Result<Self, RawRefused> {
-        let Approving { chain, key, fields, extension, dialect, .. } = &approving;
+    /// Creates a set without approvals, and builds the sign bytes from the fields.
+    ///
+    /// # Errors
+    /// [`RawRefused`] if an extension without replay protection is forbidden, by this cosigner's
+    /// settings or because of its bytes.
+    pub fn new(subject: ApprovalSubject) -> Result<Self, RawRefused> {
+        let ApprovalSubject { chain, key, fields, extension, dialect, .. } = &subject;
         let raw = extension.as_ref().and_then(Extension::non_rp);
         let non_rp = raw.map(|raw| RawAllowed::non_rp_extension(dialect, raw)).transpose()?;
-        let vote = approving.vote_encoding.sign_bytes(chain, fields);
+        let vote = subject.vote_encoding.sign_bytes(chain, fields);
         let content = content_hash(key, &vote, extension.as_ref());
-        Ok(Self { approving, content, vote, non_rp, approved: BTreeSet::new(), needed: None })
+        Ok(Self { subject, content, vote, non_rp, approved: BTreeSet::new(), needed: None })
     }
 
-    /// Adds the approval of another member. `member` is the one at the other end of the link.
-    /// Fails with [`ApprovalFault`]; it does not count then.
+    /// Adds a peer's approval. `member` is the peer at the other end of the link.
+    ///
+    /// # Errors
+    /// [`ApprovalFault`] if the approval does not count.
     pub fn add(
         &mut self,
         member: MemberId,
         session: SessionId,
         approval: &Approval,
     ) -> Result<(), ApprovalFault> {
-        let expected = self.approving.coordinator;
+        let expected = self.subject.coordinator;
         if member == expected {
             return Err(ApprovalFault::NotWatermarked);
         }
+
         self.check(member, session, approval)?;
         self.approved.insert(member);
         Ok(())
     }
 
-    /// Adds this member's own approval.
-    /// Fails with [`ApprovalFault`]; it does not count then.
+    /// Adds this cosigner's own approval.
+    ///
+    /// # Errors
+    /// [`ApprovalFault`] if the approval does not count.
     pub fn add_own(&mut self, own: &OwnApproval) -> Result<(), ApprovalFault> {
-        let me = self.approving.coordinator;
+        let me = self.subject.coordinator;
         self.check(me, own.session, &own.approval)?;
         self.approved.insert(me);
         self.needed = Some(own.needed);
@@ -186,17 +199,19 @@ impl ApprovalSet {
         session: SessionId,
         approval: &Approval,
     ) -> Result<(), ApprovalFault> {
-        let Approving { coordinator, asked, .. } = &self.approving;
-        if session != self.approving.session {
+        let ApprovalSubject { coordinator, asked, .. } = &self.subject;
+        if session != self.subject.session {
             return Err(ApprovalFault::OtherSession);
         }
         if approval.coordinator != *coordinator {
-            let (expected, found) = (*coordinator, approval.coordinator);
+            let expected = *coordinator;
+            let found = approval.coordinator;
             return Err(ApprovalFault::OtherCoordinator { expected, found });
         }
         if approval.content != self.content {
             return Err(ApprovalFault::OtherContent);
         }
+
         let expected = *asked.get(&member).ok_or(ApprovalFault::NotAsked(member))?;
         if approval.incarnation != expected {
             let found = approval.incarnation;
@@ -207,27 +222,30 @@ impl ApprovalSet {
 
     /// The session.
     pub const fn session(&self) -> SessionId {
-        self.approving.session
+        self.subject.session
     }
 
-    /// The member that collects the approvals.
+    /// The cosigner that collects the approvals.
     pub const fn coordinator(&self) -> MemberId {
-        self.approving.coordinator
+        self.subject.coordinator
     }
 
-    /// The members that have approved.
+    /// The cosigners that have approved.
     pub const fn approved(&self) -> &BTreeSet<MemberId> {
         &self.approved
     }
 
-    /// Returns the receipt if ⌊n/2⌋+1 members have approved, including this one (I7).
-    /// Returns the unchanged set while approvals are missing.
+    /// Returns the receipt if ⌊n/2⌋+1 cosigners have approved, including the coordinator (I7).
+    ///
+    /// # Errors
+    /// The unchanged set, while approvals are missing.
     pub fn complete(self) -> Result<Approved, Box<Self>> {
         let is_enough = |needed: usize| self.approved.len() >= needed;
         if !self.needed.is_some_and(is_enough) {
             return Err(Box::new(self));
         }
-        let Approving { chain, fields, extension, wants_vote, .. } = &self.approving;
+
+        let ApprovalSubject { chain, fields, extension, wants_vote, .. } = &self.subject;
         let vote = wants_vote.then_some(self.vote);
         let extension =
             extension.as_ref().map(|extension| extension.sign_bytes(chain, fields.hrs()));
@@ -252,7 +270,7 @@ impl Approved {
     }
 
     /// The length of the longest message, in bytes.
-    pub fn longest(&self) -> usize {
+    pub fn max_message_len(&self) -> usize {
         let all = self.vote().into_iter().chain(self.extension()).chain(self.non_rp());
         all.map(<[u8]>::len).max().unwrap_or(0)
     }

@@ -1,7 +1,8 @@
-//! Threshold signatures with a BLS12-381 key: pure, no clock and no I/O.
+//! Threshold signatures with a BLS12-381 key. This module is pure: it uses no clock and no I/O.
 //!
-//! A member's share of a signature is an ordinary signature with its share of the key. Any t of them, weighted, add up to the one
-//! signature that there is. So there is one round and no nonce, and a wrong share shows against the member's public share.
+//! A cosigner's signature share is an ordinary signature with its key share. The weighted sum of
+//! any t shares is the key's unique signature. So signing takes one round and no nonce, and an
+//! invalid share can be detected with the cosigner's public share.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::frost::deal::{DealError, DealtIn};
 use crate::frost::{Curve, FrostError, PointFault, PointKind, ShareIn, weight};
 use crate::types::{Algorithm, BlsKey, BlsSecret, ClusterKey, MemberId, PublicKey, Signature};
 
-/// A share of a signature as it travels: a compressed point, not yet checked.
+/// A signature share as it is sent: a compressed point that has not been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignatureShare(pub [u8; 96]);
 
@@ -24,7 +25,7 @@ pub struct SignatureShare(pub [u8; 96]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bls12381;
 
-/// A key as one of its holders has it.
+/// One cosigner's secret share, and the public shares of all members.
 pub(crate) struct Shares {
     own: BlsSecret,
     public: BTreeMap<MemberId, BlsKey>,
@@ -35,7 +36,10 @@ impl Shares {
         let decode =
             |(member, bytes): (&MemberId, &Vec<u8>)| Some((*member, BlsKey::decode(bytes)?));
         let public = listed.verifying_shares.iter().map(decode).collect::<Option<_>>();
-        Ok(Self { own: secret(own)?, public: public.ok_or(no_point(PointKind::VerifyingShare))? })
+        Ok(Self {
+            own: secret(own)?,
+            public: public.ok_or(not_on_curve(PointKind::VerifyingShare))?,
+        })
     }
 
     pub(crate) fn sign(&self, message: &[u8]) -> SignatureShare {
@@ -47,7 +51,8 @@ impl Shares {
     }
 }
 
-/// The weighted sum of shares, which is the signature if they are t right ones. It is not verified.
+/// The weighted sum of the shares, which is the signature if they are t valid shares. The result is
+/// not verified.
 pub fn sum(shares: &BTreeMap<MemberId, SignatureShare>) -> Option<Signature> {
     let points = shares.values().map(|share| min_pk::Signature::uncompress(&share.0).ok());
     let points: Vec<min_pk::Signature> =
@@ -59,7 +64,7 @@ pub fn sum(shares: &BTreeMap<MemberId, SignatureShare>) -> Option<Signature> {
     Some(Signature::new(Algorithm::Bls12381, points.mult(&weights, 255).to_signature().compress()))
 }
 
-/// Has each set of t members sign, as [`crate::frost::deal::Dealt::prove`] does.
+/// Tests that each set of t members can sign, as [`crate::frost::deal::Dealt::prove`] does.
 pub(crate) fn prove(
     dealt: &DealtIn<Bls12381>,
     progress: impl FnMut(usize, usize),
@@ -67,11 +72,13 @@ pub(crate) fn prove(
     let share =
         |(member, share)| Some((member, SignatureShare(secret(share).ok()?.sign(TEST_MESSAGE))));
     let all: BTreeMap<&MemberId, SignatureShare> = dealt.shares.iter().filter_map(share).collect();
-    let (key, mut verified) = (BlsKey::decode(dealt.public_key.as_bytes()), None);
-    let try_out = |signers: &[MemberId]| {
+    let key = BlsKey::decode(dealt.public_key.as_bytes());
+
+    let mut verified = None;
+    let check_set = |signers: &[MemberId]| {
         let shares = signers.iter().filter_map(|member| Some((*member, *all.get(member)?)));
         let signature = sum(&shares.collect()).ok_or(FrostError::InvalidAggregate)?;
-        // All sets come to the same bytes.
+        // All sets produce the same signature, so it is verified only once.
         if verified.as_ref() != Some(&signature)
             && !key.is_some_and(|key| key.accepts(TEST_MESSAGE, signature.as_bytes()))
         {
@@ -80,10 +87,11 @@ pub(crate) fn prove(
         verified = Some(signature);
         Ok(())
     };
-    dealt.prove_by(try_out, progress)
+
+    dealt.prove_by(check_set, progress)
 }
 
-/// Shares are little-endian, and keys big-endian.
+/// Reverses the byte order. Shares are little-endian, and keys are big-endian.
 pub(crate) fn reversed(bytes: &[u8; 32]) -> Zeroizing<[u8; 32]> {
     let mut reversed = Zeroizing::new(*bytes);
     reversed.reverse();
@@ -94,16 +102,21 @@ fn secret(share: &ShareIn<Bls12381>) -> Result<BlsSecret, FrostError> {
     BlsSecret::from_bytes(&*reversed(&share.to_bytes())).ok_or(FrostError::ShareNotCanonical)
 }
 
-const fn no_point(kind: PointKind) -> FrostError {
+const fn not_on_curve(kind: PointKind) -> FrostError {
     FrostError::Point { kind, fault: PointFault::NotOnCurve }
 }
 
-/// The library has checked that it is of prime order.
-fn unless_identity(point: Option<G1Affine>, kind: PointKind) -> Result<G1Projective, FrostError> {
-    let point = point.ok_or(no_point(kind))?;
-    match point == G1Affine::identity() {
-        true => Err(FrostError::Point { kind, fault: PointFault::Identity }),
-        false => Ok(point.into()),
+/// Rejects an invalid point and the identity. The library has already checked that the point is in
+/// the prime-order subgroup.
+fn require_non_identity(
+    point: Option<G1Affine>,
+    kind: PointKind,
+) -> Result<G1Projective, FrostError> {
+    let point = point.ok_or(not_on_curve(kind))?;
+    if point == G1Affine::identity() {
+        Err(FrostError::Point { kind, fault: PointFault::Identity })
+    } else {
+        Ok(point.into())
     }
 }
 
@@ -123,7 +136,7 @@ impl Curve for Bls12381 {
     }
 
     fn decode(bytes: &[u8; 48], kind: PointKind) -> Result<G1Projective, FrostError> {
-        unless_identity(G1Affine::from_compressed(bytes).into(), kind)
+        require_non_identity(G1Affine::from_compressed(bytes).into(), kind)
     }
 
     fn reduce(wide: &[u8; 64]) -> Scalar {
@@ -148,7 +161,7 @@ impl Curve for Bls12381 {
     fn point_of(key: &PublicKey) -> Result<G1Projective, FrostError> {
         let bytes =
             key.as_bytes().try_into().map_err(|_| FrostError::NotEd25519(key.algorithm()))?;
-        unless_identity(G1Affine::from_uncompressed(bytes).into(), PointKind::PublicKey)
+        require_non_identity(G1Affine::from_uncompressed(bytes).into(), PointKind::PublicKey)
     }
 }
 

@@ -1,11 +1,16 @@
-//! FROST(Ed25519, SHA-512) of RFC 9591: pure, no clock and no I/O (only [`deal`] asks the system
-//! for randomness, to try its shares out).
+//! Threshold signing with FROST(Ed25519, SHA-512), as specified in RFC 9591.
 //!
-//! Splitting and renewing are written for any [`Curve`]: BLS keys use them, too.
+//! Any t holders of a key's shares produce an ordinary Ed25519 signature in two rounds. Each signer
+//! publishes a nonce commitment ([`commit`]), and later signs a [`SigningPackage`] with that nonce
+//! ([`sign()`]). Only group elements of prime order enter the arithmetic, and only signatures that
+//! pass strict verification are returned. All verification rules in use (RFC 8032, and ZIP-215 as
+//! in CometBFT) therefore accept the result.
 //!
-//! What comes out is an ordinary Ed25519 signature. Only group elements of prime order ever enter
-//! the arithmetic, and only a signature that the strict check accepts ever leaves it, so all
-//! verification rules in use (RFC 8032, ZIP-215 as in CometBFT) agree about it.
+//! This module signs any message. The caller must prevent double signs and check the number of
+//! signers. The module has no clock and does no I/O, except that [`deal`] draws system randomness
+//! to test its shares.
+//!
+//! Splitting and resharing are generic over [`Curve`], because BLS keys use them too.
 //!
 //! ```
 //! use std::collections::BTreeMap;
@@ -16,7 +21,7 @@
 //! let dealt = frost::deal::deal(&[7; 32], Threshold::new(2, 3)?, &mut SysRng)?;
 //! let key = VerifyingKey::from_public_key(&dealt.public_key)?;
 //!
-//! // Ahead of time, at each signer.
+//! // Round one: each signer commits ahead of time.
 //! let hedge = HedgeSecret::random(&mut SysRng)?;
 //! let (mut nonces, mut commitments) = (BTreeMap::new(), BTreeMap::new());
 //! for member in dealt.shares.keys().take(2) {
@@ -25,7 +30,7 @@
 //!     commitments.insert(*member, public);
 //! }
 //!
-//! // One message later.
+//! // Round two: each signer signs the package.
 //! let package = SigningPackage::new(&key, &commitments, b"message")?;
 //! let mut shares = BTreeMap::new();
 //! for (member, secret) in nonces {
@@ -59,14 +64,15 @@ pub(crate) use lagrange::{threshold_in, weight};
 pub use nonce::{HedgeSecret, NonceCommitment, Nonces, commit};
 pub use sign::sign;
 
-/// A nonce commitment as it travels: an eighth of the hiding and an eighth of the binding commitment, two
-/// compressed points, not yet checked.
+/// A nonce commitment in wire format, not yet validated. It consists of two compressed points: one
+/// eighth of the hiding commitment and one eighth of the binding commitment.
 ///
-/// An eighth, so that whoever takes it in multiplies it by the curve's cofactor: what comes out is of prime
-/// order, whatever was sent. To test the points for that takes several times as long.
+/// The receiver multiplies each point by the cofactor 8, which removes any small-order component
+/// that the sender may have added. Testing the points for prime order would take several times as
+/// long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RawCommitment(pub [u8; 64]);
 
-/// A signature share as it travels: a little-endian scalar, not yet checked.
+/// A signature share in wire format: a little-endian scalar, not yet validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RawShare(pub [u8; 32]);

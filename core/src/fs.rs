@@ -1,4 +1,8 @@
-//! Files that are there whole or not at all, also after a crash.
+//! Crash-safe file writes, and size-limited reads of files that may contain secrets.
+//!
+//! [`create`], [`replace`] and [`replace_private`] sync a temporary file, move it into place and
+//! sync the directory, so a crash never leaves a partial file. [`write_new`] writes in place, and
+//! does not have that guarantee.
 
 use std::fs::{File, OpenOptions, metadata, remove_file};
 use std::io::{self, ErrorKind, Read, Write as _};
@@ -11,11 +15,11 @@ use zeroize::Zeroizing;
 
 use crate::types::text_of;
 
-/// The longest file of text that people write or copy here, in bytes: some ten thousand validators, or several thousand
-/// chains. A parser takes a hundred times as much memory.
-const LONGEST_TEXT: u64 = 4 << 20;
+/// The maximum size of a text file that an operator writes or copies, enough for some ten thousand
+/// validators or several thousand chains. A parser needs a hundred times as much memory.
+const MAX_TEXT_BYTES: u64 = 4 << 20;
 
-/// A file whose lock ends when it is dropped.
+/// A file whose lock is released when it is dropped.
 ///
 /// Closing the file is not enough. A child process shares all open files and their locks until it
 /// has loaded its own binary, so a lock could outlive its owner whenever another thread starts one.
@@ -38,40 +42,41 @@ impl Deref for LockFile {
 
 impl Drop for LockFile {
     fn drop(&mut self) {
-        // If this fails, closing the last descriptor still ends the lock.
+        // If this fails, closing the last descriptor still releases the lock.
         let _ = self.0.unlock();
     }
 }
 
-/// Writes a new file that only its owner can use (mode 0600). After an error there is none.
+/// Writes a new file that only its owner can access (permissions 0600). If the write fails, the
+/// file is removed.
 ///
-/// The content is durable when this returns; the name is after [`sync_directory_of`]. Any file system will do, also
-/// that of a stick, which has no links.
+/// The content is durable when this returns, and the name is durable after [`sync_directory_of`].
+/// This works on any file system, including one without hard links, as on a USB stick.
 pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     if written.is_err() {
-        // Half a file must not be taken for a whole one. The first error is the one to report.
+        // A partial file must not be mistaken for a complete one. Report the first error.
         let _ = remove_file(path);
     }
     written
 }
 
-/// Removes a file. Returns whether it was there.
-pub fn remove_if_there(path: &Path) -> io::Result<bool> {
+/// Removes a file. Returns whether it existed.
+pub fn remove_if_exists(path: &Path) -> io::Result<bool> {
     match remove_file(path) {
-        Err(why) if why.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         removed => removed.map(|()| true),
     }
 }
 
-/// The same for a file with a secret. It is overwritten first: most file systems leave the content of removed files on the
-/// disk.
+/// Overwrites and removes a file that contains a secret. Returns whether it existed. Most file
+/// systems would otherwise leave the content on the disk.
 pub fn remove_secret(path: &Path) -> io::Result<bool> {
     match overwrite(path) {
-        Err(why) if why.kind() == ErrorKind::NotFound => Ok(false),
-        Err(why) => Err(why),
-        Ok(()) => remove_if_there(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+        Ok(()) => remove_if_exists(path),
     }
 }
 
@@ -82,30 +87,34 @@ pub fn overwrite(path: &Path) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Creates a file as [`write_new`] does. A crash leaves the whole file or none, and the name is durable, too.
+/// Atomically creates a file that only its owner can access. Fails if the file exists. Both the
+/// content and the name are durable when this returns.
 pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
-    unnamed(path, content)?.persist_noclobber(path)?;
+    write_temp_file(path, content)?.persist_noclobber(path)?;
     sync_directory_of(path)
 }
 
-/// Replaces a file by one that only its owner can use. A crash leaves the old file or the new one, whole.
+/// Atomically replaces a file with one that only its owner can access. A crash leaves either the
+/// old file or the new one.
 pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
-    unnamed(path, content)?.persist(path)?;
+    write_temp_file(path, content)?.persist(path)?;
     sync_directory_of(path)
 }
 
-/// Replaces the content of a file, whose mode stays. A crash leaves all of the old content or of the new.
+/// Atomically replaces the content of a file and keeps its permissions. A crash leaves either the
+/// old content or the new.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let unnamed = unnamed(path, content)?;
-    // Only now: there may be a secret in it, which is private from the start.
+    let unnamed = write_temp_file(path, content)?;
+    // The file may contain a secret, so it is created private and gets its permissions only now.
     unnamed.as_file().set_permissions(metadata(path)?.permissions())?;
     unnamed.as_file().sync_all()?;
     unnamed.persist(path)?;
     sync_directory_of(path)
 }
 
-/// Writes a private file beside `path`, durably. It goes away if it gets no other name.
-fn unnamed(path: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
+/// Durably writes a private temporary file in the directory of `path`. The file is removed on drop
+/// unless it is persisted.
+fn write_temp_file(path: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
     let mut file = NamedTempFile::new_in(directory_of(path))?;
     file.as_file_mut().write_all(content)?;
     file.as_file().sync_all()?;
@@ -122,15 +131,15 @@ fn directory_of(path: &Path) -> &Path {
     directory.unwrap_or(Path::new("."))
 }
 
-/// Makes a file durable, or the names in a directory.
+/// Makes a file's content or a directory's entries durable.
 pub fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Reads a file to its end, `None` if it has more than `limit` bytes. The content may be secret: it is in one buffer,
-/// which never grows and so leaves no copies, and is wiped when dropped.
+/// Reads a file to its end. Returns `None` if it has more than `limit` bytes. The content may be
+/// secret, so the buffer is never reallocated, which would leave copies, and is wiped when dropped.
 pub fn read_up_to(mut file: impl Read, limit: usize) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
-    // One byte more tells a file that is too long from one that just fits.
+    // One extra byte distinguishes a file that is too long from one that is exactly at the limit.
     let mut content = Zeroizing::new(vec![0; limit.saturating_add(1)]);
     let mut length = 0;
     while let Some(rest) = content.get_mut(length..).filter(|rest| !rest.is_empty()) {
@@ -141,31 +150,38 @@ pub fn read_up_to(mut file: impl Read, limit: usize) -> io::Result<Option<Zeroiz
             Err(error) => return Err(error),
         }
     }
+
     content.truncate(length);
     Ok((length <= limit).then_some(content))
 }
 
-/// Reads a file of text whole, without a byte-order mark. It may have a PIN in it, so it is wiped when dropped.
-/// Fails also if this is no text, or more than any such file has.
+/// Reads a text file and strips its byte-order mark. The text may contain a PIN, so it is wiped
+/// when dropped.
+///
+/// # Errors
+/// If the file cannot be read, is not UTF-8 or is larger than 4 MiB.
 pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     let file = File::open(path)?;
-    // With its capacity from the start: growing would leave copies behind. A pipe has no length, and grows.
-    let length = file.metadata()?.len().min(LONGEST_TEXT).saturating_add(1);
+    // Preallocate, because reallocation would leave unwiped copies. A pipe reports no length, so
+    // its buffer still grows.
+    let length = file.metadata()?.len().min(MAX_TEXT_BYTES).saturating_add(1);
     let mut content = Zeroizing::new(Vec::with_capacity(usize::try_from(length).unwrap_or(0)));
-    // One byte more tells a file that is too long from one that just fits.
-    let read = file.take(LONGEST_TEXT + 1).read_to_end(&mut content)?;
-    if read as u64 > LONGEST_TEXT {
-        let why = format!(
-            "the file is larger than {LONGEST_TEXT} bytes, so it is damaged or the wrong file"
+
+    // One extra byte distinguishes a file that is too long from one that is exactly at the limit.
+    let read = file.take(MAX_TEXT_BYTES + 1).read_to_end(&mut content)?;
+    if read as u64 > MAX_TEXT_BYTES {
+        let reason = format!(
+            "the file is larger than {MAX_TEXT_BYTES} bytes, so it is damaged or the wrong file"
         );
-        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+        return Err(io::Error::new(ErrorKind::FileTooLarge, reason));
     }
-    let text = text_of(&content).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
+
+    let text = text_of(&content).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
     Ok(Zeroizing::new(text.to_owned()))
 }
 
-/// A word as a shell takes it: quoted where it has to be.
-pub fn shell(word: &str) -> String {
+/// Quotes a word for a POSIX shell, if necessary.
+pub fn shell_quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();
@@ -181,11 +197,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_file_is_private_and_never_takes_the_place_of_another() {
+    fn new_file_is_private_and_never_overwrites_another() {
         let root = tempfile::tempdir().unwrap();
         let [written, created] = ["written", "created"].map(|name| root.path().join(name));
         write_new(&written, b"first").unwrap();
         create(&created, b"first").unwrap();
+
         let refused = [write_new(&written, b"second"), create(&created, b"second")];
         for (path, refused) in [written, created].iter().zip(refused) {
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::AlreadyExists);
@@ -196,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_ends_with_its_owner_although_another_descriptor_is_open() {
+    fn lock_is_released_on_drop_despite_a_cloned_descriptor() {
         let named = NamedTempFile::new().unwrap();
         let owner = LockFile::from(named.reopen().unwrap());
         owner.try_lock().unwrap();
@@ -209,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_content_changes_and_the_mode_stays() {
+    fn replace_changes_the_content_and_keeps_the_permissions() {
         let root = tempfile::tempdir().unwrap();
         for mode in [0o600, 0o644] {
             let path = root.path().join(format!("file-{mode:o}"));
@@ -223,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_replaced_stays_and_nothing_is_left_beside_it() {
+    fn failed_replace_keeps_the_target_and_leaves_no_temporary_file() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("directory");
         fs::create_dir(&path).unwrap();
@@ -234,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_others_could_use_is_replaced_by_a_private_one() {
+    fn replace_private_tightens_the_permissions() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("file");
         fs::write(&path, "old").unwrap();
@@ -244,41 +261,42 @@ mod tests {
         assert_eq!(metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
     }
 
-    /// Its names are no longer than the system runs: it refuses to make them durable.
+    /// `/proc` exists only in memory, and refuses to sync its directories.
     #[test]
-    fn a_directory_that_cannot_be_made_durable_is_told() {
+    fn directory_sync_failure_is_reported() {
         sync_directory_of(Path::new("/proc/self/status")).unwrap_err();
     }
 
     #[test]
-    fn reads_up_to_the_limit_and_no_further() {
+    fn read_up_to_rejects_content_over_the_limit() {
         let content = b"12345678".as_slice();
         assert_eq!(read_up_to(content, 8).unwrap().unwrap().as_slice(), content);
         assert!(read_up_to(content, 7).unwrap().is_none());
     }
 
     #[test]
-    fn reads_a_text_whole_and_nothing_that_is_too_long_or_none() {
+    fn read_text_rejects_oversized_and_non_utf8_files() {
         let read = |content: &[u8]| {
             let file = NamedTempFile::new().unwrap();
             fs::write(file.path(), content).unwrap();
             read_text(file.path())
         };
-        let most = usize::try_from(LONGEST_TEXT).unwrap();
-        assert_eq!(read(&vec![b'a'; most]).unwrap().len(), most);
+        let limit = usize::try_from(MAX_TEXT_BYTES).unwrap();
+        assert_eq!(read(&vec![b'a'; limit]).unwrap().len(), limit);
+
         let refused = |content: &[u8]| read(content).unwrap_err().to_string();
-        assert!(refused(&vec![b'a'; most + 1]).contains("larger than 4194304 bytes"));
+        assert!(refused(&vec![b'a'; limit + 1]).contains("larger than 4194304 bytes"));
         assert_eq!(*read(b"\xef\xbb\xbfa = 1\r\n").unwrap(), "a = 1\r\n");
         assert!(refused(b"\xff\xfea\0").contains("UTF-16"));
         assert!(refused(b"\xe9").contains("UTF-8"));
     }
 
     #[test]
-    fn a_shell_reads_a_word_as_it_was() {
+    fn shell_quote_round_trips_through_sh() {
         for word in ["/var/lib/a", "a b", "it's", "$HOME", "", "~"] {
-            let echo = format!("printf %s {}", shell(word));
-            let said = std::process::Command::new("sh").args(["-c", &echo]).output().unwrap();
-            assert_eq!(said.stdout, word.as_bytes());
+            let echo = format!("printf %s {}", shell_quote(word));
+            let output = std::process::Command::new("sh").args(["-c", &echo]).output().unwrap();
+            assert_eq!(output.stdout, word.as_bytes());
         }
     }
 }

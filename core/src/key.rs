@@ -1,4 +1,4 @@
-//! One chain's key as this member holds it.
+//! One chain's key, as this cosigner holds it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -11,27 +11,27 @@ use crate::frost::{
 use crate::key_share::KeyShare;
 use crate::privval::{Dialect, Extension, Fields, RawAllowed, RawRefused, VoteEncoding};
 use crate::types::{
-    Algorithm, ChainId, ClusterKey, KeyId, MemberId, PublicKey, SetupHash, Signature, Threshold,
-    UnfitKey, Verifier,
+    Algorithm, ChainId, ClusterKey, InvalidKey, KeyId, MemberId, PublicKey, SetupHash, Signature,
+    Threshold, Verifier,
 };
 
-/// The key of a chain: its public part, and this member's share if the key is split.
+/// The key of a chain: its public part, and this cosigner's share if the key is split.
 pub struct ChainKey {
     public: PublicPart,
-    /// Most bytes that the backend of a whole key signs. `None` without a limit.
+    /// The maximum message length that the backend of a whole key signs. `None` if unlimited.
     message_limit: Option<usize>,
-    held: Held,
+    private: PrivatePart,
 }
 
-/// What this member has of the private key.
-enum Held {
-    /// Nothing that is ever in this module.
+/// What this cosigner holds of the private key.
+enum PrivatePart {
+    /// A whole key stays in its backend, and never enters this module.
     Whole,
-    Frost(Box<Split>),
+    Frost(Box<FrostShares>),
     Bls(bls::Shares),
 }
 
-/// It can be read, and not changed: receipts are judged by it.
+/// The public part is read-only, because receipts are checked against it.
 impl Deref for ChainKey {
     type Target = PublicPart;
 
@@ -40,37 +40,37 @@ impl Deref for ChainKey {
     }
 }
 
-/// What all members know of a [`ChainKey`].
+/// The public part of a [`ChainKey`], which all cosigners know.
 pub struct PublicPart {
     /// The chain it signs for.
     pub chain: ChainId,
-    /// The id that identifies the key in records and messages.
+    /// The ID that identifies the key in records and messages.
     pub id: KeyId,
     /// The validator's public key.
     pub public_key: PublicKey,
-    /// The same, decoded.
+    /// The public key, decoded for verification.
     pub verifier: Verifier,
-    /// t of n: how many shares a signature needs, or how many approvals a whole key.
+    /// How many of the n cosigners must give a share, or an approval for a whole key.
     pub threshold: Threshold,
-    /// Hash of members and key, included in every request to a member.
+    /// The hash of the members and the key. Every request to a peer includes it.
     pub setup: SetupHash,
     /// The generation of the shares; 0 for a whole key.
     pub generation: u32,
     /// All members that give shares or approvals.
     pub members: BTreeSet<MemberId>,
-    /// How the validators of this chain speak, and what the settings let them request.
+    /// The privval dialect of this chain's nodes, and what the settings let them request.
     pub dialect: Dialect,
     /// How this cosigner builds the sign bytes of a vote.
     pub vote_encoding: VoteEncoding,
 }
 
 /// The shares of an Ed25519 key.
-pub(crate) struct Split {
+pub(crate) struct FrostShares {
     /// The public key, decoded for FROST.
     verifying_key: VerifyingKey,
     /// Every member's public share.
     verifying_shares: BTreeMap<MemberId, VerifyingShare>,
-    /// This member's secret share.
+    /// This cosigner's secret share.
     pub(crate) share: SigningShare,
 }
 
@@ -81,13 +81,13 @@ pub struct WholeKeyInfo {
     pub chain: ChainId,
     /// The validator's public key.
     pub public_key: PublicKey,
-    /// Approvals that it needs: ⌊n/2⌋+1 of n, or 1 of 1 for a node alone (I7).
+    /// The approvals that the key needs: ⌊n/2⌋+1 of n, or 1 of 1 for a standalone signer (I7).
     pub approvals: Threshold,
-    /// Hash of members and key.
+    /// The hash of the members and the key.
     pub setup: SetupHash,
     /// All members that give approvals.
     pub members: BTreeSet<MemberId>,
-    /// Most bytes that its backend signs. `None` without a limit.
+    /// The maximum message length that its backend signs. `None` if unlimited.
     pub message_limit: Option<usize>,
 }
 
@@ -105,9 +105,9 @@ pub enum ChainKeyError {
     Majority {
         /// The chain.
         chain: ChainId,
-        /// Approvals of members.
+        /// The approval threshold.
         approvals: Threshold,
-        /// Members.
+        /// The number of members.
         members: usize,
     },
     /// A public key or public share does not decode.
@@ -124,9 +124,9 @@ pub enum ChainKeyError {
         /// The chain.
         chain: ChainId,
         /// What is wrong.
-        source: UnfitKey,
+        source: InvalidKey,
     },
-    /// The share is not this member's.
+    /// The share belongs to another cosigner.
     #[error(
         "the share for chain {chain} does not belong to cosigner {me}. The files in keys/ are from \
          another cosigner or another cluster"
@@ -134,14 +134,17 @@ pub enum ChainKeyError {
     ForeignShare {
         /// The chain.
         chain: ChainId,
-        /// This member.
+        /// This cosigner.
         me: MemberId,
     },
 }
 
 impl ChainKey {
-    /// Combines the entry in the member list with this member's share.
-    /// Fails if the list's encodings are bad or the share is another member's.
+    /// Combines the key's entry in the member list with this cosigner's share.
+    ///
+    /// # Errors
+    /// [`ChainKeyError`] if the entry is not a valid split key, or the share belongs to another
+    /// cosigner.
     pub fn new(
         me: MemberId,
         listed: &ClusterKey,
@@ -151,19 +154,23 @@ impl ChainKey {
         let chain = listed.chain.clone();
         let threshold = listed.threshold.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
         let encoding = |source| ChainKeyError::Encoding { chain: listed.chain.clone(), source };
+
         let share = share.into();
-        let held = match listed.public_key.algorithm() {
-            Algorithm::Bls12381 => {
-                share.of().and_then(|own| bls::Shares::new(listed, &own)).map(Held::Bls)
-            }
-            _ => Split::new(listed, &share).map(Box::new).map(Held::Frost),
+        let private = match listed.public_key.algorithm() {
+            Algorithm::Bls12381 => share
+                .to_curve_share()
+                .and_then(|own| bls::Shares::new(listed, &own))
+                .map(PrivatePart::Bls),
+            _ => FrostShares::new(listed, &share).map(Box::new).map(PrivatePart::Frost),
         };
-        let held = held.map_err(encoding)?;
+        let private = private.map_err(encoding)?;
+
         let verifier = Verifier::new(&listed.public_key)
             .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
         if listed.verifying_shares.get(&me) != Some(share.public()) {
             return Err(ChainKeyError::ForeignShare { chain, me });
         }
+
         let public = PublicPart {
             chain,
             id: listed.public_key.id(),
@@ -176,17 +183,23 @@ impl ChainKey {
             dialect: Dialect::default(),
             vote_encoding: VoteEncoding::default(),
         };
-        Ok(Self { public, message_limit: None, held })
+        Ok(Self { public, message_limit: None, private })
     }
 
-    /// A whole key. Its backend signs only with the receipt of a complete set of approvals.
-    /// Fails if the public key does not decode, or if fewer than a majority of all members would be enough (I7).
+    /// Creates a whole key. Its backend signs only with the receipt for a complete set of
+    /// approvals.
+    ///
+    /// # Errors
+    /// [`ChainKeyError`] if the public key is invalid, or if the approval threshold is not for this
+    /// number of members, so that fewer than a majority could be enough (I7).
     pub fn whole(info: WholeKeyInfo) -> Result<Self, ChainKeyError> {
         let WholeKeyInfo { chain, public_key, approvals, setup, members, message_limit } = info;
         if usize::from(approvals.n()) != members.len() {
-            let (chain, members) = (chain.clone(), members.len());
+            let chain = chain.clone();
+            let members = members.len();
             return Err(ChainKeyError::Majority { chain, approvals, members });
         }
+
         let verifier = Verifier::new(&public_key)
             .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
         let public = PublicPart {
@@ -201,10 +214,10 @@ impl ChainKey {
             dialect: Dialect::default(),
             vote_encoding: VoteEncoding::default(),
         };
-        Ok(Self { public, message_limit, held: Held::Whole })
+        Ok(Self { public, message_limit, private: PrivatePart::Whole })
     }
 
-    /// Sets how the validators of this chain speak.
+    /// Sets the privval dialect of this chain's nodes.
     pub fn with_dialect(mut self, dialect: Dialect) -> Self {
         self.public.dialect = dialect;
         self
@@ -221,8 +234,10 @@ impl ChainKey {
         self.vote_encoding.sign_bytes(&self.chain, fields)
     }
 
-    /// The receipt for the raw bytes of an extension, if it has any and the settings of this member
-    /// allow them.
+    /// The receipt for an extension's bytes without replay protection, if it has any.
+    ///
+    /// # Errors
+    /// [`RawRefused`] if this cosigner's settings or the bytes themselves forbid signing them.
     pub fn non_rp_allowed(
         &self,
         extension: Option<&Extension>,
@@ -231,13 +246,15 @@ impl ChainKey {
         raw.map(|raw| RawAllowed::non_rp_extension(&self.dialect, raw)).transpose()
     }
 
-    /// Most bytes that the backend of a whole key signs. `None` without a limit.
+    /// The maximum message length that the backend of a whole key signs. `None` if unlimited.
     pub const fn message_limit(&self) -> Option<usize> {
         self.message_limit
     }
 
-    /// The package of a signing set over a message.
-    /// Fails with [`FrostError`] as for [`SigningPackage::new`], and for a whole key.
+    /// Builds the signing package of a signing set for a message.
+    ///
+    /// # Errors
+    /// As for [`SigningPackage::new`], and if the key is not split for FROST.
     pub fn package(
         &self,
         commitments: &BTreeMap<MemberId, NonceCommitment>,
@@ -246,8 +263,10 @@ impl ChainKey {
         SigningPackage::new(&self.split()?.verifying_key, commitments, message)
     }
 
-    /// I5: adds shares up to a signature that has verified over the message of the package.
-    /// Fails with [`FrostError`] as for [`SigningPackage::aggregate`], and for a whole key.
+    /// I5: aggregates shares into a signature, and verifies it over the package's message.
+    ///
+    /// # Errors
+    /// As for [`SigningPackage::aggregate`], and if the key is not split for FROST.
     pub fn aggregate(
         &self,
         package: &SigningPackage,
@@ -257,47 +276,48 @@ impl ChainKey {
         Ok(Signature::new(Algorithm::Ed25519, aggregate))
     }
 
-    /// Whether this is a member's share of the BLS signature of a message.
+    /// Whether `share` is this member's valid share of the BLS signature of `message`.
     pub fn accepts_share(&self, member: MemberId, message: &[u8], share: &SignatureShare) -> bool {
         self.bls().is_some_and(|shares| shares.accepts(member, message, share))
     }
 
-    pub(crate) fn split(&self) -> Result<&Split, FrostError> {
-        match &self.held {
-            Held::Frost(split) => Ok(split),
-            Held::Whole | Held::Bls(_) => Err(FrostError::NoSigners),
+    pub(crate) fn split(&self) -> Result<&FrostShares, FrostError> {
+        match &self.private {
+            PrivatePart::Frost(split) => Ok(split),
+            PrivatePart::Whole | PrivatePart::Bls(_) => Err(FrostError::NoSigners),
         }
     }
 
     pub(crate) const fn bls(&self) -> Option<&bls::Shares> {
-        match &self.held {
-            Held::Bls(shares) => Some(shares),
-            Held::Whole | Held::Frost(_) => None,
+        match &self.private {
+            PrivatePart::Bls(shares) => Some(shares),
+            PrivatePart::Whole | PrivatePart::Frost(_) => None,
         }
     }
 
     /// Whether the key is whole, so that it needs approvals instead of shares.
     pub const fn is_whole(&self) -> bool {
-        matches!(self.held, Held::Whole)
+        matches!(self.private, PrivatePart::Whole)
     }
 
-    /// Whether it is split for FROST, which signs in sets with nonces. Otherwise all members are asked at once.
+    /// Whether the key is split for FROST, which signs in sets with nonces. For any other key, all
+    /// cosigners are asked at once.
     pub const fn has_nonces(&self) -> bool {
-        matches!(self.held, Held::Frost(_))
+        matches!(self.private, PrivatePart::Frost(_))
     }
 
-    /// Whether it is a BLS key that is split.
+    /// Whether this is a split BLS key.
     pub const fn is_split_bls(&self) -> bool {
         self.bls().is_some()
     }
 
-    /// Whether signing and verifying take a millisecond, for which no other chain should wait.
+    /// Whether signing and verifying take about a millisecond, which should not delay other chains.
     pub fn is_slow(&self) -> bool {
         self.public_key.algorithm() == Algorithm::Bls12381
     }
 }
 
-impl Split {
+impl FrostShares {
     fn new(listed: &ClusterKey, share: &KeyShare) -> Result<Self, FrostError> {
         let verifying_key = VerifyingKey::from_public_key(&listed.public_key)?;
         let decode = |(member, bytes): (&MemberId, &Vec<u8>)| {
@@ -305,6 +325,6 @@ impl Split {
         };
         let verifying_shares =
             listed.verifying_shares.iter().map(decode).collect::<Result<_, FrostError>>()?;
-        Ok(Self { verifying_key, verifying_shares, share: share.of()? })
+        Ok(Self { verifying_key, verifying_shares, share: share.to_curve_share()? })
     }
 }

@@ -1,4 +1,4 @@
-//! A share of a key of either kind that can be split, for whoever stores it or passes it on.
+//! A share of an Ed25519 or BLS12-381 key, for code that stores or forwards shares of either kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::frost::deal::{DealError, DealtIn, deal_in};
 use crate::frost::{self, Curve, Ed25519, FrostError, PublicShareIn, ShareIn, threshold_in};
 use crate::types::{Algorithm, MemberId, PublicKey, Threshold};
 
-/// A member's secret share. Wiped when dropped; it is neither `Clone` nor `Debug`.
+/// A cosigner's secret share. It is wiped when dropped, and is neither `Clone` nor `Debug`.
 pub struct KeyShare {
     algorithm: Algorithm,
     bytes: Box<Zeroizing<[u8; 32]>>,
@@ -31,7 +31,7 @@ impl<C: Curve> From<ShareIn<C>> for KeyShare {
 }
 
 impl KeyShare {
-    /// Takes 32 bytes, little-endian.
+    /// Decodes a share from 32 little-endian bytes.
     pub fn from_bytes(algorithm: Algorithm, bytes: &[u8; 32]) -> Result<Self, FrostError> {
         match algorithm {
             Algorithm::Ed25519 => ShareIn::<Ed25519>::from_bytes(bytes).map(Self::from),
@@ -40,7 +40,7 @@ impl KeyShare {
         }
     }
 
-    /// Of its key.
+    /// The algorithm of the key.
     pub const fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
@@ -50,13 +50,13 @@ impl KeyShare {
         (*self.bytes).clone()
     }
 
-    /// The public share that belongs to it, as a member list has it.
+    /// The corresponding public share, encoded as in a member list.
     pub const fn public(&self) -> &Vec<u8> {
         &self.public
     }
 
-    /// The share for arithmetic, if it is of this group.
-    pub fn of<C: Curve>(&self) -> Result<ShareIn<C>, FrostError> {
+    /// The share as a scalar of the curve `C`. Fails if it belongs to another curve.
+    pub fn to_curve_share<C: Curve>(&self) -> Result<ShareIn<C>, FrostError> {
         if self.algorithm != C::ALGORITHM {
             return Err(FrostError::NotEd25519(self.algorithm));
         }
@@ -64,10 +64,11 @@ impl KeyShare {
     }
 }
 
-/// A key's public half, and each member's share of it.
+/// A public key, and each member's share of the private key.
 pub type SplitKey = (PublicKey, BTreeMap<MemberId, KeyShare>);
 
-/// Splits a private key, as its file has it, and has every set of t members sign. `progress` gets (done, all) of these.
+/// Splits a private key, given in the byte order of its key file, and tests that every set of t
+/// members can sign. `progress` receives the number of tested sets and the total.
 pub fn split(
     algorithm: Algorithm,
     private: &[u8; 32],
@@ -79,16 +80,18 @@ pub fn split(
         let shares = dealt.shares.iter().map(|(member, share)| (*member, share.into()));
         (dealt.public_key.clone(), shares.collect())
     }
+
     if algorithm == Algorithm::Bls12381 {
         let dealt = deal_in(private, threshold, members, rng)?;
         return bls::prove(&dealt, progress).map(|()| shares(&dealt));
     }
+
     let dealt = deal_in::<Ed25519>(private, threshold, members, rng)?;
     dealt.prove(progress).map(|()| shares(&dealt))
 }
 
-/// Puts a key together: the scalar of an Ed25519 key, little-endian, or a BLS key as its file has it. `None` if these shares are too
-/// few, or not all of this key.
+/// Reconstructs a key: the little-endian scalar of an Ed25519 key, or a BLS key in the byte order
+/// of its key file. `None` if there are too few shares, or if one belongs to another key.
 pub fn combine(
     shares: &BTreeMap<MemberId, KeyShare>,
     key: &PublicKey,
@@ -97,25 +100,31 @@ pub fn combine(
         shares: &BTreeMap<MemberId, KeyShare>,
         key: &PublicKey,
     ) -> Option<Zeroizing<[u8; 32]>> {
-        let shares = shares.iter().map(|(member, share)| Some((*member, share.of::<C>().ok()?)));
+        let shares =
+            shares.iter().map(|(member, share)| Some((*member, share.to_curve_share::<C>().ok()?)));
         frost::combine(&shares.collect::<Option<_>>()?, key)
     }
+
     match key.algorithm() {
         Algorithm::Bls12381 => scalar::<Bls12381>(shares, key).map(|scalar| bls::reversed(&scalar)),
         _ => scalar::<Ed25519>(shares, key),
     }
 }
 
-/// How many of these public shares sign together; `None` if they are not all shares of this key.
+/// The threshold of these public shares. `None` if they are not all shares of this key.
 pub fn threshold_of(key: &PublicKey, shares: &BTreeMap<MemberId, Vec<u8>>) -> Option<u16> {
-    fn of<C: Curve>(key: &PublicKey, shares: &BTreeMap<MemberId, Vec<u8>>) -> Option<u16> {
+    fn threshold_on_curve<C: Curve>(
+        key: &PublicKey,
+        shares: &BTreeMap<MemberId, Vec<u8>>,
+    ) -> Option<u16> {
         let shares = shares
             .iter()
             .map(|(member, share)| Some((*member, PublicShareIn::<C>::from_slice(share).ok()?)));
         threshold_in(&C::point_of(key).ok()?, &shares.collect::<Option<_>>()?)
     }
+
     match key.algorithm() {
-        Algorithm::Bls12381 => of::<Bls12381>(key, shares),
-        _ => of::<Ed25519>(key, shares),
+        Algorithm::Bls12381 => threshold_on_curve::<Bls12381>(key, shares),
+        _ => threshold_on_curve::<Ed25519>(key, shares),
     }
 }

@@ -1,5 +1,5 @@
 #![doc = include_str!("../README.md")]
-// They panic where nobody reads any more, and wait for whoever reads slowly.
+// `println!` panics on a closed pipe and blocks on a full one.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 // Only `watermark::transition` may change the state of a key; see clippy.toml.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
@@ -7,6 +7,7 @@
 pub mod access;
 pub mod approvals;
 pub mod bls;
+mod deprecated;
 pub mod frost;
 pub mod fs;
 pub mod key;

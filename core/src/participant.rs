@@ -1,11 +1,14 @@
-//! The member's side: takes the nonces, applies the rule, and holds the shares back until the
-//! watermark is on disk. For a whole key, the member gives an approval in place of a share
-//! (`approvals`).
+//! One cosigner's part in a signature: it spends the nonces, applies the double-sign rule, and
+//! holds the shares back until the watermark is on disk. For a whole key, the cosigner gives an
+//! approval instead of a share (see the `approvals` submodule).
 //!
 //! A share request passes through three functions. [`Participant::admit`] applies the rule and
 //! returns the record to write. [`Participant::compute`] computes the shares while that write is in
 //! flight. [`Participant::written`] takes the receipt of the write and releases the shares that it
 //! covers.
+//!
+//! This module writes no files. The binary must write every [`Transition`] that it is given, and
+//! must use only one [`Participant`] for each chain and key.
 
 mod approvals;
 mod commands;
@@ -27,51 +30,52 @@ use rand_core::TryCryptoRng;
 use crate::frost::{FrostError, HedgeSecret, NonceCommitment, RawCommitment, commit};
 use crate::key::ChainKey;
 use crate::privval::{Extension, Fields};
-use crate::protocol::{Carried, Failure, KnownSigners, Part, ShareRequest, SigningSet};
+use crate::protocol::{CarriedExtension, Failure, KnownSigners, Part, ShareRequest, SigningSet};
 use crate::provenance::Agreements;
 use crate::state_current::StateCurrent;
 use crate::types::{
-    ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, always_meet,
+    ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, quorums_intersect,
 };
 use crate::watermark::{
     Decision, Denial, JumpLimit, ObservedHeight, Record, Transition, Watermarked, decide,
 };
-pub use approvals::Approving;
+pub use approvals::ApprovalOutcome;
 pub use commands::KeyCommand;
 use extension_cache::ExtensionCache;
 use nonce_pool::NoncePool;
 pub use nonce_pool::POOL_TARGET;
 pub use pending_response::{Caller, Evidence, PendingResponse, ReadyResponse};
 pub use raw_shares::{RawDenial, RawReadyResponse, RawWork};
-use work::Spent;
+use work::SpentNonces;
 pub use work::Work;
 
-/// Most different vote extensions that are signed at one height and round. The next one is denied.
-const MOST_EXTENSIONS: u32 = 16;
+/// The maximum number of different vote extensions that are signed at one height and round.
+const MAX_EXTENSIONS: u32 = 16;
 
-/// Most answers for one chain and coordinator that may wait for the disk. If the disk hangs,
-/// further requests of that coordinator are refused as busy. Other coordinators are not affected.
-const MOST_PENDING_RESPONSES: usize = 256;
+/// The maximum number of responses for one chain and coordinator that may wait for the disk. If the
+/// disk hangs, further requests from that coordinator are refused as busy. Other coordinators are
+/// not affected.
+const MAX_PENDING_RESPONSES: usize = 256;
 
-/// Most requests of one caller and chain whose long extensions may be hashed beside the engine at a
-/// time. Further ones are refused as busy, so that one caller cannot fill the memory or take the
-/// capacity of others.
-const MOST_COMPUTING: usize = 4;
+/// The maximum number of slow requests (long extensions or BLS) for one caller and chain that may
+/// be computed on another thread at a time. Further requests are refused as busy, so that one
+/// caller cannot exhaust the memory or starve other callers.
+const MAX_BACKGROUND_COMPUTATIONS: usize = 4;
 
-/// One chain's key, its record and the receipt of the write that made the record durable.
-pub struct Starting {
+/// One chain's key and watermark at startup.
+pub struct InitialChainState {
     /// The key.
     pub key: Arc<ChainKey>,
-    /// What the watermark file holds; `None` if no slot of it can be read.
+    /// The record in the watermark file. `None` if neither slot of the file can be read.
     pub record: Option<Record>,
     /// Receipt that the file holds the record durably. `None` if the file is damaged or missing:
     /// state recovery then repairs it.
     pub receipt: Option<Watermarked>,
-    /// How far above the watermark a height may be.
+    /// How far above the watermark a requested height may be.
     pub height_jump: JumpLimit,
 }
 
-/// The member's side of signing, for all chains.
+/// One cosigner's signing state for all of its chains.
 pub struct Participant {
     me: MemberId,
     incarnation: Incarnation,
@@ -80,9 +84,9 @@ pub struct Participant {
     state_current: Option<StateCurrent>,
     hedge: HedgeSecret,
     pools: BTreeMap<Caller, NoncePool>,
-    /// The extensions that each link has carried lately.
-    extensions: HashMap<Caller, ExtensionCache>,
-    /// How many admitted requests are being computed beside the engine.
+    /// The extensions that each link has recently carried.
+    extension_caches: HashMap<Caller, ExtensionCache>,
+    /// How many admitted requests are being computed on another thread.
     computing: HashMap<(Caller, ChainId), usize>,
     chains: BTreeMap<ChainId, ChainState>,
 }
@@ -90,7 +94,7 @@ pub struct Participant {
 /// An admitted share request: the record to write before any share leaves, and the shares to
 /// compute meanwhile.
 pub struct Admission {
-    /// The record to write. `None` if the watermark covers these fields, or a write in flight will.
+    /// The record to write. `None` if the watermark or a write in flight covers these fields.
     pub write: Option<Transition>,
     /// The shares to compute.
     pub work: Work,
@@ -98,65 +102,67 @@ pub struct Admission {
 
 /// The state of one chain: everything that the rule reads and writes in one critical section.
 struct ChainState {
-    /// The key, in the generation of shares that this member coordinates with.
+    /// The key, in the generation of shares that this cosigner uses when it coordinates.
     key: Arc<ChainKey>,
-    /// The same key in other generations of shares: this member gives shares of them, too, while
-    /// some member may still coordinate with them.
-    others: Vec<Arc<ChainKey>>,
-    /// Who had shares before a change of which this member does not know yet all that was signed: they are asked, too, if this
-    /// disk may have gone back.
-    unsettled: Option<BTreeSet<MemberId>>,
-    /// The highest record agreed to. Its write may still be in flight.
+    /// The same key in other generations of shares. This cosigner also signs with them, as long as
+    /// a peer may still coordinate with them.
+    other_generations: Vec<Arc<ChainKey>>,
+    /// The share holders before a membership change, until this cosigner knows everything that they
+    /// have signed. State recovery must ask them too.
+    unsettled_holders: Option<BTreeSet<MemberId>>,
+    /// The highest record that this cosigner has agreed to. Its write may still be in flight.
     record: Record,
-    /// The votes agreed to lately, for the chain check.
+    /// The votes that this cosigner has recently agreed to, for the chain check.
     agreements: Agreements,
-    /// Receipt of the latest write that returned. `None` while the file is damaged.
+    /// The receipt of the latest completed write. `None` while the file is damaged.
     receipt: Option<Watermarked>,
-    /// No slot of the file could be read, so `record` is not what this member has signed.
-    unread: bool,
+    /// Neither slot of the file could be read, so `record` does not reflect what was signed.
+    is_unreadable: bool,
     height_jump: JumpLimit,
-    /// The highest height at which a signature of this key was verified here. Only looked up for a
-    /// large rise.
+    /// The highest height at which this cosigner has verified a signature of this key. It is looked
+    /// up only for a large height jump.
     observed: Option<ObservedHeight>,
     pending: Vec<PendingResponse>,
-    extensions: Extensions,
+    extensions: SignedExtensions,
     /// A write failed. The chain gives no more shares or approvals.
     stopped: bool,
 }
 
+/// The digests of the vote extensions that were signed at one height, round and step.
 #[derive(Default)]
-struct Extensions {
+struct SignedExtensions {
     at: Option<Hrs>,
     digests: BTreeSet<[u8; 32]>,
 }
 
 impl Participant {
-    /// Creates the participant for the chains of which this member holds a share or may approve.
+    /// Creates the participant for the chains for which this cosigner gives shares or approvals.
     pub fn new(
         me: MemberId,
         incarnation: Incarnation,
         incarnations: BTreeMap<MemberId, Incarnation>,
         state_current: Option<StateCurrent>,
         hedge: HedgeSecret,
-        chains: Vec<Starting>,
+        chains: Vec<InitialChainState>,
     ) -> Self {
-        let chain_state = |starting: Starting| {
+        let chain_state = |initial: InitialChainState| {
             let state = ChainState {
-                key: starting.key,
-                others: Vec::new(),
-                unsettled: None,
-                unread: starting.record.is_none(),
-                agreements: Agreements::above(starting.record.as_ref().and_then(Record::hrs)),
-                record: starting.record.unwrap_or(Record::never_signed(UnixMillis(0))),
-                receipt: starting.receipt,
-                height_jump: starting.height_jump,
+                key: initial.key,
+                other_generations: Vec::new(),
+                unsettled_holders: None,
+                is_unreadable: initial.record.is_none(),
+                agreements: Agreements::above(initial.record.as_ref().and_then(Record::hrs)),
+                record: initial.record.unwrap_or(Record::never_signed(UnixMillis(0))),
+                receipt: initial.receipt,
+                height_jump: initial.height_jump,
                 observed: None,
                 pending: Vec::new(),
-                extensions: Extensions::default(),
+                extensions: SignedExtensions::default(),
                 stopped: false,
             };
             (state.key.chain.clone(), state)
         };
+
         let chains = chains.into_iter().map(chain_state).collect();
         Self {
             me,
@@ -165,32 +171,41 @@ impl Participant {
             state_current,
             hedge,
             pools: BTreeMap::new(),
-            extensions: HashMap::new(),
+            extension_caches: HashMap::new(),
             computing: HashMap::new(),
             chains,
         }
     }
 
-    /// Checks the fields against the rule and changes nothing.
-    /// Fails with the rule's denial.
-    pub fn ruling(&self, chain: &ChainId, fields: &Fields, now: UnixMillis) -> Result<(), Denial> {
+    /// Checks the fields against the double-sign rule without changing any state.
+    ///
+    /// # Errors
+    /// The rule's [`Denial`].
+    pub fn check_rule(
+        &self,
+        chain: &ChainId,
+        fields: &Fields,
+        now: UnixMillis,
+    ) -> Result<(), Denial> {
         let Some(state) = self.chains.get(chain) else { return Ok(()) };
         state.decide(fields, now).map(|_| ())
     }
 
-    /// Denies a height above this member's ceiling, even if it was signed before.
+    /// Denies a height above this cosigner's ceiling, even if it was signed before.
     pub fn above_ceiling(&self, chain: &ChainId, fields: &Fields) -> Option<Denial> {
         self.record(chain)?.check_ceiling(fields.hrs().height).err()
     }
 
-    /// The highest record agreed to on this chain.
+    /// The highest record that this cosigner has agreed to on this chain.
     pub fn record(&self, chain: &ChainId) -> Option<&Record> {
         self.chains.get(chain).map(|state| &state.record)
     }
 
-    /// Applies the rule to a share request. The nonces that it names are consumed whatever the
-    /// answer is (I4).
-    /// The error is the answer to send instead of shares.
+    /// Applies the rule to a share request. The nonces that the request names are consumed even if
+    /// it is refused (I4).
+    ///
+    /// # Errors
+    /// The response to send instead of shares.
     pub fn admit(
         &mut self,
         caller: Caller,
@@ -204,27 +219,30 @@ impl Participant {
 
         // I4: take the nonces out of the pool before any check can fail.
         let taken = self.spend(caller, &request.sets);
-        let extension = self.extension_of(caller, request.extension.as_ref());
+        let extension = self.resolve_extension(caller, request.extension.as_ref());
+
         // Check key, members and incarnations (I8) before the rule: a refused request must not move
         // the watermark.
         let Some(state) = self.chains.get(&request.chain) else {
             return Err(failure(Failure::UnknownKey, sets));
         };
-        let checked = check(&request, state, &preconditions::LocalMember::of(self));
+        let checked = check_share_request(&request, state, &preconditions::LocalMember::new(self));
         let (state_current, key) = match checked {
             Ok((state_current, key)) => (state_current, Arc::clone(key)),
-            Err(why) => return Err(failure(why, sets)),
+            Err(error) => return Err(failure(error, sets)),
         };
         let Some(state) = self.chains.get_mut(&request.chain) else {
             return Err(failure(Failure::UnknownKey, sets));
         };
+
         let Some(spent) = taken else {
             return Err(failure(Failure::UnknownNonce, sets));
         };
         let extension = match extension {
             Ok(extension) => extension,
-            Err(why) => return Err(failure(why, sets)),
+            Err(error) => return Err(failure(error, sets)),
         };
+
         // Each cosigner checks its own settings, whatever the coordinator allows.
         let Ok(non_rp) = state.key.non_rp_allowed(extension.as_ref()) else {
             return Err(failure(Failure::RefusedExtension, sets));
@@ -232,17 +250,20 @@ impl Participant {
         if non_rp.is_none() && request.wants(Part::NonRp) {
             return Err(failure(Failure::Malformed, sets));
         }
+
         // Limit what one caller can queue, before the rule can cause a write.
         let is_long = extension.as_ref().is_some_and(Extension::is_long);
         let slot = is_long.then(|| (caller, request.chain.clone()));
         let computing = slot.as_ref().and_then(|slot| self.computing.get(slot).copied());
         let computing = computing.unwrap_or_default();
-        if state.is_busy(caller) || computing >= MOST_COMPUTING {
+        if state.is_busy(caller) || computing >= MAX_BACKGROUND_COMPUTATIONS {
             return Err(failure(Failure::Busy, sets));
         }
-        let wanted = request.wants(Part::Extension) || request.wants(Part::NonRp);
-        // I1, I2: apply the rule. If it agrees, the record must be written before the shares leave.
-        match state.rule(&request.fields, extension.as_ref().filter(|_| wanted), now) {
+
+        let wants_extension = request.wants(Part::Extension) || request.wants(Part::NonRp);
+        // I1, I2: apply the rule. If it agrees, the record must be durable before any share leaves.
+        match state.apply_rule(&request.fields, extension.as_ref().filter(|_| wants_extension), now)
+        {
             Ok(write) => {
                 let fields = request.fields;
                 if let Some(slot) = slot {
@@ -257,7 +278,8 @@ impl Participant {
     }
 
     /// Computes the shares of an admitted request and holds them until the watermark is durable.
-    /// Returns them at once if it already is. `known` finds commitments that are already decoded.
+    /// Returns them immediately if it already is. `known` looks up commitments that are already
+    /// decoded.
     pub fn compute(
         &mut self,
         work: Work,
@@ -276,58 +298,60 @@ impl Participant {
         &mut self,
         chain: &ChainId,
         caller: Caller,
-        made: Result<PendingResponse, Box<ReadyResponse>>,
+        result: Result<PendingResponse, Box<ReadyResponse>>,
     ) -> Option<ReadyResponse> {
         if let Some(computing) = self.computing.get_mut(&(caller, chain.clone())) {
             *computing = computing.saturating_sub(1);
         }
         self.computing.retain(|_, computing| *computing > 0);
-        // The caller is gone if its pool is gone: drop the shares.
+
+        // A missing pool means that the caller has disconnected, so drop the shares.
         self.pools.get(&caller)?;
-        match made {
+
+        match result {
             Ok(pending) => self.chains.get_mut(chain)?.add_pending_response(pending),
             Err(failure) => Some(*failure),
         }
     }
 
-    /// Keeps an extension that a link has carried, so that a later request can name it by its
+    /// Caches an extension that a link has carried, so that a later request can refer to it by its
     /// digest.
-    pub fn keep_extension(&mut self, caller: Caller, extension: &Extension) {
-        if let Some(cache) = self.extensions.get_mut(&caller) {
+    pub fn cache_extension(&mut self, caller: Caller, extension: &Extension) {
+        if let Some(cache) = self.extension_caches.get_mut(&caller) {
             cache.insert(extension);
         }
     }
 
-    /// The extension of a request: its bytes, or those that the link carried earlier under this
-    /// digest.
-    fn extension_of(
+    /// Returns the extension of a request, from the request itself or from the link's cache.
+    fn resolve_extension(
         &mut self,
         caller: Caller,
-        carried: Option<&Carried>,
+        carried: Option<&CarriedExtension>,
     ) -> Result<Option<Extension>, Failure> {
         match carried {
             None => Ok(None),
-            Some(Carried::Whole(extension)) => {
-                self.keep_extension(caller, extension);
+            Some(CarriedExtension::Whole(extension)) => {
+                self.cache_extension(caller, extension);
                 Ok(Some(extension.clone()))
             }
-            Some(Carried::Named(digest)) => {
-                let known = self.extensions.get(&caller).and_then(|cache| cache.get(digest));
-                known.map(Some).ok_or(Failure::UnknownExtension)
+            Some(CarriedExtension::Named(digest)) => {
+                let cached = self.extension_caches.get(&caller).and_then(|cache| cache.get(digest));
+                cached.map(Some).ok_or(Failure::UnknownExtension)
             }
         }
     }
 
-    /// A watermark write has returned: releases every share that it covers (I3).
+    /// Takes the receipt of a watermark write, and releases every response that it covers (I3).
     pub fn written(&mut self, chain: &ChainId, receipt: Watermarked) -> Vec<ReadyResponse> {
         let Some(state) = self.chains.get_mut(chain) else { return Vec::new() };
         state.receipt = Some(receipt);
-        state.unread = false;
+        state.is_unreadable = false;
+
         let pending = std::mem::take(&mut state.pending);
         pending.into_iter().filter_map(|pending| state.add_pending_response(pending)).collect()
     }
 
-    /// A watermark write has failed. The chain gives nothing more, and pending shares never leave.
+    /// Stops a chain after a failed watermark write. Its pending shares are never released.
     pub fn write_failed(&mut self, chain: &ChainId) -> Vec<ReadyResponse> {
         let Some(state) = self.chains.get_mut(chain) else { return Vec::new() };
         state.stopped = true;
@@ -335,11 +359,11 @@ impl Participant {
         state.pending.drain(..).map(refuse).collect()
     }
 
-    /// Replaces the generations of shares that this member gives. The watermark stays what it is: it
-    /// belongs to the key.
+    /// Replaces the generations of shares that this cosigner signs with. The watermark belongs to
+    /// the key, so it does not change.
     ///
-    /// I1: `false` if one of them has another key, or if signing sets of two of them need not have a member in common.
-    /// Nothing changes then.
+    /// I1: returns `false` and changes nothing if a generation belongs to another key, or if the
+    /// signing sets of two generations could be disjoint.
     pub fn set_generations(
         &mut self,
         key: &Arc<ChainKey>,
@@ -347,42 +371,49 @@ impl Participant {
         unsettled: Option<BTreeSet<MemberId>>,
     ) -> bool {
         let Some(state) = self.chains.get_mut(&key.chain) else { return false };
-        let fits = |new: &Arc<ChainKey>| {
+
+        let is_same_split_key = |new: &Arc<ChainKey>| {
             new.chain == state.key.chain
                 && new.id == state.key.id
                 && !new.is_whole()
                 && !state.key.is_whole()
         };
         let all: Vec<&Arc<ChainKey>> = std::iter::once(key).chain(&others).collect();
-        let meets_all = |one: &&Arc<ChainKey>| {
-            let one = (&one.members, one.threshold);
-            all.iter().all(|other| always_meet(one, (&other.members, other.threshold)))
+        let overlaps_all = |generation: &&Arc<ChainKey>| {
+            let generation = (&generation.members, generation.threshold);
+            all.iter().all(|other| quorums_intersect(generation, (&other.members, other.threshold)))
         };
-        if !all.iter().copied().all(fits) || !all.iter().all(meets_all) {
+        if !all.iter().copied().all(is_same_split_key) || !all.iter().all(overlaps_all) {
             return false;
         }
-        (state.key, state.others, state.unsettled) = (Arc::clone(key), others, unsettled);
+
+        (state.key, state.other_generations, state.unsettled_holders) =
+            (Arc::clone(key), others, unsettled);
         true
     }
 
-    /// The members that can have signed with the key of each chain, as far as this one knows.
+    /// For each chain, the members that may have signed with its key, as far as this cosigner
+    /// knows.
     pub(crate) fn signers(&self) -> impl Iterator<Item = KnownSigners> {
         self.chains.values().map(ChainState::signers)
     }
 
-    /// The generations of shares that this member gives for a chain.
+    /// The setup hashes of the generations of shares that this cosigner signs with on a chain.
     pub fn setups(&self, chain: &ChainId) -> Vec<SetupHash> {
         let Some(state) = self.chains.get(chain) else { return Vec::new() };
         let split = state.generations().filter(|key| !key.is_whole()).map(|key| key.setup);
         split.filter(|setup| state.generation(*setup).is_some()).collect()
     }
 
-    /// Whether all that this member holds of a chain's key is from before others got shares or lost them.
-    pub fn is_over(&self, chain: &ChainId) -> bool {
-        self.chains.get(chain).is_some_and(|state| state.generations().all(|it| state.is_over(it)))
+    /// Whether a membership change has retired every generation that this cosigner holds of a
+    /// chain's key.
+    pub fn is_key_retired(&self, chain: &ChainId) -> bool {
+        self.chains
+            .get(chain)
+            .is_some_and(|state| state.generations().all(|key| state.is_retired(key)))
     }
 
-    /// Whether a write of this chain has failed.
+    /// Whether a watermark write for this chain has failed.
     pub fn has_stopped(&self, chain: &ChainId) -> bool {
         self.chains.get(chain).is_some_and(|state| state.stopped)
     }
@@ -391,23 +422,23 @@ impl Participant {
     /// (I4).
     pub fn open_pool(&mut self, caller: Caller) {
         self.pools.entry(caller).or_default();
-        // This node's own coordinator has no link, so it needs no extension cache.
+        // The local coordinator has no link, so it needs no extension cache.
         if caller != Caller::Own {
-            self.extensions.entry(caller).or_default();
+            self.extension_caches.entry(caller).or_default();
         }
     }
 
-    /// Drops a pool with all its nonces (I4), and the pending answers of its caller.
+    /// Drops a caller's pool with all its nonces (I4), and the caller's pending responses.
     pub fn close_pool(&mut self, caller: Caller) {
         self.pools.remove(&caller);
-        self.extensions.remove(&caller);
+        self.extension_caches.remove(&caller);
         for state in self.chains.values_mut() {
             state.pending.retain(|pending| pending.caller != caller);
         }
     }
 
     /// How many nonces the pool lacks. 0 if there is no such pool.
-    pub fn missing(&self, caller: Caller) -> usize {
+    pub fn missing_nonces(&self, caller: Caller) -> usize {
         self.pools.get(&caller).map_or(0, NoncePool::missing)
     }
 
@@ -417,8 +448,10 @@ impl Participant {
         missing.filter(|&(_, missing)| missing > 0)
     }
 
-    /// Makes up to `count` nonces for a caller and returns their commitments.
-    /// Fails if the random generator fails.
+    /// Generates up to `count` nonces for a caller and returns their commitments.
+    ///
+    /// # Errors
+    /// [`FrostError`] if the random number generator fails.
     pub fn refill(
         &mut self,
         caller: Caller,
@@ -427,97 +460,114 @@ impl Participant {
     ) -> Result<Vec<NonceCommitment>, FrostError> {
         let Some(pool) = self.pools.get_mut(&caller) else { return Ok(Vec::new()) };
         let count = count.min(POOL_TARGET.saturating_mul(2).saturating_sub(pool.len()));
-        let mut made = Vec::with_capacity(count);
+
+        let mut commitments = Vec::with_capacity(count);
         for _ in 0..count {
             let (nonces, commitment) = commit(&self.hedge, rng)?;
-            made.push(commitment.clone());
+            commitments.push(commitment.clone());
             pool.put(nonces, commitment);
         }
-        Ok(made)
+        Ok(commitments)
     }
 
-    /// Takes the nonces that these sets name for this member out of the pool: all of them, before
-    /// any can fail. `None` if one is not in the pool of the caller.
-    fn spend(&mut self, caller: Caller, sets: &[SigningSet]) -> Option<Vec<Spent>> {
+    /// Removes this cosigner's nonces for these sets from the caller's pool. Returns `None` if any
+    /// of them is not in the pool, but still removes all the others.
+    fn spend(&mut self, caller: Caller, sets: &[SigningSet]) -> Option<Vec<SpentNonces>> {
         let me = self.me;
         let pool = self.pools.get_mut(&caller)?;
         let spend = |set: &SigningSet| {
             let signer = set.signers.get(&me)?;
             let (nonces, commitment) = pool.take(&signer.commitment)?;
-            Some(Spent { set: set.clone(), nonces, commitment })
+            Some(SpentNonces { set: set.clone(), nonces, commitment })
         };
-        let spent: Vec<Option<Spent>> = sets.iter().map(spend).collect();
+
+        // Collect in two steps: collecting into an `Option` would stop at the first `None` (I4).
+        let spent: Vec<Option<SpentNonces>> = sets.iter().map(spend).collect();
         spent.into_iter().collect()
     }
 }
 
 /// Checks everything about a request except the rule.
-fn check<'s>(
+fn check_share_request<'s>(
     request: &ShareRequest,
     state: &'s ChainState,
     local: &preconditions::LocalMember<'_>,
 ) -> Result<(StateCurrent, &'s Arc<ChainKey>), Failure> {
-    let (state_current, key) = preconditions::split_key(state, local, request.key, request.setup)?;
+    let (state_current, key) =
+        preconditions::check_split_key(state, local, request.key, request.setup)?;
+
     let wants_extension = request.wants(Part::Extension) || request.wants(Part::NonRp);
-    let extension_fits = match request.extension {
+    let is_extension_valid = match request.extension {
         Some(_) => request.fields.may_carry_extension(),
         None => !wants_extension,
     };
-    if !extension_fits {
+    if !is_extension_valid {
         return Err(Failure::Malformed);
     }
-    preconditions::sets(key, local, &request.sets)?;
+
+    preconditions::check_sets(key, local, &request.sets)?;
     Ok((state_current, key))
 }
 
 impl ChainState {
-    /// The key in the generation of shares with this setup, unless others can have signed without them since.
+    /// The key in the generation with this setup hash. `None` if that generation is retired,
+    /// because other holders may have signed without it since.
     fn generation(&self, setup: SetupHash) -> Option<&Arc<ChainKey>> {
-        self.generations().filter(|key| !self.is_over(key)).find(|key| key.setup == setup)
+        self.generations().filter(|key| !self.is_retired(key)).find(|key| key.setup == setup)
     }
 
-    /// Whether others can have got shares, or lost them, since this generation. So a key that was whole before it was split is over,
-    /// too; but not at a node alone, which was never among them.
-    fn is_over(&self, key: &ChainKey) -> bool {
-        key.members.len() > 1 && key.generation < self.record.lowest()
+    /// Whether the share holders may have changed since this generation. This also retires a whole
+    /// key (generation 0) that was later split. A standalone signer is exempt, because it was never
+    /// one of the holders.
+    fn is_retired(&self, key: &ChainKey) -> bool {
+        key.members.len() > 1 && key.generation < self.record.min_generation()
     }
 
-    /// The key in all generations of which this member has shares.
+    /// The key in every generation that this cosigner holds.
     fn generations(&self) -> impl Iterator<Item = &Arc<ChainKey>> {
-        std::iter::once(&self.key).chain(&self.others)
+        std::iter::once(&self.key).chain(&self.other_generations)
     }
 
-    /// The members that can have signed with this key, as far as this one knows.
+    /// The members that may have signed with this key, as far as this cosigner knows.
     fn signers(&self) -> KnownSigners {
-        if self.is_over(&self.key) {
-            // Who has lost its share does not know who has one.
+        if self.is_retired(&self.key) {
+            // A cosigner whose share is retired does not know the current holders.
             return KnownSigners { is_changing: true, ..KnownSigners::default() };
         }
-        // Former shares count as long as this member gives them.
-        let former = self.unsettled.iter().flatten();
-        let members: BTreeSet<MemberId> =
-            self.generations().flat_map(|key| &key.members).chain(former).copied().collect();
-        let has_others = self.generations().any(|key| key.members != members);
+
+        // The holders of a previous generation count as long as this cosigner signs with it.
+        let previous_holders = self.unsettled_holders.iter().flatten();
+        let members: BTreeSet<MemberId> = self
+            .generations()
+            .flat_map(|key| &key.members)
+            .chain(previous_holders)
+            .copied()
+            .collect();
+        let holders_differ = self.generations().any(|key| key.members != members);
         let present = self.key.members.iter().copied().collect();
-        KnownSigners { members, is_changing: self.unsettled.is_some() || has_others, present }
+        KnownSigners {
+            members,
+            is_changing: self.unsettled_holders.is_some() || holders_differ,
+            present,
+        }
     }
 
-    /// Of the generations that this member holds, that in which the fewest members have to tell a limit.
+    /// The threshold of the held generation that needs the fewest reports to confirm a limit.
     fn weakest_threshold(&self) -> Threshold {
         let all = self.generations().map(|key| key.threshold);
-        all.min_by_key(|threshold| threshold.limit_tellers()).unwrap_or(self.key.threshold)
+        all.min_by_key(|threshold| threshold.required_limit_reports()).unwrap_or(self.key.threshold)
     }
 
-    /// Whether a write at or above this has returned.
+    /// Whether a write at or above `hrs` has completed.
     fn covers(&self, hrs: Hrs) -> bool {
         let receipt = self.receipt.as_ref();
         receipt.is_some_and(|receipt| receipt.covers(&self.key.chain, &self.key.id, hrs))
     }
 
-    /// Whether too many answers for this coordinator already wait for the disk.
+    /// Whether too many responses for this coordinator are already waiting for the disk.
     fn is_busy(&self, caller: Caller) -> bool {
-        let of_the_same = self.pending.iter().filter(|pending| pending.caller == caller);
-        of_the_same.count() >= MOST_PENDING_RESPONSES
+        let waiting = self.pending.iter().filter(|pending| pending.caller == caller);
+        waiting.count() >= MAX_PENDING_RESPONSES
     }
 
     /// Applies the rule, and checks that the height is not far above what others have signed.
@@ -530,9 +580,9 @@ impl ChainState {
         Ok(decision)
     }
 
-    /// I1, I2: applies the rule and moves the record. The new record applies to every later request
-    /// at once, before its write returns.
-    fn rule(
+    /// I1, I2: applies the rule and advances the record. The new record applies to every later
+    /// request immediately, before its write completes.
+    fn apply_rule(
         &mut self,
         fields: &Fields,
         extension: Option<&Extension>,
@@ -540,9 +590,10 @@ impl ChainState {
     ) -> Result<Option<Transition>, Denial> {
         let hrs = fields.hrs();
         let digest = extension.map(Extension::digest);
-        if digest.is_some_and(|digest| self.extensions.is_too_many(hrs, &digest)) {
-            return Err(Denial::TooManyExtensions { hrs, limit: MOST_EXTENSIONS });
+        if digest.is_some_and(|digest| self.extensions.would_exceed_limit(hrs, &digest)) {
+            return Err(Denial::TooManyExtensions { hrs, limit: MAX_EXTENSIONS });
         }
+
         let write = match self.decide(fields, now)? {
             Decision::Advance(record) => {
                 self.record = (*record).clone();
@@ -550,18 +601,20 @@ impl ChainState {
             }
             Decision::Again => None,
         };
+
         self.agreements.add(fields);
         if let Some(digest) = digest {
-            self.extensions.count(hrs, digest);
+            self.extensions.insert(hrs, digest);
         }
         Ok(write)
     }
 
-    /// I3: releases the answer if a receipt covers it. Otherwise the answer stays pending.
+    /// I3: releases the response if a receipt covers it. Otherwise the response stays pending.
     fn add_pending_response(&mut self, pending: PendingResponse) -> Option<ReadyResponse> {
         if self.stopped {
             return Some(pending.refuse(Failure::State));
         }
+
         let ready = match &self.receipt {
             Some(receipt) => pending.release(receipt),
             None => Err(Box::new(pending)),
@@ -570,14 +623,14 @@ impl ChainState {
     }
 }
 
-impl Extensions {
-    fn is_too_many(&self, hrs: Hrs, digest: &[u8; 32]) -> bool {
+impl SignedExtensions {
+    fn would_exceed_limit(&self, hrs: Hrs, digest: &[u8; 32]) -> bool {
         self.at == Some(hrs)
             && !self.digests.contains(digest)
-            && self.digests.len() >= MOST_EXTENSIONS as usize
+            && self.digests.len() >= MAX_EXTENSIONS as usize
     }
 
-    fn count(&mut self, hrs: Hrs, digest: [u8; 32]) {
+    fn insert(&mut self, hrs: Hrs, digest: [u8; 32]) {
         if self.at != Some(hrs) {
             self.at = Some(hrs);
             self.digests.clear();

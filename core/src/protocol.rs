@@ -1,4 +1,5 @@
-//! What a coordinator asks of a member, and what the member answers, as checked values.
+//! The requests that a coordinator sends to a cosigner, and the cosigner's answers, as validated
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +10,7 @@ use crate::privval::{Extension, Fields, RawMessage};
 use crate::types::{
     CertificatePin, ChainId, Height, Incarnation, KeyId, MemberId, SetupHash, UnixMillis,
 };
-use crate::watermark::{Denial, Elsewhere, Epochs, Mark, Record, Told};
+use crate::watermark::{Denial, Epochs, InactiveReason, Mark, PeerReport, Record};
 
 /// Identifies a link. A process never uses a number twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -25,8 +26,8 @@ impl fmt::Display for LinkId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub [u8; 16]);
 
-/// A request for shares over raw bytes. It contains the request as the validator made it: each
-/// member builds the bytes itself and checks them against its own settings.
+/// A request for shares over raw bytes. It contains the node's original request, so that each
+/// cosigner can build the bytes itself and check them against its own settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawShareRequest {
     /// The signing session.
@@ -39,18 +40,18 @@ pub struct RawShareRequest {
     pub setup: SetupHash,
     /// The content to sign.
     pub message: RawMessage,
-    /// Who signs together; none for a BLS key.
+    /// The signing sets. Empty for a BLS key.
     pub sets: Vec<SigningSet>,
 }
 
-/// A member's answer to one [`RawShareRequest`].
+/// A cosigner's answer to one [`RawShareRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawAnswer {
     /// The signing session.
     pub session: SessionId,
     /// The signing sets that this answers.
     pub sets: Vec<u32>,
-    /// Shares, or why not.
+    /// The shares, or the reason why there are none.
     pub body: RawAnswerBody,
 }
 
@@ -61,13 +62,13 @@ pub enum RawAnswerBody {
     Shares(Vec<SetShare>),
     /// The share of a BLS signature.
     BlsShare(SignatureShare),
-    /// The settings of the member forbid these bytes, or they could be a vote.
+    /// The cosigner's settings forbid these bytes, or they could be a vote.
     Refused(String),
-    /// It could not.
+    /// The cosigner could not sign.
     Failed(Failure),
 }
 
-/// A request for shares: the fields to sign, and every open signing set that includes the member.
+/// A request for shares: the fields to sign, and every open signing set that includes the receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareRequest {
     /// The signing session.
@@ -80,16 +81,17 @@ pub struct ShareRequest {
     pub setup: SetupHash,
     /// The content to sign.
     pub fields: Fields,
-    /// The extension that travels with a precommit.
-    pub extension: Option<Carried>,
-    /// Who signs which part together. None is for the vote if only a new extension is signed.
+    /// The vote extension of a precommit.
+    pub extension: Option<CarriedExtension>,
+    /// The signing sets, each for one part. There is no set for the vote if only a new extension is
+    /// signed.
     pub sets: Vec<SigningSet>,
 }
 
 /// What one signature covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// The vote or proposal, or the raw bytes of a request for those.
+    /// The vote or proposal, or the bytes of a raw-bytes request.
     Vote,
     /// The extension, with height, round and chain.
     Extension,
@@ -98,24 +100,25 @@ pub enum Part {
 }
 
 impl Part {
-    /// In the order of the lists on the wire.
+    /// All parts, in the order of the lists on the wire.
     pub const ALL: [Self; 3] = [Self::Vote, Self::Extension, Self::NonRp];
 }
 
-/// An extension in a message. Its bytes are sent once; later messages to the same member name it by
-/// its digest.
+/// An extension in a message. Its bytes are sent once, and later messages to the same peer refer to
+/// it by its digest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Carried {
+pub enum CarriedExtension {
     /// The bytes.
     Whole(Extension),
     /// [`Extension::digest`] of bytes that this link has carried before, in either direction.
     Named([u8; 32]),
 }
 
-/// A request to all members at once: for an approval of the use of a whole key (I7), or for shares of a BLS signature.
+/// A request to all cosigners at once: for an approval to use a whole key (I7), or for shares of a
+/// BLS signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApprovalRequest {
-    /// The session in which approvals are collected. Each one has its own id.
+    /// The session in which approvals are collected. Each session has its own ID.
     pub session: SessionId,
     /// The chain.
     pub chain: ChainId,
@@ -125,13 +128,13 @@ pub struct ApprovalRequest {
     pub setup: SetupHash,
     /// The content to sign.
     pub fields: Fields,
-    /// The extension that travels with a precommit.
-    pub extension: Option<Carried>,
-    /// The members asked in this session, each with its incarnation (I8).
+    /// The vote extension of a precommit.
+    pub extension: Option<CarriedExtension>,
+    /// The cosigners that are asked in this session, each with its incarnation (I8).
     pub asked: BTreeMap<MemberId, Incarnation>,
 }
 
-/// The members that sign together, each with its nonce commitment.
+/// The cosigners that sign together, each with its nonce commitment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SigningSet {
     /// Number of the set within its session.
@@ -145,20 +148,20 @@ pub struct SigningSet {
 /// One signer of a set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signer {
-    /// The incarnation of the member that is asked (I8).
+    /// The incarnation of the cosigner that is asked (I8).
     pub incarnation: Incarnation,
     /// The commitment to the nonces that it must use.
     pub commitment: RawCommitment,
 }
 
-/// A member's answer to one request for shares or an approval.
+/// A cosigner's answer to one request for shares or an approval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The signing session.
     pub session: SessionId,
     /// The signing sets that this answers. Empty for a request for an approval.
     pub sets: Vec<u32>,
-    /// Shares, or why not.
+    /// The shares or the approval, or the reason why there is none.
     pub body: AnswerBody,
 }
 
@@ -171,14 +174,14 @@ pub enum AnswerBody {
     BlsShares(Vec<SignatureShare>),
     /// A whole key may be used.
     Approval(Approval),
-    /// The rule said no.
+    /// The double-sign rule denied the request.
     Denied(Denial),
-    /// It could not.
+    /// The cosigner could not sign.
     Failed(Failure),
 }
 
 impl AnswerBody {
-    /// Why there is no share or approval, in a word; empty if there is one.
+    /// The reason code for a denial or failure. Empty for shares or an approval.
     pub const fn refusal(&self) -> &'static str {
         match self {
             Self::Shares(_) | Self::BlsShares(_) | Self::Approval(_) => "",
@@ -192,15 +195,15 @@ impl AnswerBody {
     }
 }
 
-/// A member's statement that its rule has agreed to these bytes and that its watermark is on disk
-/// (I7).
+/// A cosigner's statement that its rule has agreed to these bytes, and that its watermark is on
+/// disk (I7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Approval {
-    /// The member that asked, identified by the certificate of the link.
+    /// The cosigner that asked, identified by the certificate of the link.
     pub coordinator: MemberId,
     /// Hash of the key, the sign bytes and the extension.
     pub content: [u8; 32],
-    /// The incarnation of the member that approves (I8).
+    /// The incarnation of the cosigner that approves (I8).
     pub incarnation: Incarnation,
 }
 
@@ -215,19 +218,19 @@ pub struct SetShare {
     pub share: RawShare,
 }
 
-/// Why a member could not sign although the rule did not deny it.
+/// Why a cosigner could not sign, although the rule did not deny the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Failure {
     /// The request names a nonce that this link does not know: it is used, foreign, or from an
     /// earlier link.
     UnknownNonce,
-    /// The request names another incarnation of this member than the present one (I8).
+    /// The request does not name this cosigner's current incarnation (I8).
     OtherIncarnation,
     /// The request names an incarnation of another signer below the one recorded here (I8).
     SupersededSigner,
-    /// This member does not hold the chain or key of the request.
+    /// This cosigner does not have the chain or key of the request.
     UnknownKey,
-    /// The members disagree about the member list or this key.
+    /// The cosigners disagree about the member list or this key.
     OtherSetup,
     /// The request is invalid.
     Malformed,
@@ -235,17 +238,18 @@ pub enum Failure {
     State,
     /// Too many requests are open.
     Busy,
-    /// The request names an extension by its digest, but this link has not carried its bytes
-    /// lately.
+    /// The request refers to an extension by its digest, but this link has not recently carried its
+    /// bytes.
     UnknownExtension,
-    /// This member's disk is not proven to be current yet (I8).
+    /// This cosigner's disk is not yet proven current (I8).
     Fenced,
-    /// This member's settings or the bytes themselves forbid an extension without replay protection.
+    /// This cosigner's settings or the bytes themselves forbid an extension without replay
+    /// protection.
     RefusedExtension,
 }
 
-/// The answer to a member whose disk may have gone back in time (I8). `I` is an incarnation of a member: on
-/// a link it has that member's signature.
+/// The answer to a cosigner whose disk may be rolled back (I8). `I` represents a member's
+/// incarnation. On a link, it also carries that member's signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveryAnswer<I = (MemberId, Incarnation)> {
     /// The incarnation that asked.
@@ -257,32 +261,32 @@ pub struct RecoveryAnswer<I = (MemberId, Incarnation)> {
 /// The content of an answer to a state recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryBody<I = (MemberId, Incarnation)> {
-    /// The sender has recorded a later incarnation of the member that asks, which must begin a new
-    /// one above it.
+    /// The sender has recorded a later incarnation of the recovering cosigner, which must start a
+    /// new one above it.
     Refused(I),
     /// The sender has durably recorded the incarnation that asks, and reports what else it knows.
     Given {
-        /// The sender's own present incarnation.
+        /// The sender's own current incarnation.
         incarnation: Incarnation,
-        /// Every watermark that the sender has, of configured chains and of others.
+        /// Every watermark that the sender has, whether or not it serves the chain.
         watermarks: Vec<KnownWatermark>,
-        /// The highest incarnation that it has recorded of each member.
+        /// The highest incarnation that the sender has recorded of each member.
         incarnations: Vec<I>,
-        /// The members that can have signed, as far as it knows.
+        /// The members that may have signed, as far as the sender knows.
         signers: KnownSigners,
-        /// Members whose recorded incarnation is under a certificate that was never theirs, as far as the receiver knows:
-        /// another machine has taken their place.
+        /// The members whose machines were replaced. Their recorded incarnations are signed under a
+        /// certificate that the receiver does not know as theirs.
         replaced: BTreeMap<MemberId, CertificatePin>,
     },
 }
 
 impl<I> RecoveryAnswer<I> {
-    /// The same with its incarnations in another form.
-    pub fn map<J>(self, mut form: impl FnMut(I) -> J) -> RecoveryAnswer<J> {
+    /// Converts the incarnations in the answer to another representation.
+    pub fn map<J>(self, mut convert: impl FnMut(I) -> J) -> RecoveryAnswer<J> {
         let body = match self.body {
-            RecoveryBody::Refused(later) => RecoveryBody::Refused(form(later)),
+            RecoveryBody::Refused(later) => RecoveryBody::Refused(convert(later)),
             RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced } => {
-                let incarnations = incarnations.into_iter().map(form).collect();
+                let incarnations = incarnations.into_iter().map(convert).collect();
                 RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced }
             }
         };
@@ -290,21 +294,24 @@ impl<I> RecoveryAnswer<I> {
     }
 }
 
-/// The members that can have signed, as far as the sender of an answer knows.
+/// The members that may have signed, as far as the sender of an answer knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownSigners {
-    /// Those with a share of a key. Empty if the sender's release cannot change them: then they are those that the member
-    /// that asks knows of.
+    /// The members with a share of a key. Empty if the sender is an older release that cannot
+    /// change the holders, in which case the recovering cosigner's own list applies. Also empty,
+    /// with `is_changing` set, if the sender's shares are retired.
     pub members: BTreeSet<MemberId>,
-    /// Members get shares or lose them now.
+    /// Whether the holders are currently changing.
     pub is_changing: bool,
-    /// Those with a share of the generation in force, or else all members; empty if the sender's release does not say.
+    /// The members with a share of the active generation, or else all members. Empty if the sender
+    /// is an older release that does not report them.
     pub present: BTreeSet<MemberId>,
 }
 
 impl KnownSigners {
-    /// Those of several keys. All keys have the same holders, but for the time of a change.
-    pub fn of_all(keys: impl Iterator<Item = Self>) -> Self {
+    /// Combines the signers of several keys. All keys have the same holders, except during a
+    /// change.
+    pub fn from_keys(keys: impl Iterator<Item = Self>) -> Self {
         let keys: Vec<Self> = keys.collect();
         let members: BTreeSet<MemberId> =
             keys.iter().flat_map(|key| key.members.iter().copied()).collect();
@@ -314,51 +321,74 @@ impl KnownSigners {
     }
 }
 
-/// One watermark file of a member: what was signed, and what limits the next signature.
+/// One watermark file of a cosigner: what was signed, and what limits the next signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownWatermark {
     /// The chain.
     pub chain: ChainId,
     /// The key.
     pub key: KeyId,
-    /// The highest H/R/S agreed to, with its content. `None` if the key has never signed.
+    /// The highest height, round and step agreed to, with its content. `None` if the key has never
+    /// signed.
     pub mark: Option<Mark>,
-    /// The member signs nothing above this height, as its operator has set it.
+    /// The ceiling that the operator has set. The cosigner signs nothing above this height.
     pub ceiling: Option<Height>,
     /// Whether another signer may have signed since.
-    pub elsewhere: Option<Elsewhere>,
-    /// If it is left out because it is suspended, the height of the foreign vote.
+    pub elsewhere: Option<InactiveReason>,
+    /// The height of the foreign vote, if the key is left out because it is suspended.
     pub suspended_at: Option<Height>,
-    /// The versions of these two limits.
+    /// The epochs of `ceiling` and `elsewhere`.
     pub epochs: Epochs,
-    /// It gives no shares of generations before this one.
-    pub lowest: u32,
-    /// The member does not sign for the chain.
+    /// The lowest generation of shares that the cosigner still signs with.
+    pub min_generation: u32,
+    /// Whether the cosigner is not signing for the chain.
     pub is_idle: bool,
 }
 
 impl KnownWatermark {
-    /// The record of a file. Shares from before `in_force` are over, too.
-    pub fn of(chain: ChainId, key: KeyId, record: &Record, in_force: u32) -> Self {
-        let lowest = record.lowest().max(in_force);
-        let (mark, ceiling) = (record.mark().cloned(), record.set_ceiling());
-        let (elsewhere, epochs) = (record.elsewhere(), record.epochs());
+    /// Describes the record of a file. Generations below `active_generation` are also reported as
+    /// retired.
+    pub fn from_record(
+        chain: ChainId,
+        key: KeyId,
+        record: &Record,
+        active_generation: u32,
+    ) -> Self {
+        let lowest = record.min_generation().max(active_generation);
+        let mark = record.mark().cloned();
+        let ceiling = record.configured_ceiling();
+        let elsewhere = record.inactive_reason();
+        let epochs = record.epochs();
         let suspended_at = record.suspended_at();
-        Self { chain, key, mark, ceiling, elsewhere, suspended_at, epochs, lowest, is_idle: false }
+        Self {
+            chain,
+            key,
+            mark,
+            ceiling,
+            elsewhere,
+            suspended_at,
+            epochs,
+            min_generation: lowest,
+            is_idle: false,
+        }
     }
 
-    /// The same for [`crate::watermark::merge_records`].
-    pub fn told(&self, now: UnixMillis) -> Told {
-        let Self { ceiling, elsewhere, epochs, lowest, .. } = *self;
-        let record = Record::reported(self.mark.clone(), ceiling, elsewhere, epochs, lowest, now);
-        Told { record: record.noting_suspension(self.suspended_at), is_served: !self.is_idle }
+    /// Converts the watermark into a report for [`crate::watermark::merge_records`].
+    pub fn to_report(&self, now: UnixMillis) -> PeerReport {
+        let Self { ceiling, elsewhere, epochs, min_generation: lowest, .. } = *self;
+        let record =
+            Record::from_report(self.mark.clone(), ceiling, elsewhere, epochs, lowest, now);
+        PeerReport {
+            record: record.suspended_if_left_out(self.suspended_at),
+            is_served: !self.is_idle,
+        }
     }
 }
 
 impl ShareRequest {
     /// Every signer in the signing sets, with its incarnation. Some may occur more than once.
-    pub fn named(&self) -> impl Iterator<Item = (MemberId, Incarnation)> + '_ {
-        self.sets.iter().flat_map(SigningSet::named)
+    pub fn signer_incarnations(&self) -> impl Iterator<Item = (MemberId, Incarnation)> + '_ {
+        self.sets.iter().flat_map(SigningSet::signer_incarnations)
     }
 
     /// Whether a set signs this part.
@@ -369,7 +399,7 @@ impl ShareRequest {
 
 impl SigningSet {
     /// Every signer with its incarnation.
-    pub fn named(&self) -> impl Iterator<Item = (MemberId, Incarnation)> + '_ {
+    pub fn signer_incarnations(&self) -> impl Iterator<Item = (MemberId, Incarnation)> + '_ {
         self.signers.iter().map(|(&member, signer)| (member, signer.incarnation))
     }
 }

@@ -1,13 +1,13 @@
 //! Whether a vote that was seen on the chain came from these cosigners. Pure functions.
 //!
-//! A signature that verifies under the validator's key is proof, whoever delivers it. Each cosigner
-//! remembers the exact votes that it has agreed to since it started, and gives a [`Testimony`] about
-//! a vote after that vote was seen. Any two sets of t cosigners share an honest member. So if t
-//! cosigners deny a vote, the cluster did not make it with its present state: either another signer
-//! has the key, or this state is stale.
+//! A signature that verifies under the validator's key is proof, regardless of its source. Each
+//! cosigner remembers the exact votes that it has agreed to since it started, and gives a
+//! [`Testimony`] about a vote after that vote was seen. Any two sets of t cosigners share an honest
+//! member. So if t cosigners deny a vote, the cluster did not sign it with its current state:
+//! either another signer has the key, or that state is stale.
 //!
-//! A cosigner denies only what it knows for certain. Whatever it may have forgotten is unknown, and
-//! never counts against a vote. The check can therefore miss a foreign vote, but it cannot be made to
+//! A cosigner denies only what it knows for certain. Anything that it may have forgotten never
+//! counts against a vote. The check can therefore miss a foreign vote, but it cannot be made to
 //! reject one of the cluster's own.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ use crate::privval::{Fields, VoteEncoding};
 use crate::types::{ChainId, Hrs, Incarnation, MemberId, Signature, UnixMillis, Verifier};
 use crate::watermark::{KeyState, KeyUse, Record};
 
-/// How many votes a cosigner remembers for each chain: those of about 500 heights.
+/// How many votes a cosigner remembers for each chain, enough for about 500 heights.
 const MAX_AGREEMENTS: usize = 1024;
 
 /// How far the clock of a node may be ahead when a vote is compared with the time of a reset.
@@ -85,36 +85,38 @@ impl Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Testimony {
-    /// It has agreed to exactly this vote.
+    /// The cosigner has agreed to exactly this vote.
     Agreed,
-    /// Its state accounts for the vote: the watermark covers it, or another signer was meant to sign it.
+    /// The cosigner's state accounts for the vote: the watermark covers it, or another signer was
+    /// meant to sign it.
     Covered,
-    /// It has never agreed to this vote, and its state does not account for it.
+    /// The cosigner has never agreed to this vote, and its state does not account for it.
     Denied,
-    /// It cannot tell, because its disk is not proven or its share is retired.
+    /// The cosigner cannot know, because its disk is not proven or its share is retired.
     Unknown,
 }
 
-/// The votes that one cosigner has agreed to. They are in memory only.
+/// The votes that one cosigner has agreed to. They are kept only in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Agreements {
-    /// Every agreement above this is in `votes`.
+    /// Every agreement above this point is in `votes`.
     complete_above: Option<Hrs>,
     votes: VecDeque<Fields>,
 }
 
 impl Agreements {
-    /// The memory of a cosigner that starts with this watermark.
+    /// Creates the empty memory of a cosigner that starts with this watermark.
     pub const fn above(watermark: Option<Hrs>) -> Self {
         Self { complete_above: watermark, votes: VecDeque::new() }
     }
 
-    /// Remembers fields that the double-sign rule has permitted, including a repetition with another
+    /// Remembers fields that the double-sign rule has permitted, including a repeat with another
     /// timestamp.
     pub fn add(&mut self, fields: &Fields) {
         if self.votes.back() == Some(fields) {
             return;
         }
+
         if self.votes.len() >= MAX_AGREEMENTS {
             let oldest = self.votes.pop_front();
             self.forget_through(oldest.map(|oldest| oldest.hrs()));
@@ -122,8 +124,9 @@ impl Agreements {
         self.votes.push_back(fields.clone());
     }
 
-    /// Stops denying votes at or below a watermark that stands for signatures of others: of a previous
-    /// signer, of previous holders, or of this cosigner before its disk was restored.
+    /// Stops denying votes at or below a watermark that stands for signatures that this process has
+    /// not seen. They may come from a previous signer, from previous holders, or from this cosigner
+    /// before its disk was restored.
     pub fn forget_through(&mut self, watermark: Option<Hrs>) {
         self.complete_above = self.complete_above.max(watermark);
     }
@@ -131,8 +134,8 @@ impl Agreements {
     /// The testimony of a cosigner whose disk is current and has this record.
     pub fn testify(&self, record: &Record, claim: &Claim) -> Testimony {
         let hrs = claim.hrs();
-        // A suspended cosigner keeps denying, so that the others can reach the same verdict.
-        let state = match (record.state(), record.set_ceiling()) {
+        // A suspended cosigner keeps denying, so that its peers can reach the same verdict.
+        let state = match (record.state(), record.configured_ceiling()) {
             (KeyState::Suspended(_), ceiling) => {
                 ceiling.map_or(KeyState::Active, KeyState::ActiveUpTo)
             }
@@ -148,6 +151,7 @@ impl Agreements {
         if self.votes.iter().rev().any(|own| encoding.signed_fields(own) == *fields) {
             return Testimony::Agreed;
         }
+
         let voted_at = fields.timestamp().unix_millis().unwrap_or_default();
         if Some(hrs) <= self.complete_above || precedes_reset(record, voted_at) {
             return Testimony::Covered;
@@ -156,8 +160,8 @@ impl Agreements {
     }
 }
 
-/// Whether a vote or block of this time may be from before `state reset`. An RPC may still serve the
-/// previous chain under the same id.
+/// Whether a vote or block with this timestamp may predate `state reset`. An RPC may still serve
+/// the previous chain under the same ID.
 pub fn precedes_reset(record: &Record, time: UnixMillis) -> bool {
     record.reset_at().is_some_and(|reset| time.0 <= reset.0.saturating_add(MAX_CLOCK_SKEW_MS))
 }
@@ -177,42 +181,50 @@ pub struct Statement {
     pub threshold: u16,
 }
 
-/// What the statements about a claim add up to.
+/// The conclusion from the statements about a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Provenance {
-    /// A threshold of cosigners deny it.
+    /// A threshold of cosigners deny the claim.
     Foreign,
-    /// Fewer deny it, and at least one cosigner accounts for it.
+    /// Fewer deny the claim, and at least one cosigner accounts for it.
     Explained,
-    /// Too few cosigners can tell.
+    /// Too few cosigners can testify.
     Undecided,
 }
 
-/// Adds up this cosigner's statement and those of the other holders.
+/// Evaluates this cosigner's statement together with those of the other holders.
 ///
-/// In an honest cluster n − t + 1 denials would be enough. But that number shrinks when the threshold
-/// is raised, and a malicious signer could complete it. Whenever the cluster can sign, t can answer.
+/// In an honest cluster, n − t + 1 denials would be enough. But that number shrinks when the
+/// threshold is raised, and a malicious signer could complete it. Requiring t costs nothing,
+/// because t cosigners must be online to sign.
 pub fn judge(own: &Statement, others: &BTreeMap<MemberId, Statement>) -> Provenance {
     let all = || others.values().chain([own]);
-    // An old copy of a home does not know what a later incarnation has signed (I8).
-    let is_superseded = |it: &Statement| {
-        all().any(|other| other.incarnations.get(&it.member) > it.incarnations.get(&it.member))
+    // An old copy of a home directory does not know what a later incarnation has signed (I8).
+    let is_superseded = |statement: &Statement| {
+        all().any(|other| {
+            other.incarnations.get(&statement.member)
+                > statement.incarnations.get(&statement.member)
+        })
     };
-    let denials = all().filter(|it| {
-        it.testimony == Testimony::Denied && it.setup == own.setup && !is_superseded(it)
+    let denials = all().filter(|statement| {
+        statement.testimony == Testimony::Denied
+            && statement.setup == own.setup
+            && !is_superseded(statement)
     });
 
     if denials.count() >= own.threshold.into() {
         Provenance::Foreign
-    } else if all().any(|it| matches!(it.testimony, Testimony::Agreed | Testimony::Covered)) {
+    } else if all()
+        .any(|statement| matches!(statement.testimony, Testimony::Agreed | Testimony::Covered))
+    {
         Provenance::Explained
     } else {
         Provenance::Undecided
     }
 }
 
-/// The receipt for a vote that has verified here, and that a threshold of cosigners deny. A key is
-/// suspended only with it, so nothing that an RPC merely claims can suspend one.
+/// The receipt for a vote whose signature this cosigner has verified, and that a threshold of
+/// cosigners deny. Suspending a key requires it, so a mere claim from an RPC cannot suspend one.
 #[derive(Clone, Debug)]
 pub struct ForeignVote(SignedVote);
 

@@ -1,7 +1,15 @@
-//! State recovery (I8): a member whose disk may have gone back in time hears what the others know, and adopts it.
+//! State recovery (I8): a cosigner whose disk may be rolled back asks its peers what it has signed,
+//! and adopts their watermarks.
 //!
-//! - `answers`: whose answers it needs.
-//! - `unserved`: what it knows and tells of chains that it does not serve.
+//! [`Recovery::handle_answer`] checks and counts each answer. Once there are enough,
+//! [`Recovery::adopt`] merges them into the local records. The cosigner may sign only when those
+//! records are on disk (see [`Adoption`]).
+//!
+//! Recovery relies on truthful answers. It rejects a watermark that is implausibly high, but cannot
+//! detect one that is too low.
+//!
+//! - `answers` decides whose answers are needed.
+//! - `unserved` tracks and reports the chains that this cosigner does not serve.
 
 mod answers;
 #[cfg(test)]
@@ -12,188 +20,218 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
-use crate::state_current::{Adoption, MustAsk};
+use crate::state_current::{Adoption, RecoveryPlan};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Mark, Transition, without_limits_lifted_here};
 use answers::RecoveryAnswers;
-pub use answers::{PassedOver, Progress};
+pub use answers::{IgnoreReason, Progress};
 pub use unserved::{UnconfiguredChain, UnservedChains, UnservedKey};
 
-/// Most chains and keys in one answer that are unknown here. With 14 peers, all of them still fit
-/// into one answer of this member.
-const MOST_UNKNOWN_CHAINS: usize = 256;
+/// The maximum number of chains and keys in one answer that this cosigner does not know. Even from
+/// 14 peers, all of them still fit into one answer of its own.
+const MAX_UNKNOWN_CHAINS: usize = 256;
 
-/// The state recovery of one incarnation of a member.
+/// The state recovery of one incarnation of a cosigner.
 pub struct Recovery {
     answers: RecoveryAnswers,
-    must_ask: MustAsk,
+    plan: RecoveryPlan,
 }
 
-/// What a recovery has adopted. All of it must be written.
-pub struct Adopted {
-    /// Gives the receipt when that is done.
+/// The records that a recovery has adopted. All of them must be written.
+pub struct AdoptedRecords {
+    /// Tracks those writes, and yields the receipt once they are complete.
     pub adoption: Adoption,
-    /// The records of chains that are served.
+    /// The records of the served chains.
     pub served: Vec<(ChainId, Transition)>,
-    /// Those of other chains.
+    /// The records of all other chains.
     pub unserved: Vec<(ChainId, KeyId, Transition)>,
 }
 
 /// Why a recovery adopts nothing yet.
 #[derive(Debug, PartialEq, Eq)]
-pub enum NotAdopted {
-    /// More members must answer.
+pub enum AdoptError {
+    /// More peers must answer.
     TooFewAnswers,
-    /// No answer knows this chain, whose watermark cannot be read; said once. None of them counts any more.
+    /// This chain's watermark is unreadable, and no answer includes the chain. The answers so far
+    /// no longer count. A repeat for the same chain is reported as `TooFewAnswers`.
     UnknownToAll(ChainId),
 }
 
-/// The members that can have signed with any key, as far as this one knows.
-pub fn known_signers(own: &Participant, unserved: &UnservedChains) -> KnownSigners {
-    KnownSigners::of_all(own.signers().chain(unserved.signers()))
+/// The members that may have signed with any key, as far as this cosigner knows.
+pub fn known_signers(participant: &Participant, unserved: &UnservedChains) -> KnownSigners {
+    KnownSigners::from_keys(participant.signers().chain(unserved.signers()))
 }
 
 impl Recovery {
-    /// Nobody has answered yet.
-    pub fn new(me: MemberId, must_ask: MustAsk, asked: Incarnation) -> Self {
-        Self { answers: RecoveryAnswers::new(me, must_ask.needed, asked), must_ask }
+    /// Starts a recovery for the incarnation `asked`.
+    pub fn new(me: MemberId, plan: RecoveryPlan, asked: Incarnation) -> Self {
+        Self { answers: RecoveryAnswers::new(me, plan.needed, asked), plan }
     }
 
-    /// The terms on which to ask again after [`Progress::BeginAbove`]. A disk that has lost an incarnation is outdated, whatever its
-    /// operator has said.
-    pub const fn again(&self) -> MustAsk {
-        let mut must_ask = self.must_ask;
-        must_ask.is_operator_trusted = false;
-        must_ask
+    /// The plan for the next attempt after [`Progress::BeginAbove`]. A disk that has lost an
+    /// incarnation is stale, even if its operator has vouched for it.
+    pub const fn retry_plan(&self) -> RecoveryPlan {
+        let mut plan = self.plan;
+        plan.is_operator_trusted = false;
+        plan
     }
 
-    /// Takes an answer. `None` if it cannot be true: it does not count, and its sender is to blame.
-    pub fn hear(
+    /// Processes a peer's answer. Returns `None` if the answer is implausible. It then does not
+    /// count, and its sender is at fault.
+    pub fn handle_answer(
         &mut self,
         from: MemberId,
         answer: RecoveryAnswer,
-        own: &Participant,
+        participant: &Participant,
         unserved: &UnservedChains,
         now: UnixMillis,
     ) -> Option<Progress> {
         if let RecoveryBody::Given { watermarks, .. } = &answer.body
-            && let Some(why) = too_many(own, unserved, watermarks)
-                .or_else(|| watermarks.iter().find_map(|it| too_far(own, unserved, it, now)))
+            && let Some(reason) =
+                reject_too_many_chains(participant, unserved, watermarks).or_else(|| {
+                    watermarks.iter().find_map(|watermark| {
+                        reject_height_jump(participant, unserved, watermark, now)
+                    })
+                })
         {
-            self.answers.pass_over(from, why);
+            self.answers.ignore(from, reason);
             return None;
         }
-        self.answers.know_signers(known_signers(own, unserved), own.limit_tellers());
-        Some(self.answers.answer(from, answer, own.incarnations()))
+
+        self.answers.set_signers(
+            known_signers(participant, unserved),
+            participant.required_limit_reports(),
+        );
+        Some(self.answers.add_answer(from, answer, participant.incarnations()))
     }
 
-    /// Whether the answers are enough to adopt them.
-    pub fn is_enough(&self, own: &Participant, now: UnixMillis) -> bool {
-        self.answers.is_enough() && !self.waits_for_confirmation(own, now)
+    /// Whether there are enough answers to adopt them.
+    pub fn is_enough(&self, participant: &Participant, now: UnixMillis) -> bool {
+        self.answers.is_enough() && !self.waits_for_confirmation(participant, now)
     }
 
-    /// Whether enough have answered, but a limit or a replacement that too few have told may yet be confirmed by another member.
-    pub fn waits_for_confirmation(&self, own: &Participant, now: UnixMillis) -> bool {
-        let told = |chain: &ChainId, key: &_| self.answers.told(chain, key, now);
+    /// Whether enough peers have answered, but a missing answer could still confirm a limit or a
+    /// replaced machine that too few have reported.
+    pub fn waits_for_confirmation(&self, participant: &Participant, now: UnixMillis) -> bool {
+        let reports_for = |chain: &ChainId, key: &_| self.answers.reports_for(chain, key, now);
         self.answers.is_enough()
             && !self.missing().is_empty()
-            && (own.has_unconfirmed_limit(told, now) || self.answers.has_doubted_machine())
+            && (participant.has_unconfirmed_limit(reports_for, now)
+                || self.answers.has_unconfirmed_replacement())
     }
 
-    /// Adopts the highest watermark among this disk and the answers, for every chain and key, and the highest incarnation of every
-    /// member. Without enough answers only where the operator vouches for the disk.
-    /// Fails with [`NotAdopted`]; nothing has changed in `own` and `unserved` then.
+    /// Adopts the highest watermark on this disk or in the answers for every chain and key, and the
+    /// highest incarnation of every peer. It proceeds without enough answers only if the operator
+    /// vouches for the disk.
+    ///
+    /// # Errors
+    /// [`AdoptError`]. `participant` and `unserved` are then unchanged.
     pub fn adopt(
         &mut self,
-        own: &mut Participant,
+        participant: &mut Participant,
         unserved: &mut UnservedChains,
         now: UnixMillis,
-    ) -> Result<Adopted, NotAdopted> {
-        let is_incomplete = !self.is_enough(own, now);
-        if is_incomplete && !self.must_ask.is_operator_trusted {
-            return Err(NotAdopted::TooFewAnswers);
+    ) -> Result<AdoptedRecords, AdoptError> {
+        let is_incomplete = !self.is_enough(participant, now);
+        if is_incomplete && !self.plan.is_operator_trusted {
+            return Err(AdoptError::TooFewAnswers);
         }
+
         let answers = &self.answers;
-        let told = |chain: &ChainId, key: &_| answers.told(chain, key, now);
+        let reports = |chain: &ChainId, key: &_| answers.reports_for(chain, key, now);
+
         // I2: an unreadable watermark file is never replaced by an empty one.
-        let unknown =
-            own.unread_chains().into_iter().find(|(chain, key)| told(chain, key).is_empty());
+        let unknown = participant
+            .unreadable_chains()
+            .into_iter()
+            .find(|(chain, key)| reports(chain, key).is_empty());
         if let Some((chain, _)) = unknown {
-            let is_new = self.answers.pass_over_ignorant(&chain);
-            let news = is_new.then_some(NotAdopted::UnknownToAll(chain));
-            return Err(news.unwrap_or(NotAdopted::TooFewAnswers));
+            let is_new = self.answers.ignore_all_lacking_chain(&chain);
+            let news = is_new.then_some(AdoptError::UnknownToAll(chain));
+            return Err(news.unwrap_or(AdoptError::TooFewAnswers));
         }
-        let keys = own.keys().into_iter();
+
+        let keys = participant.keys().into_iter();
         // Only a start on a trusted disk gets here with incomplete answers.
         let merged = |(chain, key)| {
-            let mut told = told(&chain, &key);
-            if let Some((record, _)) = own.readable(&chain, &key).filter(|_| is_incomplete) {
-                told = without_limits_lifted_here(record, &told);
+            let mut reports = reports(&chain, &key);
+            if let Some((record, _)) =
+                participant.readable_record(&chain, &key).filter(|_| is_incomplete)
+            {
+                reports = without_limits_lifted_here(record, &reports);
             }
-            own.merge(&chain, &told, 0, now).map(|it| (chain, it))
+            participant.merge(&chain, &reports, 0, now).map(|transition| (chain, transition))
         };
         let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();
+
         let mut reported = answers.reported_chains();
-        reported.retain(|(chain, key)| own.key_id(chain) != Some(*key));
-        let unserved = unserved.merge(reported, told, now);
+        reported.retain(|(chain, key)| participant.key_id(chain) != Some(*key));
+        let unserved = unserved.merge(reported, reports, now);
+
         for (member, incarnation) in answers.incarnations() {
-            own.record_incarnation(member, incarnation);
+            participant.record_incarnation(member, incarnation);
         }
-        let writing =
-            served.iter().map(|(chain, _)| (chain.clone(), own.last_write(chain))).collect();
-        Ok(Adopted { adoption: Adoption { writing, is_storing: true }, served, unserved })
+
+        let writing = served
+            .iter()
+            .map(|(chain, _)| (chain.clone(), participant.last_write(chain)))
+            .collect();
+        Ok(AdoptedRecords { adoption: Adoption { writing, is_storing: true }, served, unserved })
     }
 
-    /// How many answers are needed at least.
+    /// The minimum number of answers.
     pub const fn needed(&self) -> usize {
-        self.must_ask.needed
+        self.plan.needed
     }
 
-    /// Members whose answers count.
+    /// The peers whose answers count.
     pub fn counted(&self) -> BTreeSet<MemberId> {
         self.answers.counted().collect()
     }
 
-    /// Members that can have signed, and whose answers are missing or not enough.
+    /// The peers that may have signed, and whose answers are missing or insufficient.
     pub fn missing(&self) -> BTreeSet<MemberId> {
         self.answers.missing()
     }
 
-    /// Answers that do not count, and why.
-    pub const fn passed_over(&self) -> &BTreeMap<MemberId, PassedOver> {
-        self.answers.passed_over()
+    /// The peers whose answers do not count, with the reasons.
+    pub const fn ignored(&self) -> &BTreeMap<MemberId, IgnoreReason> {
+        self.answers.ignored()
     }
 }
 
-/// Limits the unknown chains in one answer. This member must report everything that it adopts
-/// to others, and no peer may fill its answers up.
-fn too_many(
-    own: &Participant,
+/// Rejects an answer with too many unknown chains. This cosigner must report everything that it
+/// adopts, so a peer could otherwise make its answers too large to send.
+fn reject_too_many_chains(
+    participant: &Participant,
     unserved: &UnservedChains,
     watermarks: &[KnownWatermark],
-) -> Option<PassedOver> {
-    let is_own = |it: &&KnownWatermark| {
-        own.key_id(&it.chain) == Some(it.key) || unserved.record(&it.chain, &it.key).is_some()
+) -> Option<IgnoreReason> {
+    let is_known = |watermark: &&KnownWatermark| {
+        participant.key_id(&watermark.chain) == Some(watermark.key)
+            || unserved.record(&watermark.chain, &watermark.key).is_some()
     };
-    let reported = watermarks.iter().filter(|it| !is_own(it)).count();
-    (reported > MOST_UNKNOWN_CHAINS)
-        .then_some(PassedOver::TooMany { reported, most: MOST_UNKNOWN_CHAINS })
+    let reported = watermarks.iter().filter(|watermark| !is_known(watermark)).count();
+    (reported > MAX_UNKNOWN_CHAINS)
+        .then_some(IgnoreReason::TooMany { reported, most: MAX_UNKNOWN_CHAINS })
 }
 
-/// Rejects a watermark with which a dishonest member could stop this one for good.
-fn too_far(
+/// Rejects a watermark so high that a malicious peer could use it to stop this cosigner
+/// permanently.
+fn reject_height_jump(
     own: &Participant,
     unserved: &UnservedChains,
     reported: &KnownWatermark,
     now: UnixMillis,
-) -> Option<PassedOver> {
+) -> Option<IgnoreReason> {
     let at = reported.mark.as_ref().map(Mark::hrs)?;
-    let (own, limit) = match own.readable(&reported.chain, &reported.key) {
+    let (own, limit) = match own.readable_record(&reported.chain, &reported.key) {
         Some((record, limit)) => (record, limit),
         None => (unserved.record(&reported.chain, &reported.key)?, JumpLimit::default()),
     };
+
     let own_at = own.hrs()?;
     let is_plausible = own.allows_rise_to(at.height, now, limit);
     let chain = reported.chain.clone();
-    (!is_plausible).then_some(PassedOver::TooFar { chain, reported: at, own: own_at })
+    (!is_plausible).then_some(IgnoreReason::TooFar { chain, reported: at, own: own_at })
 }

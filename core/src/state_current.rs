@@ -1,9 +1,16 @@
-//! Whether a disk is current (I8). A restored snapshot or a cloned disk looks like an ordinary restart, so every process must earn
-//! the receipt [`StateCurrent`] anew. Three decisions give it, each a function of values that others have read:
+//! Decides whether a disk is current (I8). A restored snapshot or a cloned disk looks like an
+//! ordinary restart, so every process must obtain the receipt [`StateCurrent`] again. There are
+//! three ways to obtain it:
 //!
-//! 1. [`StandaloneDisk::start`]: a standalone signer, if nothing on its machine contradicts its disk.
-//! 2. [`DiskAtStart::start`]: a member, if the boot record of this boot proves its disk.
-//! 3. [`Adoption::complete`]: a member that has heard enough others, and has written down what they know.
+//! 1. [`StandaloneDisk::start`]: a standalone signer, if nothing on its machine contradicts its
+//!    disk.
+//! 2. [`DiskAtStart::start`]: a cosigner in a cluster, if the boot record of this boot proves its
+//!    disk.
+//! 3. [`Adoption::complete`]: a cosigner in a cluster, once state recovery has enough answers and
+//!    has written what they report.
+//!
+//! These are pure functions, and they trust the evidence that the caller has read. They cannot
+//! detect a VM snapshot with memory, which also restores the boot record and the receipt.
 
 mod standalone;
 mod verdict;
@@ -17,10 +24,11 @@ use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, fi
 pub use standalone::{StandaloneDisk, WriteCounts};
 pub use verdict::{Rollback, Verdict};
 
-/// The name of a member's incarnation records among the files of a boot record.
+/// The name under which a boot record counts the writes of a cosigner's incarnation records.
 pub const INCARNATIONS: &str = "incarnations";
 
-/// Receipt that the disk holds what this member last agreed to. No share and no approval is made without it.
+/// The receipt that the disk holds what this cosigner last agreed to. Every share and approval
+/// requires it.
 ///
 /// ```
 /// # use cosigner_core::state_current::StateCurrent;
@@ -36,146 +44,161 @@ pub struct StateCurrent {
 }
 
 impl StateCurrent {
-    const OF_A_MEMBER: Self = Self { is_alone: false };
+    const CLUSTER_MEMBER: Self = Self { is_alone: false };
 
-    /// A node alone has nobody to ask. `seen` is how often each watermark file was written, as far as anything on its machine
-    /// knows; `disk` the same of the files that are there.
-    /// Fails with the chains among `served` whose files have gone back in time.
+    /// Issues the receipt for a standalone signer, which has no peers to ask. `seen` is the write
+    /// count of each watermark file according to the evidence on this machine. `disk` is the write
+    /// count in each existing file.
+    ///
+    /// # Errors
+    /// The chains in `served` whose files were rolled back.
     pub fn alone<'k>(
         served: impl IntoIterator<Item = (&'k ChainId, &'k KeyId)>,
         seen: &BTreeMap<String, u64>,
         disk: &BTreeMap<String, u64>,
     ) -> Result<Self, BTreeMap<ChainId, Unproven>> {
-        let lost = served.into_iter().filter_map(|(chain, key)| {
+        let stale = served.into_iter().filter_map(|(chain, key)| {
             let name = file_name(chain, key);
-            let why = Unproven::of(&name, *seen.get(&name)?, disk.get(&name).copied())?;
-            Some((chain.clone(), why))
+            let reason = Unproven::from_counts(&name, *seen.get(&name)?, disk.get(&name).copied())?;
+            Some((chain.clone(), reason))
         });
-        let lost: BTreeMap<ChainId, Unproven> = lost.collect();
-        if lost.is_empty() { Ok(Self { is_alone: true }) } else { Err(lost) }
+        let stale: BTreeMap<ChainId, Unproven> = stale.collect();
+        if stale.is_empty() { Ok(Self { is_alone: true }) } else { Err(stale) }
     }
 
-    /// The receipt of a node alone counts for no key that others sign with.
+    /// Whether the receipt is valid for a key. A standalone signer's receipt is not valid for the
+    /// key of a cluster.
     pub(crate) fn covers(self, key: &ChainKey) -> bool {
         !self.is_alone || key.members.len() == 1
     }
 }
 
-/// How a process begins.
+/// How a process starts.
 #[derive(Clone, Copy, Debug)]
 pub enum Start {
     /// Its disk is current.
     StateCurrent(StateCurrent),
-    /// It must ask the other members.
-    StateRecovery(MustAsk),
+    /// It must first run state recovery with its peers.
+    StateRecovery(RecoveryPlan),
 }
 
-/// What a state recovery has to do. Only [`DiskAtStart::start`] says.
+/// The requirements of a state recovery. Only [`DiskAtStart::start`] can create a plan.
 #[derive(Clone, Copy, Debug)]
-pub struct MustAsk {
+pub struct RecoveryPlan {
     pub(crate) needed: usize,
     is_lost: bool,
     pub(crate) is_operator_trusted: bool,
 }
 
-impl MustAsk {
-    /// Whether the own state cannot be read, or is known to be old. The member then answers no recovery of others before its own has ended.
+impl RecoveryPlan {
+    /// Whether the local state is unreadable or known to be stale. The cosigner then answers no
+    /// peer's recovery until its own has ended.
     pub const fn is_lost(self) -> bool {
         self.is_lost
     }
 
-    /// Whether the operator vouches for this disk: then it need not wait for answers.
+    /// Whether the operator vouches for this disk, so that the cosigner need not wait for answers.
     pub const fn is_operator_trusted(self) -> bool {
         self.is_operator_trusted
     }
 }
 
-/// Who can have signed with the keys of a member, as far as its disk knows.
+/// The members that may have signed with a cosigner's keys, according to its disk.
 #[derive(Clone, Debug)]
 pub struct Holders {
-    /// This member.
+    /// This cosigner's member ID.
     pub me: MemberId,
-    /// Those that sign, by the member list.
+    /// The current signers, according to the member list.
     pub present: BTreeSet<MemberId>,
-    /// Those of every generation of shares that it holds, and those before a change that has not ended.
+    /// The holders of every generation of shares that this cosigner has, and the holders before an
+    /// unfinished membership change.
     pub others: BTreeSet<MemberId>,
-    /// Whether it does not know yet all that was signed before a change of holders.
+    /// Whether this cosigner does not yet know everything that was signed before a membership
+    /// change.
     pub is_unsettled: bool,
 }
 
 impl Holders {
-    /// So many that one of them is in every signing set. While members get shares or lose them, all that have one. More than half must
-    /// know a machine that replaces one: otherwise the old one and those that do not could prove the next disk that goes back.
+    /// The number of answers that state recovery needs: enough to include a peer from every signing
+    /// set. While the holders are changing, all other holders must answer.
+    ///
+    /// A replacement machine must become known to more than half of the holders. Otherwise the old
+    /// machine and the holders that still accept it could complete the recovery of the next
+    /// rolled-back disk.
     fn answers_needed(&self, is_replacement: bool) -> usize {
         let signers: BTreeSet<&MemberId> = self.present.union(&self.others).collect();
-        let all = signers.iter().filter(|member| ***member != self.me).count();
+        let peers = signers.iter().filter(|member| ***member != self.me).count();
         match !self.is_unsettled && signers.len() == self.present.len() {
-            true if is_replacement => all.min(signers.len() / 2 + 1),
+            true if is_replacement => peers.min(signers.len() / 2 + 1),
             true => Threshold::in_every_set(signers.len()),
-            false => all,
+            false => peers,
         }
     }
 }
 
-/// What the start of a member has read, before it has written anything. The default proves nothing.
+/// The evidence that a cosigner in a cluster reads at startup, before it writes anything. The
+/// default value proves nothing.
 #[derive(Debug, Default)]
 pub struct DiskAtStart<'a> {
-    /// The present boot, if there is a place for a boot record.
+    /// The ID of the current boot, if there is a location for a boot record.
     pub boot: Option<BootId>,
-    /// The boot record in the place of this start.
+    /// The boot record in the location that this start uses.
     pub here: Option<&'a BootRecordContent>,
-    /// That of the last start, if it had another place.
+    /// The boot record of the previous start, if that used another location.
     pub earlier: Option<&'a BootRecordContent>,
-    /// The tag of the last start, on the disk. It is gone after a start without proof, after a command that wrote to the disk, and
-    /// after a later process in another place.
+    /// The tag that the previous start left on the disk. It is removed by a start without proof, by
+    /// a command that writes to the disk, and by a later process that uses another location.
     pub tag: Option<Tag>,
     /// The sequence number of each watermark file that can be read, and of the [`INCARNATIONS`].
     pub writes: BTreeMap<String, u64>,
-    /// The state was made anew, or the watermark of a served chain cannot be read.
+    /// The state was recreated, or the watermark of a served chain cannot be read.
     pub is_lost: bool,
-    /// This machine takes the place of another one, and its state has not been proven yet.
+    /// This machine replaces another one, and its state has not been proven yet.
     pub is_replacement: bool,
     /// Some watermark file cannot be read, perhaps of a chain that is not served.
     pub has_damaged: bool,
-    /// An earlier start has found that this disk has gone back, and no recovery has ended since.
-    pub is_refuted: bool,
-    /// The tag is that of `state trust-disk`.
+    /// An earlier start has found that this disk was rolled back, and no recovery has completed
+    /// since.
+    pub has_recorded_rollback: bool,
+    /// The tag was written by `state trust-disk`.
     pub is_vouched_for: bool,
-    /// The boot in which the disk was last proven, if `disk_is_never_restored` is set and can be kept to.
+    /// The boot in which the disk was last proven, if `disk_is_never_restored` is set and there is
+    /// a location for a boot record.
     pub never_restored_since: Option<BootId>,
 }
 
 impl DiskAtStart<'_> {
-    /// The verdict on a member's disk. A known rollback outweighs every proof.
+    /// The verdict on the disk. A known rollback outweighs every proof.
     pub fn verdict(&self) -> Verdict {
-        if self.is_refuted {
+        if self.has_recorded_rollback {
             Verdict::RolledBack(Rollback::Recorded)
-        } else if let Some(why) = self.contradiction() {
-            Verdict::RolledBack(Rollback::Contradicted(why))
+        } else if let Some(reason) = self.contradiction() {
+            Verdict::RolledBack(Rollback::Contradicted(reason))
         } else if self.is_lost {
             Verdict::Lost
-        } else if self.fits_a_boot_record() {
+        } else if self.matches_boot_record() {
             Verdict::Current
         } else {
             Verdict::Unverified { except: BTreeSet::new() }
         }
     }
 
-    /// Whether the member may sign at once, or whom it must ask.
+    /// Decides whether the cosigner may sign immediately, or must run state recovery first.
     pub fn start(&self, holders: &Holders) -> Start {
         let (is_lost, is_operator_trusted) = match self.verdict() {
             Verdict::Current if !self.is_vouched_for => {
-                return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
+                return Start::StateCurrent(StateCurrent::CLUSTER_MEMBER);
             }
-            // Another machine may still have a boot record that proves an image of this disk. So the
-            // peers have to hear of a new incarnation, although the start does not wait for them.
+            // Another machine may still have a boot record that proves an image of this disk. So
+            // the peers must learn of a new incarnation, although the start does not wait for them.
             Verdict::Current => (false, true),
-            Verdict::Unverified { .. } => (false, self.is_first_of_boot()),
+            Verdict::Unverified { .. } => (false, self.is_trusted_after_reboot()),
             Verdict::Lost | Verdict::RolledBack(_) => (true, false),
         };
-        Start::StateRecovery(MustAsk {
+
+        Start::StateRecovery(RecoveryPlan {
             needed: holders.answers_needed(self.is_replacement),
-            // It could not tell others of a damaged file, whether it serves that chain or not.
+            // It could not report a damaged file to its peers, whether or not it serves that chain.
             is_lost: is_lost || self.has_damaged,
             is_operator_trusted,
         })
@@ -186,35 +209,38 @@ impl DiskAtStart<'_> {
         self.verdict() == Verdict::Current
     }
 
-    fn fits_a_boot_record(&self) -> bool {
+    fn matches_boot_record(&self) -> bool {
         let Some((boot, tag)) = self.boot.zip(self.tag) else { return false };
-        self.boot_records().any(|it| {
-            it.proves(boot, &tag, &self.writes).is_ok() && self.foreign_file(it).is_none()
+        self.boot_records().any(|record| {
+            record.proves(boot, &tag, &self.writes).is_ok() && self.foreign_file(record).is_none()
         })
     }
 
-    /// Why the disk has certainly gone back in time, if a boot record says so.
+    /// The reason why the disk was certainly rolled back, if a boot record shows that.
     pub fn contradiction(&self) -> Option<Unproven> {
-        self.boot_records().find_map(|it| it.contradicts(self.boot?, &self.writes))
+        self.boot_records().find_map(|record| record.contradicts(self.boot?, &self.writes))
     }
 
-    /// A watermark file that is not the one that a boot record has seen.
+    /// A watermark file whose write count is too far ahead of the boot record to be the file that
+    /// the boot record tracked. It may have been copied from another cosigner.
     pub fn foreign_file(&self, boot_record: &BootRecordContent) -> Option<&String> {
         let mut watermarks = self.writes.iter().filter(|(name, _)| *name != INCARNATIONS);
         watermarks.find(|(name, seq)| boot_record.is_far_behind(name, **seq)).map(|(name, _)| name)
     }
 
-    /// Whether `disk_is_never_restored` counts: the disk is whole, was current in an earlier boot, and nothing has spoken against it
-    /// since. Within one boot the boot record decides.
-    fn is_first_of_boot(&self) -> bool {
+    /// Whether `disk_is_never_restored` applies: the disk is intact, was current in an earlier
+    /// boot, and nothing has contradicted it since. Within one boot, the boot record decides
+    /// instead.
+    fn is_trusted_after_reboot(&self) -> bool {
         let Some((boot, proven_in)) = self.boot.zip(self.never_restored_since) else {
             return false;
         };
-        let is_whole = !self.is_lost && !self.has_damaged;
-        is_whole
+
+        let is_intact = !self.is_lost && !self.has_damaged;
+        is_intact
             && self.tag.is_some()
             && proven_in != boot
-            && !self.boot_records().any(|it| it.is_of(boot))
+            && !self.boot_records().any(|record| record.is_from_boot(boot))
     }
 
     fn boot_records(&self) -> impl Iterator<Item = &BootRecordContent> {
@@ -222,29 +248,32 @@ impl DiskAtStart<'_> {
     }
 }
 
-/// What a state recovery has found, on its way to the disk. Only [`Recovery::adopt`](crate::recovery::Recovery::adopt) begins one.
+/// Tracks the writes of the records that a state recovery has adopted. Only
+/// [`Recovery::adopt`](crate::recovery::Recovery::adopt) creates one.
 #[derive(Debug)]
 pub struct Adoption {
-    /// Chains whose watermark files are being written, with the sequence number of the write before.
+    /// The chains whose watermark files are being written, each with the sequence number of its
+    /// previous write.
     pub(crate) writing: BTreeMap<ChainId, u64>,
-    /// Whether incarnations and the watermarks of chains that are not served are being written.
+    /// Whether the incarnations and the watermarks of unserved chains are still being written.
     pub(crate) is_storing: bool,
 }
 
 impl Adoption {
-    /// A watermark is on disk. A later one than before must be that of the recovery, because a member writes no other meanwhile.
+    /// Takes the receipt of a watermark write. A write with a higher sequence number must be the
+    /// recovery's, because a recovering cosigner writes no other watermark.
     pub fn written(&mut self, receipt: &Watermarked) {
         self.writing.retain(|chain, before| chain != receipt.chain() || receipt.seq() <= *before);
     }
 
-    /// All else is on disk.
+    /// Notes that the incarnations and the watermarks of unserved chains are on disk.
     pub const fn stored(&mut self) {
         self.is_storing = false;
     }
 
     /// The receipt, as soon as everything is on disk.
     pub fn complete(&self) -> Option<StateCurrent> {
-        (!self.is_storing && self.writing.is_empty()).then_some(StateCurrent::OF_A_MEMBER)
+        (!self.is_storing && self.writing.is_empty()).then_some(StateCurrent::CLUSTER_MEMBER)
     }
 }
 

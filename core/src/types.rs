@@ -1,7 +1,8 @@
-//! The words that every other module uses: chains, heights, steps, members, thresholds, keys.
+//! The basic types that all other modules use: chains, heights, steps, members, thresholds and
+//! keys.
 //!
-//! Values here are checked when they are made and cannot be changed afterwards, so a module that
-//! receives one need not check it again. Nothing here does I/O.
+//! Values are validated on construction and are immutable afterwards, so a module that receives one
+//! does not need to validate it again. Nothing here does I/O.
 
 pub(crate) mod bls;
 mod chain;
@@ -22,7 +23,7 @@ mod verify;
 
 pub use bls::{BlsKey, BlsSecret};
 pub use chain::{ChainId, ChainIdError, TypedChainIdError};
-pub use check_number::CheckNumber;
+pub use check_number::VerificationCode;
 pub use cluster::{CertificatePin, Cluster, ClusterError, ClusterKey, Member, SetupHash};
 pub use edition::{Edition, Outdated};
 pub use host_port::HostPort;
@@ -30,14 +31,23 @@ pub use host_port::{bind_address, without_leading_zeros};
 pub use hrs::{Height, Hrs, HrsError, Round, Step};
 pub use key::{Algorithm, KeyId, PublicKey, PublicKeyError, Signature, UnknownAlgorithm};
 pub use line_limit::{Line, LineLimit};
-pub use member::{Incarnation, MemberId, MemberIdError, Threshold, ThresholdError, always_meet};
+pub use member::{
+    Incarnation, MemberId, MemberIdError, Threshold, ThresholdError, quorums_intersect,
+};
 pub use member::{members_and_verb, name_members};
 #[doc(hidden)]
 pub use reader::Reader;
 pub use refusal::Refusal;
 pub use text::{
-    TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, text_of,
-    without_mark, without_space,
+    TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, strip_bom, text_of,
+    without_space,
 };
 pub use timestamp::{Timestamp, TimestampError, UnixMillis};
-pub use verify::{UnfitKey, Verifier};
+pub use verify::{InvalidKey, Verifier};
+
+// The names that earlier releases gave these items.
+#[doc(hidden)]
+pub use {
+    check_number::VerificationCode as CheckNumber, member::quorums_intersect as always_meet,
+    text::strip_bom as without_mark, verify::InvalidKey as UnfitKey,
+};

@@ -1,4 +1,8 @@
-//! Verified signatures. Only these are ever returned (I5).
+//! Verified signatures. Only these are ever returned to a node (I5).
+//!
+//! A [`Verified`] can be created only by verifying a signature over sign bytes that this cosigner
+//! has built itself. It does not cover vote extensions, for which the caller must use
+//! [`extension_is_signed`].
 
 use std::collections::BTreeMap;
 
@@ -24,15 +28,18 @@ impl Verified {
         accepted.then(|| Self::new(key, fields, signature.clone()))
     }
 
-    /// I5: adds shares up. `frost` verifies the sum over the message of the package, so that must be these fields.
-    /// Fails with [`FrostError`] as for [`ChainKey::aggregate`], and for a package of another message or key.
+    /// I5: aggregates shares. `frost` verifies the result over the package's message, so that
+    /// message must be the sign bytes of these fields.
+    ///
+    /// # Errors
+    /// As for [`ChainKey::aggregate`], and if the package is for another message or key.
     pub fn aggregate(
         key: &ChainKey,
         fields: &Fields,
         package: &SigningPackage,
         shares: &BTreeMap<MemberId, RawShare>,
     ) -> Result<Self, FrostError> {
-        if !package.is_over(&key.public_key, &key.sign_bytes(fields)) {
+        if !package.is_for(&key.public_key, &key.sign_bytes(fields)) {
             return Err(FrostError::InvalidAggregate);
         }
         Ok(Self::new(key, fields, key.aggregate(package, shares)?))
@@ -42,14 +49,15 @@ impl Verified {
         Self { fields: key.vote_encoding.signed_fields(fields), signature }
     }
 
-    /// The fields that it covers.
+    /// The fields that the signature covers.
     pub const fn fields(&self) -> &Fields {
         &self.fields
     }
 
-    /// I5: the signature and timestamp for a request for `asked`. `None` if anything but the
-    /// timestamp differs from what was signed. The validator gets what was signed, so this is no second content.
-    pub fn answers(&self, asked: &Fields) -> Option<(Signature, Timestamp)> {
+    /// I5: the signature and timestamp with which to answer a request for `asked`. `None` if
+    /// anything but the timestamp differs from what was signed. The node receives the signed
+    /// timestamp, so the answer is not a second content.
+    pub fn answer_for(&self, asked: &Fields) -> Option<(Signature, Timestamp)> {
         match self.fields.diff(asked) {
             FieldsDiff::Identical | FieldsDiff::TimestampOnly => {
                 Some((self.signature.clone(), self.fields.timestamp()))
@@ -64,7 +72,8 @@ impl Verified {
     }
 }
 
-/// I5 for extensions: whether each kind of bytes in the extension is signed, and nothing else.
+/// I5 for extensions: whether there is a valid signature for each kind of bytes in the extension,
+/// and no other signature.
 pub fn extension_is_signed(
     key: &ChainKey,
     hrs: Hrs,
@@ -76,11 +85,13 @@ pub fn extension_is_signed(
         (None, None) => return true,
         (Some(_), None) | (None, Some(_)) => return false,
     };
+
     let non_rp = match (extension.non_rp(), &signature.non_rp) {
         (Some(raw), Some(signature)) => key.verifier.accepts(raw, signature),
         (None, None) => true,
         (Some(_), None) | (None, Some(_)) => false,
     };
+
     let message = extension.sign_bytes(&key.chain, hrs);
     non_rp && key.verifier.accepts(&message, &signature.replay_protected)
 }
@@ -96,7 +107,8 @@ mod tests {
     use crate::types::{ChainId, ClusterKey, Height, Round, SetupHash, Threshold};
 
     fn prevote(height: i64) -> Fields {
-        let (height, round) = (Height::new(height).unwrap(), Round::new(0).unwrap());
+        let height = Height::new(height).unwrap();
+        let round = Round::new(0).unwrap();
         Fields::Vote(Vote {
             kind: VoteKind::Prevote,
             height,
@@ -107,11 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn an_aggregate_counts_only_for_the_fields_of_its_package() {
+    fn aggregate_verifies_only_for_the_fields_that_were_signed() {
         let threshold = Threshold::new(2, 2).unwrap();
         let mut dealt = deal(&[3; 32], threshold, &mut SysRng).unwrap();
-        let public_shares =
-            dealt.verifying_shares.iter().map(|(member, it)| (*member, it.to_bytes().to_vec()));
+        let public_shares = dealt
+            .verifying_shares
+            .iter()
+            .map(|(member, share)| (*member, share.to_bytes().to_vec()));
         let listed = ClusterKey {
             chain: ChainId::new("c").unwrap(),
             public_key: dealt.public_key.clone(),
@@ -119,13 +133,16 @@ mod tests {
             generation: 1,
             verifying_shares: public_shares.collect(),
         };
+
         let hedge = HedgeSecret::random(&mut SysRng).unwrap();
-        let (mut nonces, mut commitments) = (BTreeMap::new(), BTreeMap::new());
+        let mut nonces = BTreeMap::new();
+        let mut commitments = BTreeMap::new();
         for member in dealt.shares.keys() {
             let (secret, public) = commit(&hedge, &mut SysRng).unwrap();
             nonces.insert(*member, secret);
             commitments.insert(*member, public);
         }
+
         let own = dealt.shares.remove(&MemberId::FIRST).unwrap();
         let key = ChainKey::new(MemberId::FIRST, &listed, SetupHash([0; 32]), own).unwrap();
         let package = key.package(&commitments, &key.sign_bytes(&prevote(5))).unwrap();
@@ -134,6 +151,7 @@ mod tests {
             (member, sign(nonces, member, share, &package).unwrap())
         };
         let shares = nonces.into_iter().map(share).collect();
+
         assert!(Verified::aggregate(&key, &prevote(5), &package, &shares).is_ok());
         assert!(Verified::aggregate(&key, &prevote(6), &package, &shares).is_err());
     }

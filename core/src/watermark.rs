@@ -2,13 +2,17 @@
 //!
 //! [`decide`] is the rule: a pure function of the record, the request and the time. The
 //! [`WatermarkFile`] stores the record. Each record is on disk before anything is released for it.
-//! The [`Watermarked`] receipt proves that (I3), and only the file can create one. The
-//! [`BootRecord`] shows whether the disk has gone back in time; in that case [`merge`] computes the
-//! new record from the peers' answers (I8). Signatures are not kept here.
+//! The [`Watermarked`] receipt proves that (I3), and only the file can create one. Signatures are
+//! not stored here.
+//!
+//! The file alone cannot show that its disk was rolled back. The [`BootRecord`] detects that within
+//! one boot. If the disk is not proven current, state recovery uses [`merge`] to compute the new
+//! record from the peers' reports (I8).
 //!
 //! A record also holds the [`KeyState`], which says whether the key may be used at all. It changes
 //! through [`transition`]. The setters of [`Record`] and the methods that write a bare record are
-//! part of the released library, so they stay public; `clippy.toml` forbids them outside this module.
+//! part of the released library, so they stay public. `clippy.toml` forbids them outside this
+//! module.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -53,13 +57,13 @@ pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};
 pub use inspect::{list, peek};
 pub use key_state::{KeyState, KeyUse};
-pub use merge::{Told, has_unconfirmed_limit, highest, merge, merge_records};
+pub use merge::{PeerReport, has_unconfirmed_limit, highest, merge, merge_records};
 pub use observed_height::ObservedHeight;
-pub use rule::{Decision, Elsewhere, JumpLimit, MAX_CREDIT, Mark, Record, decide};
+pub use rule::{Decision, InactiveReason, JumpLimit, MAX_CREDIT, Mark, Record, decide};
 pub use slot::{SLOT_BYTES, Stored, file_name};
 pub use transition::{Event, FileCondition, Refusal, Reports, Transition, transition};
 
-// Their names in 0.1.0.
+// Aliases for the names that release 0.1.0 used.
 #[doc(hidden)]
 pub use boot_record::{
     BootRecord as Witness, BootRecordError as WitnessError, BootRecordLock as Witnessing,
@@ -67,6 +71,6 @@ pub use boot_record::{
 };
 #[doc(hidden)]
 pub use {
-    file::repair::Repair as Mend, merge::merge as adopt,
-    observed_height::ObservedHeight as Sighting,
+    file::repair::Repair as Mend, merge::PeerReport as Told, merge::merge as adopt,
+    observed_height::ObservedHeight as Sighting, rule::InactiveReason as Elsewhere,
 };

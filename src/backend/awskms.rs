@@ -1,15 +1,17 @@
-//! A key in AWS KMS.
+//! The `awskms` backend, for a key in AWS KMS.
 //!
-//! The key never leaves KMS, and a signature costs one round trip to the region. The answers of KMS
-//! are not trusted. The kind, usage and public key are checked at each connect, each answer must
-//! name the connected key, and each signature is verified before it is used.
+//! The key never leaves KMS, and a signature costs one round trip to the region. Responses from KMS
+//! are not trusted. Every new connection checks the key's spec, usage and public key. Every
+//! response must name the connected key, and every signature is verified before it is used.
 //!
-//! - `blocking`: calls block the key's thread, while the network runs on another one.
-//! - `credentials_cache`: credentials, renewed ahead of time.
-//! - `search`: finds credentials; `profile` and `process`: the sources that the SDK does not cover.
-//! - `connect`: the client with its timeouts, and the checks of a key.
-//! - `kind`: KMS's names for the keys of each algorithm.
-//! - `fault`: converts the errors of AWS to a [`KeyFault`].
+//! Calls block the key's thread, while the network I/O runs on a separate runtime thread.
+//!
+//! - `credentials_cache`: holds the credentials, and renews them before they expire.
+//! - `search`: finds credentials. `profile` and `process` handle sources that the SDK does not
+//!   cover.
+//! - `connect`: the client with its timeouts, and the checks on a key.
+//! - `kind`: the KMS key spec and signing algorithm for each of our algorithms.
+//! - `fault`: converts AWS errors to a [`KeyFault`].
 
 mod connect;
 mod credentials_cache;
@@ -34,67 +36,67 @@ use tokio::time::timeout;
 use super::{AwsKmsSource, KeyFault, Permit, Signatures, ToSign, WholeKey};
 use crate::types::{Algorithm, PublicKey};
 use connect::Connection;
-use credentials_cache::{CredentialsCache, Load};
+use credentials_cache::{CredentialsCache, LoadFn};
 
-/// Most bytes that KMS signs with `MessageType` RAW (API reference of Sign, `Message`).
-const MESSAGE_LIMIT: usize = 4096;
+/// The longest message that KMS signs with `MessageType` RAW (API reference of Sign, `Message`).
+const MAX_MESSAGE_BYTES: usize = 4096;
 
-/// Timeout of one signature or health check, including all attempts and a new connection. The
-/// validator waits about a second for an answer.
+/// The timeout for one signature or health check, including all attempts and a new connection. The
+/// node waits about a second for an answer.
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(950);
 
-/// How long to wait for the first credentials, from sign-on, a process or an instance role. This is
-/// longer than a search, so that the error of the search is reported.
-const FIRST_CREDENTIALS: Duration =
+/// How long to wait for the first credentials, which may come from SSO, a process or an instance
+/// role. It exceeds the search timeout, so that the search's own error is reported.
+const FIRST_CREDENTIALS_TIMEOUT: Duration =
     credentials_cache::SEARCH_TIMEOUT.saturating_add(Duration::from_secs(1));
 
-/// How long a call waits for a search for credentials that is in progress.
-const SEARCHING: Duration = Duration::from_millis(400);
+/// How long a call waits for a credential search that is in progress.
+const CREDENTIALS_WAIT_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// A key that was used this recently counts as healthy without a call.
-const FRESH: Duration = Duration::from_secs(30);
+/// A key counts as healthy for this long after a successful call, without contacting KMS.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Least time between two health checks of a throttled account.
-const THROTTLED: Duration = Duration::from_secs(2);
+/// The minimum time between two health checks while the account is throttled.
+const THROTTLED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long a refused or invalid signature counts as a fault although the public key can be read.
-/// Reading needs another permission than signing, and does not test a signature.
-const REFUSED: Duration = Duration::from_secs(10);
+/// How long health checks keep reporting a refused or invalid signature. A health check only reads
+/// the public key, which needs a different permission and does not test signing.
+const SIGN_FAULT_TTL: Duration = Duration::from_secs(10);
 
 struct Setup {
     source: AwsKmsSource,
     http: SharedHttpClient,
-    load: Load,
+    load: LoadFn,
 }
 
 struct AwsKms {
-    blocking: Blocking,
+    blocking: BlockingRuntime,
     credentials_cache: CredentialsCache,
     setup: Setup,
     public_key: PublicKey,
     connection: Option<Connection>,
-    /// When the last call succeeded; `None` after a fault.
-    last_used: Option<Instant>,
-    hold: Option<Hold>,
+    /// When the last call succeeded, or `None` after a fault.
+    last_success: Option<Instant>,
+    cached_fault: Option<CachedFault>,
 }
 
-enum Work<'a> {
-    /// Signs the vote or another message, the extension, and that without replay protection.
+enum KmsRequest<'a> {
+    /// The vote or single message, the extension, and the extension without replay protection.
     Sign([Option<ToSign<'a>>; 3]),
-    Look {
+    CheckKey {
         may_retry: bool,
     },
 }
 
-/// A fault that is reported again without another call.
-struct Hold {
+/// A fault that health checks report without contacting KMS again.
+struct CachedFault {
     until: Instant,
     fault: KeyFault,
-    /// The number of the refused credentials. With other ones a new call is worthwhile.
-    credentials: Option<u64>,
+    /// The version of the credentials that failed. New credentials invalidate the cached fault.
+    credentials_version: Option<u64>,
 }
 
-/// Opens a key. This works on any thread, also on that of a runtime.
+/// Opens a key. This is safe to call on any thread, including one of an async runtime.
 pub(super) fn open(
     source: &AwsKmsSource,
     expected: Option<&PublicKey>,
@@ -106,46 +108,61 @@ pub(super) fn open(
 }
 
 impl AwsKms {
-    /// Connects. With `expected`, a fault that may pass is not an error here: [`WholeKey::health`]
-    /// reports it.
+    /// Connects to KMS. With `expected`, a fault that may be transient is not an error here, and
+    /// [`WholeKey::health`] reports it instead.
     fn connect_with(setup: Setup, expected: Option<&PublicKey>) -> Result<Self, KeyFault> {
-        let blocking = Blocking::new()?;
+        let blocking = BlockingRuntime::new()?;
         let credentials_cache = CredentialsCache::new(Arc::clone(&setup.load), blocking.handle());
-        let first = blocking.run(async {
-            let loaded = credentials_cache.ready(FIRST_CREDENTIALS).await?;
+
+        let first_attempt = blocking.run(async {
+            let loaded = credentials_cache.ready(FIRST_CREDENTIALS_TIMEOUT).await?;
             Connection::open(&credentials_cache, &loaded, &setup, expected).await
         })?;
-        let (public_key, connection) = match (first, expected) {
+
+        let (public_key, connection) = match (first_attempt, expected) {
             (Ok(connection), _) => (connection.public_key().clone(), Some(connection)),
-            (Err(fault), Some(expected)) if fault.may_pass() => (expected.clone(), None),
+            (Err(fault), Some(expected)) if fault.may_be_transient() => (expected.clone(), None),
             (Err(fault), _) => return Err(fault),
         };
-        let (last_used, hold) = (connection.is_some().then(Instant::now), None);
-        Ok(Self { blocking, credentials_cache, setup, public_key, connection, last_used, hold })
+
+        let last_used = connection.is_some().then(Instant::now);
+        let hold = None;
+        Ok(Self {
+            blocking,
+            credentials_cache,
+            setup,
+            public_key,
+            connection,
+            last_success: last_used,
+            cached_fault: hold,
+        })
     }
 
     /// Sends a request to KMS, and connects first if necessary. Returns within [`TOTAL_TIMEOUT`].
-    fn ask(&mut self, work: Work<'_>) -> Result<Signatures, KeyFault> {
-        let begun = Instant::now();
+    fn send(&mut self, request: KmsRequest<'_>) -> Result<Signatures, KeyFault> {
+        let started = Instant::now();
         let Self { blocking, credentials_cache, setup, public_key, connection, .. } = self;
-        let asked = async {
-            let loaded = credentials_cache.ready(SEARCHING).await?;
+
+        let call = async {
+            let loaded = credentials_cache.ready(CREDENTIALS_WAIT_TIMEOUT).await?;
             let connection = match connection {
                 Some(connection) => connection,
                 None => connection.insert(
                     Connection::open(credentials_cache, &loaded, setup, Some(&*public_key)).await?,
                 ),
             };
-            match work {
-                Work::Sign(messages) => connection.sign(messages).await,
-                Work::Look { may_retry } => {
-                    connection.look(may_retry).await.map(|()| Signatures::default())
+
+            match request {
+                KmsRequest::Sign(messages) => connection.sign(messages).await,
+                KmsRequest::CheckKey { may_retry } => {
+                    connection.check_unchanged(may_retry).await.map(|()| Signatures::default())
                 }
             }
         };
+
         let result = blocking
-            .run(async { timeout(TOTAL_TIMEOUT, asked).await })?
-            .unwrap_or_else(|_| Err(KeyFault::NoAnswer { waited: begun.elapsed() }));
+            .run(async { timeout(TOTAL_TIMEOUT, call).await })?
+            .unwrap_or_else(|_| Err(KeyFault::NoAnswer { waited: started.elapsed() }));
         self.update_state(result.as_ref().err());
         result
     }
@@ -153,16 +170,17 @@ impl AwsKms {
     /// Decides after each call whether to keep the connection and the credentials.
     fn update_state(&mut self, fault: Option<&KeyFault>) {
         let Some(fault) = fault else {
-            self.last_used = Some(Instant::now());
+            self.last_success = Some(Instant::now());
             return;
         };
-        self.last_used = None;
+        self.last_success = None;
         match fault {
             // These faults do not affect the connection.
             KeyFault::Unreachable(_) | KeyFault::NoAnswer { .. } | KeyFault::TooLong { .. } => {}
             KeyFault::Throttled(_) => {
-                let until = Instant::now() + THROTTLED;
-                self.hold = Some(Hold { until, fault: fault.clone(), credentials: None });
+                let until = Instant::now() + THROTTLED_CHECK_INTERVAL;
+                self.cached_fault =
+                    Some(CachedFault { until, fault: fault.clone(), credentials_version: None });
             }
             KeyFault::Credentials(_) => {
                 self.credentials_cache.renew();
@@ -181,8 +199,9 @@ impl WholeKey for AwsKms {
 
     fn sign(&mut self, permit: Permit<'_>) -> Result<Signatures, KeyFault> {
         let messages = permit.messages(&self.public_key)?;
-        // Refuse what is too long for KMS without a call.
-        let length = |what: &ToSign<'_>| match what {
+
+        // Refuse an oversized message without calling KMS.
+        let length = |to_sign: &ToSign<'_>| match to_sign {
             ToSign::Message(message) => message.len(),
             ToSign::Digest(digest) => digest.len(),
         };
@@ -190,16 +209,22 @@ impl WholeKey for AwsKms {
         if let Some(limit) = self.message_limit().filter(|limit| length > *limit) {
             return Err(KeyFault::TooLong { length, limit });
         }
-        // Note the number before the call, because the credentials may be renewed during it.
-        let credentials = Some(self.credentials_cache.number());
-        let signed = self.ask(Work::Sign(messages));
+
+        // Read the version before the call, because the credentials may be renewed during it.
+        let credentials = Some(self.credentials_cache.version());
+        let signed = self.send(KmsRequest::Sign(messages));
+
         match &signed {
-            Ok(_) => self.hold = None,
+            Ok(_) => self.cached_fault = None,
             Err(
                 fault @ (KeyFault::Credentials(_) | KeyFault::Other(_) | KeyFault::BadSignature),
             ) => {
-                let until = Instant::now() + REFUSED;
-                self.hold = Some(Hold { until, fault: fault.clone(), credentials });
+                let until = Instant::now() + SIGN_FAULT_TTL;
+                self.cached_fault = Some(CachedFault {
+                    until,
+                    fault: fault.clone(),
+                    credentials_version: credentials,
+                });
             }
             Err(_) => {}
         }
@@ -207,49 +232,51 @@ impl WholeKey for AwsKms {
     }
 
     fn health(&mut self) -> Result<(), KeyFault> {
-        if self.last_used.is_some_and(|at| at.elapsed() < FRESH) {
+        if self.last_success.is_some_and(|at| at.elapsed() < HEALTH_CHECK_INTERVAL) {
             return Ok(());
         }
-        if let Some(fault) = self.held() {
+        if let Some(fault) = self.active_cached_fault() {
             return Err(fault);
         }
-        // Retry, so that one lost packet does not make a key unavailable. While it is unavailable,
-        // try once per check: many checks during an outage would use up the SDK's budget of retries,
-        // and leave none for signatures after it.
-        self.ask(Work::Look { may_retry: self.last_used.is_some() }).map(drop)
+
+        // Retry only if the key was healthy, so that one lost packet does not make it unavailable.
+        // During an outage, retrying every check would exhaust the SDK's retry budget, and leave
+        // none for the signatures that follow.
+        self.send(KmsRequest::CheckKey { may_retry: self.last_success.is_some() }).map(drop)
     }
 
     fn message_limit(&self) -> Option<usize> {
-        // For other algorithms only a hash is sent.
-        (self.public_key.algorithm() == Algorithm::Ed25519).then_some(MESSAGE_LIMIT)
+        // For the other algorithms, only a digest is sent.
+        (self.public_key.algorithm() == Algorithm::Ed25519).then_some(MAX_MESSAGE_BYTES)
     }
 }
 
 impl AwsKms {
-    /// The fault to report without another call, if there is one.
-    fn held(&mut self) -> Option<KeyFault> {
-        let number = self.credentials_cache.number();
-        self.hold.take_if(|hold| {
-            hold.until <= Instant::now() || hold.credentials.is_some_and(|used| used != number)
+    /// Returns the cached fault, unless it has expired or the credentials have changed.
+    fn active_cached_fault(&mut self) -> Option<KeyFault> {
+        let version = self.credentials_cache.version();
+        self.cached_fault.take_if(|cached| {
+            cached.until <= Instant::now()
+                || cached.credentials_version.is_some_and(|used| used != version)
         });
-        self.hold.as_ref().map(|hold| hold.fault.clone())
+        self.cached_fault.as_ref().map(|cached| cached.fault.clone())
     }
 }
 
-/// Most threads for name lookups, so that a hanging resolver does not add more and more of them.
-const LOOKUP_THREADS: usize = 4;
+/// Limits the threads for DNS lookups, which would otherwise pile up if the resolver hangs.
+const MAX_LOOKUP_THREADS: usize = 4;
 
-/// A runtime with one thread of its own.
+/// A runtime with one worker thread, for use from blocking code.
 ///
 /// A current-thread runtime would not run between two signatures. It would not notice that KMS has
-/// closed a connection, or that credentials expire.
-struct Blocking(Option<Runtime>, Handle);
+/// closed a connection, or that the credentials are about to expire.
+struct BlockingRuntime(Option<Runtime>, Handle);
 
-impl Blocking {
+impl BlockingRuntime {
     fn new() -> Result<Self, KeyFault> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
-            .max_blocking_threads(LOOKUP_THREADS)
+            .max_blocking_threads(MAX_LOOKUP_THREADS)
             .thread_name("awskms")
             .enable_all()
             .build()
@@ -263,8 +290,8 @@ impl Blocking {
         &self.1
     }
 
-    /// Runs `future` to its end. The thread of a runtime may not block on another runtime, so a
-    /// helper thread does it there.
+    /// Blocks until `future` completes. A runtime's thread must not block on another runtime, so a
+    /// helper thread is used in that case.
     fn run<F>(&self, future: F) -> Result<F::Output, KeyFault>
     where
         F: Future + Send,
@@ -274,6 +301,7 @@ impl Blocking {
         if Handle::try_current().is_err() {
             return Ok(handle.block_on(future));
         }
+
         thread::scope(|scope| {
             let helper = thread::Builder::new()
                 .spawn_scoped(scope, || handle.block_on(future))
@@ -283,9 +311,9 @@ impl Blocking {
     }
 }
 
-impl Drop for Blocking {
+impl Drop for BlockingRuntime {
     fn drop(&mut self) {
-        // Do not wait for the thread: that would panic if the thread of a runtime drops the key.
+        // Do not wait for the worker, because that panics if the key is dropped inside a runtime.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }

@@ -1,4 +1,4 @@
-//! Why a whole key cannot sign.
+//! The errors that all backends report when a whole key cannot sign.
 
 use std::time::Duration;
 
@@ -11,30 +11,30 @@ pub enum KeyFault {
     Unreachable(String),
     #[error("has not responded for {} ms", waited.as_millis())]
     NoAnswer {
-        /// The time since the call.
+        /// The time since the call started.
         waited: Duration,
     },
     #[error("is throttled: {0}")]
     Throttled(String),
     #[error("has no usable credentials: {0}")]
     Credentials(String),
-    /// The PIN is wrong, locked or cannot be read. It is not tried again until it changes.
+    /// The PIN is wrong, locked or unreadable. A rejected PIN is not retried.
     #[error("cannot use the PIN: {0}")]
     Pin(String),
     #[error("cannot find the key: {0}")]
     NotFound(String),
-    /// The backend has another key, which is never used.
+    /// The backend holds a different key than expected. That key is never used.
     #[error(
         "holds the wrong key: its public key is {}, expected {}", found.base64(), expected.base64()
     )]
     WrongKey { expected: PublicKey, found: PublicKey },
     #[error("holds a key that cannot be used: {0}")]
     Unfit(String),
-    /// The message is too long for the backend. It is refused without a call.
+    /// The message is too long for the backend. The key itself still works.
     #[error("signs at most {limit} bytes, but this message has {length} (a large vote extension)")]
     TooLong {
         length: usize,
-        /// The longest that it signs, in bytes.
+        /// The maximum message length, in bytes.
         limit: usize,
     },
     #[error("returned an invalid signature, which was discarded")]
@@ -44,8 +44,8 @@ pub enum KeyFault {
 }
 
 impl KeyFault {
-    /// The name in the logs and the status.
-    pub const fn word(&self) -> &'static str {
+    /// The reason code for logs and the status.
+    pub const fn reason_code(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
             Self::NoAnswer { .. } => "no_answer",
@@ -61,6 +61,7 @@ impl KeyFault {
         }
     }
 
+    /// Fails with [`Self::WrongKey`] if a key is expected and `found` differs from it.
     pub(super) fn check_key(expected: Option<&PublicKey>, found: &PublicKey) -> Result<(), Self> {
         match expected.filter(|expected| *expected != found) {
             Some(expected) => {
@@ -70,13 +71,14 @@ impl KeyFault {
         }
     }
 
-    /// Whether only this request is invalid, while the key works.
-    pub const fn is_of_the_request(&self) -> bool {
+    /// Whether the fault affects only this request, so that the key is still usable.
+    pub const fn is_request_error(&self) -> bool {
         matches!(self, Self::TooLong { .. })
     }
 
-    /// Whether the fault may pass by itself. A node with a known public key then starts despite it.
-    pub const fn may_pass(&self) -> bool {
+    /// Whether the fault may clear without a restart. A cosigner that knows the public key starts
+    /// despite such a fault.
+    pub const fn may_be_transient(&self) -> bool {
         !matches!(self, Self::WrongKey { .. } | Self::Unfit(_))
     }
 }

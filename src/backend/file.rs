@@ -1,7 +1,7 @@
-//! A key from a file, kept in memory.
+//! The `file` backend, which loads a key file into memory.
 //!
-//! The content shows the format of the file: CometBFT's `priv_validator_key.json`, or the bare key
-//! as text. With every algorithm, the same bytes always give the same signature.
+//! The format is detected from the content: either CometBFT's `priv_validator_key.json` or a bare
+//! key as text. Signatures are deterministic for every algorithm.
 
 mod comet;
 mod ed25519;
@@ -24,7 +24,7 @@ use secret::Secret;
 pub use comet::ExpandedKey;
 pub use comet::KeyFile;
 
-const MAX_BYTES: usize = 64 * 1024;
+const MAX_FILE_BYTES: usize = 64 * 1024;
 
 /// A key in memory. It is wiped when dropped.
 #[derive(Clone)]
@@ -34,7 +34,7 @@ pub(super) struct FileKey {
     public_key: PublicKey,
 }
 
-/// Why a key file was refused. It never contains a value from the file.
+/// Why a key file was refused. It never includes secret content.
 #[derive(Debug, thiserror::Error)]
 pub enum FileKeyError {
     #[error(transparent)]
@@ -49,15 +49,16 @@ pub enum FileKeyError {
 }
 
 impl FileKey {
-    /// Reads a key. `expected` is its public key, if that is known.
+    /// Reads and tests a key. `expected` is its public key, if known.
     pub(super) fn open(
         source: &FileSource,
         expected: Option<&PublicKey>,
     ) -> Result<Self, FileKeyError> {
         let FileSource { algorithm, path } = source;
-        let content = secret_file::read(path, "validator's key file", MAX_BYTES)?;
+        let content = secret_file::read(path, "validator's key file", MAX_FILE_BYTES)?;
         let refused = |why| FileKeyError::Content { path: path.clone(), why };
         let secret = parse(&content, *algorithm, expected).map_err(refused)?;
+
         let found = secret.algorithm();
         if found != *algorithm {
             return Err(refused(format!(
@@ -66,10 +67,12 @@ impl FileKey {
                  Otherwise put the chain's key in this file"
             )));
         }
+
         let public_key = checked_public_key(&secret).ok_or_else(|| {
-            let why = "the file is damaged: its key produces invalid signatures";
-            refused(why.to_owned())
+            let reason = "the file is damaged: its key produces invalid signatures";
+            refused(reason.to_owned())
         })?;
+
         match expected {
             Some(expected) if *expected != public_key => Err(FileKeyError::WrongKey {
                 path: path.clone(),
@@ -81,14 +84,16 @@ impl FileKey {
     }
 }
 
-/// Parses a key file in either format. Only a bare key has the algorithm from the settings.
+/// Parses a key file in either format. `algorithm` applies only to a bare key, because CometBFT's
+/// format names its own.
 fn parse(
     content: &[u8],
     algorithm: Algorithm,
     expected: Option<&PublicKey>,
 ) -> Result<Secret, String> {
-    let text = text_of(content).map_err(|why| why.to_string())?;
-    // The parser of CometBFT's format also refuses an empty file.
+    let text = text_of(content).map_err(|error| error.to_string())?;
+
+    // An empty file goes to the JSON parser, which has a specific error for it.
     let start = text.trim_start();
     if start.is_empty() || start.starts_with('{') {
         comet::parse(text, expected).map(|(secret, _)| secret)
@@ -97,7 +102,7 @@ fn parse(
     }
 }
 
-/// Returns the public key, if it verifies a signature of the private key.
+/// Returns the public key, if a test signature by the private key verifies against it.
 fn checked_public_key(secret: &Secret) -> Option<PublicKey> {
     let public_key = secret.public_key()?;
     let signature = secret.sign(TEST_MESSAGE).ok()?;
@@ -105,13 +110,13 @@ fn checked_public_key(secret: &Secret) -> Option<PublicKey> {
 }
 
 impl FileKeyError {
-    /// Whether the error may pass by itself, because the file appears or can be read again.
-    pub const fn may_pass(&self) -> bool {
+    /// Whether the error may clear without a restart, when the file appears or becomes readable.
+    pub const fn may_be_transient(&self) -> bool {
         matches!(self, Self::File(SecretFileError::Missing { .. } | SecretFileError::Io { .. }))
     }
 
-    /// Converts the error, for a key that is opened while the node runs.
-    pub(super) fn fault(self) -> KeyFault {
+    /// Converts the error for a key that is opened while the cosigner is running.
+    pub(super) fn into_fault(self) -> KeyFault {
         match self {
             Self::File(SecretFileError::Missing { .. }) => KeyFault::NotFound(self.to_string()),
             Self::File(SecretFileError::Io { .. }) => KeyFault::Unreachable(self.to_string()),
@@ -127,7 +132,9 @@ impl WholeKey for FileKey {
     }
 
     fn sign(&mut self, permit: Permit<'_>) -> Result<Signatures, KeyFault> {
-        Signatures::of(permit.messages(&self.public_key)?, |what| self.secret.sign_this(&what))
+        Signatures::sign_each(permit.messages(&self.public_key)?, |to_sign| {
+            self.secret.sign_input(&to_sign)
+        })
     }
 
     fn health(&mut self) -> Result<(), KeyFault> {
@@ -154,57 +161,62 @@ pub fn fuzz_key_file(
 #[cfg(test)]
 mod tests;
 
-// Bare keys: files with only the private key as text, in one or several lines.
-//
-// - Ed25519: base64, in the format of tmkms (see `ed25519`).
-// - secp256k1 and secp256k1eth: 32 bytes in hex, with or without 0x; secp256k1 also in base64.
-// - ML-DSA-65: the 4032 packed bytes of FIPS 204 in base64.
 /// Length of a secp256k1 or BLS12-381 private key, in bytes.
-const SCALAR: usize = 32;
+const SCALAR_BYTES: usize = 32;
 
-/// Parses the text of a bare key. No error contains a value from the file.
+/// Parses a bare key: a file with only the private key as text, on one or more lines. Errors never
+/// include a value from the file.
+///
+/// - Ed25519: base64, in the format of tmkms (see `ed25519`).
+/// - secp256k1 and BLS12-381: 32 bytes in hex, with or without 0x, or in base64.
+/// - secp256k1eth: 32 bytes in hex, with or without 0x.
+/// - ML-DSA-65: the 4032 packed bytes of FIPS 204, in base64.
 fn parse_bare(
     text: &str,
     algorithm: Algorithm,
     expected: Option<&PublicKey>,
 ) -> Result<Secret, String> {
-    let (bytes, form, damaged) = match algorithm {
+    let (bytes, expected_format, damaged_error) = match algorithm {
         Algorithm::Ed25519 => return Ed25519Secret::parse(text, expected).map(Secret::Ed25519),
         Algorithm::Secp256k1 => (
-            hex(text).or_else(|| base64(text, SCALAR)),
+            decode_hex(text).or_else(|| decode_base64(text, SCALAR_BYTES)),
             "32 bytes in hex (with or without 0x) or base64",
-            NO_SCALAR,
+            INVALID_SCALAR,
         ),
-        Algorithm::Secp256k1Eth => (hex(text), "32 bytes in hex (with or without 0x)", NO_SCALAR),
+        Algorithm::Secp256k1Eth => {
+            (decode_hex(text), "32 bytes in hex (with or without 0x)", INVALID_SCALAR)
+        }
         Algorithm::Bls12381 => (
-            hex(text).or_else(|| base64(text, SCALAR)),
+            decode_hex(text).or_else(|| decode_base64(text, SCALAR_BYTES)),
             "32 big-endian bytes in hex (with or without 0x) or base64",
             "the file is damaged: its 32 bytes are not a valid BLS12-381 private key",
         ),
         Algorithm::MlDsa65 => (
-            base64(text, PACKED_BYTES),
+            decode_base64(text, PACKED_BYTES),
             "4032 bytes (FIPS 204, packed) in base64",
             "the file is damaged: its 4032 bytes are not a valid ML-DSA-65 private key (FIPS 204, \
              packed)",
         ),
     };
+
     let bytes = bytes.ok_or_else(|| {
-        format!("neither a priv_validator_key.json nor a raw {algorithm} key, which is {form}")
+        format!("neither a priv_validator_key.json nor a raw {algorithm} key, which is {expected_format}")
     })?;
-    Secret::from_bytes(algorithm, &bytes).ok_or_else(|| damaged.to_owned())
+    Secret::from_bytes(algorithm, &bytes).ok_or_else(|| damaged_error.to_owned())
 }
 
 /// The error for 32 bytes that are zero or not below the curve's order.
-const NO_SCALAR: &str = "the file is damaged: its 32 bytes are not a valid secp256k1 private key";
+const INVALID_SCALAR: &str =
+    "the file is damaged: its 32 bytes are not a valid secp256k1 private key";
 
-fn hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
+fn decode_hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let text = without_space(text);
-    let mut bytes = Zeroizing::new(vec![0; SCALAR]);
+    let mut bytes = Zeroizing::new(vec![0; SCALAR_BYTES]);
     hex::decode_to_slice(text.strip_prefix("0x").unwrap_or(&text), &mut bytes).ok()?;
     Some(bytes)
 }
 
-/// Decodes base64 of exactly this many bytes.
-fn base64(text: &str, length: usize) -> Option<Zeroizing<Vec<u8>>> {
+/// Decodes base64, and requires exactly `length` bytes.
+fn decode_base64(text: &str, length: usize) -> Option<Zeroizing<Vec<u8>>> {
     base64_bytes(text).filter(|bytes| bytes.len() == length)
 }

@@ -1,4 +1,4 @@
-//! Opens the keys in the settings.
+//! Opens the configured whole keys, either immediately or on first use.
 
 use super::file::{FileKey, FileKeyError};
 use super::{KeyFault, Permit, Signatures, Source, WholeKey};
@@ -28,9 +28,9 @@ pub struct Backends {
 }
 
 impl Backends {
-    /// Makes later clones share the PKCS#11 module of this key, because a process can load it only
-    /// once.
-    pub fn share(&mut self, source: &Source) {
+    /// Registers the key's PKCS#11 module, so that later clones of `self` share it. A process can
+    /// initialize a module only once.
+    pub fn register_module(&mut self, source: &Source) {
         #[cfg(feature = "pkcs11")]
         if let Source::Pkcs11(token) = source {
             self.modules.get(&token.module);
@@ -39,9 +39,8 @@ impl Backends {
         let _ = source;
     }
 
-    /// Opens a key. `expected` is its public key, if that is known. In that case a key that cannot
-    /// be reached now is opened too, and [`WholeKey::health`] returns the reason until it can be
-    /// reached.
+    /// Opens a key. `expected` is its public key, if known. With `expected`, a token or KMS key
+    /// opens even if it is unreachable, and [`WholeKey::health`] reports the fault until it clears.
     pub fn open(
         &mut self,
         source: &Source,
@@ -63,10 +62,11 @@ impl Backends {
         }
     }
 
-    /// Opens a key with a known public key at the start of a node. If the key is in a token, or its
-    /// file is missing, it is opened at its first use or health check. A missing or hanging key
+    /// Opens a key with a known public key at startup. A key in a token, or in a missing or
+    /// unreadable file, is opened on its first use or health check. A missing or hanging key
     /// therefore affects only its own chain.
-    /// Fails if it is already known that the key is the wrong one or cannot be used.
+    ///
+    /// Fails if the key is already known to be wrong or unusable.
     pub fn open_known(
         &mut self,
         source: &Source,
@@ -74,10 +74,11 @@ impl Backends {
     ) -> Result<Box<dyn WholeKey>, OpenError> {
         match source {
             Source::File(file) => match FileKey::open(file, Some(expected)) {
-                Err(why) if why.may_pass() => {
+                Err(error) if error.may_be_transient() => {
                     let file = file.clone();
                     Ok(LazyKey::boxed(expected, move |known| {
-                        let key = FileKey::open(&file, Some(known)).map_err(FileKeyError::fault)?;
+                        let key =
+                            FileKey::open(&file, Some(known)).map_err(FileKeyError::into_fault)?;
                         Ok(Box::new(key))
                     }))
                 }
@@ -85,7 +86,8 @@ impl Backends {
             },
             #[cfg(feature = "pkcs11")]
             Source::Pkcs11(token) => {
-                let (module, token) = (self.modules.get(&token.module), token.clone());
+                let module = self.modules.get(&token.module);
+                let token = token.clone();
                 Ok(LazyKey::boxed(expected, move |known| {
                     super::pkcs11::open(&token, Some(known), module.clone())
                 }))
@@ -96,13 +98,13 @@ impl Backends {
 }
 
 impl OpenError {
-    /// Whether the error may pass by itself, so that a key with a known public key can be opened
-    /// later.
-    pub const fn may_pass(&self) -> bool {
+    /// Whether the error may clear without a restart, so that a key with a known public key can be
+    /// opened later.
+    pub const fn may_be_transient(&self) -> bool {
         match self {
             Self::NotBuilt { .. } => false,
-            Self::File(why) => why.may_pass(),
-            Self::Fault { fault, .. } => fault.may_pass(),
+            Self::File(error) => error.may_be_transient(),
+            Self::Fault { fault, .. } => fault.may_be_transient(),
         }
     }
 }
@@ -113,7 +115,7 @@ mod tests {
     use crate::backend::{Pin, Pkcs11Source, Token};
 
     #[test]
-    fn a_build_without_the_backend_says_so() {
+    fn backend_missing_from_the_build_names_the_cargo_feature() {
         let source = Source::Pkcs11(Pkcs11Source {
             algorithm: crate::types::Algorithm::Ed25519,
             module: "/nothing.so".into(),
@@ -128,14 +130,14 @@ mod tests {
     }
 }
 
-/// A key that is opened at its first use.
-type Open = Box<dyn FnMut(&PublicKey) -> Result<Box<dyn WholeKey>, KeyFault> + Send>;
+/// Opens a [`LazyKey`]'s backend, given the expected public key.
+type OpenFn = Box<dyn FnMut(&PublicKey) -> Result<Box<dyn WholeKey>, KeyFault> + Send>;
 
-/// A key with a known public key, whose private key has not been opened yet. Each use and each
-/// health check tries again until it is open.
+/// A key whose public key is known, but whose backend is opened on first use. Every signature and
+/// health check retries until it opens.
 pub(super) struct LazyKey {
     public_key: PublicKey,
-    open: Open,
+    open: OpenFn,
     key: Option<Box<dyn WholeKey>>,
 }
 
@@ -147,13 +149,12 @@ impl LazyKey {
         Box::new(Self { public_key: public_key.clone(), open: Box::new(open), key: None })
     }
 
-    fn opened(&mut self) -> Result<&mut Box<dyn WholeKey>, KeyFault> {
+    fn get_or_open(&mut self) -> Result<&mut Box<dyn WholeKey>, KeyFault> {
         match &mut self.key {
             Some(key) => Ok(key),
             empty => {
                 let key = (self.open)(&self.public_key)?;
-                // Check the public key again, whatever has opened the key: a wrong one is never
-                // used.
+                // Do not rely on `open` to compare the public key. A wrong key must never be used.
                 KeyFault::check_key(Some(&self.public_key), key.public_key())?;
                 Ok(empty.insert(key))
             }
@@ -167,11 +168,11 @@ impl WholeKey for LazyKey {
     }
 
     fn sign(&mut self, permit: Permit<'_>) -> Result<Signatures, KeyFault> {
-        self.opened()?.sign(permit)
+        self.get_or_open()?.sign(permit)
     }
 
     fn health(&mut self) -> Result<(), KeyFault> {
-        self.opened()?.health()
+        self.get_or_open()?.health()
     }
 }
 
@@ -186,45 +187,51 @@ mod known_tests {
     use crate::types::Algorithm;
 
     #[test]
-    fn a_key_file_that_is_missing_is_found_when_it_comes_if_the_key_is_known() {
+    fn missing_file_of_a_known_key_is_loaded_once_it_appears() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("key.json");
         let (text, public_key) = comet_key_file(Algorithm::Secp256k1, 7);
         let algorithm = Algorithm::Secp256k1;
         let source = Source::File(FileSource { algorithm, path: path.clone() });
-        let put = |text: &str, mode| {
+        let write_key = |text: &str, mode| {
             fs::write(&path, text).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         };
+
         let mut backends = Backends::default();
         assert!(matches!(backends.open(&source, None), Err(OpenError::File(_))));
         let mut key = backends.open_known(&source, &public_key).unwrap();
         assert_eq!(*key.public_key(), public_key);
-        assert_eq!(key.health().unwrap_err().word(), "not_found");
+        assert_eq!(key.health().unwrap_err().reason_code(), "not_found");
         let approved = || approval(&public_key, 5, None).0;
-        assert_eq!(key.sign(Permit::Approved(approved())).unwrap_err().word(), "not_found");
-        // Half of it, one that others can read, and another one: each is named, none is used.
-        put(text.split_at(40).0, 0o600);
-        assert_eq!(key.health().unwrap_err().word(), "unfit");
-        put(&text, 0o644);
+        assert_eq!(key.sign(Permit::Approved(approved())).unwrap_err().reason_code(), "not_found");
+
+        // A truncated file, a world-readable file and a different key are each reported and not
+        // used.
+        write_key(text.split_at(40).0, 0o600);
+        assert_eq!(key.health().unwrap_err().reason_code(), "unfit");
+        write_key(&text, 0o644);
         assert!(key.health().unwrap_err().to_string().contains("chmod 0600"));
-        put(&comet_key_file(Algorithm::Secp256k1, 8).0, 0o600);
-        assert_eq!(key.health().unwrap_err().word(), "wrong_key");
-        put(&text, 0o600);
+        write_key(&comet_key_file(Algorithm::Secp256k1, 8).0, 0o600);
+        assert_eq!(key.health().unwrap_err().reason_code(), "wrong_key");
+
+        write_key(&text, 0o600);
         key.health().unwrap();
         key.sign(Permit::Approved(approved())).unwrap();
-        // In memory now.
+
+        // The key is now in memory, so the file is no longer needed.
         fs::remove_file(&path).unwrap();
         key.health().unwrap();
     }
 
     #[test]
-    fn another_key_in_a_file_that_is_there_is_refused_at_once() {
+    fn existing_file_with_the_wrong_key_is_refused_on_open() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("key.json");
         let algorithm = Algorithm::MlDsa65;
         fs::write(&path, comet_key_file(algorithm, 7).0).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+
         let other = comet_key_file(algorithm, 8).1;
         let source = Source::File(FileSource { algorithm, path });
         let refused = Backends::default().open_known(&source, &other).err().unwrap();

@@ -1,10 +1,10 @@
-//! What a whole key may sign, and the signatures that come of it.
+//! Permits, which say what a whole key may sign, and the resulting signatures.
 
 use super::{Approved, KeyFault, ServiceMessage, ToSign};
 use crate::privval::RawAllowed;
 use crate::types::{PublicKey, Signature};
 
-/// The receipt for one use of a whole key. There is no other way to its signatures.
+/// Authorizes one use of a whole key. A caller cannot get a signature without a permit.
 #[derive(Debug)]
 pub enum Permit<'m> {
     /// A vote or proposal with its extension, approved by a quorum (I7).
@@ -15,7 +15,7 @@ pub enum Permit<'m> {
     Service(&'m ServiceMessage<'m>),
 }
 
-/// The signatures for a [`Permit`], one for each of its messages. Not verified yet.
+/// The signatures for a [`Permit`], one for each of its messages. The caller must verify them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Signatures {
     /// Over the sign bytes of the vote or proposal, or over a single message.
@@ -27,14 +27,13 @@ pub struct Signatures {
 }
 
 impl Permit<'_> {
-    /// What `key` signs, in the order of [`Signatures`].
-    /// Fails with [`KeyFault::WrongKey`] if the receipt belongs to another key.
+    /// Returns the messages that `key` must sign, in the order of the fields of [`Signatures`].
+    /// Fails with [`KeyFault::WrongKey`] if a service message is for another key.
     pub fn messages(&self, key: &PublicKey) -> Result<[Option<ToSign<'_>>; 3], KeyFault> {
-        let to_sign = |bytes| ToSign::of(key.algorithm(), bytes);
+        let to_sign = |bytes| ToSign::new(key.algorithm(), bytes);
         Ok(match self {
-            Self::Approved(approved) => {
-                [approved.vote(), approved.extension(), approved.non_rp()].map(|it| it.map(to_sign))
-            }
+            Self::Approved(approved) => [approved.vote(), approved.extension(), approved.non_rp()]
+                .map(|bytes| bytes.map(to_sign)),
             Self::Raw(allowed) => [Some(to_sign(allowed.as_bytes())), None, None],
             Self::Service(message) => [Some(message.to_sign(key)?), None, None],
         })
@@ -42,8 +41,8 @@ impl Permit<'_> {
 }
 
 impl Signatures {
-    /// Signs all messages, one after the other. Ends at the first fault.
-    pub(super) fn of(
+    /// Signs the messages in order, and stops at the first fault.
+    pub(super) fn sign_each(
         [vote, extension, non_rp]: [Option<ToSign<'_>>; 3],
         mut sign: impl FnMut(ToSign<'_>) -> Result<Signature, KeyFault>,
     ) -> Result<Self, KeyFault> {
@@ -53,8 +52,8 @@ impl Signatures {
         Ok(Self { vote, extension, non_rp })
     }
 
-    /// The signature over a single message.
-    /// Fails with [`KeyFault::BadSignature`] if there is none.
+    /// Returns the signature for a permit with a single message. Fails with
+    /// [`KeyFault::BadSignature`] if the signature is missing.
     pub fn single(self) -> Result<Signature, KeyFault> {
         self.vote.ok_or(KeyFault::BadSignature)
     }

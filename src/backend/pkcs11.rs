@@ -1,8 +1,9 @@
-//! A key in a PKCS#11 token.
+//! The `pkcs11` backend, for a key in a PKCS#11 token.
 //!
-//! A [`TokenKey`] is connected, or has the reason why it is not. Any fault disconnects it, and the
-//! next call connects again: token, session, login, key. After each connect, before its first use,
-//! the key is compared with the chain's public key and signs a harmless test message.
+//! A [`TokenKey`] holds either a connection or the fault that ended it. Any fault except an
+//! oversized message disconnects the key. The next call reconnects: it finds the token, opens a
+//! session, logs in and finds the key. Before a new connection is used, the key is compared with
+//! the expected public key and signs a harmless test message.
 
 mod connection;
 mod fault;
@@ -17,9 +18,9 @@ use std::sync::Arc;
 
 use super::{KeyFault, Permit, Pkcs11Source, Signatures, WholeKey};
 use crate::types::PublicKey;
-use connection::{Connection, Held};
+use connection::{Connection, KeySession};
 pub(super) use module::Modules;
-use module::{Module, Stale};
+use module::{Module, StaleConnection};
 
 struct TokenKey {
     module: Arc<Module>,
@@ -29,8 +30,8 @@ struct TokenKey {
     link: Result<Connection, KeyFault>,
 }
 
-/// Opens a key. With `expected`, a key that cannot be reached now is opened too, but disconnected.
-/// Fails with any [`KeyFault`] without `expected`; with it, only one that does not pass by itself.
+/// Opens a key. Without `expected`, every [`KeyFault`] is an error. With it, a fault that may be
+/// transient returns a disconnected key instead.
 pub(super) fn open(
     source: &Pkcs11Source,
     expected: Option<&PublicKey>,
@@ -38,35 +39,37 @@ pub(super) fn open(
 ) -> Result<Box<dyn WholeKey>, KeyFault> {
     let (link, public_key) = match (Connection::open(&module, source, expected), expected) {
         (Ok((connection, public_key)), _) => (Ok(connection), public_key),
-        (Err(fault), Some(expected)) if fault.may_pass() => (Err(fault), expected.clone()),
+        (Err(fault), Some(expected)) if fault.may_be_transient() => (Err(fault), expected.clone()),
         (Err(fault), _) => return Err(fault),
     };
+
     Ok(Box::new(TokenKey { module, source: source.clone(), public_key, link }))
 }
 
 impl TokenKey {
     /// Uses the key in its token, and connects first if necessary. Disconnects after a fault,
     /// unless only the request was invalid.
-    fn with_key<T>(
+    fn with_session<T>(
         &mut self,
-        act: impl Fn(&mut Held) -> Result<T, KeyFault>,
+        action: impl Fn(&mut KeySession) -> Result<T, KeyFault>,
     ) -> Result<T, KeyFault> {
-        let mut done = self.connected()?.with(&act);
-        if matches!(done, Err(Stale)) {
-            // The module was restarted for another key. Connect again: this key has no fault.
-            self.link = Err(KeyFault::Unreachable(Stale.to_string()));
-            done = self.connected()?.with(&act);
+        let mut outcome = self.ensure_connected()?.with_session(&action);
+        if matches!(outcome, Err(StaleConnection)) {
+            // The module was restarted for another key. This key has no fault, so reconnect.
+            self.link = Err(KeyFault::Unreachable(StaleConnection.to_string()));
+            outcome = self.ensure_connected()?.with_session(&action);
         }
-        let result = done.unwrap_or_else(|stale| Err(KeyFault::Unreachable(stale.to_string())));
+
+        let result = outcome.unwrap_or_else(|stale| Err(KeyFault::Unreachable(stale.to_string())));
         if let Err(fault) = &result
-            && !fault.is_of_the_request()
+            && !fault.is_request_error()
         {
             self.link = Err(fault.clone());
         }
         result
     }
 
-    fn connected(&mut self) -> Result<&mut Connection, KeyFault> {
+    fn ensure_connected(&mut self) -> Result<&mut Connection, KeyFault> {
         if self.link.is_err() {
             let opened = Connection::open(&self.module, &self.source, Some(&self.public_key));
             self.link = opened.map(|(connection, _)| connection);
@@ -82,10 +85,12 @@ impl WholeKey for TokenKey {
 
     fn sign(&mut self, permit: Permit<'_>) -> Result<Signatures, KeyFault> {
         let messages = permit.messages(&self.public_key)?;
-        self.with_key(|held| Signatures::of(messages, |what| held.sign(what)))
+        self.with_session(|session| {
+            Signatures::sign_each(messages, |to_sign| session.sign(to_sign))
+        })
     }
 
     fn health(&mut self) -> Result<(), KeyFault> {
-        self.with_key(Held::check_health)
+        self.with_session(KeySession::check_health)
     }
 }

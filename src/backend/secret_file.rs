@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use crate::access::exposed;
-use crate::fs::{read_up_to, shell};
+use crate::fs::{read_up_to, shell_quote};
 
-/// Why a file with a secret was not read. It never contains a part of the file.
+/// An error from reading a secret file. It never includes the file's content.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
     #[error(
         "{path}: not found. Put the {what} there, or correct the path in cosigner.toml{}",
-        tilde(path), path = path.display()
+        tilde_hint(path), path = path.display()
     )]
     Missing { path: PathBuf, what: &'static str },
     #[error(
         "other users can read or modify {path} (mode {mode:04o}). To fix the permissions, {}",
         remedy(path), path = path.display()
     )]
-    Loose {
-        /// The file, after following links.
+    InsecurePermissions {
+        /// The path after resolving symlinks.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
     #[error(
@@ -46,14 +46,14 @@ pub enum SecretFileError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// Reads a file of at most `limit` bytes into one buffer, which is wiped when dropped. Links are
-/// followed, and the mode of their target is checked. `what` names the content in errors.
+/// Reads a file of at most `limit` bytes into a single buffer, which is wiped when dropped. Follows
+/// symlinks, and checks the permissions of the target. `what` names the content in errors.
 pub fn read(
     path: &Path,
     what: &'static str,
     limit: usize,
 ) -> Result<Zeroizing<Vec<u8>>, SecretFileError> {
-    let failed = |source: io::Error| {
+    let io_error = |source: io::Error| {
         let path = path.to_owned();
         if source.kind() == io::ErrorKind::NotFound {
             SecretFileError::Missing { path, what }
@@ -61,34 +61,36 @@ pub fn read(
             SecretFileError::Io { path, source }
         }
     };
-    // Check this before opening the file: opening a pipe would block until another process writes
-    // to it.
-    let target = fs::canonicalize(path).map_err(failed)?;
-    if !fs::metadata(&target).map_err(failed)?.is_file() {
+
+    // Check the file type first, because opening a pipe blocks until another process writes to it.
+    let target = fs::canonicalize(path).map_err(io_error)?;
+    if !fs::metadata(&target).map_err(io_error)?.is_file() {
         return Err(SecretFileError::NotAFile { path: target, what });
     }
-    let file = File::open(&target).map_err(failed)?;
-    // Check the mode of the open file, so that it cannot be replaced in between.
-    if let Some(mode) = exposed(&file).map_err(failed)? {
-        return Err(SecretFileError::Loose { path: target, mode });
+
+    let file = File::open(&target).map_err(io_error)?;
+    // Check the permissions on the open handle, so that the file cannot be swapped after the check.
+    if let Some(mode) = exposed(&file).map_err(io_error)? {
+        return Err(SecretFileError::InsecurePermissions { path: target, mode });
     }
-    let content = read_up_to(file, limit).map_err(failed)?;
+
+    let content = read_up_to(file, limit).map_err(io_error)?;
     content.ok_or(SecretFileError::TooLarge { path: target, what, limit })
 }
 
-/// Explains a `~` in the path, which only a shell expands.
-fn tilde(path: &Path) -> &'static str {
-    let is_there = path.iter().any(|name| name.as_encoded_bytes().starts_with(b"~"));
-    if is_there { ". A ~ is not expanded there, so use the full path" } else { "" }
+/// Returns a hint if the path contains a `~`, which only a shell expands.
+fn tilde_hint(path: &Path) -> &'static str {
+    let has_tilde = path.iter().any(|name| name.as_encoded_bytes().starts_with(b"~"));
+    if has_tilde { ". A ~ is not expanded there, so use the full path" } else { "" }
 }
 
-/// Returns what to do to make a file private. Kubernetes mounts secrets in a directory whose name
-/// begins with two dots; the mode of such files can only be set for the whole volume.
+/// Explains how to make a file private. Kubernetes mounts secrets in a directory whose name begins
+/// with two dots, and the permissions of those files are set on the volume.
 fn remedy(path: &Path) -> String {
     if path.iter().any(|name| name.as_encoded_bytes().starts_with(b"..")) {
         return "set defaultMode: 0400 on this volume of the pod".to_owned();
     }
-    format!("run: chmod 0600 {}", shell(&path.display().to_string()))
+    format!("run: chmod 0600 {}", shell_quote(&path.display().to_string()))
 }
 
 #[cfg(test)]
@@ -119,49 +121,54 @@ mod tests {
     }
 
     #[test]
-    fn a_loose_mode_is_refused_with_a_chmod_that_mends_it() {
+    fn insecure_permissions_error_suggests_a_working_chmod() {
         let (_home, path) = file("a key", 0o644, b"x");
         let text = refusal(&path);
         assert!(text.contains("mode 0644"), "{text}");
+
         let chmod = text.split("run: ").nth(1).unwrap();
-        let done = std::process::Command::new("sh").args(["-c", chmod]).status().unwrap();
-        assert!(done.success());
+        let status = std::process::Command::new("sh").args(["-c", chmod]).status().unwrap();
+        assert!(status.success());
         read(&path, WHAT, 8).unwrap();
     }
 
     #[test]
-    fn the_mode_of_what_a_link_leads_to_counts() {
+    fn permissions_are_checked_on_the_symlink_target() {
         let (home, path) = file("key", 0o600, b"x");
         let link = home.path().join("link");
         symlink(&path, &link).unwrap();
         assert_eq!(read(&link, WHAT, 8).unwrap().as_slice(), b"x");
+
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let text = refusal(&link);
         assert!(text.ends_with(&format!("chmod 0600 {}", path.display())), "{text}");
     }
 
     #[test]
-    fn a_secret_of_kubernetes_is_read_and_a_loose_one_is_mended_where_it_is_mounted() {
+    fn kubernetes_secret_is_read_and_permission_error_suggests_default_mode() {
         let (home, path) = file("key", 0o440, b"x");
         let volume = home.path().join("..2026");
         fs::create_dir(&volume).unwrap();
         fs::rename(&path, volume.join("key")).unwrap();
         symlink("..2026/key", &path).unwrap();
         assert_eq!(read(&path, WHAT, 8).unwrap().as_slice(), b"x");
+
         fs::set_permissions(&path, fs::Permissions::from_mode(0o444)).unwrap();
         assert!(refusal(&path).ends_with("defaultMode: 0400 on this volume of the pod"));
     }
 
     #[test]
-    fn a_missing_file_says_what_to_do_and_a_pipe_is_never_waited_for() {
+    fn missing_or_non_regular_secret_file_is_refused_without_blocking() {
         let (home, path) = file("key", 0o600, b"x");
         let missing = refusal(&home.path().join("nothing"));
         assert!(missing.contains("Put the secret there"), "{missing}");
+
         let tilde = refusal(&home.path().join("~/nothing"));
         assert!(tilde.contains("~ is not expanded"), "{tilde}");
+
         let pipe = home.path().join("pipe");
-        let made = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();
-        assert!(made.success());
+        let status = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();
+        assert!(status.success());
         assert!(refusal(&pipe).contains("not a regular file"));
         assert!(refusal(path.parent().unwrap()).contains("not a regular file"));
     }

@@ -1,4 +1,4 @@
-//! Where a whole key is, as `cosigner.toml` says.
+//! The location of a whole key, as configured in `cosigner.toml`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -7,19 +7,18 @@ use zeroize::Zeroizing;
 
 use crate::types::Algorithm;
 
-/// `key = { backend = … }` of a whole key.
+/// The `key = { backend = … }` setting of a whole key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
     File(FileSource),
     Pkcs11(Pkcs11Source),
-    /// `awskms`
     AwsKms(AwsKmsSource),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSource {
     pub algorithm: Algorithm,
-    /// The file, absolute.
+    /// The absolute path of the key file.
     pub path: PathBuf,
 }
 
@@ -27,7 +26,7 @@ pub struct FileSource {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pkcs11Source {
     pub algorithm: Algorithm,
-    /// The token's module, a shared library; absolute.
+    /// The absolute path of the token's module, which is a shared library.
     pub module: PathBuf,
     pub token: Token,
     /// `CKA_LABEL` of the key.
@@ -43,33 +42,32 @@ pub enum Token {
     Slot(u64),
 }
 
-/// Where a PIN is. Never shown.
+/// The source of a PIN. The `Debug` output never shows the PIN.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Pin {
     /// In `cosigner.toml`.
     Inline(Zeroizing<String>),
     /// In this environment variable.
     Env(String),
-    /// In this file, absolute; a newline at its end is not part of it.
+    /// In the file at this absolute path. A trailing newline is ignored.
     File(PathBuf),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AwsKmsSource {
-    /// What the key signs with.
     pub algorithm: Algorithm,
-    /// Key id, ARN, or `alias/…`.
+    /// A key ID, an ARN, or `alias/…`.
     pub key_id: String,
-    /// Region; else as the AWS command line finds it.
+    /// If `None`, the region is resolved as in the AWS CLI.
     pub region: Option<String>,
-    /// Profile; else as the AWS command line finds it.
+    /// If `None`, the profile is resolved as in the AWS CLI.
     pub profile: Option<String>,
-    /// Another endpoint than the region's own.
+    /// Overrides the region's default endpoint.
     pub endpoint: Option<String>,
 }
 
 impl Source {
-    /// The word of `cosigner.toml`.
+    /// The name of the backend in `cosigner.toml`.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::File(_) => "file",

@@ -1,4 +1,4 @@
-//! What the tests of all backends need: receipts and keys.
+//! Receipts and keys for the tests of all backends.
 
 #[path = "../../tests/support/approved.rs"]
 pub(super) mod approved;
@@ -6,7 +6,7 @@ pub(super) mod approved;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use self::approved::Case;
+use self::approved::ApprovedVote;
 use super::Approved;
 use crate::privval::{Dialect, RawAllowed, RawBytes, RawMessage};
 use crate::types::{Algorithm, ChainId, PublicKey};
@@ -15,7 +15,7 @@ pub(super) fn chain() -> ChainId {
     ChainId::new("test-chain-1").unwrap()
 }
 
-/// An approval of one of one, and the bytes that it must contain: the vote's and the extension's.
+/// Returns a 1-of-1 approval of a precommit, with the sign bytes of the vote and the extension.
 pub(super) fn approval(
     key: &PublicKey,
     height: i64,
@@ -23,7 +23,7 @@ pub(super) fn approval(
 ) -> (Approved, Vec<u8>, Option<Vec<u8>>) {
     let dir = tempfile::tempdir().unwrap();
     let extension = extension.map(<[u8]>::to_vec);
-    let Case { approved, vote, extension } =
+    let ApprovedVote { approved, vote, extension } =
         approved::precommit(dir.path(), key, height, extension);
     (approved, vote, extension)
 }
@@ -51,10 +51,11 @@ pub(super) fn key_pair(algorithm: Algorithm, seed: u8) -> (Vec<u8>, PublicKey) {
             (packed, key.verifying_key().encode().as_slice().to_vec())
         }
     };
+
     (private, PublicKey::new(algorithm, public).unwrap())
 }
 
-/// CometBFT's name of a key's type, behind `PrivKey` or `PubKey`.
+/// The part of CometBFT's type name that follows `PrivKey` or `PubKey`.
 pub(super) fn type_name(algorithm: Algorithm) -> &'static str {
     match algorithm {
         Algorithm::Ed25519 => "Ed25519",
@@ -68,17 +69,17 @@ pub(super) fn type_name(algorithm: Algorithm) -> &'static str {
 /// The text of a `priv_validator_key.json`, and the public key in it.
 pub(super) fn comet_key_file(algorithm: Algorithm, seed: u8) -> (String, PublicKey) {
     let (private, public) = key_pair(algorithm, seed);
-    let of = if algorithm >= Algorithm::MlDsa65 { "cometbft" } else { "tendermint" };
+    let namespace = if algorithm >= Algorithm::MlDsa65 { "cometbft" } else { "tendermint" };
     let name = type_name(algorithm);
     let text = serde_json::json!({
         "address": hex::encode_upper(public.address()),
-        "pub_key": { "type": format!("{of}/PubKey{name}"), "value": BASE64.encode(public.as_bytes()) },
-        "priv_key": { "type": format!("{of}/PrivKey{name}"), "value": BASE64.encode(private) },
+        "pub_key": { "type": format!("{namespace}/PubKey{name}"), "value": BASE64.encode(public.as_bytes()) },
+        "priv_key": { "type": format!("{namespace}/PrivKey{name}"), "value": BASE64.encode(private) },
     });
     (text.to_string(), public)
 }
 
-/// The receipt for so many bytes that can be no vote.
+/// Returns a receipt for `length` raw bytes that cannot be a vote.
 pub(super) fn raw(length: usize) -> RawAllowed {
     let dialect = Dialect { raw_bytes: RawBytes::SignBytes, ..Dialect::default() };
     RawAllowed::new(&chain(), &dialect, &RawMessage::Plain(vec![b'x'; length])).unwrap()

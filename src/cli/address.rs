@@ -1,6 +1,6 @@
-//! `address`, and how keys and addresses are written for people.
+//! `address`, and the formatting and parsing of keys, addresses and chain IDs for other commands.
 
-use super::Failure;
+use crate::cli::Failure;
 use crate::config::{Bech32Prefix, ChainSettings, HostPort, Overrides, ValueError};
 use crate::home::{Home, consensus_keys};
 use crate::privval::Version;
@@ -20,7 +20,7 @@ Examples:
 For keys that the Cosmos SDK supports, the last line matches `simd comet show-validator`. With
 --format, only that value is printed, one line per chain. The prefix comes from the chain's
 bech32_prefix in cosigner.toml, and defaults to cosmos.")]
-pub(super) struct Args {
+pub(in crate::cli) struct Args {
     /// Show only this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
@@ -41,7 +41,7 @@ pub(super) struct Args {
 
 /// How an address or key is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Format {
+pub(in crate::cli) enum Format {
     /// The address, 40 digits.
     Hex,
     /// The address as the chain shows it.
@@ -58,7 +58,7 @@ pub(super) enum Format {
     All,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let settings = home.settings(&Overrides::default())?;
     let keys = consensus_keys(home)?;
     if keys.is_empty() && settings.node.is_some() {
@@ -67,48 +67,50 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     if let Some(chain) = args.chain_id.as_ref().filter(|chain| !keys.contains_key(chain)) {
         return Err(unknown_chain(chain, keys.keys()));
     }
+
     let mut text = String::new();
     for (chain, key) in &keys {
         if args.chain_id.as_ref().is_some_and(|named| named != chain) {
             continue;
         }
-        // A cluster's list may have chains that this node does not sign for.
+        // The member list may have chains that this cosigner does not serve.
         let known = settings.chains.iter().find(|known| known.id == *chain);
-        let forms = Forms {
+        let formatter = KeyFormatter {
             key,
             prefix: args.prefix.clone().unwrap_or_else(|| prefix_of(known)),
             v2: known.is_some_and(|known| known.dialect.version == Version::V2),
         };
+
         if args.format == Format::All {
             text += &format!("chain       {chain}\n");
         }
-        let form = forms.one(args.format).ok_or_else(|| {
+        let formatted = formatter.format(args.format).ok_or_else(|| {
             Failure::usage(format!(
                 "the {} key of chain {chain} cannot be shown in this format. Use --format all to \
                  see the available formats",
                 key.algorithm()
             ))
         })?;
-        text += &form;
+        text += &formatted;
         text.push('\n');
     }
-    super::print(&text)
+    crate::cli::print(&text)
 }
 
 fn prefix_of(chain: Option<&ChainSettings>) -> Bech32Prefix {
     chain.map(|chain| chain.bech32_prefix.clone()).unwrap_or_default()
 }
 
-/// One key, and what its forms depend on.
-struct Forms<'k> {
+/// A public key, with the settings that determine how it is formatted.
+struct KeyFormatter<'k> {
     key: &'k PublicKey,
     prefix: Bech32Prefix,
     v2: bool,
 }
 
-impl Forms<'_> {
-    /// `None` if keys of this algorithm have no such form.
-    fn one(&self, format: Format) -> Option<String> {
+impl KeyFormatter<'_> {
+    /// Returns `None` if the key's algorithm does not support the format.
+    fn format(&self, format: Format) -> Option<String> {
         let Self { key, prefix, v2 } = self;
         match format {
             Format::Hex => Some(hex::encode_upper(key.address())),
@@ -117,12 +119,12 @@ impl Forms<'_> {
             Format::Valconspub => key.valconspub(prefix.as_str()),
             Format::Json => key.sdk_json(),
             Format::Comet => Some(key.comet_json(*v2)),
-            Format::All => Some(self.all()),
+            Format::All => Some(self.format_all()),
         }
     }
 
-    /// Each form that there is, a line each.
-    fn all(&self) -> String {
+    /// Returns one labelled line for each format that applies to the key.
+    fn format_all(&self) -> String {
         let forms = [
             ("address", Format::Hex),
             ("valcons", Format::Valcons),
@@ -131,45 +133,47 @@ impl Forms<'_> {
             ("comet", Format::Comet),
             ("public key", Format::Json),
         ];
-        let line = |(name, format)| Some(format!("{name:<12}{}", self.one(format)?));
-        let is_used =
-            |(_, format): &(_, Format)| *format != Format::Gno || self.prefix.as_str() == GNO;
+
+        let line = |(name, format)| Some(format!("{name:<12}{}", self.format(format)?));
+        let is_used = |(_, format): &(_, Format)| {
+            *format != Format::Gno || self.prefix.as_str() == GNO_PREFIX
+        };
         forms.into_iter().filter(is_used).filter_map(line).collect::<Vec<_>>().join("\n")
     }
 }
 
-/// Address in both its forms, a line each.
-pub(super) fn describe(key: &PublicKey, prefix: &Bech32Prefix) -> String {
+/// Returns two lines: the address in hex and in bech32.
+pub(in crate::cli) fn describe(key: &PublicKey, prefix: &Bech32Prefix) -> String {
     let address = hex::encode_upper(key.address());
-    match gno_address(key).filter(|_| prefix.as_str() == GNO) {
+    match gno_address(key).filter(|_| prefix.as_str() == GNO_PREFIX) {
         Some(gno) => format!("address     {address}\ngno         {gno}\n"),
         None => format!("address     {address}\nvalcons     {}\n", key.valcons(prefix.as_str())),
     }
 }
 
 /// The bech32 prefix of gno.land, whose addresses have no `valcons`.
-const GNO: &str = "g";
+const GNO_PREFIX: &str = "g";
 
 fn gno_address(key: &PublicKey) -> Option<String> {
-    bech32::encode::<bech32::Bech32>(bech32::Hrp::parse(GNO).ok()?, &key.address()).ok()
+    bech32::encode::<bech32::Bech32>(bech32::Hrp::parse(GNO_PREFIX).ok()?, &key.address()).ok()
 }
 
-/// For clap: `host:port`, also as other programs write it, with `tcp://` before it.
-pub(super) fn host_port(text: &str) -> Result<HostPort, ValueError> {
+/// Parses `host:port` for clap. Also accepts the `tcp://` prefix that other programs use.
+pub(in crate::cli) fn host_port(text: &str) -> Result<HostPort, ValueError> {
     text.strip_prefix("tcp://").unwrap_or(text).parse()
 }
 
-pub(super) fn chain_id(text: &str) -> Result<ChainId, crate::types::TypedChainIdError> {
+pub(in crate::cli) fn chain_id(text: &str) -> Result<ChainId, crate::types::TypedChainIdError> {
     ChainId::typed(text)
 }
 
-/// For clap: `cosmos`, in small letters or capitals.
-pub(super) fn prefix(text: &str) -> Result<Bech32Prefix, ValueError> {
+/// Parses a bech32 prefix such as `cosmos` for clap, ignoring case.
+pub(in crate::cli) fn prefix(text: &str) -> Result<Bech32Prefix, ValueError> {
     text.to_ascii_lowercase().parse()
 }
 
-/// Names the chains that there are.
-pub(super) fn unknown_chain<'c>(
+/// The error for an unknown chain ID. It lists the known chains.
+pub(in crate::cli) fn unknown_chain<'c>(
     chain: &ChainId,
     known: impl Iterator<Item = &'c ChainId>,
 ) -> Failure {
@@ -181,8 +185,8 @@ pub(super) fn unknown_chain<'c>(
     }
 }
 
-/// Asks for one of several chains.
-pub(super) fn which_chain<'c>(known: impl Iterator<Item = &'c ChainId>) -> Failure {
+/// The error that asks the operator to choose one of several chains.
+pub(in crate::cli) fn ambiguous_chain<'c>(known: impl Iterator<Item = &'c ChainId>) -> Failure {
     match names(known) {
         known if known.is_empty() => no_chain(),
         known => {
@@ -210,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_an_address_as_the_chain_shows_it() {
+    fn address_is_shown_in_hex_and_bech32() {
         let text = describe(&key(), &prefix("cosmos").unwrap());
         let [hex, valcons] = text.lines().collect::<Vec<_>>()[..] else { panic!("{text}") };
         assert_eq!(hex, "address     56475AA75463474C0285DF5DBF2BCAB73DA65135");
@@ -222,22 +226,23 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_taken_as_other_programs_write_it() {
+    fn host_port_accepts_a_tcp_prefix_but_not_unix() {
         let plain = host_port("10.0.0.11:2222").unwrap();
         assert_eq!(host_port("tcp://10.0.0.11:2222").unwrap(), plain);
         assert!(host_port("unix://10.0.0.11:2222").is_err());
     }
 
     #[test]
-    fn all_forms_of_a_key_have_their_line_and_those_that_it_has_not_have_none() {
-        let forms = Forms { key: &key(), prefix: Bech32Prefix::default(), v2: false };
-        let text = forms.all();
+    fn key_is_shown_in_every_format_that_it_supports() {
+        let formatter = KeyFormatter { key: &key(), prefix: Bech32Prefix::default(), v2: false };
+        let text = formatter.format_all();
         let name = |line: &str| line.chars().take(12).collect::<String>().trim().to_owned();
         let names: Vec<String> = text.lines().map(name).collect();
         assert_eq!(names, ["address", "valcons", "valconspub", "comet", "public key"]);
+
         let key = PublicKey::new(Algorithm::MlDsa65, vec![7; 1952]).unwrap();
-        let forms = Forms { key: &key, prefix: Bech32Prefix::default(), v2: false };
-        assert_eq!(forms.all().lines().count(), 3);
-        assert_eq!(forms.one(Format::Valconspub), None);
+        let formatter = KeyFormatter { key: &key, prefix: Bech32Prefix::default(), v2: false };
+        assert_eq!(formatter.format_all().lines().count(), 3);
+        assert_eq!(formatter.format(Format::Valconspub), None);
     }
 }

@@ -42,8 +42,9 @@ const CERTIFICATE_GROUPS: &[Group] = &[
     Group { heading: SUPERSEDED, commands: &["renew", "accept", "use", "cancel"] },
 ];
 
-/// Gives the program, and the commands that have superseded subcommands, their grouped lists.
-pub(super) fn with_groups(program: Command) -> Command {
+/// Installs the grouped command lists on the program, and on the commands that have superseded
+/// subcommands.
+pub(in crate::cli) fn with_groups(program: Command) -> Command {
     list_in_groups(program, GROUPS)
         .mut_subcommand("member", |member| list_in_groups(member, MEMBER_GROUPS))
         .mut_subcommand("certificate", |certificate| {

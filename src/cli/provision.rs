@@ -1,5 +1,7 @@
-//! Fresh homes, for `split-key` and `init`: the flags that both take, what both check, and the
-//! writing. All homes are written, or none; what is there is never replaced.
+//! Creates new home directories for commands such as `split-key` and `init`: their shared flags,
+//! checks, writes and reports.
+//!
+//! Either all home directories are written or none is. Existing files are never replaced.
 
 mod flags;
 mod members;
@@ -10,28 +12,28 @@ mod write;
 
 use std::fmt::Write as _;
 
-pub(super) use flags::{ChainArgs, NewKey};
-pub(super) use members::{Cosigner, check_absent, check_out, cosigners, home_of};
-pub(super) use out::{Out, write_file};
-pub(super) use owner::give_to_service;
-pub(super) use report::{
-    are_here, begin_step, cluster_heading, is_trial, key_heading, listen_step, member_lines,
+pub(in crate::cli) use flags::{ChainArgs, NewKey};
+pub(in crate::cli) use members::{Cosigner, check_absent, check_out, cosigners, home_of};
+pub(in crate::cli) use out::{StagedOutput, write_file};
+pub(in crate::cli) use owner::give_to_service;
+pub(in crate::cli) use report::{
+    are_all_local, begin_step, cluster_heading, is_trial, key_heading, listen_step, member_lines,
     peer_line, start_lines, stop_step, trial_steps,
 };
-pub(super) use write::{
-    NewCluster, check_alone, write_alone, write_empty_state, write_joining, write_members,
-    write_one_member, write_standalone_state,
+pub(in crate::cli) use write::{
+    NewCluster, check_home_unused, write_empty_state, write_joining, write_members,
+    write_one_member, write_standalone_home, write_standalone_state,
 };
 
-/// Widest line of the steps; a word or a command that is longer stands in a line of its own.
-const WIDTH: usize = 96;
+/// The width at which steps are wrapped. A longer word or command gets a line of its own.
+const MAX_LINE_WIDTH: usize = 96;
 
-/// The first step: nothing else shows that the key is the right one.
-pub(in crate::cli) const COMPARE: &str =
+/// The operator's first step, because nothing else shows that the key is the right one.
+pub(in crate::cli) const COMPARE_ADDRESS_STEP: &str =
     "Check that the address above matches the validator's consensus address on the chain.";
 
-/// Steps with their numbers, for people to read. A step is prose, which is wrapped, and lines that begin
-/// with a space, commands and settings, which stay whole. An empty step is left out.
+/// Formats a numbered list of steps for the operator, and skips empty steps. Prose is wrapped.
+/// Lines that start with a space are commands or settings, and are never wrapped.
 pub(in crate::cli) fn next_steps(steps: &[String]) -> String {
     let steps = steps.iter().filter(|step| !step.is_empty());
     let mut text = String::from("\nNext:\n");
@@ -41,22 +43,25 @@ pub(in crate::cli) fn next_steps(steps: &[String]) -> String {
     text
 }
 
-/// One paragraph, or several lines, with `first` before the first and as much space before the others.
-pub(in crate::cli) fn wrapped(first: &str, step: &str) -> String {
-    let indent = first.chars().count();
+/// Wraps a step. The first line starts with `prefix`, and the others are indented by its width.
+pub(in crate::cli) fn wrapped(prefix: &str, step: &str) -> String {
+    let indent = prefix.chars().count();
     let mut text = String::new();
-    let mut line = first.to_owned();
+    let mut line = prefix.to_owned();
+
     for part in step.lines() {
         if part.starts_with(' ') {
-            end(&mut text, &mut line, indent);
+            flush_line(&mut text, &mut line, indent);
             // Writing to a String does not fail.
             let _ = writeln!(text, "{:indent$}{part}", "");
             continue;
         }
+
         for word in part.split(' ').filter(|word| !word.is_empty()) {
-            let (width, more) = (line.chars().count(), word.chars().count());
-            if width > indent && width + 1 + more > WIDTH {
-                end(&mut text, &mut line, indent);
+            let width = line.chars().count();
+            let word_width = word.chars().count();
+            if width > indent && width + 1 + word_width > MAX_LINE_WIDTH {
+                flush_line(&mut text, &mut line, indent);
             }
             if line.chars().count() > indent {
                 line.push(' ');
@@ -64,12 +69,13 @@ pub(in crate::cli) fn wrapped(first: &str, step: &str) -> String {
             line.push_str(word);
         }
     }
-    end(&mut text, &mut line, indent);
+
+    flush_line(&mut text, &mut line, indent);
     text
 }
 
-/// Ends a line that has something in it, and begins the next.
-fn end(text: &mut String, line: &mut String, indent: usize) {
+/// Appends `line` to `text` unless it is blank, and starts a new indented line.
+fn flush_line(text: &mut String, line: &mut String, indent: usize) {
     if !line.trim().is_empty() {
         text.push_str(line.trim_end());
         text.push('\n');
@@ -77,7 +83,7 @@ fn end(text: &mut String, line: &mut String, indent: usize) {
     *line = " ".repeat(indent);
 }
 
-/// The step that starts what was made.
+/// The step that checks and starts the new cosigners.
 pub(in crate::cli) fn on_each_machine(home: &str) -> String {
     format!("On each machine:\n  cosigner config check {home}\n  cosigner start {home}")
 }
@@ -95,12 +101,13 @@ mod tests {
             String::new(),
             "The last.".to_owned(),
         ]);
+
         assert!(text.starts_with("\nNext:\n1. word word"), "{text}");
         assert!(text.ends_with("\n2. The last.\n"), "{text}");
         assert!(text.contains(&format!("\n   {long}\n   and word")), "{text}");
         assert_eq!(text.matches("word").count(), 80);
         for line in text.lines().filter(|line| !line.contains("cosigner")) {
-            assert!(line.chars().count() <= WIDTH, "{line}");
+            assert!(line.chars().count() <= MAX_LINE_WIDTH, "{line}");
             assert_eq!(line.trim_end(), line);
         }
         let short = text.lines().skip(2).filter(|line| line.starts_with("   word"));
@@ -108,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_too_long_stands_alone_and_whole() {
+    fn overlong_word_is_wrapped_onto_its_own_line() {
         let path = "p".repeat(150);
         let text = wrapped("1. ", &format!("Delete {path} here."));
         assert_eq!(text, format!("1. Delete\n   {path}\n   here.\n"));

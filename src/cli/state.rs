@@ -1,4 +1,10 @@
-//! `state show`, `state init`, and the other commands on watermarks, a file each.
+//! The `state` commands, which show or change watermarks. This file has `state show`, `state init`
+//! and the shared helpers. Each other command has its own submodule.
+//!
+//! A command that writes to a watermark first locks the home directory, so it fails while the
+//! cosigner is running. It then writes through [`StoppedDisk`], which checks the disk for a
+//! rollback before the write can hide one. These commands contact neither peers nor other signers,
+//! so they rely on the operator to stop every other signer of the key.
 
 mod ceiling;
 mod export;
@@ -7,25 +13,24 @@ mod raise;
 mod rejoin;
 mod remembered;
 mod reset;
-mod state_path;
 mod trust_disk;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use std::io::{self, BufRead as _, Read as _, Write as _};
-use std::time::SystemTime;
 
-use super::Failure;
-use super::address::{chain_id, unknown_chain, which_chain};
+use crate::cli::Failure;
+use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
+use crate::cli::common::state_path::check_chain;
+use crate::cli::common::values::{STAGED_HINT, is_valid_signature, now, parse_height};
 use crate::config::{ChainSettings, ConfigError, Overrides};
-use crate::home::{Home, LoadError, TakenState, consensus_keys, take_state};
+use crate::home::{Home, LoadError, LockedState, consensus_keys, lock_state};
 use crate::rollback::{StoppedDisk, record_rollback};
-use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
+use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey};
 use crate::watermark::{self, Fault, FileError, KeyState, Mark, Record, Stored, is_floor, peek};
 
-pub(super) use export::{hand_over, open_current, signed_elsewhere};
-pub(super) use import::{Program, read_state_file};
-pub(super) use state_path::check_chain;
+pub(in crate::cli) use export::{hand_over, open_current, stale_export_warning};
+pub(in crate::cli) use import::{Program, read_state_file};
 
 /// Show or change the watermark (last sign state)
 ///
@@ -33,7 +38,7 @@ pub(super) use state_path::check_chain;
 /// prevents double signing. Stop the cosigner before you run any of these commands except `show`.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Example:\n  cosigner state show --home /var/lib/cosigner")]
-pub(super) enum StateCommand {
+pub(in crate::cli) enum StateCommand {
     Show(ShowArgs),
     Init(InitArgs),
     Import(import::Args),
@@ -57,7 +62,7 @@ pub(super) enum StateCommand {
 Examples:
   cosigner state show --home /var/lib/cosigner
   cosigner state show --json")]
-pub(super) struct ShowArgs {
+pub(in crate::cli) struct ShowArgs {
     /// Print JSON, with one object per chain and key
     #[arg(long)]
     json: bool,
@@ -83,22 +88,22 @@ Examples:
 Stop the cosigner first.",
     group = clap::ArgGroup::new("floor").required(true)
 )]
-pub(super) struct InitArgs {
+pub(in crate::cli) struct InitArgs {
     /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
     /// Sign nothing at or below this height, in any round
-    #[arg(long, value_name = "H", group = "floor", value_parser = height)]
+    #[arg(long, value_name = "H", group = "floor", value_parser = parse_height)]
     height: Option<Height>,
     /// Declare that this key has never signed for this chain, on any signer
     #[arg(long, group = "floor")]
     never_signed: bool,
 }
 
-pub(super) fn run(home: &Home, command: &StateCommand) -> Result<(), Failure> {
-    let is_older = record_rollback(home);
+pub(in crate::cli) fn run(home: &Home, command: &StateCommand) -> Result<(), Failure> {
+    let is_rolled_back = record_rollback(home);
     match command {
-        StateCommand::Show(args) => show(home, args.json, is_older),
+        StateCommand::Show(args) => show(home, args.json, is_rolled_back),
         StateCommand::Init(args) => init(home, args),
         StateCommand::Import(args) => import::run(home, args),
         StateCommand::Export(args) => export::run(home, args),
@@ -110,53 +115,58 @@ pub(super) fn run(home: &Home, command: &StateCommand) -> Result<(), Failure> {
     }
 }
 
-fn show(home: &Home, json: bool, is_older: bool) -> Result<(), Failure> {
-    // Whoever reads that a key waits, or how far it has signed, may start another signer on it.
-    if is_older {
-        super::note(format_args!(
+fn show(home: &Home, json: bool, is_rolled_back: bool) -> Result<(), Failure> {
+    // An operator might start another signer based on this output, so warn if it is stale.
+    if is_rolled_back {
+        crate::cli::note(format_args!(
             "WARNING: this disk was rolled back, so the state below is stale. This cosigner may \
              have been activated or may have signed since. Do not start another signer from this \
              state. Run `cosigner doctor` for the next steps."
         ));
     }
+
     let keys: BTreeMap<KeyId, PublicKey> = match consensus_keys(home) {
-        // Its last chain was taken out: whether that is handed over has to be seen.
+        // The last chain was removed, but the operator still needs to see whether it is handed
+        // over.
         Err(LoadError::Config(ConfigError::NoChain { .. })) if home.watermarks().is_dir() => {
             BTreeMap::new()
         }
         keys => keys?.into_values().map(|key| (key.id(), key)).collect(),
     };
-    let found = watermark::list(&home.watermarks())?;
+    let watermarks = watermark::list(&home.watermarks())?;
+
     if json {
         // A home whose last chain was removed has no valid settings, but still has watermarks.
         let settings = home.settings(&Overrides::default());
         let chains = settings.map(|settings| settings.chains).unwrap_or_default();
-        let found: Vec<_> = found.iter().map(|one| as_json(one, &keys, &chains)).collect();
-        let text = serde_json::Value::from(found);
-        super::print(&format!("{text:#}\n"))?;
-    } else if found.is_empty() {
-        super::print("no watermarks\n")?;
+        let watermarks: Vec<_> =
+            watermarks.iter().map(|entry| as_json(entry, &keys, &chains)).collect();
+        let text = serde_json::Value::from(watermarks);
+        crate::cli::print(&format!("{text:#}\n"))?;
+    } else if watermarks.is_empty() {
+        crate::cli::print("no watermarks\n")?;
     } else {
-        let text: String = found.iter().flatten().map(as_text).collect();
-        super::print(&text)?;
+        let text: String = watermarks.iter().flatten().map(as_text).collect();
+        crate::cli::print(&text)?;
     }
-    // What can be read was shown; what cannot still is a failure.
+
+    // The readable watermarks were printed above. Any unreadable one still fails the command.
     let unusable: Vec<String> =
-        found.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
-    let which = match unusable.len() {
+        watermarks.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
+    let subject = match unusable.len() {
         0 => return Ok(()),
         1 => "a watermark".to_owned(),
         several => format!("{several} watermarks"),
     };
-    Err(Failure::refused(format!("{which} cannot be used:\n{}", unusable.join("\n"))))
+    Err(Failure::refused(format!("{subject} cannot be used:\n{}", unusable.join("\n"))))
 }
 
 fn as_json(
-    one: &Result<Stored, FileError>,
+    entry: &Result<Stored, FileError>,
     keys: &BTreeMap<KeyId, PublicKey>,
     chains: &[ChainSettings],
 ) -> serde_json::Value {
-    let stored = match one {
+    let stored = match entry {
         Ok(stored) => stored,
         Err(error) => {
             return serde_json::json!({
@@ -165,11 +175,13 @@ fn as_json(
             });
         }
     };
+
     let mark = stored.record.mark();
     let settings = chains.iter().find(|chain| chain.id == stored.chain);
     let encoding = settings.map(|chain| chain.vote_encoding).unwrap_or_default();
     let sign_bytes =
         mark.and_then(Mark::fields).map(|fields| encoding.sign_bytes(&stored.chain, fields));
+
     serde_json::json!({
         "chain_id": stored.chain.as_str(),
         "key_id": stored.key.to_string(),
@@ -191,24 +203,25 @@ fn as_text(stored: &Stored) -> String {
     let Stored { chain, key, record, .. } = stored;
     let mut lines = vec![format!("chain {chain}, key {key}")];
     match record.state() {
-        KeyState::Staged => lines.push(format!("staged: {AWAITS_BEGIN}")),
+        KeyState::Staged => lines.push(format!("staged: {STAGED_HINT}")),
         KeyState::LeftOut | KeyState::HandedOver => {
-            lines.extend([described(record.mark()), HANDED_OVER.to_owned()]);
+            lines.extend([describe_mark(record.mark()), HANDED_OVER_HINT.to_owned()]);
         }
         suspended @ KeyState::Suspended(_) => {
-            lines.extend([described(record.mark()), format!("{suspended}: {SUSPENDED}")]);
+            lines.extend([describe_mark(record.mark()), format!("{suspended}: {SUSPENDED_HINT}")]);
         }
-        active => lines.extend([described(record.mark()), active.to_string()]),
+        active => lines.extend([describe_mark(record.mark()), active.to_string()]),
     }
-    if let Some(ceiling) = record.set_ceiling() {
+
+    if let Some(ceiling) = record.configured_ceiling() {
         lines.push(format!("ceiling {ceiling}, nothing above this height is signed"));
     }
     lines.join("\n  ") + "\n"
 }
 
-/// A watermark for people, and whether its content is known.
-pub(super) fn described(mark: Option<&Mark>) -> String {
-    let text = words(mark.map(Mark::hrs));
+/// Describes a watermark for the operator, and notes if its signed content is unknown.
+pub(in crate::cli) fn describe_mark(mark: Option<&Mark>) -> String {
+    let text = describe_hrs(mark.map(Mark::hrs));
     match mark {
         Some(mark) if mark.fields().is_none() && !is_floor(mark.hrs()) => {
             format!("{text}, signed content unknown")
@@ -217,8 +230,8 @@ pub(super) fn described(mark: Option<&Mark>) -> String {
     }
 }
 
-/// A watermark for people.
-pub(super) fn words(hrs: Option<Hrs>) -> String {
+/// Describes the height, round and step of a watermark for the operator.
+pub(in crate::cli) fn describe_hrs(hrs: Option<Hrs>) -> String {
     match hrs {
         None => "never signed".to_owned(),
         Some(hrs) if is_floor(hrs) => {
@@ -228,9 +241,10 @@ pub(super) fn words(hrs: Option<Hrs>) -> String {
     }
 }
 
-/// The chain that was named; else the only one that is served, or that there is.
-fn key_of<'c>(
-    taken: &'c TakenState,
+/// Returns the selected chain and its key. Without `--chain-id`, selects the only configured chain,
+/// or else the only chain that has a key.
+fn select_key<'c>(
+    taken: &'c LockedState,
     named: Option<&ChainId>,
 ) -> Result<(&'c ChainId, &'c PublicKey), Failure> {
     let keys = &taken.keys;
@@ -239,7 +253,8 @@ fn key_of<'c>(
         (_, 1) => keys.keys().next(),
         _ => None,
     };
-    let chain = named.or(only).ok_or_else(|| which_chain(keys.keys()))?;
+    let chain = named.or(only).ok_or_else(|| ambiguous_chain(keys.keys()))?;
+
     keys.get_key_value(chain).ok_or_else(|| {
         let mut unknown = unknown_chain(chain, keys.keys());
         if taken.state.is_none() {
@@ -251,9 +266,12 @@ fn key_of<'c>(
     })
 }
 
-/// Refuses the `chain` that [`key_of`] has chosen, if none was named and the home has the watermark of another one for which that
-/// `would_harm`: the operator may mean the chain that he has taken out.
-pub(super) fn check_meant(
+/// Requires `--chain-id` if a wrong default would be dangerous, because the operator may mean a
+/// chain that was removed from the settings.
+///
+/// Fails if [`select_key`] chose `chain` by default and `would_harm` holds for the watermark of
+/// another chain.
+pub(in crate::cli) fn check_unambiguous_chain(
     home: &Home,
     named: Option<&ChainId>,
     chain: &ChainId,
@@ -261,136 +279,118 @@ pub(super) fn check_meant(
 ) -> Result<(), Failure> {
     let all: Vec<Stored> = watermark::list(&home.watermarks())?.into_iter().flatten().collect();
     if named.is_none() && all.iter().any(|other| other.chain != *chain && would_harm(other)) {
-        let chains: BTreeSet<&ChainId> = all.iter().map(|it| &it.chain).collect();
-        return Err(which_chain(chains.into_iter()));
+        let chains: BTreeSet<&ChainId> = all.iter().map(|stored| &stored.chain).collect();
+        return Err(ambiguous_chain(chains.into_iter()));
     }
     Ok(())
 }
 
-/// A watermark file that cannot be used, with the command that mends it.
-fn refused(home: &Home, chain: &ChainId, source: FileError) -> Failure {
-    let (chain, home) = (chain.clone(), home.root().to_owned());
+/// Builds the error for an unusable watermark file, which names the command that repairs it.
+fn watermark_failure(home: &Home, chain: &ChainId, source: FileError) -> Failure {
+    let chain = chain.clone();
+    let home = home.root().to_owned();
     LoadError::Watermark { chain, home, source: Box::new(source) }.into()
 }
 
-/// Whether a signature is one of this key. A key that cannot be one has made none.
-pub(super) fn verifies(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
-    let signature = Signature::new(key.algorithm(), signature);
-    Verifier::new(key).is_ok_and(|verifier| verifier.accepts(message, &signature))
-}
-
-/// What to do at the other cosigners of a cluster, if there are any.
-fn if_member<'t>(taken: &TakenState, text: &'t str) -> &'t str {
+/// Returns `text` for a cosigner in a cluster, and an empty string for a standalone signer.
+fn if_in_cluster<'t>(taken: &LockedState, text: &'t str) -> &'t str {
     if taken.settings.node.is_some() { text } else { "" }
 }
 
-/// What is said of a chain that another signer may have signed for since.
-pub(super) const TAKEN_BACK: &str = "WARNING: this chain was handed over, staged or suspended, and \
+/// Printed after a command activates a key that another signer may have used.
+pub(in crate::cli) const TAKEN_BACK_WARNING: &str = "WARNING: this chain was handed over, staged or suspended, and \
      is now active. If another signer is still running, starting this cosigner can cause a \
      DOUBLE SIGN. In that case, remove the chain from cosigner.toml and start the cosigner once \
      without it, even if no chain is left.";
 
-/// What is said of a watermark that is made in the place of one that may have known of another signer.
-const MAY_BE_ELSEWHERE: &str = "WARNING: this watermark has no record of any other signer. If \
+/// Printed after a watermark is created or repaired. The lost one may have recorded a handover.
+const OTHER_SIGNER_WARNING: &str = "WARNING: this watermark has no record of any other signer. If \
      another signer has taken over this chain or has not stopped yet, starting this cosigner can \
      cause a DOUBLE SIGN. In that case, remove the chain from cosigner.toml and start the cosigner \
      once without it, even if no chain is left.";
 
-pub(super) const AWAITS_BEGIN: &str =
-    "nothing is signed until you activate the key with `cosigner begin`";
-
-const SUSPENDED: &str =
+const SUSPENDED_HINT: &str =
     "that block has a vote that the cosigners have no record of. See `cosigner resume --help`";
 
-const HANDED_OVER: &str = "handed over to another signer. Nothing is signed. To take it back, \
+const HANDED_OVER_HINT: &str = "handed over to another signer. Nothing is signed. To take it back, \
      permanently stop that signer first, then pass its final state to `cosigner begin`";
 
-/// What comes after a command that has written a member's watermark.
-const ASKS_NEXT: &str = "At its next start, this cosigner runs state recovery, as after a reboot. \
+/// Printed after a command has written a watermark of a cosigner in a cluster.
+const STATE_RECOVERY_NOTE: &str = "At its next start, this cosigner runs state recovery, as after a reboot. \
      Enough other cosigners must be online then.\n";
 
-/// Opens the disk for a command that writes to it, and warns if a boot record is out of its reach.
-pub(super) fn open_disk<'t>(
+/// Opens the disk for writing, and warns if the boot record of the last start cannot be found.
+pub(in crate::cli) fn open_disk<'t>(
     home: &'t Home,
-    taken: &'t TakenState,
+    taken: &'t LockedState,
 ) -> Result<StoppedDisk<'t>, Failure> {
     let disk = StoppedDisk::open(home, taken)?;
     if disk.misses_boot_record() {
-        crate::cli::note(format_args!("{WITNESS_IS_ELSEWHERE}"));
+        crate::cli::note(format_args!("{MISSING_BOOT_RECORD_WARNING}"));
     }
     Ok(disk)
 }
 
-const WITNESS_IS_ELSEWHERE: &str = "cosigner: cannot find the boot record of this cosigner's last \
+const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record of this cosigner's last \
      start. If the cosigner runs in a container with a mount for the boot record, give this \
      command the same mount and RUNTIME_DIRECTORY. Otherwise a disk image taken before this \
      command is accepted as current until the machine reboots.";
 
 fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
-    let taken = take_state(home)?;
-    let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
+    let taken = lock_state(home)?;
+    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
     let record = match args.height {
         Some(height) => Record::floor(height, now()),
         None => Record::never_signed(now()),
     };
+
     let disk = open_disk(home, &taken)?;
-    // An existing watermark has a refusal of its own.
+    // Check the history only for a missing watermark. `disk.init` refuses an existing one with its
+    // own error.
     if peek(&home.watermarks(), chain, &key.id())
-        .is_err_and(|it| matches!(it.fault, Fault::Missing))
+        .is_err_and(|error| matches!(error.fault, Fault::Missing))
     {
-        remembered::check_written(home, &taken, (chain, &key.id()), record.hrs())?;
+        remembered::check_not_below_history(home, &taken, (chain, &key.id()), record.hrs())?;
     }
     disk.init(chain, &key.id(), &record)?;
+
     // This is how a standalone signer gets a chain that was added to its settings by hand.
-    super::network::warn_of_limits(chain);
-    super::warn(&super::network::setting_warnings(&taken.settings.chains));
-    let at = match args.height {
+    crate::cli::common::network::warn_of_limits(chain);
+    crate::cli::warn(&crate::cli::common::network::setting_warnings(&taken.settings.chains));
+
+    let outcome = match args.height {
         Some(height) => format!("this cosigner will sign nothing at or below height {height}"),
         None => "marked as never signed, so this cosigner may sign at any height".to_owned(),
     };
-    let ceiling = if taken.state.is_none() { SET_CEILING_AGAIN } else { "" };
-    super::print(&format!("chain {chain}: {at}\n{MAY_BE_ELSEWHERE}\n{ceiling}"))
+    let ceiling_note = if taken.state.is_none() { SET_CEILING_NOTE } else { "" };
+    crate::cli::print(&format!("chain {chain}: {outcome}\n{OTHER_SIGNER_WARNING}\n{ceiling_note}"))
 }
 
-/// Of a watermark that a node alone has made anew.
-const SET_CEILING_AGAIN: &str = "If another signer is due to take over at a set height, set the \
+/// Printed for a standalone signer, which has no peers from which to recover a lost ceiling.
+const SET_CEILING_NOTE: &str = "If another signer is due to take over at a set height, set the \
      ceiling (again) with `cosigner state ceiling --height N`.\n";
 
-/// This machine's wall clock.
-pub(super) fn now() -> UnixMillis {
-    SystemTime::now().into()
-}
+/// The most that `confirm` reads from standard input. No chain ID is longer.
+const MAX_ANSWER_BYTES: u64 = 256;
 
-/// For clap: a height, from 1; "nothing signed yet" has a flag of its own.
-pub(super) fn height(text: &str) -> Result<Height, String> {
-    match text.parse::<i64>().map(Height::new) {
-        Ok(Ok(height)) if height.get() > 0 => Ok(height),
-        _ => Err(format!(
-            "a height must be a number from 1 to {}, in digits only. If the key has never signed, \
-             use --never-signed where the command offers it",
-            i64::MAX
-        )),
-    }
-}
-
-/// What is read of an answer; no chain id is longer.
-const LONGEST_ANSWER_BYTES: u64 = 256;
-
-/// Says what will happen, and reads a line of standard input, which must be the word. Nothing happens if nobody can read that.
-pub(in crate::cli) fn confirm(what: Arguments<'_>, expected: &str) -> Result<(), Failure> {
-    io::stderr().write_fmt(what).map_err(|why| {
-        Failure::failed(format!("cannot write to standard error: {why}. Nothing was changed"))
+/// Prints a prompt to standard error, and fails unless the next line of standard input equals
+/// `expected`. It also fails if the prompt cannot be printed.
+pub(in crate::cli) fn confirm(prompt: Arguments<'_>, expected: &str) -> Result<(), Failure> {
+    io::stderr().write_fmt(prompt).map_err(|error| {
+        Failure::failed(format!("cannot write to standard error: {error}. Nothing was changed"))
     })?;
+
     let mut answer = Vec::new();
-    let mut input = io::stdin().lock().take(LONGEST_ANSWER_BYTES);
-    input.read_until(b'\n', &mut answer).map_err(|why| {
-        Failure::failed(format!("cannot read standard input: {why}. Nothing was changed"))
+    let mut input = io::stdin().lock().take(MAX_ANSWER_BYTES);
+    input.read_until(b'\n', &mut answer).map_err(|error| {
+        Failure::failed(format!("cannot read standard input: {error}. Nothing was changed"))
     })?;
+
     let typed = answer.strip_suffix(b"\n").unwrap_or(&answer);
     if typed.strip_suffix(b"\r").unwrap_or(typed) == expected.as_bytes() {
         Ok(())
     } else {
-        // Without an answer, the prompt's line has not ended.
+        // If there was no answer, the cursor is still on the prompt's line.
         crate::cli::note(format_args!(""));
         Err(Failure::refused(format!("the answer was not `{expected}`. Nothing was changed")))
     }

@@ -1,4 +1,4 @@
-//! `cluster.toml`: the member list as a file, the same bytes on every node.
+//! Parses and renders `cluster.toml`, the member list. The file is identical on every cosigner.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,7 +16,7 @@ use crate::types::{
     Algorithm, CertificatePin, Cluster, ClusterKey, Member, MemberId, SetupHash, Threshold,
 };
 
-/// The only format there is.
+/// The only version of the file format.
 const VERSION: u64 = 1;
 
 #[derive(Deserialize)]
@@ -24,7 +24,7 @@ const VERSION: u64 = 1;
 struct File {
     version: Spanned<u64>,
     serial: u64,
-    /// There once members have joined or left.
+    /// The setup hash that identifies the cluster. Present once the membership has changed.
     cluster: Option<Parsed<Bytes32>>,
     #[serde(default)]
     member: Vec<RawMember>,
@@ -44,7 +44,7 @@ struct RawMember {
 #[serde(deny_unknown_fields)]
 struct RawKey {
     chain_id: Chain,
-    /// Ed25519 where nothing is said.
+    /// Defaults to Ed25519.
     algorithm: Option<Parsed<Algorithm>>,
     public_key: Spanned<Parsed<PublicKeyText>>,
     threshold: Option<Spanned<u16>>,
@@ -70,14 +70,15 @@ impl std::str::FromStr for PublicShare {
     }
 }
 
-/// A whole key has no shares, and so no later generation.
+/// The default generation. A whole key has no shares, so it never has a later one.
 const fn first() -> u32 {
     1
 }
 
 pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
     let raw: File = toml::from_str(text).map_err(|error| from_toml(file, text, &error))?;
-    let lines = Lines::of(file, text);
+    let lines = Lines::new(file, text);
+
     let version = *raw.version.get_ref();
     if version != VERSION {
         return Err(lines.line(&raw.version).refuse(format_args!(
@@ -85,6 +86,7 @@ pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
              that wrote this file, or a later one"
         )));
     }
+
     let members: Vec<Member> = raw
         .member
         .into_iter()
@@ -94,33 +96,42 @@ pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
             certificate: member.certificate.0,
         })
         .collect();
+
     let mut keys = Vec::new();
     for key in raw.key {
-        let dealt = match raw.cluster {
+        // After a membership change, not every member necessarily holds a share.
+        let share_count = match raw.cluster {
             Some(_) => key.verifying_shares.len(),
             None => members.len(),
         };
-        keys.push(cluster_key(key, dealt, &lines)?);
+        keys.push(cluster_key(key, share_count, &lines)?);
     }
+
     let cluster = match raw.cluster {
         Some(name) => Cluster::changed(SetupHash(name.0.0), raw.serial, members, keys),
         None => Cluster::new(raw.serial, members, keys),
     };
-    cluster.map_err(|why| {
+    cluster.map_err(|error| {
         let problem =
-            format!("{why}. Copy the file from another cosigner; it is the same on all of them");
+            format!("{error}. Copy the file from another cosigner; it is the same on all of them");
         ConfigError::in_file(file, problem)
     })
 }
 
-fn cluster_key(raw: RawKey, dealt: usize, lines: &Lines<'_>) -> Result<ClusterKey, ConfigError> {
+fn cluster_key(
+    raw: RawKey,
+    share_count: usize,
+    lines: &Lines<'_>,
+) -> Result<ClusterKey, ConfigError> {
     let algorithm = raw.algorithm.map_or(Algorithm::Ed25519, |algorithm| algorithm.0);
     let public_key = public_key(&raw.public_key, algorithm, lines)?;
+
     // I6: a threshold with 2t ≤ n is refused wherever it appears.
-    let n = u16::try_from(dealt).unwrap_or(u16::MAX);
+    let n = u16::try_from(share_count).unwrap_or(u16::MAX);
     let threshold = raw
         .threshold
-        .map(|t| Threshold::new(*t.get_ref(), n).map_err(|why| lines.line(&t).refuse(why)));
+        .map(|t| Threshold::new(*t.get_ref(), n).map_err(|error| lines.line(&t).refuse(error)));
+
     let verifying_shares =
         raw.verifying_shares.into_iter().map(|(id, share)| (id.0, share.0.0)).collect();
     Ok(ClusterKey {
@@ -132,7 +143,7 @@ fn cluster_key(raw: RawKey, dealt: usize, lines: &Lines<'_>) -> Result<ClusterKe
     })
 }
 
-/// The text of a member list: the same list gives the same bytes.
+/// Renders `cluster.toml`. The same member list always gives the same bytes.
 pub fn render_cluster(cluster: &Cluster) -> String {
     let mut text = String::from(
         "# The members of this cluster, the same bytes on every node. Written by `cosigner`, never by hand:\n\
@@ -143,6 +154,7 @@ pub fn render_cluster(cluster: &Cluster) -> String {
     if let Some(SetupHash(name)) = cluster.name() {
         let _ = writeln!(text, "cluster = \"{}\"", BASE64.encode(name));
     }
+
     for member in cluster.members().values() {
         let _ = writeln!(
             text,
@@ -152,6 +164,7 @@ pub fn render_cluster(cluster: &Cluster) -> String {
             member.certificate
         );
     }
+
     for key in cluster.keys().values() {
         render_key(&mut text, key);
     }
@@ -165,16 +178,18 @@ fn render_key(text: &mut String, key: &ClusterKey) {
         quoted(&key.chain),
         key.public_key.base64()
     );
+
     let algorithm = key.public_key.algorithm();
     if algorithm != Algorithm::Ed25519 {
         let _ = writeln!(text, "algorithm = \"{algorithm}\"");
     }
+
     if let Some(threshold) = key.threshold {
         let share =
             |(id, share): (&MemberId, &Vec<u8>)| format!("{id} = \"{}\"\n", BASE64.encode(share));
         let shares: String = key.verifying_shares.iter().map(share).collect();
-        // A table of its own, which belongs to the [[key]] above it: TOML 1.0 has no inline table of
-        // several lines.
+        // Write the shares as a sub-table of the [[key]] above, because TOML 1.0 has no multi-line
+        // inline tables.
         let _ = write!(
             text,
             "threshold = {}\ngeneration = {}\n\n[key.verifying_shares]\n{shares}",
@@ -211,13 +226,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_as_the_same_list() {
+    fn cluster_file_round_trips() {
         let text = render_cluster(&cluster());
         let read = parse_cluster(&text, Path::new("cluster.toml")).unwrap();
         assert_eq!(read, cluster());
         assert_eq!(render_cluster(&read), text);
 
-        // Somebody has joined, and has no share yet.
+        // A fourth member has joined, but has no share yet.
         let fourth = Member {
             id: MemberId::new(4).unwrap(),
             address: "10.0.0.4:2222".into(),
@@ -232,16 +247,18 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_a_table_of_their_own_and_the_inline_form_is_read_as_the_same_list() {
+    fn verifying_shares_render_as_a_table_and_also_parse_inline() {
         let mut keys: Vec<ClusterKey> = cluster().keys().values().cloned().collect();
         keys.push(ClusterKey { chain: ChainId::new("b").unwrap(), ..keys[0].clone() });
         let members = cluster().members().values().cloned().collect();
         let two = Cluster::new(1, members, keys).unwrap();
         let text = render_cluster(&two);
+
         assert_eq!(text.matches("\n[key.verifying_shares]\n1 = \"").count(), 2, "{text}");
         // TOML 1.0: no line break inside { … }.
         assert!(!text.contains('{'), "{text}");
-        // As lists were written before.
+
+        // Convert the text to the older format, which has an inline table.
         let mut inline = String::new();
         for line in text.lines() {
             let share = line.starts_with(|first: char| first.is_ascii_digit());
@@ -252,6 +269,7 @@ mod tests {
                 _ => format!("{line}\n"),
             });
         }
+
         let read = parse_cluster(&inline, Path::new("cluster.toml")).unwrap();
         assert_eq!(read, two);
         for chain in two.keys().keys() {
@@ -261,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_key_of_another_algorithm_is_written_with_it_and_read_again() {
+    fn whole_key_of_every_algorithm_round_trips_in_the_cluster_file() {
         for algorithm in Algorithm::ALL {
             let mut key = cluster().keys().values().next().unwrap().clone();
             let bytes = vec![2; algorithm.public_key_bytes()];
@@ -269,10 +287,12 @@ mod tests {
             (key.threshold, key.verifying_shares) = (None, BTreeMap::new());
             let members = cluster().members().values().cloned().collect();
             let whole = Cluster::new(1, members, vec![key]).unwrap();
+
             let text = render_cluster(&whole);
             let named = text.contains(&format!("algorithm = \"{algorithm}\""));
             assert_eq!(named, algorithm != Algorithm::Ed25519, "{text}");
             assert_eq!(parse_cluster(&text, Path::new("cluster.toml")).unwrap(), whole);
+
             if algorithm == Algorithm::MlDsa65 {
                 let other = text.replace("ml_dsa_65", "mldsa65");
                 assert_eq!(parse_cluster(&other, Path::new("cluster.toml")).unwrap(), whole);
@@ -287,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_threshold_of_a_key_that_cannot_be_split_is_refused() {
+    fn threshold_for_an_unsplittable_key_is_refused() {
         let text = render_cluster(&cluster());
         let key = BASE64.encode([9; 32]);
         let other = format!("{}\"\nalgorithm = \"secp256k1", BASE64.encode([2; 33]));
@@ -309,9 +329,9 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_does_not_know_or_cannot_read() {
+    fn cluster_file_with_unknown_or_invalid_fields_is_refused() {
         let text = render_cluster(&cluster());
-        for (from, to, says) in [
+        for (from, to, expected) in [
             ("version = 1", "version = 2", "unknown version 2"),
             ("serial = 1", "serail = 1", "did you mean `serial`?"),
             ("serial = 1\n", "", "missing field `serial`"),
@@ -323,7 +343,7 @@ mod tests {
             ("generation = 1", "generation = -1", "-1"),
         ] {
             let refused = refusal(&text.replace(from, to));
-            assert!(refused.contains(says), "{to}: {refused}");
+            assert!(refused.contains(expected), "{to}: {refused}");
         }
     }
 }

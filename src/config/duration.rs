@@ -1,4 +1,4 @@
-//! `give_up_after`: how long a chain's requests may fail before the validator is told so.
+//! The `give_up_after` setting.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use super::ValueError;
 
-/// Longest that can be asked for; who wants more wants "never".
-const LONGEST: Duration = Duration::from_secs(3600);
+/// The longest finite value. For anything longer, the operator sets "never".
+const MAX_GIVE_UP_AFTER: Duration = Duration::from_secs(3600);
 
-/// How long requests may fail before the answer is an error at once (DESIGN §4, deadlines).
+/// How long a chain's requests may keep failing before the node gets an immediate error reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum GiveUp {
-    /// After this long without one success.
+    /// Give up after this long without a successful request.
     After(Duration),
-    /// Never: a vote that was refused is not asked for again, and a chain that needs it stands still.
+    /// Never give up. A node does not retry a refused vote, so a chain that needs the vote would
+    /// halt.
     #[default]
     Never,
 }
@@ -36,27 +37,31 @@ impl FromStr for GiveUp {
         if text == "never" {
             return Ok(Self::Never);
         }
-        let form = || {
+
+        let invalid_format = || {
             ValueError::new(format!(
                 "{text:?} is not a duration; use a value such as \"3s\", \"1500ms\", \"1m\" or \
                  \"never\""
             ))
         };
+
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = text.split_at_checked(digits).ok_or_else(form)?;
-        let number: u64 = number.parse().map_err(|_| form())?;
+        let (number, unit) = text.split_at_checked(digits).ok_or_else(invalid_format)?;
+        let number: u64 = number.parse().map_err(|_| invalid_format())?;
         let millis = match unit {
             "ms" => 1,
             "s" => 1000,
             "m" => 60_000,
-            _ => return Err(form()),
+            _ => return Err(invalid_format()),
         };
+
         let after = Duration::from_millis(number.saturating_mul(millis));
-        if after.is_zero() || after > LONGEST {
+        if after.is_zero() || after > MAX_GIVE_UP_AFTER {
             return Err(ValueError::new(format!(
                 "{text:?} is not between 1ms and 1h; for no limit, use \"never\""
             )));
         }
+
         Ok(Self::After(after))
     }
 }
@@ -66,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_times_with_units_and_never() {
+    fn duration_parses_units_and_never() {
         assert_eq!("3s".parse(), Ok(GiveUp::After(Duration::from_secs(3))));
         assert_eq!("1500ms".parse(), Ok(GiveUp::After(Duration::from_millis(1500))));
         assert_eq!("2m".parse(), Ok(GiveUp::After(Duration::from_secs(120))));
@@ -77,17 +82,15 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_time_or_no_sensible_one() {
+    fn malformed_or_out_of_range_duration_is_refused() {
         for text in ["", "3", "s", "-3s", "3 s", "3h", "three", "é"] {
-            let refused = text.parse::<GiveUp>().unwrap_err().to_string();
-            assert!(refused.starts_with(&format!("{text:?} is not a duration")), "{refused}");
+            let error = text.parse::<GiveUp>().unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{text:?} is not a duration")), "{error}");
         }
+
         for text in ["0s", "61m", "18446744073709551615m"] {
-            let refused = text.parse::<GiveUp>().unwrap_err().to_string();
-            assert!(
-                refused.starts_with(&format!("{text:?} is not between 1ms and 1h")),
-                "{refused}"
-            );
+            let error = text.parse::<GiveUp>().unwrap_err().to_string();
+            assert!(error.starts_with(&format!("{text:?} is not between 1ms and 1h")), "{error}");
         }
     }
 }

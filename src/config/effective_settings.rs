@@ -1,4 +1,4 @@
-//! The settings one by one, for `config show`.
+//! Lists every setting with its effective value, for `config show`.
 
 use std::path::Path;
 
@@ -10,15 +10,16 @@ use super::{ConfigError, KeySource, LogFormat, Settings};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveSetting {
-    /// Its table and key in `cosigner.toml`, joined by dots.
+    /// The table and key in `cosigner.toml`, joined by dots.
     pub key: String,
-    /// Its value as TOML writes it.
+    /// The value in TOML syntax.
     pub value: String,
-    /// Whether the file says something here. A flag or a variable may have won over it.
+    /// Whether the file sets this key. A flag or environment variable may still override it.
     pub in_file: bool,
 }
 
-/// Every setting as it is in force, in the order of the tables in `text`, which is what `file` says.
+/// Lists the effective settings. `text` is the content of `file`, and shows which of them the file
+/// sets.
 pub fn effective_settings(
     settings: &Settings,
     text: &str,
@@ -29,9 +30,10 @@ pub fn effective_settings(
 }
 
 fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
-    let mut list = List { all: Vec::new(), table: String::new(), said: None };
+    let mut list = SettingsList { all: Vec::new(), table: String::new(), file_table: None };
+
     if let Some(node) = &settings.node {
-        list.table("node", file.get("node"));
+        list.start_table("node", file.get("node"));
         list.put("id", node.id.to_string());
         list.put("listen", quoted(node.listen));
         list.put("witness_dir", node.witness_dir.as_ref().map(|dir| quoted(dir.display())));
@@ -39,24 +41,28 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
         list.put("keys_secret", node.keys_secret.as_ref().map(quoted));
         list.put("addresses", node.addresses.is_empty().then(|| "{}".to_owned()));
         for (id, address) in &node.addresses {
-            list.put_said(&format!("addresses.{id}"), quoted(address));
+            list.put_entry(&format!("addresses.{id}"), quoted(address));
         }
     }
-    list.table("ops", file.get("ops"));
+
+    list.start_table("ops", file.get("ops"));
     list.put("listen", quoted(settings.ops_listen.map_or_else(String::new, |ops| ops.to_string())));
     list.put("hosts", settings.ops_hosts.clone().map(|hosts| Value::from(hosts).to_string()));
-    list.table("log", file.get("log"));
+
+    list.start_table("log", file.get("log"));
     list.put("level", quoted(settings.log.level.as_str()));
     list.put(
         "format",
         quoted(if settings.log.format == LogFormat::Json { "json" } else { "text" }),
     );
-    list.table("noise", file.get("noise"));
+
+    list.start_table("noise", file.get("noise"));
     list.put("identity", quoted(settings.noise_identity.display()));
+
     for (index, chain) in settings.chains.iter().enumerate() {
-        let said = file.get("chain").and_then(|chains| chains.get(index));
+        let chain_table = file.get("chain").and_then(|chains| chains.get(index));
         let name = format!("chain.{}", quoted(&chain.id));
-        list.table(&name, said);
+        list.start_table(&name, chain_table);
         list.put("key", render(&chain.key, ShowPin::Hidden).to_string());
         list.put("public_key", chain.public_key.as_ref().map(|pinned| quoted(pinned.base64())));
         list.put("give_up_after", quoted(chain.give_up_after));
@@ -67,59 +73,68 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
         list.put("bech32_prefix", quoted(chain.bech32_prefix.as_str()));
         list.put("rpc", chain.rpc.as_ref().map(|urls| urls.to_toml(ToString::to_string)));
         list.put("chain_check", quoted(chain.chain_check));
-        list.table(&format!("{name}.height_jump"), said.and_then(|said| said.get("height_jump")));
+
+        list.start_table(
+            &format!("{name}.height_jump"),
+            chain_table.and_then(|chain_table| chain_table.get("height_jump")),
+        );
         list.put("most", chain.height_jump.most.to_string());
         list.put("per_second", chain.height_jump.per_second.to_string());
     }
+
     if settings.validators.is_empty() {
-        let (key, value) = ("validator".to_owned(), "[]".to_owned());
+        let key = "validator".to_owned();
+        let value = "[]".to_owned();
         list.all.push(EffectiveSetting { key, value, in_file: false });
     }
-    list.table("validator", None);
+    list.start_table("validator", None);
     for validator in &settings.validators {
-        list.put_said(&quoted(&validator.chain), quoted(&validator.address));
+        list.put_entry(&quoted(&validator.chain), quoted(&validator.address));
     }
+
     list.service(settings, file.get("service"));
     list.all
 }
 
-/// The settings so far, and the table that the next ones are in.
-struct List<'f> {
+/// Collects the settings, table by table.
+struct SettingsList<'f> {
     all: Vec<EffectiveSetting>,
     table: String,
-    /// The table as it stands in the file.
-    said: Option<&'f Value>,
+    /// The current table as it appears in the file, if it does.
+    file_table: Option<&'f Value>,
 }
 
-impl<'f> List<'f> {
-    fn table(&mut self, name: &str, said: Option<&'f Value>) {
-        (self.table, self.said) = (name.to_owned(), said);
+impl<'f> SettingsList<'f> {
+    fn start_table(&mut self, name: &str, file_table: Option<&'f Value>) {
+        (self.table, self.file_table) = (name.to_owned(), file_table);
     }
 
-    /// A setting that has a value, wherever it comes from.
+    /// Adds a setting to the current table, unless its value is `None`.
     fn put(&mut self, key: &str, value: impl Into<Option<String>>) {
-        let in_file = self.said.is_some_and(|table| table.get(key).is_some());
+        let in_file = self.file_table.is_some_and(|table| table.get(key).is_some());
         let key = format!("{}.{key}", self.table);
         self.all.extend(value.into().map(|value| EffectiveSetting { key, value, in_file }));
     }
 
-    /// One of a list that the file alone makes longer.
-    fn put_said(&mut self, key: &str, value: String) {
+    /// Adds an entry of a list or map. Entries have no default, so each counts as set in the file.
+    fn put_entry(&mut self, key: &str, value: String) {
         let key = format!("{}.{key}", self.table);
         self.all.push(EffectiveSetting { key, value, in_file: true });
     }
 
-    fn service(&mut self, settings: &Settings, said: Option<&'f Value>) {
+    fn service(&mut self, settings: &Settings, file_table: Option<&'f Value>) {
         let Some(service) = &settings.service else { return };
-        self.table("service", said);
+
+        self.start_table("service", file_table);
         self.put("listen", quoted(service.listen));
         if let Some(tls) = &service.tls {
             self.put("tls_cert", quoted(tls.certificate.display()));
             self.put("tls_key", quoted(tls.key.display()));
         }
+
         for (index, key) in service.keys.iter().enumerate() {
-            let said = said.and_then(|service| service.get("key")?.get(index));
-            self.table(&format!("service.key.{}", quoted(&key.id)), said);
+            let file_table = file_table.and_then(|service| service.get("key")?.get(index));
+            self.start_table(&format!("service.key.{}", quoted(&key.id)), file_table);
             let source = KeySource::Whole(key.source.clone());
             self.put("key", render(&source, ShowPin::Hidden).to_string());
             self.put("public_key", key.public_key.as_ref().map(|pinned| quoted(pinned.base64())));
@@ -135,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_what_the_file_says_from_what_it_leaves_out() {
+    fn effective_settings_distinguish_explicit_values_from_defaults() {
         let text = "[node]\nid = 1\nlisten = \"0.0.0.0:2222\"\n[log]\nformat = \"json\"\n\
                     [[chain]]\nid = \"c\"\nkey = { backend = \"threshold\" }\n\
                     [[chain]]\nid = \"d\"\nkey = { backend = \"threshold\" }\ngive_up_after = \"1500ms\"\n\
@@ -143,8 +158,11 @@ mod tests {
                     height_jump = { per_second = 5 }\nbech32_prefix = \"osmo\"\n";
         let settings = Settings::parse(text, Path::new("f"), Path::new("/")).unwrap();
         let all = list(&settings, &toml::from_str(text).unwrap());
-        let lines: Vec<String> =
-            all.iter().map(|it| format!("{} = {} {}", it.key, it.value, it.in_file)).collect();
+        let lines: Vec<String> = all
+            .iter()
+            .map(|setting| format!("{} = {} {}", setting.key, setting.value, setting.in_file))
+            .collect();
+
         assert_eq!(
             lines,
             [
@@ -182,18 +200,21 @@ mod tests {
     }
 
     #[test]
-    fn shows_the_service_and_its_keys() {
+    fn effective_settings_include_the_service_and_its_keys() {
         let text = "[service]\n[[service.key]]\nid = \"a\"\n\
                     key = { backend = \"pkcs11\", module = \"m.so\", slot = 3, key_id = \"0A\", pin = \"98765\" }\n\
                     [[service.key]]\nid = \"b\"\ncallers = \"any\"\n\
                     key = { backend = \"file\", path = \"k\", algorithm = \"secp256k1\" }\n";
         let settings = Settings::parse(text, Path::new("f"), Path::new("/h")).unwrap();
         let all = list(&settings, &toml::from_str(text).unwrap());
-        let lines: Vec<String> =
-            all.iter().map(|it| format!("{} = {} {}", it.key, it.value, it.in_file)).collect();
-        let of_service = lines.iter().position(|line| line.starts_with("service.")).unwrap();
+        let lines: Vec<String> = all
+            .iter()
+            .map(|setting| format!("{} = {} {}", setting.key, setting.value, setting.in_file))
+            .collect();
+
+        let service_start = lines.iter().position(|line| line.starts_with("service.")).unwrap();
         assert_eq!(
-            &lines[of_service..],
+            &lines[service_start..],
             [
                 "service.listen = \"127.0.0.1:2224\" false",
                 "service.key.\"a\".key = { backend = \"pkcs11\", module = \"/h/m.so\", slot = 3, \
@@ -206,19 +227,20 @@ mod tests {
     }
 
     #[test]
-    fn shows_every_field_of_a_whole_key_but_the_pin() {
+    fn effective_settings_show_a_whole_key_but_hide_its_pin() {
         let text = "[[chain]]\nid = \"c\"\n\
                     key = { backend = \"pkcs11\", module = \"m.so\", slot = 3, key_id = \"0A\", pin = \"98765\" }\n\
                     public_key = \"CQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQk=\"\n";
         let settings = Settings::parse(text, Path::new("f"), Path::new("/h")).unwrap();
         let all = list(&settings, &toml::from_str(text).unwrap());
-        let value = |key: &str| &all.iter().find(|it| it.key == key).unwrap().value;
+
+        let value = |key: &str| &all.iter().find(|setting| setting.key == key).unwrap().value;
         assert_eq!(
             value("chain.\"c\".key"),
             "{ backend = \"pkcs11\", module = \"/h/m.so\", slot = 3, key_id = \"0a\", pin = \"(hidden)\" }"
         );
         let pinned = "\"CQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQk=\"";
         assert_eq!(value("chain.\"c\".public_key"), pinned);
-        assert!(all.iter().all(|it| !it.value.contains("98765") && !it.key.starts_with("node")));
+        assert!(all.iter().all(|setting| !setting.value.contains("98765") && !setting.key.starts_with("node")));
     }
 }

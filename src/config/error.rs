@@ -1,20 +1,20 @@
-//! Why a configuration file was refused.
+//! Errors in the configuration files.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use crate::types::ChainId;
 
-/// Why `cosigner.toml` or `cluster.toml` was refused. All of these end with exit code 2.
+/// Why `cosigner.toml` or `cluster.toml` was refused. Every variant results in exit code 2.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    #[error("{file}: not found; {}", where_to_look(file), file = file.display())]
+    #[error("{file}: not found; {}", missing_file_hint(file), file = file.display())]
     Missing { file: PathBuf },
-    /// Not TOML, an unknown key, a value of the wrong type or one that its key does not take.
+    /// Invalid TOML, an unknown key, or a value that has the wrong type or is not allowed.
     #[error("{file}:{line}: {message}", file = file.display())]
     Text {
         file: PathBuf,
-        /// Line, from 1.
+        /// The 1-based line number.
         line: usize,
         message: String,
     },
@@ -23,13 +23,13 @@ pub enum ConfigError {
          docs/reference/settings.md)", file = file.display()
     )]
     NoChain { file: PathBuf },
-    /// Anything else, in a sentence that begins with the file, and the line where one is at fault.
+    /// Any other problem. The message starts with the file and line, where they apply.
     #[error("{0}")]
     Refused(String),
 }
 
 impl ConfigError {
-    /// What is wrong with a file, or between it and another one.
+    /// A problem with a whole file, or a mismatch between two files.
     pub(crate) fn in_file(file: &Path, problem: impl Display) -> Self {
         Self::Refused(format!("{}: {problem}", file.display()))
     }
@@ -42,11 +42,11 @@ impl ConfigError {
     }
 }
 
-/// A line of a file, to say what is wrong there.
+/// A position in a file, for error messages.
 #[derive(Clone, Copy)]
 pub(super) struct Line<'f> {
     pub(super) file: &'f Path,
-    /// From 1.
+    /// The 1-based line number.
     pub(super) number: usize,
 }
 
@@ -56,8 +56,8 @@ impl Line<'_> {
     }
 }
 
-/// What is wrong with a share where there is no cluster.
-pub(crate) fn share_alone(chain: &ChainId) -> String {
+/// The error message for a split key on a standalone signer.
+pub(crate) fn share_without_cluster(chain: &ChainId) -> String {
     format!(
         "chain {chain} has key = {{ backend = \"threshold\" }}, which needs a [node] section and a \
          cluster.toml, as written by `cosigner split-key`. For a standalone signer, use backend = \
@@ -65,7 +65,7 @@ pub(crate) fn share_alone(chain: &ChainId) -> String {
     )
 }
 
-fn where_to_look(file: &Path) -> &'static str {
+fn missing_file_hint(file: &Path) -> &'static str {
     if file.ends_with("cluster.toml") {
         "copy it from another cosigner (the file is the same on all of them)"
     } else {

@@ -1,7 +1,8 @@
-//! `key = { backend = … }`: where a chain's key is.
+//! Validates `key = { backend = … }`, which says where a key is stored.
 //!
-//! The same fields are flags of `init`, so one place checks both; an error names a field as it was
-//! written. No error shows the value of a field that says where a PIN is; those of serde would.
+//! The same fields are also flags of `init`, so this module validates both, and an error names a
+//! field as the operator wrote it. The fields are not deserialized with serde, because its errors
+//! show values, and a value may be a PIN.
 
 mod endpoint;
 mod render;
@@ -22,7 +23,7 @@ use endpoint::check_endpoint;
 pub use render::with_paths;
 pub(super) use render::{ShowPin, render};
 
-/// `key = { backend = … }`.
+/// Where a key is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeySource {
     /// A share in `keys/`.
@@ -38,16 +39,16 @@ const BACKENDS: [(&str, &str); 4] = [
     ("threshold", ""),
 ];
 
-/// How fields are written where they were found.
+/// How field names are spelt in the input, and therefore in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spelling {
     /// As keys of `cosigner.toml`.
     Keys,
-    /// As flags of `init`, which has none for the PIN itself.
+    /// As flags of `init`. There is no flag for the PIN itself.
     Flags,
 }
 
-/// A backend's name and its fields as they were given; nothing is checked yet.
+/// A backend's name and fields, before validation.
 pub struct KeyFields {
     backend: String,
     values: BTreeMap<String, Value>,
@@ -66,7 +67,7 @@ impl KeyFields {
         Self { backend: backend.to_owned(), values, spelling }
     }
 
-    /// Checks them. A relative path is taken from `root`.
+    /// Validates the fields. Relative paths are resolved against `root`.
     pub fn source(mut self, root: &Path) -> Result<KeySource, BadField> {
         let known = BACKENDS.iter().find(|(name, _)| *name == self.backend);
         let Some((backend, allowed)) = known else {
@@ -75,16 +76,20 @@ impl KeyFields {
                  for a share",
                 self.backend
             );
-            return Err(wrong("backend", problem));
+            return Err(bad_field("backend", problem));
         };
+
         let allowed: Vec<&str> = allowed.split_whitespace().collect();
-        // Of a split key, too, to say why it has none but Ed25519.
+        // Every backend accepts `algorithm`, even `threshold`, so that the error can explain why a
+        // key cannot be split.
         let algorithm = self.algorithm();
         if let Some(found) = self.values.keys().find(|field| !allowed.contains(&field.as_str())) {
-            return Err(self.unknown(found, &allowed));
+            return Err(self.unknown_field(found, &allowed));
         }
+
         let algorithm = algorithm?;
         check_algorithm(backend, algorithm)?;
+
         let source = match *backend {
             "file" => {
                 let path = root.join(self.required("path")?);
@@ -97,10 +102,10 @@ impl KeyFields {
         Ok(KeySource::Whole(source))
     }
 
-    /// Ed25519 where nothing is said.
+    /// Defaults to Ed25519.
     fn algorithm(&mut self) -> Result<Algorithm, BadField> {
-        let Some(text) = self.text("algorithm")? else { return Ok(Algorithm::Ed25519) };
-        text.parse().map_err(|why| self.wrong("algorithm", why))
+        let Some(text) = self.take_string("algorithm")? else { return Ok(Algorithm::Ed25519) };
+        text.parse().map_err(|error| self.invalid_value("algorithm", error))
     }
 
     fn pkcs11(&mut self, root: &Path, algorithm: Algorithm) -> Result<Pkcs11Source, BadField> {
@@ -110,49 +115,56 @@ impl KeyFields {
             Some(slot) => Token::Slot(slot),
             None => Token::Label(self.required("token_label")?),
         };
-        let (key_label, key_id) = (self.text("key_label")?, self.hex("key_id")?);
+
+        let key_label = self.take_string("key_label")?;
+        let key_id = self.hex("key_id")?;
         if key_label.is_none() && key_id.is_none() {
             return Err(self.missing(&["key_label", "key_id"]));
         }
+
         self.exactly_one(&["pin", "pin_env", "pin_file"])?;
-        let pin = if let Some(pin) = self.text("pin")? {
+        let pin = if let Some(pin) = self.take_string("pin")? {
             Pin::Inline(Zeroizing::new(pin))
-        } else if let Some(file) = self.text("pin_file")? {
+        } else if let Some(file) = self.take_string("pin_file")? {
             Pin::File(root.join(file))
         } else {
-            Pin::Env(self.variable("pin_env")?)
+            Pin::Env(self.env_var_name("pin_env")?)
         };
+
         Ok(Pkcs11Source { algorithm, module, token, key_label, key_id, pin })
     }
 
     fn awskms(&mut self, algorithm: Algorithm) -> Result<AwsKmsSource, BadField> {
         let key_id = self.required("key_id")?;
-        let region = self.text("region")?;
+
+        let region = self.take_string("region")?;
         let region_like = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if let Some(found) = region.as_ref().filter(|region| !region.chars().all(region_like)) {
             let problem =
                 format_args!("expected an AWS region, as in \"us-east-1\"; found {found:?}");
-            return Err(self.wrong("region", problem));
+            return Err(self.invalid_value("region", problem));
         }
-        let profile = self.text("profile")?;
-        let endpoint = self.text("endpoint")?;
+
+        let profile = self.take_string("profile")?;
+        let endpoint = self.take_string("endpoint")?;
         if let Some(endpoint) = &endpoint {
-            check_endpoint(endpoint).map_err(|why| self.wrong("endpoint", why))?;
+            check_endpoint(endpoint).map_err(|error| self.invalid_value("endpoint", error))?;
         }
+
         Ok(AwsKmsSource { algorithm, key_id, region, profile, endpoint })
     }
 
-    fn unknown(&self, found: &str, allowed: &[&str]) -> BadField {
-        let meant = nearest(found, allowed.iter().copied());
-        let hint = meant.map(|name| format!("; did you mean {}?", self.spelling.of(name)));
+    fn unknown_field(&self, found: &str, allowed: &[&str]) -> BadField {
+        let suggestion = nearest(found, allowed.iter().copied());
+        let hint = suggestion.map(|name| format!("; did you mean {}?", self.spelling.spell(name)));
         let problem = format!(
             "the {} backend does not accept {}; it takes {}{}",
             self.backend,
-            self.spelling.of(found),
+            self.spelling.spell(found),
             self.spelling.list(allowed).unwrap_or("no other fields".to_owned()),
             hint.unwrap_or_default()
         );
-        wrong(found, problem)
+        bad_field(found, problem)
     }
 
     fn exactly_one(&self, fields: &[&str]) -> Result<(), BadField> {
@@ -161,6 +173,7 @@ impl KeyFields {
         if found.len() == 1 {
             return Ok(());
         }
+
         let error = ValueError::new(format!(
             "the {} backend takes exactly one of {}; found {}",
             self.backend,
@@ -171,18 +184,18 @@ impl KeyFields {
     }
 
     fn required(&mut self, field: &str) -> Result<String, BadField> {
-        self.text(field)?.ok_or_else(|| self.missing(&[field]))
+        self.take_string(field)?.ok_or_else(|| self.missing(&[field]))
     }
 
-    /// Moved out and not copied: it may be the PIN.
-    fn text(&mut self, field: &str) -> Result<Option<String>, BadField> {
+    /// Takes a string field. The value is moved rather than copied, because it may be the PIN.
+    fn take_string(&mut self, field: &str) -> Result<Option<String>, BadField> {
         match self.values.remove(field) {
             None => Ok(None),
             Some(Value::String(text)) if text.is_empty() => {
-                Err(self.wrong(field, "must not be empty; set a value or omit it"))
+                Err(self.invalid_value(field, "must not be empty; set a value or omit it"))
             }
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(other) => Err(self.of_type(field, "a string", &other)),
+            Some(other) => Err(self.wrong_type(field, "a string", &other)),
         }
     }
 
@@ -190,62 +203,66 @@ impl KeyFields {
         match self.values.remove("slot") {
             None => Ok(None),
             Some(Value::Integer(found)) => u64::try_from(found).map(Some).map_err(|_| {
-                self.wrong("slot", format_args!("expected a slot number, 0 or more; found {found}"))
+                self.invalid_value(
+                    "slot",
+                    format_args!("expected a slot number, 0 or more; found {found}"),
+                )
             }),
-            Some(other) => Err(self.of_type("slot", "a number", &other)),
+            Some(other) => Err(self.wrong_type("slot", "a number", &other)),
         }
     }
 
     fn hex(&mut self, field: &str) -> Result<Option<Vec<u8>>, BadField> {
-        let Some(found) = self.text(field)? else { return Ok(None) };
+        let Some(found) = self.take_string(field)? else { return Ok(None) };
         hex::decode(&found).map(Some).map_err(|_| {
             let expected = "expected the key's CKA_ID in hexadecimal, as in \"01\" or \"a1b2\"";
-            self.wrong(field, format_args!("{expected}; found {found:?}"))
+            self.invalid_value(field, format_args!("{expected}; found {found:?}"))
         })
     }
 
-    fn variable(&mut self, field: &str) -> Result<String, BadField> {
-        // Wiped if it is refused, and not shown: then it may be the PIN.
+    fn env_var_name(&mut self, field: &str) -> Result<String, BadField> {
+        // A rejected value may be the PIN, so it is wiped and never shown.
         let mut name = Zeroizing::new(self.required(field)?);
-        let letters = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        if !letters || name.starts_with(|c: char| c.is_ascii_digit()) {
-            return Err(self.wrong(
+        let has_valid_chars = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if !has_valid_chars || name.starts_with(|c: char| c.is_ascii_digit()) {
+            return Err(self.invalid_value(
                 field,
                 "expected the name of an environment variable that holds the PIN (letters, digits \
                  and _, not starting with a digit). The value is not shown because it may be the \
                  PIN",
             ));
         }
+
         Ok(std::mem::take(&mut *name))
     }
 
-    fn wrong(&self, field: &str, problem: impl Display) -> BadField {
-        wrong(field, format!("{}: {problem}", self.spelling.of(field)))
+    fn invalid_value(&self, field: &str, problem: impl Display) -> BadField {
+        bad_field(field, format!("{}: {problem}", self.spelling.spell(field)))
     }
 
-    fn of_type(&self, field: &str, expected: &str, found: &Value) -> BadField {
-        self.wrong(field, format_args!("expected {expected}, found {}", found.type_str()))
+    fn wrong_type(&self, field: &str, expected: &str, found: &Value) -> BadField {
+        self.invalid_value(field, format_args!("expected {expected}, found {}", found.type_str()))
     }
 
     fn missing(&self, fields: &[&str]) -> BadField {
-        let fields: Vec<String> = fields.iter().map(|field| self.spelling.of(field)).collect();
+        let fields: Vec<String> = fields.iter().map(|field| self.spelling.spell(field)).collect();
         let problem = format!("the {} backend needs {}", self.backend, fields.join(" or "));
         BadField { field: None, error: ValueError::new(problem) }
     }
 }
 
 impl Spelling {
-    fn of(self, field: &str) -> String {
+    fn spell(self, field: &str) -> String {
         match self {
             Self::Keys => format!("`{field}`"),
             Self::Flags => format!("--{}", field.replace('_', "-")),
         }
     }
 
-    /// `a`, `b` and `c`, without those that cannot be written here.
+    /// Formats the fields as "`a`, `b` and `c`". Flags omit `pin`, which has no flag.
     fn list(self, fields: &[&str]) -> Option<String> {
         let fields = fields.iter().filter(|field| self == Self::Keys || **field != "pin");
-        let mut names: Vec<String> = fields.map(|field| self.of(field)).collect();
+        let mut names: Vec<String> = fields.map(|field| self.spell(field)).collect();
         let last = names.pop()?;
         Some(if names.is_empty() { last } else { format!("{} and {last}", names.join(", ")) })
     }
@@ -260,7 +277,7 @@ fn check_algorithm(backend: &str, algorithm: Algorithm) -> Result<(), BadField> 
                  signer or in a cluster (`cosigner init --cosigner …`)"
             )
         }
-        // Neither modules nor emulators that could show that it works have these keys.
+        // No PKCS#11 module or KMS emulator has these keys, so support could not be tested.
         ("pkcs11" | "awskms", Algorithm::MlDsa65 | Algorithm::Bls12381) => format!(
             "the {backend} backend does not support {algorithm} keys, only ed25519, secp256k1 and \
              secp256k1eth. Use a key file (backend = \"file\"), on a standalone signer or in a \
@@ -268,10 +285,10 @@ fn check_algorithm(backend: &str, algorithm: Algorithm) -> Result<(), BadField> 
         ),
         _ => return Ok(()),
     };
-    Err(wrong("algorithm", problem))
+    Err(bad_field("algorithm", problem))
 }
 
-fn wrong(field: &str, problem: String) -> BadField {
+fn bad_field(field: &str, problem: String) -> BadField {
     BadField { field: Some(field.to_owned()), error: ValueError::new(problem) }
 }
 

@@ -1,4 +1,4 @@
-//! `keys_secret`: where the secret of an encrypted `keys/` is.
+//! The `keys_secret` setting.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -6,18 +6,18 @@ use std::str::FromStr;
 
 use super::ValueError;
 
-/// Where the secret of an encrypted `keys/` is. It never stands in `cosigner.toml` itself.
+/// The location of the secret that decrypts `keys/`. The secret itself is never in `cosigner.toml`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeysSecret {
-    /// A credential that systemd gives to the service.
+    /// A systemd credential with this name.
     Credential(String),
     File(PathBuf),
-    /// A person types it at each start.
+    /// The operator types the secret at each start.
     Prompt,
 }
 
 impl KeysSecret {
-    /// The same, with a relative path taken from `root`.
+    /// Resolves a relative path against `root`.
     pub fn within(self, root: &Path) -> Self {
         match self {
             Self::File(path) => Self::File(root.join(path)),
@@ -32,12 +32,12 @@ impl FromStr for KeysSecret {
     fn from_str(text: &str) -> Result<Self, ValueError> {
         match text.split_once(':') {
             None if text == "prompt" => Ok(Self::Prompt),
-            // A name, not a path: it must not lead out of the credentials' directory.
+            // Reject `/`, so that the name cannot escape the credentials directory.
             Some(("credential", name)) if !name.is_empty() && !name.contains('/') => {
                 Ok(Self::Credential(name.to_owned()))
             }
             Some(("file", path)) if !path.is_empty() => Ok(Self::File(path.into())),
-            // Not shown: it could be the secret itself.
+            // Never show the value, because it could be the secret itself.
             _ => Err(ValueError::new(
                 "expected the location of the secret (\"credential:NAME\", \"file:PATH\" or \
                  \"prompt\"). The value is not shown because it may be the secret itself"
@@ -62,22 +62,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn says_where_the_secret_is_and_never_what_it_is() {
-        for (text, meant) in [
+    fn keys_secret_parses_a_location_and_never_echoes_invalid_input() {
+        for (text, expected) in [
             ("credential:cosigner.keys", "credential:cosigner.keys"),
             ("file:secret", "file:/home/secret"),
             ("file:/run/secret", "file:/run/secret"),
             ("prompt", "prompt"),
         ] {
             let secret: KeysSecret = text.parse().unwrap();
-            assert_eq!(secret.within(Path::new("/home")).to_string(), meant);
+            assert_eq!(secret.within(Path::new("/home")).to_string(), expected);
         }
+
         for text in ["hunter2", "hunter:2", "credential:", "credential:../hunter2", "file:", ""] {
-            let refused = text.parse::<KeysSecret>().unwrap_err().to_string();
-            assert!(
-                refused.contains("credential:NAME") && !refused.contains("hunter"),
-                "{refused}"
-            );
+            let error = text.parse::<KeysSecret>().unwrap_err().to_string();
+            assert!(error.contains("credential:NAME") && !error.contains("hunter"), "{error}");
         }
     }
 }

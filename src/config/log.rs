@@ -6,7 +6,7 @@ use super::ValueError;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// One level, or several per module: `info` or `info,cosigner::raft=debug`.
+/// A log filter: a global level, levels per module, or both, as in `info,cosigner::raft=debug`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLevel(String);
 
@@ -15,12 +15,12 @@ pub enum LogFormat {
     /// For people and journald.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl LogLevel {
-    /// In the form that `tracing_subscriber::EnvFilter` takes.
+    /// The filter in the syntax of `tracing_subscriber::EnvFilter`.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -35,27 +35,29 @@ impl Default for LogLevel {
 impl FromStr for LogLevel {
     type Err = ValueError;
 
-    // Checked here because EnvFilter takes a misspelt level for the name of a module.
+    // Validate here, because `EnvFilter` would treat a misspelt level as a module name.
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        let refused = || {
+        let invalid = || {
             ValueError::new(format!(
                 "{text:?} is not a log level; use error, warn, info, debug or trace, or per module as in \
                  \"info,cosigner::raft=debug\""
             ))
         };
+
         for directive in text.split(',') {
             let (module, level) = match directive.split_once('=') {
                 Some((module, level)) => (Some(module), level),
                 None => (None, directive),
             };
-            let named = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
-            if module.is_some_and(|module| module.is_empty() || !module.chars().all(named)) {
-                return Err(refused());
+            let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
+            if module.is_some_and(|module| module.is_empty() || !module.chars().all(is_name_char)) {
+                return Err(invalid());
             }
             if !LEVELS.iter().any(|known| known.eq_ignore_ascii_case(level)) {
-                return Err(refused());
+                return Err(invalid());
             }
         }
+
         Ok(Self(text.to_owned()))
     }
 }
@@ -79,14 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn takes_levels_alone_and_per_module() {
+    fn log_level_accepts_global_and_per_module_filters() {
         for text in ["info", "trace", "warn,cosigner::raft=debug", "cosigner=off"] {
             assert_eq!(text.parse::<LogLevel>().unwrap().as_str(), text);
         }
     }
 
     #[test]
-    fn refuses_a_misspelt_level_instead_of_taking_it_for_a_module() {
+    fn misspelt_log_level_is_refused_not_read_as_a_module() {
         for text in ["", "infoo", "NOTICE", "cosigner=loud", "=info", "info,", "a b=info"] {
             let refused = text.parse::<LogLevel>().unwrap_err().to_string();
             assert!(refused.starts_with(&format!("{text:?} is not a log level")), "{refused}");

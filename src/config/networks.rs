@@ -1,4 +1,4 @@
-//! Known networks: what a chain id implies for a home.
+//! Known networks, and the settings that their chain IDs imply.
 //!
 //! The table is applied when a chain is added, and the result is written to `cosigner.toml`. A
 //! running cosigner uses only that file, so a new entry here never changes what an existing home
@@ -22,7 +22,7 @@ pub use table::NETWORKS;
 #[derive(Debug)]
 pub struct Network {
     pub name: &'static str,
-    /// Its chain ids. A trailing `*` matches a revision number.
+    /// The network's chain IDs. A trailing `*` matches a revision number.
     pub chain_ids: &'static [&'static str],
     /// `None` if it has no bech32 form for consensus addresses.
     pub bech32_prefix: Option<&'static str>,
@@ -60,7 +60,7 @@ pub struct NetworkWarning {
 }
 
 impl Network {
-    /// The network that a chain id belongs to, if it is a known one.
+    /// The known network that a chain ID belongs to, if any.
     pub fn find(chain: &ChainId) -> Option<&'static Self> {
         let has_chain = |network: &&Self| {
             network.chain_ids.iter().any(|pattern| matches_pattern(pattern, chain.as_str()))
@@ -76,7 +76,7 @@ fn matches_pattern(pattern: &str, chain_id: &str) -> bool {
     })
 }
 
-/// The settings that a chain needs; none for an unknown chain id.
+/// The settings that a chain needs; none for an unknown chain ID.
 pub fn required_settings(chain: &ChainId) -> &'static [RequiredSetting] {
     Network::find(chain).map_or(&[], |network| network.required)
 }

@@ -1,4 +1,4 @@
-//! The `cosigner.toml` of a fresh home.
+//! Renders the `cosigner.toml` of a new home directory, and adds chains to an existing one.
 
 use std::net::SocketAddr;
 
@@ -17,9 +17,11 @@ const HEAD: &str = "\
 To validate it, run: cosigner config check
 ";
 
-const ALONE: &str = "# Standalone signer (no [node] section). No other signer may use this key.\n";
+const STANDALONE_COMMENT: &str =
+    "# Standalone signer (no [node] section). No other signer may use this key.\n";
 
-/// Every line that begins with `# name =` says a default: a test takes each `# ` away and looks.
+/// Every template line that starts with `# name =` must show the default value. A test uncomments
+/// each of them to check that.
 const DEFAULTS: &str = "
 # Commented-out settings show their default values. Uncomment a setting to change it.
 # To see where each value comes from, run: cosigner config show
@@ -44,7 +46,7 @@ level = \"info\"                           # error warn info debug trace, or per
 format = \"text\"                          # text | json
 ";
 
-const OTHERS: &str = "
+const OPTIONAL_TABLES: &str = "
 # [noise]
 # identity = \"identity.json\"             # this cosigner's identity for noise:// nodes; \
 created with the home directory
@@ -56,7 +58,7 @@ const NO_CHAIN: &str = "
 # When this cosigner receives a key, its [[chain]] and any [[validator]]s are added here.
 ";
 
-const WHOLE: &str = "\
+const WHOLE_KEY_COMMENT: &str = "\
 # The whole key. Relative paths start from this directory. Use one of:
 #   { backend = \"file\", path }
 #   { backend = \"pkcs11\", module, token_label or slot, key_label or key_id, pin_env or pin_file or pin }
@@ -83,23 +85,23 @@ key; or \"off\", \"warn\" or \"required\"
 const NO_RPC: &str = "# Set rpc to a node's RPC URL to detect another signer using this key. \
      See docs/chain-check.md\n";
 
-/// What a fresh home's `cosigner.toml` says.
+/// The contents of a new home directory's `cosigner.toml`.
 #[derive(Clone, Debug)]
 pub struct NewHome {
-    /// The node among the others; `None` if it signs alone.
+    /// The `[node]` table; `None` for a standalone signer.
     pub node: Option<NewNode>,
     pub ops_listen: SocketAddr,
-    /// The chain that it signs for; `None` for a member of a cluster that has no key yet.
+    /// The chain to sign for; `None` for a cosigner whose cluster has no key yet.
     pub chain: Option<NewChain>,
 }
 
-/// What a home's `cosigner.toml` says about one chain: tables that stand at its end.
+/// One chain's tables, which go at the end of `cosigner.toml`.
 #[derive(Clone, Debug)]
 pub struct NewChain {
     pub chain: ChainId,
-    /// The bech32 prefix that the operator has given; `None` for that of the chain's network.
+    /// The bech32 prefix that the operator has given; `None` for the network's default.
     pub prefix: Option<Bech32Prefix>,
-    /// Where its key is; paths are written as they stand here.
+    /// Where the key is stored. Paths are written unchanged.
     pub key: KeySource,
     pub public_key: Option<PublicKey>,
     pub validators: Vec<ValidatorAddress>,
@@ -112,19 +114,19 @@ pub struct NewNode {
     pub listen: SocketAddr,
 }
 
-/// A `[[validator]]`, after an empty line.
+/// Renders a `[[validator]]` table, preceded by a blank line.
 pub fn validator_table(chain: &ChainId, address: &impl std::fmt::Display) -> String {
     format!("\n[[validator]]\nchain_id = {}\naddress = {}\n", quoted(chain), quoted(address))
 }
 
-/// `cosigner.toml` with more tables at its end.
+/// Appends tables to the text of a `cosigner.toml`.
 pub fn with_tables(settings: &str, tables: &str) -> Zeroizing<String> {
     let end = if settings.is_empty() || settings.ends_with('\n') { "\n" } else { "\n\n" };
     joined(&[settings, end, tables])
 }
 
 /// Adds the settings that a chain's network requires to tables that do not set them. A share file
-/// lacks them if an earlier release wrote it.
+/// lacks them if an older release wrote it.
 pub fn with_required_settings(tables: &str, chain: &ChainId) -> String {
     let parsed: toml::Table = tables.parse().unwrap_or_default();
     let own = parsed.get("chain").and_then(|chains| chains.get(0));
@@ -137,7 +139,7 @@ pub fn with_required_settings(tables: &str, chain: &ChainId) -> String {
     tables.replacen(&head, &format!("{head}{lines}"), 1)
 }
 
-/// The tables of a chain with this `rpc` in place of their own.
+/// Replaces the `rpc` setting in a chain's tables.
 pub fn with_rpc(tables: &str, chain: &ChainId, urls: &RpcUrls) -> String {
     let is_replaced = |line: &&str| line.starts_with("rpc = ") || *line == NO_RPC;
     let kept: String = tables.split_inclusive('\n').filter(|line| !is_replaced(line)).collect();
@@ -151,7 +153,7 @@ pub fn rpc_line(urls: &RpcUrls) -> String {
     format!("rpc = {}\n", urls.to_toml(|url| url.expose().to_owned()))
 }
 
-/// The first lines of a `[[chain]]` as this program writes it.
+/// The first lines of a `[[chain]]`, exactly as `cosigner` writes them.
 pub(super) fn chain_head(chain: &ChainId) -> String {
     format!("\n[[chain]]\nid = {}\n", quoted(chain))
 }
@@ -163,7 +165,7 @@ fn required_line(required: &RequiredSetting) -> String {
 impl NewHome {
     pub fn render(&self) -> Zeroizing<String> {
         let node = match &self.node {
-            None => ALONE.to_owned(),
+            None => STANDALONE_COMMENT.to_owned(),
             Some(NewNode { id, listen }) => format!(
                 "[node]\n\
                  id = {id}\n\
@@ -171,6 +173,7 @@ impl NewHome {
                  address in cluster.toml\n{NODE_DEFAULTS}"
             ),
         };
+
         let ops = format!(
             "\n\
              [ops]\n\
@@ -178,16 +181,19 @@ impl NewHome {
              \"\" disables them\n",
             self.ops_listen
         );
+
         let chain = self.chain.as_ref().map(NewChain::render);
         let chain = chain.as_ref().map_or(NO_CHAIN, |chain| chain.as_str());
-        joined(&[HEAD, &node, DEFAULTS, &ops, LOG, OTHERS, chain])
+
+        joined(&[HEAD, &node, DEFAULTS, &ops, LOG, OPTIONAL_TABLES, chain])
     }
 }
 
 impl NewChain {
     /// A chain with a split key and the default settings.
     pub fn split(chain: &ChainId) -> Self {
-        let (chain, key) = (chain.clone(), KeySource::Threshold);
+        let chain = chain.clone();
+        let key = KeySource::Threshold;
         Self { chain, prefix: None, key, public_key: None, validators: Vec::new(), rpc: None }
     }
 
@@ -197,16 +203,18 @@ impl NewChain {
 
     pub fn render(&self) -> Zeroizing<String> {
         let chain = quoted(&self.chain);
-        let about_key = match self.key {
+        let key_comment = match self.key {
             KeySource::Threshold => "# This cosigner's share of the key is in keys/.\n",
-            KeySource::Whole(_) => WHOLE,
+            KeySource::Whole(_) => WHOLE_KEY_COMMENT,
         };
         let key = render(&self.key, ShowPin::InFull);
+
         let mut rest = String::from("\n");
         if let Some(pinned) = &self.public_key {
             let pinned = pinned.base64();
             rest += &format!("public_key = \"{pinned}\"   # any other key is refused\n");
         }
+
         let required = required_settings(&self.chain);
         for line in CHAIN_DEFAULTS.split_inclusive('\n') {
             let replaces_line = |required: &&RequiredSetting| {
@@ -217,6 +225,7 @@ impl NewChain {
                 None => rest += line,
             }
         }
+
         let prefix = self.bech32_prefix();
         let comment = if prefix == Bech32Prefix::default() { "# " } else { "" };
         let prefix = quoted(prefix.as_str());
@@ -224,6 +233,7 @@ impl NewChain {
             "{comment}bech32_prefix = {prefix}               # address prefix, without valcons\n"
         );
         rest += &self.rpc.as_ref().map_or(NO_RPC.to_owned(), rpc_line);
+
         for validator in &self.validators {
             rest += &validator_table(&self.chain, validator);
         }
@@ -236,7 +246,8 @@ impl NewChain {
                  tcp://, unix:// or noise://PEERID@ip:port\n"
             );
         }
-        joined(&[&chain_head(&self.chain), about_key, "key = ", &key, &rest])
+
+        joined(&[&chain_head(&self.chain), key_comment, "key = ", &key, &rest])
     }
 }
 
@@ -278,9 +289,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_as_the_same_settings() {
+    fn new_home_settings_round_trip() {
         let mut home = home(KeySource::Threshold);
         let settings = read(&home);
+
         let node = settings.node.unwrap();
         assert_eq!(Some(NewNode { id: node.id, listen: node.listen }), home.node);
         assert_eq!(settings.ops_listen, Some(home.ops_listen));
@@ -288,14 +300,15 @@ mod tests {
         assert_eq!(settings.chains[0].key, KeySource::Threshold);
         assert_eq!(settings.chains[0].public_key, None);
         assert_eq!(settings.validators[0].address, chain(&mut home).validators[0]);
+
         chain(&mut home).validators.clear();
         assert!(read(&home).validators.is_empty());
     }
 
     #[test]
-    fn an_rpc_is_written_with_its_credentials_and_can_be_replaced() {
+    fn rpc_urls_keep_their_credentials_and_can_be_replaced() {
         let urls =
-            |all: &[&str]| RpcUrls::new(all.iter().map(|it| it.parse().unwrap()).collect()).ok();
+            |all: &[&str]| RpcUrls::new(all.iter().map(|url| url.parse().unwrap()).collect()).ok();
         let mut home = home(KeySource::Threshold);
         chain(&mut home).rpc = urls(&["https://user:pass@a.example/key", "http://b:1"]);
         assert_eq!(read(&home).chains[0].rpc, chain(&mut home).rpc);
@@ -307,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_without_a_key_has_no_chain() {
+    fn new_home_without_a_key_has_no_chain() {
         let mut home = home(KeySource::Threshold);
         home.chain = None;
         let settings = read(&home);
@@ -315,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn every_backend_is_written_and_read_as_the_same_key() {
+    fn key_settings_of_every_backend_round_trip() {
         let odd = "a \"b\" \\ 'c' # {d} = é";
         let token = |token, key_id: Option<&[u8]>, pin| Pkcs11Source {
             algorithm: Algorithm::Secp256k1,
@@ -332,6 +345,7 @@ mod tests {
             profile: endpoint.map(|_| odd.to_owned()),
             endpoint: endpoint.map(str::to_owned),
         };
+
         let inline = Pin::Inline(Zeroizing::new(odd.to_owned()));
         for source in [
             Source::File(FileSource {
@@ -348,6 +362,7 @@ mod tests {
             let mut home = home(KeySource::Whole(source));
             let key = chain(&mut home).key.clone();
             assert_eq!(read(&home).chains[0].key, key);
+
             let KeySource::Whole(source) = &key else { panic!() };
             let algorithm = source.algorithm();
             let pinned = PublicKey::new(algorithm, vec![2; algorithm.public_key_bytes()]);
@@ -361,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relative_path_is_written_as_it_is_and_read_inside_the_home() {
+    fn relative_key_path_is_written_unchanged_and_resolved_in_the_home() {
         let algorithm = Algorithm::Ed25519;
         let key = |path: &str| {
             KeySource::Whole(Source::File(FileSource { algorithm, path: path.into() }))
@@ -372,26 +387,31 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_written_if_it_is_not_the_default() {
+    fn bech32_prefix_is_written_only_if_not_the_default() {
         let mut home = home(KeySource::Threshold);
         assert!(home.render().contains("\n# bech32_prefix = \"cosmos\" "));
         chain(&mut home).prefix = Some("osmo".parse().unwrap());
         assert_eq!(read(&home).chains[0].bech32_prefix.as_str(), "osmo");
     }
 
-    /// The text with the `# ` of these lines taken away.
+    /// Removes the leading `# ` from the given lines.
     fn uncommented(text: &str, lines: &[usize]) -> String {
-        let line = |(at, line): (usize, &str)| match lines.contains(&at) {
-            true => format!("{}\n", line.strip_prefix("# ").unwrap()),
-            false => format!("{line}\n"),
+        let line = |(at, line): (usize, &str)| {
+            if lines.contains(&at) {
+                format!("{}\n", line.strip_prefix("# ").unwrap())
+            } else {
+                format!("{line}\n")
+            }
         };
         text.lines().enumerate().map(line).collect()
     }
 
-    /// Lines that begin with `# name = `, each after that of its table if this one is commented, too.
+    /// Finds the commented-out settings. Returns each name with the lines to uncomment: the
+    /// setting's own, and its table header if that is commented out too.
     fn commented(text: &str) -> Vec<(String, Vec<usize>)> {
         let mut found = Vec::new();
         let mut table = None;
+
         for (at, line) in text.lines().enumerate() {
             let bare = line.strip_prefix("# ").unwrap_or(line);
             let name = bare.split_once(" = ").map_or("", |(name, _)| name);
@@ -402,18 +422,20 @@ mod tests {
                 found.push((name.to_owned(), table.into_iter().chain([at]).collect()));
             }
         }
+
         found
     }
 
     #[test]
-    fn every_commented_key_is_accepted_and_says_the_default() {
+    fn every_commented_setting_is_valid_and_shows_its_default() {
         let file = FileSource { algorithm: Algorithm::Ed25519, path: "key.json".into() };
         for key in [KeySource::Threshold, KeySource::Whole(Source::File(file))] {
             let home = home(key);
             let text = home.render();
             let before = format!("{:?}", read(&home));
+
             let names: Vec<String> = commented(&text).into_iter().map(|(name, _)| name).collect();
-            for taught in [
+            for expected in [
                 "addresses",
                 "identity",
                 "give_up_after",
@@ -424,15 +446,17 @@ mod tests {
                 "height_jump",
                 "bech32_prefix",
             ] {
-                assert!(names.iter().any(|name| name == taught), "no {taught} in {names:?}");
+                assert!(names.iter().any(|name| name == expected), "no {expected} in {names:?}");
             }
+
             for (name, lines) in commented(&text) {
                 let changed = uncommented(&text, &lines);
                 let settings = Settings::parse(&changed, Path::new("f"), Path::new("/h"));
                 let settings = settings.unwrap_or_else(|error| panic!("{name}: {error}"));
                 assert_eq!(format!("{settings:?}"), before, "{name} is not at its default");
             }
-            // And all at once.
+
+            // Uncomment all settings at once.
             let all: Vec<usize> = commented(&text).into_iter().flat_map(|(_, at)| at).collect();
             let all = Settings::parse(&uncommented(&text, &all), Path::new("f"), Path::new("/h"));
             assert_eq!(format!("{:?}", all.unwrap()), before);
@@ -440,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commented_validator_is_accepted_as_a_whole() {
+    fn commented_validator_table_is_valid_when_uncommented() {
         let mut home = home(KeySource::Threshold);
         chain(&mut home).validators.clear();
         let text = home.render();

@@ -1,5 +1,5 @@
-//! Values inside TOML that are more than strings: they are checked where they stand, so that the
-//! parser's error carries their line.
+//! Wrapper types that validate a TOML value during deserialization, so that the parser's error
+//! includes the value's line.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -13,10 +13,11 @@ use super::text::Lines;
 use super::{ConfigError, ValueError};
 use crate::types::{Algorithm, ChainId, MemberId, PublicKey, PublicKeyError, base64_bytes};
 
+/// A TOML string that is parsed with `T::from_str`.
 #[derive(Clone, Debug)]
 pub(super) struct Parsed<T>(pub(super) T);
 
-/// 32 bytes in base64: a public share.
+/// 32 bytes in base64: a public share or a cluster's setup hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bytes32(pub(super) [u8; 32]);
 
@@ -24,16 +25,17 @@ impl FromStr for Bytes32 {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // Not shown: it could be a private key that was put into the wrong place.
-        let refused =
+        // Never show the value, because it could be a misplaced private key.
+        let invalid =
             |found| ValueError::new(format!("expected 32 bytes in base64, found {found}"));
-        let bytes = base64_bytes(text).ok_or_else(|| refused("something else".to_owned()))?;
+
+        let bytes = base64_bytes(text).ok_or_else(|| invalid("something else".to_owned()))?;
         let key = bytes.as_slice().try_into();
-        key.map(Self).map_err(|_| refused(format!("{} bytes", bytes.len())))
+        key.map(Self).map_err(|_| invalid(format!("{} bytes", bytes.len())))
     }
 }
 
-/// A public key in base64, of an algorithm that stands elsewhere.
+/// A public key in base64 whose algorithm is given by another setting.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PublicKeyText(Zeroizing<Vec<u8>>);
 
@@ -41,29 +43,29 @@ impl FromStr for PublicKeyText {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // Not shown: it could be a private key that was put into the wrong place.
-        let refused =
+        // Never show the value, because it could be a misplaced private key.
+        let invalid =
             || ValueError::new("expected a public key in base64, found something else".to_owned());
-        base64_bytes(text).map(Self).ok_or_else(refused)
+        base64_bytes(text).map(Self).ok_or_else(invalid)
     }
 }
 
 impl PublicKeyText {
-    /// The key, if it is one of this algorithm.
-    pub fn of(&self, algorithm: Algorithm) -> Result<PublicKey, PublicKeyError> {
+    /// Decodes the bytes as a public key of `algorithm`.
+    pub fn decode_as(&self, algorithm: Algorithm) -> Result<PublicKey, PublicKeyError> {
         PublicKey::from_encoding(algorithm, &self.0)
     }
 }
 
-/// The `public_key` that is written there, of the algorithm that is set beside it.
+/// Decodes a `public_key` setting with the key's `algorithm`.
 pub(super) fn public_key(
     text: &Spanned<Parsed<PublicKeyText>>,
     algorithm: Algorithm,
     lines: &Lines<'_>,
 ) -> Result<PublicKey, ConfigError> {
-    text.get_ref().0.of(algorithm).map_err(|why| {
+    text.get_ref().0.decode_as(algorithm).map_err(|error| {
         lines.line(text).refuse(format_args!(
-            "public_key: {why}; it must match the key's `algorithm` (default: ed25519)"
+            "public_key: {error}; it must match the key's `algorithm` (default: ed25519)"
         ))
     })
 }
@@ -74,14 +76,15 @@ impl fmt::Debug for PublicKeyText {
     }
 }
 
+/// A chain ID, validated as operator input.
 #[derive(Clone, Debug)]
 pub(super) struct Chain(pub(super) ChainId);
 
-/// A number from the one to the other.
+/// An integer within an inclusive range.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Number<const LEAST: u64, const MOST: u64>(pub(super) u64);
 
-/// A member id: a number, or a table's key.
+/// A member ID, written as a number or as a table key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Id(pub(super) MemberId);
 
@@ -92,6 +95,7 @@ where
 {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Text<T>(PhantomData<T>);
+
         impl<T> Visitor<'_> for Text<T>
         where
             T: FromStr,
@@ -108,37 +112,40 @@ where
             }
 
             fn visit_i64<E: Error>(self, number: i64) -> Result<Parsed<T>, E> {
-                Err(unquoted::<T, E>(&number.to_string()))
+                Err(unquoted_error::<T, E>(&number.to_string()))
             }
 
             fn visit_f64<E: Error>(self, number: f64) -> Result<Parsed<T>, E> {
-                Err(unquoted::<T, E>(&number.to_string()))
+                Err(unquoted_error::<T, E>(&number.to_string()))
             }
 
             fn visit_bool<E: Error>(self, value: bool) -> Result<Parsed<T>, E> {
-                Err(unquoted::<T, E>(&value.to_string()))
+                Err(unquoted_error::<T, E>(&value.to_string()))
             }
         }
+
         deserializer.deserialize_any(Text(PhantomData))
     }
 }
 
-/// A string that stands there without quotes, or something else: `T` says what it takes.
-fn unquoted<T: FromStr<Err: fmt::Display>, E: Error>(found: &str) -> E {
+/// The error for a number or boolean where a string is expected. If `T` accepts the text, the error
+/// suggests quoting it. Otherwise it includes `T`'s own error.
+fn unquoted_error<T: FromStr<Err: fmt::Display>, E: Error>(found: &str) -> E {
     match found.parse::<T>() {
         Ok(_) => E::custom(format_args!("expected a string; write {found:?}, in quotes")),
-        Err(why) => E::custom(format_args!("expected a string in quotes: {why}")),
+        Err(error) => E::custom(format_args!("expected a string in quotes: {error}")),
     }
 }
 
 impl<'de, const LEAST: u64, const MOST: u64> Deserialize<'de> for Number<LEAST, MOST> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Within<const LEAST: u64, const MOST: u64>;
+
         impl<const LEAST: u64, const MOST: u64> Visitor<'_> for Within<LEAST, MOST> {
             type Value = Number<LEAST, MOST>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                // TOML knows no larger one, so the limit would tell nothing.
+                // This is TOML's largest integer, so the upper limit is not worth mentioning.
                 if MOST == i64::MAX.unsigned_abs() {
                     return write!(f, "a number, {LEAST} or more");
                 }
@@ -152,6 +159,7 @@ impl<'de, const LEAST: u64, const MOST: u64> Deserialize<'de> for Number<LEAST, 
                 }
             }
         }
+
         deserializer.deserialize_any(Within::<LEAST, MOST>)
     }
 }
@@ -166,6 +174,7 @@ impl<'de> Deserialize<'de> for Chain {
 impl<'de> Deserialize<'de> for Id {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Number;
+
         impl Visitor<'_> for Number {
             type Value = Id;
 
@@ -191,6 +200,7 @@ impl<'de> Deserialize<'de> for Id {
                 }
             }
         }
+
         deserializer.deserialize_any(Number)
     }
 }

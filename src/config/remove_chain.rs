@@ -1,4 +1,4 @@
-//! Takes a chain out of the text of `cosigner.toml`.
+//! Removes a chain from the text of `cosigner.toml`.
 
 use toml::{Table, Value};
 use zeroize::Zeroizing;
@@ -9,14 +9,15 @@ use crate::types::ChainId;
 /// The arrays of tables that belong to a chain, each with the key that names the chain.
 const ARRAYS: [(&str, &str); 2] = [("chain", "id"), ("validator", "chain_id")];
 
-/// Turns the chain's `[[chain]]` and `[[validator]]` tables into comments, so that they can be put
-/// back. Returns `None` if that would not remove exactly those, as with inline tables.
+/// Comments out the chain's `[[chain]]` and `[[validator]]` tables, so that they can be restored.
+/// Returns `None` if that would not remove exactly those tables, as with inline tables.
 pub fn without_chain(text: &str, chain: &ChainId) -> Option<Zeroizing<String>> {
     let mut parts = Vec::new();
     for table in tables(text) {
         let parsed: Option<Table> = joined(&table).parse().ok();
-        let is_removed =
-            parsed.is_some_and(|all| without(all.clone(), chain) != without_empty(all));
+        let is_removed = parsed.is_some_and(|all| {
+            without_chain_tables(all.clone(), chain) != without_empty_arrays(all)
+        });
         for line in table {
             let is_setting = !line.trim().is_empty() && !line.trim_start().starts_with('#');
             parts.extend([if is_removed && is_setting { "# " } else { "" }, line]);
@@ -24,7 +25,8 @@ pub fn without_chain(text: &str, chain: &ChainId) -> Option<Zeroizing<String>> {
     }
 
     let next = joined(&parts);
-    (without_empty(next.parse().ok()?) == without(text.parse().ok()?, chain)).then_some(next)
+    (without_empty_arrays(next.parse().ok()?) == without_chain_tables(text.parse().ok()?, chain))
+        .then_some(next)
 }
 
 /// The lines of each table. A sub-table such as `[chain.key]` stays with its chain.
@@ -40,16 +42,16 @@ fn tables(text: &str) -> Vec<Vec<&str>> {
     tables
 }
 
-fn without(mut settings: Table, chain: &ChainId) -> Table {
+fn without_chain_tables(mut settings: Table, chain: &ChainId) -> Table {
     for (array, key) in ARRAYS {
         if let Some(Value::Array(tables)) = settings.get_mut(array) {
             tables.retain(|table| table.get(key).and_then(Value::as_str) != Some(chain.as_str()));
         }
     }
-    without_empty(settings)
+    without_empty_arrays(settings)
 }
 
-fn without_empty(mut settings: Table) -> Table {
+fn without_empty_arrays(mut settings: Table) -> Table {
     settings.retain(|_, value| !value.as_array().is_some_and(Vec::is_empty));
     settings
 }
@@ -63,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_tables_of_the_chain_become_comments() {
+    fn chain_removal_comments_out_only_that_chains_tables() {
         let text = "[[chain]]\nid = 'a' # first\n# note\n[chain.key]\npath = 'k'\n\n[[chain]]\nid = 'ab'\n\
                     [[validator]]\nchain_id = 'a'\n[log]\nlevel = 'a'\n";
         let expected = "# [[chain]]\n# id = 'a' # first\n# note\n# [chain.key]\n# path = 'k'\n\n[[chain]]\nid = 'ab'\n\
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_from_which_more_would_be_removed_is_left_alone() {
+    fn chain_removal_skips_a_file_where_it_would_remove_other_chains() {
         assert_eq!(without_a("chain = [{ id = 'a' }, { id = 'b' }]\n"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! `cosigner.toml`: what this node does.
+//! Parses and validates `cosigner.toml`, which holds one cosigner's settings.
 
 mod chain;
 mod service;
@@ -18,49 +18,55 @@ use super::text::{Lines, from_toml};
 use super::{ConfigError, LogFormat, LogLevel, ValueError};
 use crate::types::{ChainId, Cluster, HostPort, MemberId, bind_address, name_members};
 use crate::validator::Address as ValidatorAddress;
-use chain::{Place, RawChain, chains};
+use chain::{ParseContext, RawChain, parse_chains};
 use service::RawService;
 
 pub use chain::{Bech32Prefix, ChainCheck, ChainSettings};
 pub use service::{ServiceKeySettings, ServiceSettings, TlsFiles};
 
-/// Where health and status are served when nothing is said.
-const DEFAULT_OPS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2223);
+/// The default address of the health and status endpoints.
+const DEFAULT_OPS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2223);
 
-/// Our identity towards `noise://` validators, in the home, when nothing is said.
+/// The default identity file for `noise://` nodes, relative to the home directory.
 const DEFAULT_IDENTITY: &str = "identity.json";
 
-/// Everything that `cosigner.toml`, the environment and the flags say, checked.
+/// The validated settings from `cosigner.toml`, the environment and the flags.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// This node among the cosigners; `None` if it signs alone.
+    /// The `[node]` table; `None` for a standalone signer.
     pub node: Option<NodeSettings>,
-    /// Where `/livez`, `/readyz`, `/healthz`, `/status` and `/metrics` are served; `None` if switched off.
+    /// The address that serves `/livez`, `/readyz`, `/healthz`, `/status` and `/metrics`; `None` if
+    /// disabled.
     pub ops_listen: Option<SocketAddr>,
-    /// The names by which that may be asked, besides addresses and `localhost`; `None` for any.
+    /// The host names that those endpoints accept in addition to IP addresses and `localhost`;
+    /// `None` accepts any name.
     pub ops_hosts: Option<Vec<String>>,
     pub log: LogSettings,
-    /// The chains, each once. A node alone without a service has at least one; a member may wait for its first key.
+    /// The chains, without duplicates. Empty only if the signer service is configured, or if a
+    /// cosigner in a cluster has no key yet.
     pub chains: Vec<ChainSettings>,
-    /// The validators to dial, each once. May be empty: such a node helps the others sign.
+    /// The nodes to dial, without duplicates. A cosigner without any still helps its peers sign.
     pub validators: Vec<ValidatorSettings>,
-    /// The file with our identity towards `noise://` validators.
+    /// The file with this cosigner's identity for `noise://` nodes.
     pub noise_identity: PathBuf,
-    /// Signatures over gRPC with keys of no chain; `None` if switched off.
+    /// The gRPC signer service for non-consensus keys; `None` if disabled.
     pub service: Option<ServiceSettings>,
 }
 
+/// The `[node]` table. Despite its name, it describes this cosigner, not a CometBFT node.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
     pub id: MemberId,
     pub listen: SocketAddr,
-    /// Members that moved since `cluster.toml` was written.
+    /// Overrides for the peer addresses in `cluster.toml`.
     pub addresses: BTreeMap<MemberId, HostPort>,
-    /// Where the boot record is kept (I8), in memory; `None`: where systemd or the login says.
+    /// The in-memory directory for the boot record (I8). `None` uses the runtime directory of the
+    /// systemd service or the login session.
     pub witness_dir: Option<PathBuf>,
-    /// The operator answers for this disk at every boot (I8): no other cosigner is waited for.
+    /// The operator guarantees that this disk is never rolled back (I8), so the cosigner does not
+    /// wait for its peers after a reboot.
     pub disk_is_never_restored: bool,
-    /// Where the secret of `keys/` is; `None` if it is not encrypted.
+    /// The location of the secret for `keys/`; `None` if `keys/` is not encrypted.
     pub keys_secret: Option<KeysSecret>,
 }
 
@@ -70,13 +76,14 @@ pub struct LogSettings {
     pub format: LogFormat,
 }
 
+/// A `[[validator]]` table: a CometBFT node to dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatorSettings {
     pub chain: ChainId,
     pub address: ValidatorAddress,
 }
 
-/// What flags and environment say instead of the file.
+/// Flags and environment variables that override the file.
 #[derive(Clone, Debug, Default)]
 pub struct Overrides {
     /// `--validator`: replaces the whole list unless empty.
@@ -86,7 +93,7 @@ pub struct Overrides {
     pub log_format: Option<LogFormat>,
 }
 
-/// An address to serve status on; the empty string switches it off.
+/// The address of the status endpoints. The empty string disables them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpsListen(pub Option<SocketAddr>);
 
@@ -144,6 +151,7 @@ struct RawValidator {
     address: Parsed<ValidatorAddress>,
 }
 
+/// An address to listen on.
 struct Bind(SocketAddr);
 
 impl FromStr for Bind {
@@ -158,51 +166,66 @@ impl FromStr for OpsListen {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        if text.is_empty() { Ok(Self(None)) } else { bind_address(text).map(|at| Self(Some(at))) }
+        if text.is_empty() {
+            Ok(Self(None))
+        } else {
+            bind_address(text).map(|address| Self(Some(address)))
+        }
     }
 }
 
 impl Settings {
-    /// Reads the text of a `cosigner.toml`; `file` is for the errors, `root` is what relative
-    /// paths in it are relative to.
+    /// Parses the text of a `cosigner.toml`. `file` appears in errors, and relative paths are
+    /// resolved against `root`.
     pub fn parse(text: &str, file: &Path, root: &Path) -> Result<Self, ConfigError> {
         let raw: File = toml::from_str(text).map_err(|error| from_toml(file, text, &error))?;
+
         let log = raw.log.map_or_else(LogSettings::default, |log| LogSettings {
             level: log.level.map(|level| level.0).unwrap_or_default(),
             format: log.format.map(|format| format.0).unwrap_or_default(),
         });
         let (ops, ops_hosts) = raw.ops.map_or((None, None), |ops| (ops.listen, ops.hosts));
-        let ops_listen = ops.map_or(Some(DEFAULT_OPS), |listen| listen.0.0);
+        let ops_listen = ops.map_or(Some(DEFAULT_OPS_LISTEN), |listen| listen.0.0);
+
         let node = raw.node.map(|node| NodeSettings {
             id: node.id.0,
             listen: node.listen.0.0,
-            addresses: node.addresses.into_iter().map(|(id, to)| (id.0, to.0)).collect(),
+            addresses: node.addresses.into_iter().map(|(id, address)| (id.0, address.0)).collect(),
             witness_dir: node.witness_dir.map(|dir| root.join(dir)),
             disk_is_never_restored: node.disk_is_never_restored,
             keys_secret: node.keys_secret.map(|secret| secret.0.within(root)),
         });
-        let place = Place { lines: Lines::of(file, text), root };
-        // The members of a cluster run before it has a key.
-        let may_be_none = raw.service.is_some() || node.is_some();
-        if raw.chain.is_empty() && !may_be_none {
+
+        let context = ParseContext { lines: Lines::new(file, text), root };
+        // The cosigners of a cluster can run before it has a key.
+        let may_have_no_chains = raw.service.is_some() || node.is_some();
+        if raw.chain.is_empty() && !may_have_no_chains {
             return Err(ConfigError::NoChain { file: file.to_owned() });
         }
-        let chains = chains(raw.chain, node.is_none(), &place)?;
-        let service = raw.service.map(|raw| service::service(raw, &place)).transpose()?;
-        let validators = validators(raw.validator, &chains, &place)?;
+
+        let chains = parse_chains(raw.chain, node.is_none(), &context)?;
+        let service = raw.service.map(|raw| service::parse_service(raw, &context)).transpose()?;
+        let validators = parse_validators(raw.validator, &chains, &context)?;
         let identity = raw.noise.and_then(|noise| noise.identity);
         let noise_identity = root.join(identity.unwrap_or_else(|| DEFAULT_IDENTITY.into()));
+
         Ok(Self { node, ops_listen, ops_hosts, log, chains, validators, noise_identity, service })
     }
 
-    /// Whether a validator has to know who we are.
+    /// Whether any node is dialled over `noise://`, and so must know this cosigner's identity.
     pub fn uses_noise(&self) -> bool {
-        let noise = |it: &ValidatorSettings| matches!(it.address, ValidatorAddress::Noise { .. });
-        self.validators.iter().any(noise)
+        let is_noise = |validator: &ValidatorSettings| {
+            matches!(validator.address, ValidatorAddress::Noise { .. })
+        };
+        self.validators.iter().any(is_noise)
     }
 
-    /// Lays flags and variables over what the file says.
-    pub fn lay_over(&mut self, overrides: &Overrides, root: &Path) -> Result<(), ConfigError> {
+    /// Applies flags and environment variables on top of the file's settings.
+    pub fn apply_overrides(
+        &mut self,
+        overrides: &Overrides,
+        root: &Path,
+    ) -> Result<(), ConfigError> {
         if let Some(ops) = overrides.ops_listen {
             self.ops_listen = ops.0;
         }
@@ -212,6 +235,7 @@ impl Settings {
         if let Some(format) = overrides.log_format {
             self.log.format = format;
         }
+
         if overrides.validators.is_empty() {
             return Ok(());
         }
@@ -232,6 +256,7 @@ impl Settings {
                 )));
             }
         };
+
         let mut replaced = Vec::new();
         for address in &overrides.validators {
             let address = address.clone().within(root);
@@ -245,15 +270,17 @@ impl Settings {
             replaced.push(validator);
         }
         self.validators = replaced;
+
         Ok(())
     }
 
-    /// Checks that this node, the members that moved and every chain stand in the member list.
-    /// The error names what is missing where.
+    /// Checks that `cluster.toml` lists this cosigner, every member with an address override, and a
+    /// matching key for every chain.
     pub fn check_against(&self, cluster: &Cluster, file: &Path) -> Result<(), ConfigError> {
         let Some(node) = &self.node else { return Ok(()) };
         let refused = |problem: String| ConfigError::in_file(file, problem);
         let members = cluster.members();
+
         if !members.contains_key(&node.id) {
             return Err(refused(format!(
                 "[node] id = {}, but cluster.toml lists only {}",
@@ -267,11 +294,12 @@ impl Settings {
                 name_members(members.keys())
             )));
         }
+
         self.chains.iter().try_for_each(|chain| check_key(chain, cluster).map_err(refused))
     }
 }
 
-/// Compares what is said of a chain's key here and in the member list.
+/// Checks that a chain's key settings match the key in `cluster.toml`.
 fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
     let id = &chain.id;
     let Some(listed) = cluster.keys().get(id) else {
@@ -281,6 +309,7 @@ fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
     };
     let key = &listed.public_key;
     let is_split = listed.threshold.is_some();
+
     if let KeySource::Whole(source) = &chain.key
         && !is_split
         && source.algorithm() != key.algorithm()
@@ -292,6 +321,7 @@ fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
             listed = key.algorithm()
         ));
     }
+
     if let Some(pinned) = chain.public_key.as_ref().filter(|pinned| *pinned != key) {
         return Err(format!(
             "chain {id} has public_key = \"{}\", but cluster.toml has \"{}\". One of these keys \
@@ -300,6 +330,7 @@ fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
             key.base64()
         ));
     }
+
     match &chain.key {
         KeySource::Whole(_) if is_split => Err(format!(
             "cluster.toml lists a split key for chain {id}; set key = {{ backend = \"threshold\" }}"
@@ -312,18 +343,20 @@ fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-fn validators(
+fn parse_validators(
     raw: Vec<RawValidator>,
     chains: &[ChainSettings],
-    place: &Place<'_>,
+    context: &ParseContext<'_>,
 ) -> Result<Vec<ValidatorSettings>, ConfigError> {
     let known: BTreeSet<&ChainId> = chains.iter().map(|chain| &chain.id).collect();
     let mut seen = BTreeSet::new();
     let mut validators = Vec::new();
+
     for validator in raw {
-        let line = place.lines.line(&validator.chain_id);
+        let line = context.lines.line(&validator.chain_id);
         let chain = validator.chain_id.into_inner().0;
-        let address = validator.address.0.within(place.root);
+        let address = validator.address.0.within(context.root);
+
         if !known.contains(&chain) {
             return Err(line.refuse(format_args!(
                 "this [[validator]] has chain_id {chain}, but no [[chain]] has that ID; add the \
@@ -334,8 +367,10 @@ fn validators(
             let problem = format!("duplicate [[validator]] entry for {address}; remove one");
             return Err(line.refuse(problem));
         }
+
         validators.push(ValidatorSettings { chain, address });
     }
+
     Ok(validators)
 }
 

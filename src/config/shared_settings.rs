@@ -13,19 +13,24 @@ use crate::types::ChainId;
 const SHARED: [&str; 5] =
     ["give_up_after", "privval_version", "vote_encoding", "bech32_prefix", "rpc"];
 
-/// Those that the file sets for a chain, as lines of it.
+/// The shared settings that the file sets for a chain, as TOML lines.
 pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<String, ConfigError> {
     let settings = Settings::parse(text, file, file.parent().unwrap_or(file))?;
     let all = effective_settings(&settings, text, file)?;
-    let of_chain = format!("chain.{}.", quoted(chain));
+
+    let chain_prefix = format!("chain.{}.", quoted(chain));
     let lines = all.iter().filter(|setting| setting.in_file).filter_map(|setting| {
-        let name = setting.key.strip_prefix(&of_chain)?;
+        let name = setting.key.strip_prefix(&chain_prefix)?;
         let is_shared = SHARED.contains(&name) && name != "rpc";
         is_shared.then(|| format!("{name} = {}\n", setting.value))
     });
 
     // The effective settings hide the credentials of a URL, which the new cosigner needs.
-    let rpc = settings.chains.iter().find(|it| it.id == *chain).and_then(|it| it.rpc.as_ref());
+    let rpc = settings
+        .chains
+        .iter()
+        .find(|entry| entry.id == *chain)
+        .and_then(|entry| entry.rpc.as_ref());
     Ok(lines.chain(rpc.map(rpc_line)).collect())
 }
 
@@ -40,15 +45,16 @@ pub fn with_shared_settings(
     let offered: toml::Table = lines.parse().unwrap_or_default();
     let own: toml::Table = shared_settings(text, file, chain)?.parse().unwrap_or_default();
     let missing = SHARED.iter().filter(|name| !own.contains_key(**name));
-    let known: String =
+    let additions: String =
         missing.filter_map(|name| Some(format!("{name} = {}\n", offered.get(*name)?))).collect();
 
     let head = chain_head(chain);
-    let place = text.find(&head).map(|at| text.split_at(at + head.len()));
-    let Some((before, after)) = place.filter(|_| !known.is_empty()) else { return Ok(None) };
-    let with = joined(&[before, &known, after]);
-    Settings::parse(&with, file, file.parent().unwrap_or(file))?;
-    Ok(Some(with))
+    let halves = text.find(&head).map(|at| text.split_at(at + head.len()));
+    let Some((before, after)) = halves.filter(|_| !additions.is_empty()) else { return Ok(None) };
+
+    let merged = joined(&[before, &additions, after]);
+    Settings::parse(&merged, file, file.parent().unwrap_or(file))?;
+    Ok(Some(merged))
 }
 
 #[cfg(test)]
@@ -58,18 +64,23 @@ mod tests {
     const NEW: &str = "[node]\nid = 3\nlisten = \"0.0.0.0:2222\"\n\n[[chain]]\nid = \"c\"\nkey = { backend = \"threshold\" }\n";
 
     #[test]
-    fn a_new_member_takes_over_how_a_chain_looks_and_nothing_that_decides_what_is_signed() {
-        let (file, chain) = (Path::new("/h/cosigner.toml"), ChainId::new("c").unwrap());
-        let said = "give_up_after = \"3s\"\nprivval_version = \"v2\"\nbech32_prefix = \"osmo\"\nrpc = [\"https://u:p@a.example/key\", \"http://b:1\"]\n";
-        let others = format!("{NEW}height_jump = {{ most = 9 }}\n{said}");
-        let told = shared_settings(&others, file, &chain).unwrap();
-        assert_eq!(told, said);
-        let more = format!("{told}raw_bytes = \"any\"\nheight_jump = {{ most = 9 }}\n");
-        let with = with_shared_settings(NEW, file, &chain, &more).unwrap().unwrap();
-        assert_eq!(shared_settings(&with, file, &chain).unwrap(), said);
-        assert_eq!(with.len(), NEW.len() + said.len());
-        // What somebody has set here stays.
-        for (text, lines) in [(with.as_str(), "bech32_prefix = \"juno\"\n"), (NEW, ""), (NEW, "no")]
+    fn new_cosigner_inherits_only_the_shared_chain_settings() {
+        let file = Path::new("/h/cosigner.toml");
+        let chain = ChainId::new("c").unwrap();
+        let shared = "give_up_after = \"3s\"\nprivval_version = \"v2\"\nbech32_prefix = \"osmo\"\nrpc = [\"https://u:p@a.example/key\", \"http://b:1\"]\n";
+        let others = format!("{NEW}height_jump = {{ most = 9 }}\n{shared}");
+
+        let offered = shared_settings(&others, file, &chain).unwrap();
+        assert_eq!(offered, shared);
+
+        let more = format!("{offered}raw_bytes = \"any\"\nheight_jump = {{ most = 9 }}\n");
+        let merged = with_shared_settings(NEW, file, &chain, &more).unwrap().unwrap();
+        assert_eq!(shared_settings(&merged, file, &chain).unwrap(), shared);
+        assert_eq!(merged.len(), NEW.len() + shared.len());
+
+        // The cosigner's own settings are not overwritten.
+        for (text, lines) in
+            [(merged.as_str(), "bech32_prefix = \"juno\"\n"), (NEW, ""), (NEW, "no")]
         {
             assert_eq!(with_shared_settings(text, file, &chain, lines).unwrap(), None);
         }
@@ -78,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_setting_from_the_network_table_does_not_block_the_inherited_ones() {
-        let (file, chain) = (Path::new("/h/cosigner.toml"), ChainId::new("c").unwrap());
+        let file = Path::new("/h/cosigner.toml");
+        let chain = ChainId::new("c").unwrap();
         let own = format!("{NEW}bech32_prefix = \"osmo\"\n");
         let offered = "vote_encoding = \"no_timestamp\"\nbech32_prefix = \"juno\"\n";
         let merged = with_shared_settings(&own, file, &chain, offered).unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! Lines, and the key or value that was probably meant.
+//! Helpers for TOML text: line numbers, quoting, and error messages that suggest a fix.
 
 use std::path::Path;
 
@@ -8,33 +8,36 @@ use zeroize::Zeroizing;
 use super::error::{ConfigError, Line};
 use crate::types::is_lookalike;
 
-/// Where the lines of a file end. Made once for a file, so that thousands of tables take no longer each.
+/// The offsets of a file's line ends. They are computed once, so that finding a line stays fast in
+/// a file with thousands of tables.
 pub(super) struct Lines<'f> {
     file: &'f Path,
     ends: Vec<usize>,
 }
 
 impl<'f> Lines<'f> {
-    pub(super) fn of(file: &'f Path, text: &str) -> Self {
+    pub(super) fn new(file: &'f Path, text: &str) -> Self {
         Self { file, ends: text.match_indices('\n').map(|(at, _)| at).collect() }
     }
 
-    /// The line, from 1, of a byte offset.
-    pub(super) fn at(&self, offset: usize) -> usize {
+    /// The 1-based line number of a byte offset.
+    pub(super) fn number_at(&self, offset: usize) -> usize {
         self.ends.partition_point(|end| *end < offset) + 1
     }
 
-    /// Where a value or a key begins.
-    pub(super) fn line<T>(&self, it: &Spanned<T>) -> Line<'f> {
-        Line { file: self.file, number: self.at(it.span().start) }
+    /// The line on which a key or value starts.
+    pub(super) fn line<T>(&self, spanned: &Spanned<T>) -> Line<'f> {
+        Line { file: self.file, number: self.number_at(spanned.span().start) }
     }
 }
 
+/// Formats the text as a TOML string.
 pub(super) fn quoted(text: impl ToString) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 
-/// A text that may have a PIN in it, put together with room for all of it: what grows leaves copies behind.
+/// Concatenates parts that may contain a PIN. The result is preallocated, because reallocation
+/// would leave unwiped copies of the PIN.
 pub(super) fn joined(parts: &[&str]) -> Zeroizing<String> {
     let length = parts.iter().map(|part| part.len()).sum();
     let mut text = Zeroizing::new(String::with_capacity(length));
@@ -42,43 +45,49 @@ pub(super) fn joined(parts: &[&str]) -> Zeroizing<String> {
     text
 }
 
-/// Whether a TOML key may be shown. A secret in base64 or hex, in a file that was given by mistake, parses as one, too.
+/// Whether a TOML key is safe to show. If a file with a base64 or hex secret is passed by mistake,
+/// the secret also parses as a key.
 fn could_be_a_setting(key: &str) -> bool {
-    let is_of_a_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-    (1..=LONGEST_KEY).contains(&key.len()) && key.chars().all(is_of_a_name)
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+    (1..=MAX_SHOWN_KEY_BYTES).contains(&key.len()) && key.chars().all(is_name_char)
 }
 
-/// A secret of 32 bytes has 43 characters in base64.
-const LONGEST_KEY: usize = 40;
+/// The longest key that an error shows. A 32-byte secret is longer: 43 characters in base64.
+const MAX_SHOWN_KEY_BYTES: usize = 40;
 
 /// Adds the nearest known key to serde's "unknown field `a`, expected one of `b`, `c`".
 pub(super) fn with_suggestion(message: &str) -> String {
     if !message.starts_with("unknown field") {
         return message.to_owned();
     }
+
     let mut names = message.split('`').skip(1).step_by(2);
     let Some(unknown) = names.next() else { return message.to_owned() };
-    if unknown.len() > LONGEST_KEY {
+    if unknown.len() > MAX_SHOWN_KEY_BYTES {
         return message.replacen(unknown, "…", 1);
     }
+
     match nearest(unknown, names) {
         Some(name) => format!("{message}; did you mean `{name}`?"),
         None => message.to_owned(),
     }
 }
 
-/// What is wrong with a value of another type, or of no form that TOML has, in words for people who know none of
-/// them. `None` if the parser's own words will do. The value is not shown: it may be a PIN or a key.
-pub(super) fn mistyped(message: &str, rest: &str) -> Option<String> {
-    if let Some(odd) = rest.chars().next().filter(|c| is_lookalike(*c)) {
-        let code = u32::from(odd);
+/// Explains a wrong type or invalid TOML syntax without the parser's jargon. `rest` is the text
+/// from the error's position onwards. Returns `None` if the parser's message is good enough. The
+/// value is never shown, because it may be a PIN or a key.
+pub(super) fn explain_bad_value(message: &str, rest: &str) -> Option<String> {
+    if let Some(lookalike) = rest.chars().next().filter(|c| is_lookalike(*c)) {
+        let code = u32::from(lookalike);
         return Some(format!(
             "this line contains the character U+{code:04X}, which looks like a space, quote or \
              dash but is not valid TOML here; retype the line"
         ));
     }
+
     let wrong_type = message.strip_prefix("invalid type: ");
-    if let Some((found, expected)) = wrong_type.and_then(|it| it.rsplit_once(", expected ")) {
+    if let Some((found, expected)) = wrong_type.and_then(|detail| detail.rsplit_once(", expected "))
+    {
         let kind = found.split(['"', '`']).next().unwrap_or_default().trim_end();
         let hint = match expected {
             "a map" => "; write the table in braces, as in { name = \"value\" }",
@@ -87,6 +96,7 @@ pub(super) fn mistyped(message: &str, rest: &str) -> Option<String> {
         };
         return Some(format!("expected {expected}, found {kind}{hint}"));
     }
+
     let unquoted =
         ["string values must be quoted", "invalid float", "invalid boolean", "invalid date"];
     unquoted
@@ -95,7 +105,7 @@ pub(super) fn mistyped(message: &str, rest: &str) -> Option<String> {
         .then(|| "invalid value; put text in quotes, as in level = \"info\"".to_owned())
 }
 
-/// The key whose value begins at this offset: what stands before its equals sign.
+/// The key of the value that starts at `offset`, if that key is safe to show.
 pub(super) fn key_before(text: &str, offset: usize) -> Option<&str> {
     let before = text.get(..offset)?.lines().next_back()?;
     let key = before.trim_end().strip_suffix('=')?.trim_end();
@@ -103,24 +113,24 @@ pub(super) fn key_before(text: &str, offset: usize) -> Option<&str> {
     could_be_a_setting(key).then_some(key)
 }
 
-/// The known key that an unknown one was probably meant to be: at most two letters away.
+/// The known key that is closest to an unknown one, within an edit distance of two.
 pub fn nearest<'n>(unknown: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let nearest = known.map(|name| (strsim::levenshtein(unknown, name), name)).min();
     nearest.filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)
 }
 
-/// Makes a parser's error one that names file and line.
+/// Converts a parser error to one that names the file and line.
 pub(super) fn from_toml(file: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
-    let line = error.span().map_or(1, |span| Lines::of(file, text).at(span.start));
-    let message = explained(text, error);
+    let line = error.span().map_or(1, |span| Lines::new(file, text).number_at(span.start));
+    let message = explain_error(text, error);
     ConfigError::Text { file: file.to_owned(), line, message }
 }
 
-/// What the parser says, with the key that the value is of, and with what was probably meant.
-fn explained(text: &str, error: &toml::de::Error) -> String {
+/// The parser's message, with the name of the affected key and a suggested fix.
+fn explain_error(text: &str, error: &toml::de::Error) -> String {
     let rest = error.span().and_then(|span| text.get(span.start..)).unwrap_or_default();
-    let message =
-        mistyped(error.message(), rest).unwrap_or_else(|| with_suggestion(error.message()));
+    let message = explain_bad_value(error.message(), rest)
+        .unwrap_or_else(|| with_suggestion(error.message()));
     match error.span().and_then(|span| key_before(text, span.start)) {
         Some(key) => format!("`{key}`: {message}"),
         None => message,
@@ -132,8 +142,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_without_quotes_is_told_how_to_be_written_and_not_shown() {
-        for (text, says) in [
+    fn unquoted_value_error_gives_a_hint_without_showing_the_value() {
+        for (text, expected) in [
             ("listen = 127.0.0.1:2222", "in quotes"),
             ("pin = 98765x", "in quotes"),
             ("path = /run/key", "in quotes"),
@@ -144,15 +154,16 @@ mod tests {
         ] {
             let error = toml::from_str::<toml::Table>(text).unwrap_err();
             let rest = text.get(error.span().unwrap().start..).unwrap();
-            let said = mistyped(error.message(), rest).unwrap();
-            assert!(said.contains(says) && !said.contains("98765"), "{text}: {said}");
+            let message = explain_bad_value(error.message(), rest).unwrap();
+            assert!(message.contains(expected) && !message.contains("98765"), "{text}: {message}");
         }
+
         let error = toml::from_str::<toml::Table>("a = 1\na = 2").unwrap_err();
-        assert_eq!(mistyped(error.message(), "a = 2"), None);
+        assert_eq!(explain_bad_value(error.message(), "a = 2"), None);
     }
 
     #[test]
-    fn suggests_the_nearest_key_and_nothing_far_away() {
+    fn unknown_field_gets_a_suggestion_only_if_a_name_is_close() {
         let near = with_suggestion("unknown field `listn`, expected one of `id`, `listen`");
         assert!(near.ends_with("did you mean `listen`?"), "{near}");
         let far = "unknown field `witness_dir`, expected one of `id`, `listen`";
@@ -177,16 +188,18 @@ mod tests {
         #[derive(Debug, serde::Deserialize)]
         #[serde(deny_unknown_fields)]
         struct Settings {}
-        let (whole, cut) = ("Zm9v".repeat(10) + "Zm9=", "Zm9v".repeat(8) + "Zm+vZm9vZm9=");
+
+        let whole = "Zm9v".repeat(10) + "Zm9=";
+        let cut = "Zm9v".repeat(8) + "Zm+vZm9vZm9=";
         for text in [format!("{whole}\n"), format!("{whole}="), cut, format!("[\"{whole}\"]")] {
-            let said = explained(&text, &toml::from_str::<Settings>(&text).unwrap_err());
-            assert!(!said.contains("Zm9"), "{text}: {said}");
+            let message = explain_error(&text, &toml::from_str::<Settings>(&text).unwrap_err());
+            assert!(!message.contains("Zm9"), "{text}: {message}");
         }
     }
 
     #[test]
     fn finds_the_line_of_an_offset() {
-        let lines = Lines::of(Path::new("f"), "a\nb\nc");
-        assert_eq!([0, 1, 2, 3, 4, 9].map(|offset| lines.at(offset)), [1, 1, 2, 2, 3, 3]);
+        let lines = Lines::new(Path::new("f"), "a\nb\nc");
+        assert_eq!([0, 1, 2, 3, 4, 9].map(|offset| lines.number_at(offset)), [1, 1, 2, 2, 3, 3]);
     }
 }

@@ -1,4 +1,4 @@
-//! What a run has seen, as a table and as JSON.
+//! The results of a run, as a table and as JSON.
 
 use std::fmt;
 
@@ -7,11 +7,11 @@ use serde::Serialize;
 use super::rules::Rule;
 use crate::types::{ChainId, printable};
 
-/// A signer's own words are cut here, in bytes.
-const LONGEST_SEEN: usize = 600;
+/// The limit for an observation, which may quote the signer's own text.
+const MAX_OBSERVATION_BYTES: usize = 600;
 
-/// What is seen of the rules after one that has ended the run.
-pub(super) const AFTER_THE_END: &str = "the run ended before this check";
+/// The observation for rules that were skipped because the run ended early.
+pub(super) const RUN_ENDED_EARLY: &str = "the run ended before this check";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -22,9 +22,10 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Serialize)]
-pub struct Line {
+pub struct RuleResult {
     pub rule: &'static str,
     pub verdict: Verdict,
+    /// What the check observed.
     pub seen: String,
     pub why: &'static str,
     pub source: &'static str,
@@ -33,12 +34,12 @@ pub struct Line {
 #[derive(Debug, Serialize)]
 pub struct Report {
     pub chain_id: String,
-    /// Its address, in hexadecimal.
+    /// The key's address, in hexadecimal.
     pub key: String,
-    /// The run has ended early, because the signer may be one of a real chain.
+    /// The run ended early, because the signer may belong to a real chain.
     #[serde(rename = "refused")]
     pub was_refused: bool,
-    pub rules: Vec<Line>,
+    pub rules: Vec<RuleResult>,
 }
 
 impl Report {
@@ -52,12 +53,12 @@ impl Report {
     }
 
     pub(super) fn add(&mut self, rule: &Rule, verdict: Verdict, seen: String) {
-        let seen = printable(&seen, LONGEST_SEEN);
-        self.rules.push(Line {
+        let seen = printable(&seen, MAX_OBSERVATION_BYTES);
+        self.rules.push(RuleResult {
             rule: rule.name,
             verdict,
             seen,
-            why: rule.why,
+            why: rule.rationale,
             source: rule.source,
         });
     }
@@ -79,13 +80,14 @@ impl fmt::Display for Verdict {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Line { rule, verdict, seen, why, source } in
-            self.rules.iter().filter(|line| line.seen != AFTER_THE_END)
+        for RuleResult { rule, verdict, seen, why, source } in
+            self.rules.iter().filter(|line| line.seen != RUN_ENDED_EARLY)
         {
             writeln!(f, "{rule:<22}{verdict:<11}{seen}\n{:<33}why: {why} ({source})", "")?;
         }
-        let [passed, failed, not_asked] =
-            [Verdict::Passed, Verdict::Failed, Verdict::NotAsked].map(|it| self.count(it));
+
+        let [passed, failed, not_asked] = [Verdict::Passed, Verdict::Failed, Verdict::NotAsked]
+            .map(|verdict| self.count(verdict));
         writeln!(f, "\n{passed} passed, {failed} failed, {not_asked} not asked")
     }
 }

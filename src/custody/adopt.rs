@@ -1,8 +1,11 @@
-//! A key that comes from outside enters members that run: each operator brings his member's part, and the last one completes it.
+//! The data and checks for importing a key into running cosigners. Each operator imports their own
+//! cosigner's shard, and the last import completes the key.
 //!
-//! A shard is what a dealer has made for one member: `split-key`, or Horcrux. Copies of it may lie in backups, and another
-//! program could sign with them. So a shard is never stored: once all members have theirs, they deal them as in a renewal, and
-//! the shares that come out do not fit the shards. Of a whole key there is nothing to deal: all name the same one.
+//! A *shard* is a share that an external dealer (`split-key` or Horcrux) created for one cosigner.
+//! Copies may remain in backups, and another program could sign with them, so a shard is never
+//! stored. Once all cosigners have their shards, they deal them as in a reshare, and the resulting
+//! shares cannot be combined with the shards. A whole key is not dealt: all cosigners only have to
+//! name the same key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,126 +21,133 @@ use crate::types::{
 };
 use crate::watermark::{Mark, Record};
 
-/// A shard as its operator brings it.
+/// A shard as the operator imports it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shard {
     chain: ChainId,
-    /// The member with this number has to take it.
+    /// The only cosigner that may import this shard.
     member: MemberId,
     /// `None` if the key is whole.
     share: Option<Secret>,
     public: PublicShard,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    own: Option<Brought>,
+    own: Option<ImportExtras>,
 }
 
-/// What comes with a shard for its own member alone.
+/// Data that comes with a shard and is meant only for the importing cosigner.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Brought {
-    /// The chain and its validators, for the end of `cosigner.toml`.
+pub struct ImportExtras {
+    /// The tables of the chain and its nodes, to be appended to `cosigner.toml`.
     pub tables: String,
-    /// The last signature, with what was signed there.
+    /// The last signature, including its content.
     pub last: Option<LastSigned>,
 }
 
-/// What everybody may know of a shard. Members of 0.2.0 and before refuse one with the last two fields.
+/// The public data of a shard. Releases up to 0.2.0 refuse it if `past` or `whole` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublicShard {
     pub(super) public_key: Bytes,
     pub(super) verifying_share: Bytes,
-    /// How many sign together, as the operator says.
+    /// The threshold that the operator specified.
     threshold: u16,
-    /// The last signature that its cosigner knows of.
+    /// The last signature that is known for this shard.
     last_signed: Option<Hrs>,
-    /// What its operator says instead.
+    /// What the operator specified instead of a last signature.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    past: Option<Past>,
+    past: Option<SigningHistory>,
     /// The algorithm of a key that stays whole.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     whole: Option<String>,
 }
 
-/// What was signed with a key before it came here. Where members differ, the greatest counts.
+/// What a key signed before it was imported. If cosigners disagree, the greatest value applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Past {
+pub enum SigningHistory {
     Nothing,
     UpTo(Hrs),
-    /// Its old signer still signs.
+    /// The old signer is still signing, so the key is staged and gets its state later.
     ToldLater,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Adoption {
-    /// These members have no shard yet, or do not answer.
-    Waits(Vec<(MemberId, String)>),
-    /// All members have the key, or new shares of it.
+    /// These cosigners have no shard yet or did not answer, for the given reasons.
+    Waiting(Vec<(MemberId, String)>),
+    /// All cosigners have the whole key, or new shares of the key.
     Done(ClusterKey),
 }
 
-/// A shard while it waits for those of the other members.
-pub(super) struct KeptShard {
+/// A shard that is waiting in memory for those of the other cosigners.
+pub(super) struct PendingShard {
     pub(super) share: Option<KeyShare>,
     pub(super) public: PublicShard,
 }
 
-impl Past {
-    pub fn of(record: &Record) -> Self {
-        if record.awaits_begin() {
+impl SigningHistory {
+    pub fn from_record(record: &Record) -> Self {
+        if record.is_staged() {
             Self::ToldLater
         } else {
             record.hrs().map_or(Self::Nothing, Self::UpTo)
         }
     }
 
-    /// Whether a record permits nothing of it.
+    /// Whether `record` prevents signing anything that this history may contain.
     pub fn is_covered_by(self, record: &Record) -> bool {
-        !record.state().is_active() || Self::of(record) >= self
+        !record.state().is_active() || Self::from_record(record) >= self
     }
 
-    /// The record that the key begins with. `known` may have what was signed last.
+    /// The key's initial watermark record. `known` may supply the content of the last signature.
     pub fn record(self, known: Option<Mark>, now: UnixMillis) -> Record {
         match self {
             Self::Nothing => Record::never_signed(now),
-            Self::UpTo(hrs) => Record::moved_in(
-                known.filter(|it| it.hrs() == hrs).unwrap_or(Mark::bytes_unknown(hrs)),
+            Self::UpTo(hrs) => Record::imported(
+                known.filter(|mark| mark.hrs() == hrs).unwrap_or(Mark::bytes_unknown(hrs)),
                 now,
             ),
-            Self::ToldLater => Record::before_begin(now),
+            Self::ToldLater => Record::staged(now),
         }
     }
 }
 
-impl fmt::Debug for Brought {
+impl fmt::Debug for ImportExtras {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Brought").finish_non_exhaustive()
+        f.debug_struct("ImportExtras").finish_non_exhaustive()
     }
 }
 
 impl Shard {
-    /// The shard of `member`. `past` is `None` if state files know of no signature: they may have been reset.
+    /// Creates the shard of `member`. `past` is `None` if the state files show no signature, which
+    /// proves nothing because they may have been reset.
     pub fn new(
         chain: &ChainId,
         member: MemberId,
         threshold: u16,
         public_key: &PublicKey,
         share: &KeyShare,
-        past: Option<Past>,
+        past: Option<SigningHistory>,
     ) -> Self {
         let verifying_share = Bytes(share.public().clone());
         let public =
-            PublicShard { verifying_share, threshold, ..PublicShard::of(public_key, past) };
-        let (chain, share) = (chain.clone(), Some(Secret::new(&share.to_bytes())));
+            PublicShard { verifying_share, threshold, ..PublicShard::new(public_key, past) };
+        let chain = chain.clone();
+        let share = Some(Secret::new(&share.to_bytes()));
         Self { chain, member, share, public, own: None }
     }
 
-    /// A key that `member` can use as it is.
-    pub fn whole(chain: &ChainId, member: MemberId, public_key: &PublicKey, past: Past) -> Self {
+    /// Creates the import of a whole key, which `member` uses without dealing.
+    pub fn whole(
+        chain: &ChainId,
+        member: MemberId,
+        public_key: &PublicKey,
+        past: SigningHistory,
+    ) -> Self {
         let whole = Some(public_key.algorithm().name().to_owned());
-        let public = PublicShard { whole, ..PublicShard::of(public_key, Some(past)) };
+        let public = PublicShard { whole, ..PublicShard::new(public_key, Some(past)) };
         Self { chain: chain.clone(), member, share: None, public, own: None }
     }
 
@@ -150,41 +160,44 @@ impl Shard {
     }
 
     #[must_use]
-    pub fn with(self, own: Brought) -> Self {
+    pub fn with_extras(self, own: ImportExtras) -> Self {
         Self { own: Some(own), ..self }
     }
 
     pub(super) fn open(
         self,
         me: MemberId,
-    ) -> Result<(ChainId, KeptShard, Option<Brought>), CustodyError> {
+    ) -> Result<(ChainId, PendingShard, Option<ImportExtras>), CustodyError> {
         let of = self.member;
         if of != me {
-            return Err(CustodyError::ShardOf { of, me });
+            return Err(CustodyError::WrongMemberForShard { of, me });
         }
+
         let algorithm = PublicKey::splittable(&self.public.public_key.0)
             .map_or(Algorithm::Ed25519, |key| key.algorithm());
         let share =
             self.share.map(|share| KeyShare::from_bytes(algorithm, share.expose())).transpose()?;
+
         let public = share.as_ref().map(|share| share.public().clone());
         let public =
             PublicShard { verifying_share: Bytes(public.unwrap_or_default()), ..self.public };
-        Ok((self.chain, KeptShard { share, public }, self.own))
+        Ok((self.chain, PendingShard { share, public }, self.own))
     }
 }
 
 impl PublicShard {
-    pub(super) fn past(&self) -> Option<Past> {
-        self.past.max(self.last_signed.map(Past::UpTo))
+    pub(super) fn past(&self) -> Option<SigningHistory> {
+        self.past.max(self.last_signed.map(SigningHistory::UpTo))
     }
 
-    fn of(public_key: &PublicKey, past: Option<Past>) -> Self {
+    fn new(public_key: &PublicKey, past: Option<SigningHistory>) -> Self {
         let (last_signed, past) = match past {
-            Some(Past::UpTo(hrs)) => (Some(hrs), None),
+            Some(SigningHistory::UpTo(hrs)) => (Some(hrs), None),
             other => (None, other),
         };
-        let (public_key, verifying_share) =
-            (Bytes(public_key.as_bytes().to_vec()), Bytes(Vec::new()));
+
+        let public_key = Bytes(public_key.as_bytes().to_vec());
+        let verifying_share = Bytes(Vec::new());
         Self { public_key, verifying_share, threshold: 0, last_signed, past, whole: None }
     }
 
@@ -195,13 +208,15 @@ impl PublicShard {
     }
 }
 
-/// The most that any member knows to be signed.
-fn past_of(shards: &BTreeMap<MemberId, PublicShard>) -> Result<Past, CustodyError> {
+/// The latest signing history that any cosigner knows of.
+fn latest_history(
+    shards: &BTreeMap<MemberId, PublicShard>,
+) -> Result<SigningHistory, CustodyError> {
     shards.values().filter_map(PublicShard::past).max().ok_or(CustodyError::NeverSigned)
 }
 
-/// The key that all name.
-fn the_same(keys: &[(MemberId, PublicKey)]) -> Result<PublicKey, CustodyError> {
+/// The key that all cosigners name. Fails if they differ.
+fn common_key(keys: &[(MemberId, PublicKey)]) -> Result<PublicKey, CustodyError> {
     match keys.first() {
         Some((_, first)) if keys.iter().all(|(_, key)| key == first) => Ok(first.clone()),
         _ => Err(CustodyError::DifferentKeys(
@@ -210,59 +225,67 @@ fn the_same(keys: &[(MemberId, PublicKey)]) -> Result<PublicKey, CustodyError> {
     }
 }
 
-/// The whole key that these members name, as a member list would have it, and what it has signed.
-pub(super) fn whole_elsewhere(
+/// Checks that all cosigners name the same whole key. Returns its entry for the member list, and
+/// its signing history.
+pub(super) fn check_whole_key(
     chain: &ChainId,
     shards: &BTreeMap<MemberId, PublicShard>,
-) -> Result<(ClusterKey, Past), CustodyError> {
+) -> Result<(ClusterKey, SigningHistory), CustodyError> {
     let key = |(&member, shard): (&MemberId, &PublicShard)| {
-        Ok((member, shard.whole_key().ok_or(CustodyError::UnfitShard(Some(member)))?))
+        Ok((member, shard.whole_key().ok_or(CustodyError::MismatchedShard(Some(member)))?))
     };
-    let public_key = the_same(&shards.iter().map(key).collect::<Result<Vec<_>, CustodyError>>()?)?;
-    let (chain, verifying_shares) = (chain.clone(), BTreeMap::new());
+    let public_key =
+        common_key(&shards.iter().map(key).collect::<Result<Vec<_>, CustodyError>>()?)?;
+
+    let chain = chain.clone();
+    let verifying_shares = BTreeMap::new();
     Ok((
         ClusterKey { chain, public_key, threshold: None, generation: 1, verifying_shares },
-        past_of(shards)?,
+        latest_history(shards)?,
     ))
 }
 
-/// The key whose shards these are, as a member list would have it, and what it has signed. Shards of different
-/// keys or chains, swapped ones, and a threshold that is not theirs are refused.
-pub(super) fn split_elsewhere(
+/// Checks that the shards form one key. Returns its entry for the member list, and its signing
+/// history. Refuses shards of different keys or chains, swapped shards and a wrong threshold.
+pub(super) fn check_shards(
     chain: &ChainId,
     members: &BTreeSet<MemberId>,
     shards: &BTreeMap<MemberId, PublicShard>,
-) -> Result<(ClusterKey, Past), CustodyError> {
+) -> Result<(ClusterKey, SigningHistory), CustodyError> {
     let mut shares = BTreeMap::new();
-    let (mut keys, mut thresholds) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut thresholds = Vec::new();
     for (&member, shard) in shards {
         let key = PublicKey::splittable(&shard.public_key.0).filter(|_| shard.whole.is_none());
-        keys.push((member, key.ok_or(CustodyError::UnfitShard(Some(member)))?));
+        keys.push((member, key.ok_or(CustodyError::MismatchedShard(Some(member)))?));
         shares.insert(member, shard.verifying_share.0.clone());
         thresholds.push((member, shard.threshold));
     }
+
     if !shares.keys().eq(members) {
         let missing = members.iter().filter(|member| !shares.contains_key(member));
-        return Err(CustodyError::NotAtAll(missing.copied().collect()));
+        return Err(CustodyError::Unconfirmed(missing.copied().collect()));
     }
-    let public_key = the_same(&keys)?;
+    let public_key = common_key(&keys)?;
 
     let t = threshold_of(&public_key, &shares).ok_or_else(|| {
-        // If the others fit together without one member, it is that one's.
-        let fits_without = |member: &&MemberId| {
+        // If the shards are consistent without exactly one member, that member's shard is wrong.
+        let is_consistent_without = |member: &&MemberId| {
             let mut others = shares.clone();
             others.remove(member);
             threshold_of(&public_key, &others).is_some()
         };
-        let mut culprits = shares.keys().filter(fits_without);
+        let mut culprits = shares.keys().filter(is_consistent_without);
         let only = culprits.next().filter(|_| culprits.next().is_none());
-        CustodyError::UnfitShard(only.copied())
+        CustodyError::MismatchedShard(only.copied())
     })?;
-    let misled = thresholds.iter().filter(|(_, told)| *told != t);
-    let misled: Vec<MemberId> = misled.map(|(member, _)| *member).collect();
-    if !misled.is_empty() {
-        return Err(CustodyError::OtherThreshold { t, members: misled });
+
+    let mismatched = thresholds.iter().filter(|(_, specified)| *specified != t);
+    let mismatched: Vec<MemberId> = mismatched.map(|(member, _)| *member).collect();
+    if !mismatched.is_empty() {
+        return Err(CustodyError::WrongThreshold { t, members: mismatched });
     }
+
     let threshold = Threshold::new(t, u16::try_from(members.len()).unwrap_or(u16::MAX))?;
     let key = ClusterKey {
         chain: chain.clone(),
@@ -271,7 +294,7 @@ pub(super) fn split_elsewhere(
         generation: 0,
         verifying_shares: shares,
     };
-    Ok((key, past_of(shards)?))
+    Ok((key, latest_history(shards)?))
 }
 
 #[cfg(test)]
@@ -280,10 +303,15 @@ mod tests {
     use crate::types::Height;
 
     #[test]
-    fn a_watermark_of_an_earlier_run_covers_no_later_state_and_does_not_wait() {
+    fn existing_watermark_covers_no_later_or_pending_history_unless_staged() {
         let floor = |height| Record::floor(Height::new(height).unwrap(), UnixMillis(1));
-        let pasts = [Past::Nothing, Past::of(&floor(9)), Past::of(&floor(10)), Past::ToldLater];
-        assert_eq!(pasts.map(|it| it.is_covered_by(&floor(9))), [true, true, false, false]);
-        assert!(pasts.iter().all(|it| it.is_covered_by(&Record::before_begin(UnixMillis(1)))));
+        let pasts = [
+            SigningHistory::Nothing,
+            SigningHistory::from_record(&floor(9)),
+            SigningHistory::from_record(&floor(10)),
+            SigningHistory::ToldLater,
+        ];
+        assert_eq!(pasts.map(|past| past.is_covered_by(&floor(9))), [true, true, false, false]);
+        assert!(pasts.iter().all(|past| past.is_covered_by(&Record::staged(UnixMillis(1)))));
     }
 }

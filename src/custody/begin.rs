@@ -1,7 +1,13 @@
-//! When a key that waits for its old signer begins. Pure: `node::begin_keeper` asks the others and tells the engine.
+//! Decides when a staged key is activated. This module does no I/O: `node::begin_keeper` queries
+//! the peers and notifies the engine.
 //!
-//! A member begins with the state that its own operator has approved, as soon as enough members to sign have the same word from theirs.
-//! The others follow those that sign. So does a member whose chain was left out, and is back.
+//! A cosigner activates the key with the old signer's state that its own operator has approved. It
+//! does so once a threshold of cosigners have approved the same state or are already signing. The
+//! remaining cosigners follow the peers that are signing. So does a cosigner whose chain was left
+//! out of its configuration and has been added again.
+//!
+//! The approved state is only the operators' claim. The checks here reject a state that is known to
+//! be stale, but cannot prove that the old signer has stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,20 +15,23 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
-use crate::watermark::{Elsewhere, Mark, Record, Stored, Told, highest, is_floor, merge};
+use crate::watermark::{
+    InactiveReason, Mark, PeerReport, Record, Stored, highest, is_floor, merge,
+};
 
-/// A state without sign bytes that is so many heights above the watermark, at most, counts as one of this chain.
-const NEAR: i64 = 1000;
+/// How far above the watermark a state without sign bytes may be, and still be assumed to belong to
+/// this chain.
+const MAX_HEIGHT_GAP: i64 = 1000;
 
-/// What a member says of a chain to one that waits.
+/// A cosigner's report on a chain, for a peer whose key is staged.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BeginReply {
     /// The state that its operator has approved.
     approved: Option<LastSigned>,
-    /// Its record, if it signs for the chain.
+    /// Its watermark record, if it is currently signing for the chain.
     signs: Option<Bytes>,
-    /// Its record permits signatures, whether it can sign now or not.
+    /// Whether its key is active, even if it cannot sign at the moment.
     has_begun: bool,
     /// The last signature that it knows of.
     last_known: Option<Hrs>,
@@ -34,41 +43,47 @@ impl BeginReply {
     }
 }
 
-/// Whether the old signer of a key may go on with it: only if nobody is named here, and nothing was signed.
+/// Whether a migration can be aborted. The old signer may resume only if all lists are empty and
+/// the cosigners have signed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct WayBack {
+pub struct AbortCheck {
+    /// Cosigners whose key is active.
     pub begun: Vec<MemberId>,
-    /// They wait, but have an approval: they begin by themselves when they hear of enough others.
+    /// Cosigners whose key is staged, but approved. They activate it automatically once they hear
+    /// from enough peers.
     pub approving: Vec<MemberId>,
+    /// Cosigners that did not answer.
     pub unheard: Vec<MemberId>,
-    /// The cosigners may have signed up to this.
+    /// The cosigners may have signed up to this height, round and step.
     pub signed: Option<Hrs>,
 }
 
-impl WayBack {
-    pub fn is_open(&self) -> bool {
+impl AbortCheck {
+    pub fn is_safe(&self) -> bool {
         [&self.begun, &self.approving, &self.unheard].into_iter().all(Vec::is_empty)
             && self.signed.is_none()
     }
 }
 
-/// What holders of a key have answered.
+/// The replies of a key's holders.
 pub struct BeginReplies(pub BTreeMap<MemberId, BeginReply>);
 
-/// The states that this member's operator has approved. They are in memory only: an old one never comes back.
+/// The states that the local operator has approved. They are kept only in memory, so that a stale
+/// approval cannot reappear.
 #[derive(Default)]
-pub struct ApprovedStates(BTreeMap<ChainId, Approved>);
+pub struct ApprovedStates(BTreeMap<ChainId, StateApproval>);
 
-struct Approved {
+struct StateApproval {
     last: LastSigned,
-    /// The chain has begun here. Other operators are still shown the state; this member never begins with it again.
+    /// Whether the key has been activated here. Other operators are still shown the state, but this
+    /// cosigner never activates the key with it again.
     is_used: bool,
 }
 
-/// Why a state cannot be the last one of the old signer.
+/// Why a state cannot be the old signer's final state.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotTheLast {
+pub enum StaleStateError {
     #[error(
         "a cosigner knows of a later signature, {0}. Use the state of the signer that ran last, or \
          pass --state-height with a height that the chain has not reached"
@@ -95,188 +110,225 @@ pub enum NotTheLast {
     OwnExport,
 }
 
-/// The last signature that a member knows of.
+/// The last signature that a record shows. The watermark of a staged key is not a signature.
 fn last_known(own: Option<&Record>) -> Option<Hrs> {
-    own.filter(|record| !record.awaits_begin())?.hrs()
+    own.filter(|record| !record.is_staged())?.hrs()
 }
 
-/// What a state means for a chain that has begun here.
+/// The effect of a state that arrives after the key was activated here.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LateState {
-    /// The watermark covers it.
+    /// The watermark already covers the state.
     Covered,
-    /// Another machine of the old signer has signed more, or something else, than was known at the begin: the watermark rises to this (I2).
+    /// Another machine of the old signer signed more, or different content, than was known at
+    /// activation. The watermark is raised to this mark (I2).
     Raises(Mark),
-    /// Nothing shows that it is of this chain, and a raise cannot be undone.
+    /// Nothing shows that the state belongs to this chain, and a raise cannot be undone.
     Doubtful,
 }
 
-/// Whether a record permits nothing that contradicts this mark: no earlier step, and no other content at its own.
+/// Whether `record` denies everything that conflicts with `mark`: earlier steps, and different
+/// content at the same step.
 fn covers(record: &Record, mark: &Mark) -> bool {
     merge(Some(record), [Some(mark)], record.at()).is_none()
 }
 
 impl LateState {
-    pub fn of(chain: &ChainId, last: &LastSigned, own: &Record) -> Self {
-        let (mark, height) = (last.mark(chain), own.hrs().map_or(0, |it| it.height.get()));
+    pub fn classify(chain: &ChainId, last: &LastSigned, own: &Record) -> Self {
+        let mark = last.mark(chain);
+        let height = own.hrs().map_or(0, |hrs| hrs.height.get());
         if covers(own, &mark) {
             return Self::Covered;
         }
-        let is_near = last.hrs.height.get() <= height.saturating_add(NEAR) && !is_floor(last.hrs);
+
+        let is_near =
+            last.hrs.height.get() <= height.saturating_add(MAX_HEIGHT_GAP) && !is_floor(last.hrs);
         if is_near || mark.fields().is_some() { Self::Raises(mark) } else { Self::Doubtful }
     }
 }
 
 impl BeginReplies {
-    /// Those that have approved this state, or sign already.
-    pub fn in_favour(&self, last: &LastSigned) -> Vec<MemberId> {
-        self.members(|it| it.signs.is_some() || it.approved.as_ref() == Some(last))
+    /// The cosigners that have approved this state or are already signing.
+    pub fn supporters(&self, last: &LastSigned) -> Vec<MemberId> {
+        self.members(|reply| reply.signs.is_some() || reply.approved.as_ref() == Some(last))
     }
 
-    pub fn do_all_sign(&self) -> bool {
-        self.0.values().all(|it| it.signs.is_some())
+    pub fn are_all_signing(&self) -> bool {
+        self.0.values().all(|reply| reply.signs.is_some())
     }
 
-    /// What follows for the old signer, if these are the answers of the `holders`, this member included.
-    pub fn way_back(&self, holders: &BTreeSet<MemberId>) -> WayBack {
-        WayBack {
-            begun: self.members(|it| it.has_begun),
-            approving: self.members(|it| !it.has_begun && it.approved.is_some()),
-            unheard: holders.iter().copied().filter(|it| !self.0.contains_key(it)).collect(),
-            signed: self.0.values().filter_map(|it| it.last_known).max(),
+    /// Checks whether the old signer may resume. `self` holds the replies of the `holders`,
+    /// including the local cosigner.
+    pub fn abort_check(&self, holders: &BTreeSet<MemberId>) -> AbortCheck {
+        AbortCheck {
+            begun: self.members(|reply| reply.has_begun),
+            approving: self.members(|reply| !reply.has_begun && reply.approved.is_some()),
+            unheard: holders
+                .iter()
+                .copied()
+                .filter(|holder| !self.0.contains_key(holder))
+                .collect(),
+            signed: self.0.values().filter_map(|reply| reply.last_known).max(),
         }
     }
 
-    /// The records of those that sign with this key.
-    pub fn records(&self, chain: &ChainId, key: &KeyId) -> Vec<Told> {
+    /// The watermark records of the cosigners that are signing with this key.
+    pub fn records(&self, chain: &ChainId, key: &KeyId) -> Vec<PeerReport> {
         let all = self.0.values().filter_map(BeginReply::stored);
-        all.filter(|it| it.chain == *chain && it.key == *key).map(|it| it.record.into()).collect()
+        all.filter(|stored| stored.chain == *chain && stored.key == *key)
+            .map(|stored| stored.record.into())
+            .collect()
     }
 
-    /// The highest state that another operator has approved, unless this member knows of a later signature.
+    /// The highest state that another operator has approved, unless this cosigner knows of a later
+    /// signature.
     pub fn highest_approved(&self, own: Option<&Record>) -> Option<&LastSigned> {
-        let highest = self.approved().map(|(_, last)| last).max_by_key(|it| it.hrs);
+        let highest = self.approved().map(|(_, last)| last).max_by_key(|state| state.hrs);
         highest.filter(|last| Some(last.hrs) >= last_known(own))
     }
 
-    /// Whether so many sign already that the chain goes on. Later votes are theirs then, and whoever begins now begins above them.
+    /// Whether at least `needed` cosigners are already signing. If a threshold are, later votes on
+    /// the chain are theirs, and a cosigner that activates the key now starts above their
+    /// watermarks.
     pub fn has_begun(&self, needed: u16) -> bool {
-        self.members(|it| it.signs.is_some()).len() >= needed.into()
+        self.members(|reply| reply.signs.is_some()).len() >= needed.into()
     }
 
-    /// Those that have begun, and would sign again what the old signer has by this state. None if one is past it: then the chain is.
-    /// A height that the chain has not reached says nothing of what was signed.
-    pub fn begun_below(&self, last: &Mark) -> Vec<MemberId> {
-        let signed = self.0.values().filter(|it| it.has_begun).filter_map(|it| it.last_known);
+    /// The cosigners whose key is active and could sign again what the old signer has signed
+    /// according to `last`.
+    ///
+    /// Empty if any cosigner has signed past `last`, because the chain has then passed it too. A
+    /// floor (a height that the chain has not reached) says nothing about what was signed.
+    pub fn active_below(&self, last: &Mark) -> Vec<MemberId> {
+        let signed =
+            self.0.values().filter(|reply| reply.has_begun).filter_map(|reply| reply.last_known);
         let is_past = signed.filter(|hrs| !is_floor(*hrs)).any(|hrs| hrs > last.hrs());
-        let is_below = |it: &BeginReply| match it.stored() {
+        let is_below = |reply: &BeginReply| match reply.stored() {
             Some(stored) => !covers(&stored.record, last),
-            None => it.last_known < Some(last.hrs()),
+            None => reply.last_known < Some(last.hrs()),
         };
-        self.members(|it| it.has_begun && is_below(it) && !is_past && !is_floor(last.hrs()))
+        self.members(|reply| {
+            reply.has_begun && is_below(reply) && !is_past && !is_floor(last.hrs())
+        })
     }
 
-    /// The last signature that one of them knows of, unless one signs: that is from before the chain came back.
+    /// The last signature that any of the peers knows of, which dates from before the key returned
+    /// to the cluster. `None` if a peer is signing, because the signature may then be a new one.
     fn last_known(&self) -> Option<Hrs> {
-        let is_from_before = self.0.values().all(|it| it.signs.is_none());
-        self.0.values().filter_map(|it| it.last_known).max().filter(|_| is_from_before)
+        let is_from_before = self.0.values().all(|reply| reply.signs.is_none());
+        self.0.values().filter_map(|reply| reply.last_known).max().filter(|_| is_from_before)
     }
 
     fn approved(&self) -> impl Iterator<Item = (MemberId, &LastSigned)> {
-        self.0.iter().filter_map(|(member, it)| Some((*member, it.approved.as_ref()?)))
+        self.0.iter().filter_map(|(member, reply)| Some((*member, reply.approved.as_ref()?)))
     }
 
-    /// The latest approval of a state after this one.
+    /// The highest approved state above `last`, and the cosigner that reported it.
     fn later_than(&self, last: &LastSigned) -> Option<(MemberId, Hrs)> {
-        let all = self.approved().map(|(member, it)| (member, it.hrs));
+        let all = self.approved().map(|(member, state)| (member, state.hrs));
         all.filter(|(_, hrs)| *hrs > last.hrs).max_by_key(|(_, hrs)| *hrs)
     }
 
-    fn members(&self, says: impl Fn(&BeginReply) -> bool) -> Vec<MemberId> {
-        self.0.iter().filter(|(_, it)| says(it)).map(|(member, _)| *member).collect()
+    fn members(&self, matches: impl Fn(&BeginReply) -> bool) -> Vec<MemberId> {
+        self.0.iter().filter(|(_, reply)| matches(reply)).map(|(member, _)| *member).collect()
     }
 }
 
 impl ApprovedStates {
-    /// The old signer of a chain that waits here has stopped for good after `last`. It may have had several machines, whose states
-    /// come one by one, here or to others: no lower one counts, and where two differ at one step, neither content does (I2).
-    /// Returns what is approved now.
+    /// Records that the old signer of a staged key has stopped permanently after `last`. Returns
+    /// the state that is now approved.
+    ///
+    /// The old signer may have had several machines, whose states arrive one by one, here or at a
+    /// peer. Only the highest state counts. If two states differ at the same step, neither content
+    /// may be signed again (I2).
     ///
     /// # Errors
-    /// [`NotTheLast`]; nothing has changed then.
+    /// [`StaleStateError`], in which case nothing has changed.
     pub fn approve(
         &mut self,
         chain: &ChainId,
         last: LastSigned,
         own: Option<&Record>,
         replies: &BeginReplies,
-    ) -> Result<LastSigned, NotTheLast> {
+    ) -> Result<LastSigned, StaleStateError> {
         let known = last_known(own).max(replies.last_known());
-        if let Some(later) = known.filter(|it| last.hrs < *it) {
-            return Err(NotTheLast::Signed(later));
+        if let Some(later) = known.filter(|hrs| last.hrs < *hrs) {
+            return Err(StaleStateError::Signed(later));
         }
-        // A floor is the operator's word. Where others sign, this member may have heard of their state.
-        let is_exported = own.is_some_and(|own| own.elsewhere() == Some(Elsewhere::HandedOver));
+
+        // Reject the cosigners' own export. A floor is exempt, because it is the operator's
+        // explicit claim. The check is also skipped if a peer is signing, because this cosigner may
+        // have learned that peer's state.
+        let is_exported =
+            own.is_some_and(|own| own.inactive_reason() == Some(InactiveReason::HandedOver));
         let is_first = !is_floor(last.hrs) && !replies.has_begun(1);
         if is_exported && is_first && known == Some(last.hrs) {
-            return Err(NotTheLast::OwnExport);
+            return Err(StaleStateError::OwnExport);
         }
+
         let before = self.unused(chain);
         if let Some(later) = before.filter(|before| before.hrs > last.hrs) {
-            return Err(NotTheLast::ApprovedHere(later.hrs));
+            return Err(StaleStateError::ApprovedHere(later.hrs));
         }
         if let Some((member, later)) = replies.later_than(&last) {
-            return Err(NotTheLast::ApprovedBy(member, later));
+            return Err(StaleStateError::ApprovedBy(member, later));
         }
-        let all = replies.approved().map(|(_, it)| it).chain(before).chain([&last]);
-        let merged = highest(all.map(|it| Some(it.mark(chain))));
-        let last = merged.map_or(last, |mark| LastSigned::of(chain, &mark));
-        self.0.insert(chain.clone(), Approved { last: last.clone(), is_used: false });
+
+        let all = replies.approved().map(|(_, state)| state).chain(before).chain([&last]);
+        let merged = highest(all.map(|state| Some(state.mark(chain))));
+        let last = merged.map_or(last, |mark| LastSigned::from_mark(chain, &mark));
+
+        self.0.insert(chain.clone(), StateApproval { last: last.clone(), is_used: false });
         Ok(last)
     }
 
-    /// The mark at which this member begins, if it and the others are as many as are `needed` to sign, and none has a later state.
+    /// The mark at which to activate the key. It requires a local approval, `needed` supporters
+    /// including this cosigner, and no later approved state on any peer.
     pub fn agreed(&self, chain: &ChainId, replies: &BeginReplies, needed: u16) -> Option<Mark> {
-        let own_word = self.unused(chain);
-        let is_enough = |last: &&LastSigned| replies.in_favour(last).len() + 1 >= needed.into();
-        let agreed = own_word.filter(is_enough);
+        let own_approval = self.unused(chain);
+        let is_enough = |last: &&LastSigned| replies.supporters(last).len() + 1 >= needed.into();
+        let agreed = own_approval.filter(is_enough);
         agreed.filter(|last| replies.later_than(last).is_none()).map(|last| last.mark(chain))
     }
 
-    /// The approved state with which this member has not begun yet.
+    /// The approved state, unless the key has already been activated here.
     pub fn unused(&self, chain: &ChainId) -> Option<&LastSigned> {
-        self.0.get(chain).filter(|it| !it.is_used).map(|it| &it.last)
+        self.0.get(chain).filter(|approval| !approval.is_used).map(|approval| &approval.last)
     }
 
-    /// The chain does not wait here any more. Returns once the mark that was approved: a member that has followed others may be
-    /// below it (I2).
+    /// Records that the key is no longer staged. Returns the approved mark, only once, because a
+    /// cosigner that followed its peers may still be below it (I2).
     #[must_use]
-    pub fn note_begun(&mut self, chain: &ChainId) -> Option<Mark> {
+    pub fn note_activated(&mut self, chain: &ChainId) -> Option<Mark> {
         let approved = self.unused(chain).map(|last| last.mark(chain));
-        self.0.entry(chain.clone()).and_modify(|it| it.is_used = true);
+        self.0.entry(chain.clone()).and_modify(|approval| approval.is_used = true);
         approved
     }
 
-    /// What this member tells another. `is_able`: nothing but its record could keep it from signing.
+    /// Builds the reply for a peer. `is_able` means that only the record could prevent this
+    /// cosigner from signing.
     pub fn reply(&self, chain: &ChainId, key: KeyId, own: Record, is_able: bool) -> BeginReply {
-        let (has_begun, last_known) = (own.state().is_active(), last_known(Some(&own)));
+        let has_begun = own.state().is_active();
+        let last_known = last_known(Some(&own));
         let signs = is_able && has_begun;
-        let approved = self.0.get(chain).filter(|it| signs || !it.is_used);
+        let approved = self.0.get(chain).filter(|approval| signs || !approval.is_used);
         let stored = Stored { chain: chain.clone(), key, seq: 0, record: own };
+
         BeginReply {
-            approved: approved.map(|it| it.last.clone()),
+            approved: approved.map(|approval| approval.last.clone()),
             signs: stored.to_bytes().ok().filter(|_| signs).map(Bytes),
             has_begun,
             last_known,
         }
     }
 
-    /// Takes back the approvals of chains that have not begun here. Returns whether there was one.
+    /// Withdraws the approvals of chains that are not active here. Returns whether there were any.
     pub fn withdraw(&mut self, has_begun: impl Fn(&ChainId) -> bool) -> bool {
         self.0.extract_if(.., |chain, _| !has_begun(chain)).count() > 0
     }
 
-    /// Takes back an unused approval, if the old signer has voted after it. Returns whether it has.
+    /// Withdraws an unused approval if the old signer has voted after it. Returns whether it was
+    /// withdrawn.
     pub fn withdraw_below(&mut self, chain: &ChainId, vote: Hrs) -> bool {
         let is_stale = self.unused(chain).is_some_and(|last| last.hrs < vote);
         is_stale && self.0.remove(chain).is_some()
@@ -295,15 +347,15 @@ mod tests {
 
     const NOW: UnixMillis = UnixMillis(1);
 
-    /// Member 1 waits, and member 2 says this, or nothing.
-    fn way_back(second: Option<(&ApprovedStates, Record)>) -> WayBack {
+    /// Member 1 has a staged key. Member 2 replies with `second`, or does not answer.
+    fn abort_check(second: Option<(&ApprovedStates, Record)>) -> AbortCheck {
         let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
         let reply = |approved: &ApprovedStates, own| {
             approved.reply(&chain(), KeyId::from_bytes([7; 32]), own, false)
         };
-        let first = (one, reply(&ApprovedStates::default(), Record::before_begin(NOW)));
+        let first = (one, reply(&ApprovedStates::default(), Record::staged(NOW)));
         let second = second.map(|(approved, own)| (two, reply(approved, own)));
-        BeginReplies([first].into_iter().chain(second).collect()).way_back(&[one, two].into())
+        BeginReplies([first].into_iter().chain(second).collect()).abort_check(&[one, two].into())
     }
 
     fn chain() -> ChainId {
@@ -311,77 +363,93 @@ mod tests {
     }
 
     fn up_to(height: i64) -> LastSigned {
-        LastSigned::of(&chain(), Record::floor(Height::new(height).unwrap(), NOW).mark().unwrap())
+        LastSigned::from_mark(
+            &chain(),
+            Record::floor(Height::new(height).unwrap(), NOW).mark().unwrap(),
+        )
     }
 
-    /// Members from 2 on wait, and have approved these.
+    /// Replies of members 2, 3, …, whose keys are staged and who have approved these states.
     fn replies<const N: usize>(approved: [LastSigned; N]) -> BeginReplies {
         let reply = |(id, last)| {
-            let it = BeginReply {
+            let response = BeginReply {
                 approved: Some(last),
                 signs: None,
                 has_begun: false,
                 last_known: None,
             };
-            (MemberId::new(id).unwrap(), it)
+            (MemberId::new(id).unwrap(), response)
         };
         BeginReplies((2..).zip(approved).map(reply).collect())
     }
 
     #[test]
-    fn no_state_counts_beside_a_later_one() {
-        let (mut states, later) = (ApprovedStates::default(), up_to(7).hrs);
+    fn state_is_rejected_if_a_later_one_is_approved() {
+        let mut states = ApprovedStates::default();
+        let later = up_to(7).hrs;
         let mut approve = |height, others| states.approve(&chain(), up_to(height), None, &others);
         let second = MemberId::new(2).unwrap();
-        assert_eq!(approve(3, replies([up_to(7)])), Err(NotTheLast::ApprovedBy(second, later)));
+
+        assert_eq!(
+            approve(3, replies([up_to(7)])),
+            Err(StaleStateError::ApprovedBy(second, later))
+        );
         assert_eq!(approve(3, replies([])), Ok(up_to(3)));
         assert_eq!(approve(7, replies([up_to(3)])), Ok(up_to(7)));
-        assert_eq!(approve(3, replies([up_to(3)])), Err(NotTheLast::ApprovedHere(later)));
+        assert_eq!(approve(3, replies([up_to(3)])), Err(StaleStateError::ApprovedHere(later)));
+
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(3)]), 2).is_some());
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(8)]), 2).is_none());
     }
 
     #[test]
-    fn an_approval_still_counts_when_the_chain_has_begun_without_it() {
+    fn activation_returns_the_approved_state_once() {
         let mut states = ApprovedStates::default();
         states.approve(&chain(), up_to(7), None, &replies([])).unwrap();
-        assert_eq!(states.note_begun(&chain()), Some(up_to(7).mark(&chain())));
-        assert_eq!(states.note_begun(&chain()), None);
+        assert_eq!(states.note_activated(&chain()), Some(up_to(7).mark(&chain())));
+        assert_eq!(states.note_activated(&chain()), None);
     }
 
     #[test]
-    fn no_state_counts_below_a_signature_that_another_member_knows_of() {
-        let (mut others, later) = (replies([up_to(3)]), up_to(7).hrs);
-        others.0.values_mut().for_each(|it| it.last_known = Some(later));
+    fn state_below_a_signature_known_to_a_peer_is_rejected() {
+        let mut others = replies([up_to(3)]);
+        let later = up_to(7).hrs;
+        others.0.values_mut().for_each(|reply| reply.last_known = Some(later));
         let approved = ApprovedStates::default().approve(&chain(), up_to(3), None, &others);
-        assert_eq!(approved, Err(NotTheLast::Signed(later)));
+        assert_eq!(approved, Err(StaleStateError::Signed(later)));
     }
 
     #[test]
-    fn two_states_of_one_step_leave_no_content_to_sign_again() {
+    fn conflicting_states_at_one_step_leave_the_content_unknown() {
         let vote = |block| {
             let kind = VoteKind::Precommit;
-            let (height, round) = (Height::new(5).unwrap(), Round::new(0).unwrap());
+            let height = Height::new(5).unwrap();
+            let round = Round::new(0).unwrap();
             let block_id = BlockId::new(Some([block; 32]), 1, Some([block; 32]));
             let timestamp = Timestamp::new(1, 0).unwrap();
             let fields = Fields::Vote(Vote { kind, height, round, block_id, timestamp });
-            LastSigned::of(&chain(), &Mark::signed(fields))
+            LastSigned::from_mark(&chain(), &Mark::signed(fields))
         };
+
         let [one, other] = [1, 2].map(vote);
-        let unknown = LastSigned::of(&chain(), &Mark::bytes_unknown(one.hrs));
+        let unknown = LastSigned::from_mark(&chain(), &Mark::bytes_unknown(one.hrs));
         let mut states = ApprovedStates::default();
-        let mut approve = |last: &LastSigned, it| states.approve(&chain(), last.clone(), None, &it);
+        let mut approve =
+            |last: &LastSigned, others| states.approve(&chain(), last.clone(), None, &others);
+
         assert_eq!(approve(&one, replies([one.clone()])), Ok(one.clone()));
         assert_eq!(approve(&other, replies([])), Ok(unknown.clone()));
-        let anew = ApprovedStates::default().approve(&chain(), one, None, &replies([other]));
-        assert_eq!(anew, Ok(unknown));
+
+        let fresh = ApprovedStates::default().approve(&chain(), one, None, &replies([other]));
+        assert_eq!(fresh, Ok(unknown));
     }
 
     #[test]
-    fn a_floor_of_one_member_does_not_hide_those_that_have_begun_below_a_late_state() {
+    fn peer_floor_does_not_hide_cosigners_activated_below_a_later_state() {
         let at = |height| {
             Mark::bytes_unknown(Hrs { round: Round::new(0).unwrap(), ..up_to(height).hrs })
         };
+
         let below = |third: Record| {
             let reply = |(id, own)| {
                 let key = KeyId::from_bytes([7; 32]);
@@ -390,25 +458,29 @@ mod tests {
                     ApprovedStates::default().reply(&chain(), key, own, true),
                 )
             };
-            let all = [(2, Record::moved_in(at(5), NOW)), (3, third)];
-            BeginReplies(all.map(reply).into()).begun_below(&at(7))
+            let all = [(2, Record::imported(at(5), NOW)), (3, third)];
+            BeginReplies(all.map(reply).into()).active_below(&at(7))
         };
-        assert_eq!(below(Record::moved_in(at(9), NOW)), []);
+
+        assert_eq!(below(Record::imported(at(9), NOW)), []);
         assert_eq!(below(Record::floor(Height::new(9).unwrap(), NOW)), [MemberId::new(2).unwrap()]);
     }
 
     #[test]
-    fn the_old_signer_may_go_on_only_if_all_wait_unapproved_and_never_signed() {
-        let (waiting, signed) =
-            (Record::before_begin(NOW), Record::floor(Height::new(9).unwrap(), NOW));
-        let (none, mut approved) = (ApprovedStates::default(), ApprovedStates::default());
+    fn abort_is_safe_only_if_all_keys_are_staged_unapproved_and_unused() {
+        let waiting = Record::staged(NOW);
+        let signed = Record::floor(Height::new(9).unwrap(), NOW);
+        let none = ApprovedStates::default();
+        let mut approved = ApprovedStates::default();
         approved.approve(&chain(), up_to(9), None, &replies([])).unwrap();
-        assert!(way_back(Some((&none, waiting.clone()))).is_open());
-        assert!(!way_back(None).is_open());
-        assert!(!way_back(Some((&approved, waiting))).is_open());
-        assert!(!way_back(Some((&none, Record::never_signed(NOW)))).is_open());
+
+        assert!(abort_check(Some((&none, waiting.clone()))).is_safe());
+        assert!(!abort_check(None).is_safe());
+        assert!(!abort_check(Some((&approved, waiting))).is_safe());
+        assert!(!abort_check(Some((&none, Record::never_signed(NOW)))).is_safe());
         assert!(
-            !way_back(Some((&none, signed.with_elsewhere(Some(Elsewhere::LeftOut))))).is_open()
+            !abort_check(Some((&none, signed.with_elsewhere(Some(InactiveReason::LeftOut)))))
+                .is_safe()
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What members ask each other while they make shares, as JSON.
+//! The JSON messages that cosigners exchange while they create shares.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,74 +9,56 @@ use super::error::CustodyError;
 use super::secret::{Bytes, Secret};
 use crate::types::{ChainId, ClusterKey, MemberId, PublicKey, SetupHash, Threshold};
 
-/// A question of one member to another, or to itself.
+/// A request from one cosigner to a peer, or to itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Call {
-    /// What do you hold of this chain's key?
-    Look {
-        chain: ChainId,
-    },
-    /// Which shard of this chain's key have you, from your operator?
-    Shard {
-        chain: ChainId,
-    },
-    /// Put the whole key of this chain into your list, if all members name it. Members of 0.2.0 and before do not know this.
-    ListWhole {
-        chain: ChainId,
-    },
-    /// Check this, and deal if you are a dealer.
+    /// Report the local state of this chain's key.
+    Look { chain: ChainId },
+    /// Report the shard of this chain's key that the local operator has imported.
+    Shard { chain: ChainId },
+    /// Add this chain's whole key to the member list, if all cosigners have imported it. Releases
+    /// up to 0.2.0 do not support this call.
+    ListWhole { chain: ChainId },
+    /// Check the proposal, and deal if it names the receiver as a dealer.
     Deal(Proposal),
-    /// These are the dealings of all dealers.
+    /// Accept the dealings of all dealers, and return their hash.
     Agree {
         run: Bytes,
         /// By dealer.
         dealings: BTreeMap<MemberId, Bytes>,
     },
-    /// Fetch your parts from the dealers, and store your share.
-    Store {
-        run: Bytes,
-    },
-    /// Give me my part of what you have dealt. Only for who has the same dealings.
+    /// Fetch the parts from the dealers, and store the resulting share.
+    Store { run: Bytes },
+    /// Return the caller's part of the receiver's dealing. The caller must have the same dealings.
     Part {
         run: Bytes,
         /// Hash of the dealings that the caller has.
         transcript: Bytes,
     },
-    /// Put this generation in force.
+    /// Activate this generation.
     Use {
         chain: ChainId,
         generation: Generation,
-        /// The edition of the member list that has it.
+        /// The version of the member list that contains the generation.
         serial: u64,
         key: SplitKey,
     },
-    Forget {
-        chain: ChainId,
-        generation: Generation,
-    },
-    /// What have you signed with this chain's key?
-    Marks {
-        chain: ChainId,
-    },
-    /// These are settings of this chain, as lines of `cosigner.toml`: take them if it is new to you. Members of 0.2.0 and before
-    /// do not know this.
-    Settings {
-        chain: ChainId,
-        lines: String,
-    },
-    /// Which settings of this chain may others take over? Members of 0.2.0 and before do not know this.
-    TellSettings {
-        chain: ChainId,
-    },
-    /// Take over what the others have signed with shares that are gone.
-    Settle {
-        chain: ChainId,
-        generation: Generation,
-    },
+    /// Wipe the generations before this one.
+    Forget { chain: ChainId, generation: Generation },
+    /// Return the watermark record of this chain's key.
+    Marks { chain: ChainId },
+    /// Apply these lines of `cosigner.toml` if the chain is new to the receiver. Releases up to
+    /// 0.2.0 do not support this call.
+    Settings { chain: ChainId, lines: String },
+    /// Return the chain's settings that peers may copy. Releases up to 0.2.0 do not support this
+    /// call.
+    TellSettings { chain: ChainId },
+    /// Learn from the other holders what was signed with the retired shares.
+    Settle { chain: ChainId, generation: Generation },
 }
 
-/// What all members know of a generation of shares.
+/// The public data of a generation of shares.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SplitKey {
@@ -86,8 +68,7 @@ pub struct SplitKey {
 }
 
 impl SplitKey {
-    /// The public part of a key in the member list.
-    pub fn of(key: &ClusterKey) -> Self {
+    pub fn from_key(key: &ClusterKey) -> Self {
         let shares = key.verifying_shares.iter();
         Self {
             public_key: Bytes(key.public_key.as_bytes().to_vec()),
@@ -96,11 +77,16 @@ impl SplitKey {
         }
     }
 
-    /// As the member list has it.
-    pub fn listed(self, chain: &ChainId, generation: u32) -> Result<ClusterKey, CustodyError> {
+    /// Converts the key to its entry in the member list.
+    pub fn into_cluster_key(
+        self,
+        chain: &ChainId,
+        generation: u32,
+    ) -> Result<ClusterKey, CustodyError> {
         let verifying_shares: BTreeMap<_, _> =
             self.verifying_shares.into_iter().map(|(member, share)| (member, share.0)).collect();
         let n = u16::try_from(verifying_shares.len()).unwrap_or(u16::MAX);
+
         Ok(ClusterKey {
             chain: chain.clone(),
             public_key: PublicKey::splittable(&self.public_key.0)
@@ -112,23 +98,24 @@ impl SplitKey {
     }
 }
 
+/// The leader's proposal for a new generation of shares.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Proposal {
-    /// Names the run: random.
+    /// The random ID of the run.
     pub run: Bytes,
     pub chain: ChainId,
-    /// The shards of all members, if these are what the dealers deal. `None` for shares in force, and a new key.
+    /// The shards of all cosigners, in an import. `None` for a reshare or a new key.
     pub shards: Option<BTreeMap<MemberId, PublicShard>>,
     pub holders: BTreeSet<MemberId>,
     pub threshold: u16,
     pub generation: u32,
-    /// Hash of the member list that all must have, without this chain's key.
+    /// The hash of the member list that all cosigners must have, excluding this chain's key.
     pub list: SetupHash,
-    /// The members that deal their shares of the present key, and the public half of each share. `None` for
-    /// a new key, of which all deal a part.
+    /// The cosigners that deal their shares of the existing key, with their verifying shares.
+    /// `None` for a new key, to which all holders contribute.
     pub dealers: Option<BTreeMap<MemberId, Bytes>>,
-    /// A new key is one of BLS12-381. Members of 0.2.0 and before refuse that.
+    /// Whether a new key uses BLS12-381. Releases up to 0.2.0 refuse a proposal that sets this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_bls: bool,
 }
@@ -137,55 +124,57 @@ pub struct Proposal {
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum CallReply {
     Refused(String),
-    /// To [`Call::Look`].
+    /// Reply to [`Call::Look`].
     Holds(Holding),
-    /// To [`Call::Shard`]: what everybody may know of it, if there is one.
+    /// Reply to [`Call::Shard`]: the shard's public data, if there is a shard.
     Shard(Option<PublicShard>),
-    /// To [`Call::Deal`]: this member's dealing, if it is a dealer.
+    /// Reply to [`Call::Deal`]: the sender's dealing, if it is a dealer.
     Dealt(Option<Bytes>),
-    /// To [`Call::Agree`]: the hash of all dealings.
+    /// Reply to [`Call::Agree`]: the hash of all dealings.
     Agreed(Bytes),
-    /// To [`Call::Part`].
+    /// Reply to [`Call::Part`].
     Part(Secret),
-    /// To [`Call::Store`].
+    /// Reply to [`Call::Store`].
     Stored(Generation),
-    /// To [`Call::Marks`]: its record, if there is one.
+    /// Reply to [`Call::Marks`]: the watermark record, if there is one.
     Marks(Option<Bytes>),
-    /// To [`Call::TellSettings`]: lines of `cosigner.toml`.
+    /// Reply to [`Call::TellSettings`]: lines of `cosigner.toml`.
     Settings(String),
     Done,
-    /// It is so now, and something is left to do for the operator of this member.
+    /// The step succeeded, but the sender's operator still has to do what this message says.
     DoneBut(String),
 }
 
-/// What a member holds of one chain's key.
+/// The state of one chain's key on a cosigner, as reported to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Holding {
-    /// The edition of its member list.
+    /// The version of its member list.
     pub serial: u64,
-    /// Hash of its member list, without this chain's key.
+    /// The hash of its member list, excluding this chain's key.
     pub list: SetupHash,
-    /// With which shares it coordinates.
+    /// The active generation, with which it coordinates signing.
     pub in_force: Option<Generation>,
     pub held: BTreeSet<Generation>,
-    /// Whether it knows all that was signed with shares that other members had.
+    /// Whether it knows everything that was signed with the previous holders' shares.
     pub is_settled: bool,
     /// Whether its disk is proven to be current (I8).
     pub is_proven: bool,
-    /// It gives no shares of generations before this one.
+    /// It refuses to sign with generations before this number.
     pub lowest: u32,
-    /// Whether its process signs for the chain: not before the start after it got its first share.
+    /// Whether its process signs for the chain. After it gets its first share, that requires a
+    /// restart.
     pub serves: bool,
 }
 
-/// A generation of a key's shares. Ordered by number; of two that were made at once, the hash decides.
+/// A generation of a key's shares. Generations are ordered by number, and the hash breaks the tie
+/// between two that were created concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "(u32, SetupHash)", from = "(u32, SetupHash)")]
 pub struct Generation {
-    /// Counts up, from 1.
+    /// Starts at 1.
     pub number: u32,
-    /// Hash of members and key in this generation.
+    /// The hash of the members and the key in this generation.
     pub setup: SetupHash,
 }
 
@@ -205,9 +194,9 @@ impl From<(u32, SetupHash)> for Generation {
 mod tests {
     use super::*;
 
-    /// Members of two releases hash a proposal as this text, and must come to the same.
+    /// Cosigners hash a proposal in this encoding, so it must be identical across releases.
     #[test]
-    fn a_call_is_the_text_that_it_was_in_0_2_0() {
+    fn call_encoding_is_unchanged_since_0_2_0() {
         let hash = "ab".repeat(32);
         let shard =
             r#"{"public_key":"01","verifying_share":"02","threshold":2,"last_signed":[5,0,3]}"#;
@@ -215,10 +204,12 @@ mod tests {
             r#"{{"deal":{{"run":"0f","chain":"c-1","shards":{{"1":{shard}}},"holders":[1,3],"threshold":2,"generation":4,"list":"{hash}","dealers":{{"3":"02"}}}}}}"#
         );
         let forget = format!(r#"{{"forget":{{"chain":"c-1","generation":[4,"{hash}"]}}}}"#);
+
         for text in [deal, forget] {
             let call: Call = serde_json::from_str(&text).unwrap();
             assert_eq!(serde_json::to_string(&call).unwrap(), text);
         }
+
         assert!(serde_json::from_str::<Call>(r#"{"look":{"chain":""}}"#).is_err());
     }
 }

@@ -1,11 +1,14 @@
-//! One run at one member: what it has dealt, and what the others have.
+//! One cosigner's cryptographic state during a run: its own dealing, and those of its peers.
+//!
+//! A *dealing* is a dealer's public contribution. A *part* is the secret value that the dealer
+//! sends to one holder. A dealer releases a part only to a holder that has seen the same dealings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use getrandom::SysRng;
 use sha2::{Digest as _, Sha256};
 
-use super::adopt::{Past, split_elsewhere};
+use super::adopt::{SigningHistory, check_shards};
 use super::call::Proposal;
 use super::error::CustodyError;
 use super::holders::Holders;
@@ -20,26 +23,27 @@ pub(super) struct Ceremony {
     pub(super) run: Bytes,
     pub(super) chain: ChainId,
     pub(super) holders: Holders,
-    /// What was signed with a key that comes from outside.
-    pub(super) past: Past,
+    /// What an imported key has signed.
+    pub(super) past: SigningHistory,
     pub(super) dealings: Box<dyn Dealings>,
 }
 
-/// The arithmetic of a run, in the group of its key.
+/// The arithmetic of a run, independent of the key's curve.
 pub(super) trait Dealings: Send {
-    /// What everybody may know of this member's dealing.
+    /// This cosigner's public dealing, if it is a dealer.
     fn own(&self) -> Option<Bytes>;
 
-    /// Takes the dealings of all dealers, and gives their hash.
+    /// Accepts the dealings of all dealers, and returns their hash.
     fn agree(&mut self, dealings: &BTreeMap<MemberId, Bytes>) -> Result<Bytes, CustodyError>;
 
-    /// The hash of the dealings, and who has dealt.
+    /// The hash of the accepted dealings, and the dealers.
     fn agreed(&self) -> Result<(Bytes, BTreeSet<MemberId>), CustodyError>;
 
-    /// A member's part of what this one has dealt, if that member has the same dealings.
+    /// The part that this cosigner has dealt for `member`, if `member` has the same dealings.
     fn part(&self, member: MemberId, transcript: &Bytes) -> Result<Secret, CustodyError>;
 
-    /// Adds up the parts of all dealers: the key as the member list will have it, and this member's share.
+    /// Sums the parts of all dealers. Returns the key's new entry for the member list, and this
+    /// cosigner's share.
     fn finish(
         &self,
         parts: &BTreeMap<MemberId, Secret>,
@@ -48,58 +52,64 @@ pub(super) trait Dealings: Send {
 
 type Parts<C> = BTreeMap<MemberId, SharePartIn<C>>;
 
-struct InGroup<C: Curve> {
+struct CurveDealings<C: Curve> {
     me: MemberId,
     chain: ChainId,
     threshold: Threshold,
     generation: u32,
     plan: PlanIn<C>,
-    /// What this member deals; the parts are secret.
+    /// This cosigner's dealing and its secret parts, if it is a dealer.
     dealt: Option<(DealingIn<C>, Parts<C>)>,
     transcript: Option<TranscriptIn<C>>,
 }
 
 impl Ceremony {
-    /// Checks a proposal, and deals if this member is a dealer. `share` is the one that it deals; a new key
-    /// has none.
-    pub(super) fn begin(
+    /// Checks a proposal, and deals if this cosigner is a dealer. `share` is the share to deal, and
+    /// is `None` for a new key.
+    pub(super) fn new(
         me: MemberId,
         cluster: &Cluster,
         proposal: &Proposal,
         share: Option<&KeyShare>,
     ) -> Result<Self, CustodyError> {
         let chain = proposal.chain.clone();
-        let holders = Holders::proposed(proposal)?;
-        let elsewhere = proposal.shards.as_ref();
-        let elsewhere = elsewhere
-            .map(|shards| split_elsewhere(&chain, &holders.members, shards))
-            .transpose()?;
-        let listed = match (&elsewhere, cluster.keys().get(&chain)) {
+        let holders = Holders::from_proposal(proposal)?;
+
+        let imported = proposal.shards.as_ref();
+        let imported =
+            imported.map(|shards| check_shards(&chain, &holders.members, shards)).transpose()?;
+        let listed = match (&imported, cluster.keys().get(&chain)) {
             (Some(_), Some(_)) => return Err(CustodyError::HasKey(chain)),
             (Some((key, _)), None) => Some(key),
             (None, listed) => listed,
         };
+
         let is_bls =
             listed.map_or(proposal.is_bls, |key| key.public_key.algorithm() == Algorithm::Bls12381);
-        let dealings: Box<dyn Dealings> = match is_bls {
-            true => Box::new(InGroup::<Bls12381>::begin(me, proposal, listed, share)?),
-            false => Box::new(InGroup::<Ed25519>::begin(me, proposal, listed, share)?),
+        let dealings: Box<dyn Dealings> = if is_bls {
+            Box::new(CurveDealings::<Bls12381>::new(me, proposal, listed, share)?)
+        } else {
+            Box::new(CurveDealings::<Ed25519>::new(me, proposal, listed, share)?)
         };
-        let past = elsewhere.map_or(Past::Nothing, |(_, past)| past);
+
+        let past = imported.map_or(SigningHistory::Nothing, |(_, past)| past);
         Ok(Self { run: proposal.run.clone(), chain, holders, past, dealings })
     }
 }
 
-impl<C: Curve> InGroup<C> {
-    fn begin(
+impl<C: Curve> CurveDealings<C> {
+    fn new(
         me: MemberId,
         proposal: &Proposal,
         listed: Option<&ClusterKey>,
         share: Option<&KeyShare>,
     ) -> Result<Self, CustodyError> {
-        let (chain, share) = (proposal.chain.clone(), share.map(KeyShare::of).transpose()?);
-        let Holders { members: receivers, threshold } = Holders::proposed(proposal)?;
-        // Dealings of another proposal give another hash.
+        let chain = proposal.chain.clone();
+        let share = share.map(KeyShare::to_curve_share).transpose()?;
+        let Holders { members: receivers, threshold } = Holders::from_proposal(proposal)?;
+
+        // Bind the transcript to the proposal, so that another proposal's dealings hash
+        // differently.
         let context = Sha256::digest(serde_json::to_vec(proposal).unwrap_or_default()).into();
         let plan = match (&proposal.dealers, listed) {
             (None, None) => PlanIn::new_key(context, threshold, receivers)?,
@@ -109,11 +119,12 @@ impl<C: Curve> InGroup<C> {
                 return Err(CustodyError::NoSplitKey(chain));
             }
             (Some(dealers), Some(listed)) => {
-                let shares = decoded::<C>(dealers)?;
+                let shares = decode_verifying_shares::<C>(dealers)?;
                 let key = C::point_of(&listed.public_key)?;
-                PlanIn::of_key(context, threshold, receivers, &key, &shares)?
+                PlanIn::from_key(context, threshold, receivers, &key, &shares)?
             }
         };
+
         let is_dealer = plan.dealers().contains(&me);
         let dealt = is_dealer.then(|| plan.deal(me, share.as_ref(), &mut SysRng)).transpose()?;
         Ok(Self {
@@ -128,13 +139,14 @@ impl<C: Curve> InGroup<C> {
     }
 }
 
-impl<C: Curve> Dealings for InGroup<C> {
+impl<C: Curve> Dealings for CurveDealings<C> {
     fn own(&self) -> Option<Bytes> {
         self.dealt.as_ref().map(|(dealing, _)| Bytes(dealing.to_bytes()))
     }
 
     fn agree(&mut self, dealings: &BTreeMap<MemberId, Bytes>) -> Result<Bytes, CustodyError> {
-        let (mut decoded, mut culprits) = (BTreeMap::new(), BTreeMap::new());
+        let mut decoded = BTreeMap::new();
+        let mut culprits = BTreeMap::new();
         for (&member, bytes) in dealings {
             match DealingIn::from_bytes(&self.plan, &bytes.0) {
                 Ok(dealing) => drop(decoded.insert(member, dealing)),
@@ -144,11 +156,13 @@ impl<C: Curve> Dealings for InGroup<C> {
         if !culprits.is_empty() {
             return Err(DkgError::Invalid { culprits }.into());
         }
-        // Its own must have come back as it was.
+
+        // This cosigner's own dealing must have come back unchanged.
         let own = self.dealt.as_ref().map(|(dealing, _)| dealing);
         if own.is_some_and(|own| decoded.get(&self.me) != Some(own)) {
             return Err(CustodyError::DifferentDealings);
         }
+
         let transcript = self.plan.transcript(decoded)?;
         let hash = Bytes(transcript.hash().to_vec());
         self.transcript = Some(transcript);
@@ -174,7 +188,9 @@ impl<C: Curve> Dealings for InGroup<C> {
         parts: &BTreeMap<MemberId, Secret>,
     ) -> Result<(ClusterKey, KeyShare), CustodyError> {
         let transcript = self.transcript.as_ref().ok_or(CustodyError::NoSuchRun)?;
-        let (mut decoded, mut culprits) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut decoded = BTreeMap::new();
+        let mut culprits = BTreeMap::new();
         for (&dealer, part) in parts {
             match SharePartIn::from_bytes(part.expose()).ok() {
                 Some(part) => drop(decoded.insert(dealer, part)),
@@ -184,6 +200,7 @@ impl<C: Curve> Dealings for InGroup<C> {
         if !culprits.is_empty() {
             return Err(DkgError::Invalid { culprits }.into());
         }
+
         let share = transcript.signing_share(self.me, &decoded)?;
         let shares = transcript.verifying_shares().iter();
         let key = ClusterKey {
@@ -199,9 +216,10 @@ impl<C: Curve> Dealings for InGroup<C> {
     }
 }
 
-/// Together they must be the key, which [`PlanIn::of_key`] checks. So they need not be those in this member's list: it may
-/// have an earlier generation, or no share at all, and gets one like all others.
-fn decoded<C: Curve>(
+/// Decodes the dealers' verifying shares. [`PlanIn::of_key`] checks that they combine to the key,
+/// so they need not match the local member list. A cosigner with an earlier generation, or without
+/// a share, can therefore get a new share like any other.
+fn decode_verifying_shares<C: Curve>(
     dealers: &BTreeMap<MemberId, Bytes>,
 ) -> Result<BTreeMap<MemberId, PublicShareIn<C>>, CustodyError> {
     let mut shares = BTreeMap::new();

@@ -1,9 +1,9 @@
-//! Pausing, resuming, exporting and removing a chain: who has to agree, and when another signer may
-//! start. Pure; `node::chain_actions` asks the other cosigners.
+//! The rules for pausing, resuming, exporting and removing a chain: who must approve, and when
+//! another signer may start. This module does no I/O: `node::chain_actions` queries the peers.
 //!
-//! A cosigner carries out a proposal once it has itself heard from a threshold of holders that their
-//! operators approve it. That many could sign without it, or stop the chain, in any case. Approvals
-//! are in memory only, and expire, so an old one cannot come back.
+//! A cosigner executes a proposal once it has itself heard from a threshold of holders that their
+//! operators approve it. That many holders could already stop the chain or sign without it.
+//! Approvals are kept only in memory and expire, so a stale one cannot reappear.
 
 #[cfg(test)]
 mod tests;
@@ -18,20 +18,20 @@ use crate::watermark::KeyState;
 
 /// How long an approval waits for those of other operators.
 pub const APPROVAL_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long an approval still counts after it was carried out here, for cosigners that are slower.
+/// How long an approval still counts after it was executed here, so that slower peers see it.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChainAction {
-    /// Sign nothing above this height. Without one: above the height after the current one.
+    /// Sign nothing above this height. The default is the height after the current one.
     Pause(Option<i64>),
-    /// Remove the ceiling, and sign nothing at or below this height. Without one, the operators say
-    /// that no other signer has signed.
+    /// Remove the ceiling, and sign nothing at or below this height. Without a height, the
+    /// operators assert that no other signer has signed.
     Resume(Option<i64>),
     /// Hand the key over to another signer.
     Export,
-    /// Take the chain out of `cosigner.toml`.
+    /// Remove the chain from `cosigner.toml`.
     Remove,
 }
 
@@ -43,13 +43,13 @@ pub struct ChainProposal {
     pub action: ChainAction,
 }
 
-/// What the operator of this cosigner has approved, and what this process has carried out.
+/// The proposals that the local operator has approved, and those that this process has executed.
 #[derive(Default)]
 pub struct ChainApprovals {
     /// At most one for each chain, with the time at which it expires.
     approved: BTreeMap<ChainId, (ChainProposal, Instant)>,
     applied: BTreeMap<ChainId, ChainProposal>,
-    /// The chains whose removal was agreed, and until when that counts.
+    /// The chains whose removal was agreed, with the time at which the agreement expires.
     removable: BTreeMap<ChainId, Instant>,
 }
 
@@ -62,7 +62,7 @@ impl ChainApprovals {
         self.approved.get(chain).filter(|(_, expiry)| now < *expiry).map(|(proposal, _)| proposal)
     }
 
-    /// The last proposal that was carried out for a chain.
+    /// The last proposal that was executed for a chain.
     pub fn applied(&self, chain: &ChainId) -> Option<&ChainProposal> {
         self.applied.get(chain)
     }
@@ -76,15 +76,15 @@ impl ChainApprovals {
             .collect()
     }
 
-    /// Takes back the open approvals, and returns them.
+    /// Withdraws the open approvals, and returns them.
     pub fn withdraw(&mut self, now: Instant) -> Vec<ChainProposal> {
         let open = self.open(now);
         self.approved.retain(|_, (proposal, _)| !open.contains(proposal));
         open
     }
 
-    /// Returns whether a proposal is to be carried out now, given what the holders approve. It is so
-    /// only once.
+    /// Returns whether to execute a proposal now, given the holders' approvals, and records it as
+    /// executed. A repeated call returns `false`.
     pub fn take(
         &mut self,
         proposal: &ChainProposal,
@@ -94,20 +94,21 @@ impl ChainApprovals {
         if !holders.is_agreed(proposal) || self.applied(&proposal.chain) == Some(proposal) {
             return false;
         }
+
         self.applied.insert(proposal.chain.clone(), proposal.clone());
         self.removable.remove(&proposal.chain);
         if proposal.action == ChainAction::Remove {
             self.removable.insert(proposal.chain.clone(), now + GRACE_PERIOD);
         }
 
-        // An approval of anything else was given for the state before.
+        // Drop any approval of another proposal, because it was given for the previous state.
         if self.approved.remove(&proposal.chain).is_some_and(|(own, _)| own == *proposal) {
             self.approved.insert(proposal.chain.clone(), (proposal.clone(), now + GRACE_PERIOD));
         }
         true
     }
 
-    /// Whether the removal of a chain has just been agreed. That counts for one attempt.
+    /// Whether the removal of a chain has just been agreed. The agreement is valid for one attempt.
     pub fn take_removal(&mut self, chain: &ChainId, now: Instant) -> bool {
         self.removable.remove(chain).is_some_and(|expiry| now < expiry)
     }
@@ -136,22 +137,22 @@ impl From<KeyState> for HolderState {
     }
 }
 
-/// The key of a chain on one cosigner. Its disk is current, and has this state durably.
+/// The state of a chain's key on one cosigner. The state is durable, and the disk is current.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderReport {
     pub state: HolderState,
     pub ceiling: Option<i64>,
     pub watermark: Option<Hrs>,
-    /// The hash of its shares; `None` while their holders are changing.
+    /// The hash of its shares' setup, or `None` while the holders are changing.
     pub setup: Option<[u8; 32]>,
     /// Its operator has approved a `begin`, so the key can become active by itself.
     pub may_begin: bool,
     pub approved: Option<ChainProposal>,
-    /// The ID of the last proposal that it has carried out.
+    /// The ID of the last proposal that it has executed.
     pub applied: Option<u64>,
 }
 
-/// The key of a chain on all its holders.
+/// The state of a chain's key on all its holders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderReports {
     pub threshold: u16,
@@ -168,7 +169,7 @@ pub enum ExportError {
          cosigners and use `cosigner state export`",
         name_members(.0)
     )]
-    Unheard(Vec<MemberId>),
+    Unreachable(Vec<MemberId>),
     #[error("the key's shares are changing or differ between the cosigners. See `cosigner status`")]
     SharesChanging,
     #[error("the key is staged on {}. Use the state of the signer that ran last", name_members(.0))]
@@ -198,7 +199,7 @@ impl HolderReports {
         matching.map(|(member, _)| *member).collect()
     }
 
-    pub fn unheard(&self) -> Vec<MemberId> {
+    pub fn unreachable(&self) -> Vec<MemberId> {
         self.holders
             .iter()
             .filter(|(_, report)| report.is_none())
@@ -214,7 +215,7 @@ impl HolderReports {
         self.approvers(proposal).len() >= self.threshold.into()
     }
 
-    /// The highest watermark. That of a staged key is no signature.
+    /// The highest watermark. Staged keys are skipped, because their watermark is not a signature.
     pub fn highest(&self) -> Option<Hrs> {
         let signers = self.reports().filter(|report| report.state != HolderState::Staged);
         signers.filter_map(|report| report.watermark).max()
@@ -222,12 +223,13 @@ impl HolderReports {
 
     /// Checks that these holders together know everything that the key has signed here.
     pub fn check_complete(&self) -> Result<(), ExportError> {
-        refuse_if_any(self.unheard(), ExportError::Unheard)?;
+        refuse_if_any(self.unreachable(), ExportError::Unreachable)?;
 
         let first = self.reports().next().and_then(|report| report.setup);
         if first.is_none() || self.reports().any(|report| report.setup != first) {
             return Err(ExportError::SharesChanging);
         }
+
         refuse_if_any(self.members(|report| report.may_begin), ExportError::MayBegin)?;
         refuse_if_any(
             self.members(|report| report.state == HolderState::Staged),

@@ -1,4 +1,4 @@
-//! Why members have made no shares.
+//! The errors of key creation, import and resharing.
 
 use crate::frost::FrostError;
 use crate::frost::dkg::DkgError;
@@ -8,26 +8,27 @@ use crate::types::{
 };
 use crate::wire_text::{AWAITS_OPERATOR, Refusal};
 
-/// Why members have made no shares, or have not finished. The shares from before go on signing.
+/// Why a run created no shares or did not finish. The existing shares keep signing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CustodyError {
     #[error(transparent)]
     Chain(#[from] ChainIdError),
     #[error(transparent)]
     Member(#[from] MemberIdError),
-    /// I6.
+    /// The threshold is unsafe (I6).
     #[error(transparent)]
     Threshold(#[from] ThresholdError),
     #[error(transparent)]
     List(#[from] ClusterError),
-    /// What was dealt.
+    /// Dealing or verifying the new shares failed.
     #[error(transparent)]
     Dkg(#[from] DkgError),
-    /// What the member list says of the shares, or a part that came.
+    /// The share data in the member list, or a received part, is invalid.
     #[error(transparent)]
     Frost(#[from] FrostError),
     #[error("{0}")]
     Vault(String),
+    /// These cosigners refused or did not answer, for the given reasons.
     #[error("{}", .0.iter().map(|(member, why)| format!(
         "cosigner {member} {why}")).collect::<Vec<_>>().join("; "))]
     Members(Vec<(MemberId, String)>),
@@ -58,7 +59,7 @@ pub enum CustodyError {
     HasKey(ChainId),
     #[error("the cluster has no split key for chain {0}")]
     NoSplitKey(ChainId),
-    /// Only a member with the present shares can lead.
+    /// Only a cosigner with a current share can lead. The listed cosigners have one.
     #[error("this cosigner has stale shares of the key. Run the command on {}", name_members(.0))]
     Outdated(Vec<MemberId>),
     #[error(
@@ -67,20 +68,20 @@ pub enum CustodyError {
          later backup. If there is none, replace those cosigners by running `cosigner propose \
          --replace` on a current member"
     )]
-    Over(u32),
+    RetiredGeneration(u32),
     #[error(
         "{needed} cosigners with a share of the key are needed, but only {} one",
         members_and_verb(.holders, "has", "have")
     )]
-    TooFew {
+    TooFewHolders {
         needed: u16,
-        /// Who has one.
+        /// The cosigners that have a share.
         holders: Vec<MemberId>,
     },
-    /// No member changes the threshold, or takes shares away, for the others.
+    /// No cosigner may change the threshold or the holders on behalf of its peers.
     #[error("{AWAITS_OPERATOR}")]
-    NotAgreed,
-    /// Others may still sign with shares that are to go.
+    NotApproved,
+    /// Peers may still be able to sign with shares that are being retired.
     #[error(
         "an earlier membership change or a state recovery is still unfinished on {}",
         name_members(.0)
@@ -92,15 +93,15 @@ pub enum CustodyError {
         members_and_verb(.0, "is", "are")
     )]
     Unlisted(Vec<MemberId>),
-    /// An earlier change may have stopped in between.
+    /// The threshold is not a bare majority, for example because an earlier change was interrupted.
     #[error(
         "the threshold is currently {now}. Add --threshold to set how many of the {n} cosigners \
          must sign"
     )]
-    WhichThreshold {
-        /// Those that sign now.
+    AmbiguousThreshold {
+        /// The current threshold.
         now: Threshold,
-        /// How many shall have shares.
+        /// The number of holders after the change.
         n: u16,
     },
     #[error(
@@ -108,35 +109,36 @@ pub enum CustodyError {
          again"
     )]
     Unfinished,
-    /// Too few holders would stay, or fewer could lie on the way than before and after.
+    /// Too few holders would remain, or an intermediate step would tolerate fewer malicious
+    /// cosigners than the start and the end.
     #[error(
         "this change cannot be made safely in one step. Remove and add cosigners one at a time, \
          with a separate command for each, or first lower the threshold using only --threshold"
     )]
-    NoWay,
-    /// These have shares, and so many are needed that they are, too.
+    NoSafePath,
+    /// These holders are not signing yet, but the next step needs them to reach its threshold.
     #[error(
         "{} needed for the next step but not signing yet. Once {} signing, run the same command \
          again on every cosigner",
         members_and_verb(.0, "is", "are"), if .0.len() == 1 { "it is" } else { "they are" }
     )]
-    Idle(Vec<MemberId>),
-    /// The member that leads has to keep its share.
+    NotServing(Vec<MemberId>),
+    /// The leader of a run must keep its share.
     #[error("this cosigner has agreed. Run the same command on a cosigner that keeps its share")]
-    Leaves,
-    /// A number that no run has come to.
+    LeaderHasNoShare,
+    /// A generation or version number is higher than real runs could have reached.
     #[error(
         "reports an implausibly high share generation or membership version. Check that cosigner"
     )]
     Implausible,
-    /// It has come too late, or would go back.
+    /// The call is late, or would return to an earlier generation.
     #[error("it already has newer shares")]
-    Later,
+    HasNewerShares,
     #[error(
         "this shard belongs to cosigner {of}, but this is cosigner {me}. Import it on cosigner \
          {of}"
     )]
-    ShardOf { of: MemberId, me: MemberId },
+    WrongMemberForShard { of: MemberId, me: MemberId },
     #[error(
         "another cosigner already has a key for this chain, and this cosigner has no share of it. \
          If that cosigner imported its file while stopped, do the same on all the others"
@@ -147,7 +149,7 @@ pub enum CustodyError {
          its shares and may have given it a state. Run `cosigner state show` on each cosigner to \
          see whether the key is active"
     )]
-    DoesNotWait(ChainId),
+    NotStaged(ChainId),
     #[error(
         "an interrupted import gave the key of chain {0} an earlier state. It was not resumed, \
          because the key would immediately sign from that state. Stop the old signer and the \
@@ -155,9 +157,9 @@ pub enum CustodyError {
          signer's final state to `cosigner begin` on each cosigner before the node starts"
     )]
     EarlierState(ChainId),
-    /// A shard has changed since the leader asked, or was forgotten in a restart.
+    /// The shard has changed since the leader asked, or was lost in a restart.
     #[error("it no longer has the shard that was imported. Import its shard again")]
-    OtherShard,
+    ShardChanged,
     #[error(
         "the shards belong to different keys: {}. Import the correct shard on each cosigner that \
          has the wrong key",
@@ -165,25 +167,25 @@ pub enum CustodyError {
             "cosigner {member} has {key}")).collect::<Vec<_>>().join(", ")
     )]
     DifferentKeys(Vec<(MemberId, String)>),
-    /// These do not lie on one polynomial with the others and the key.
+    /// A shard does not lie on the same polynomial as the other shards and the key.
     #[error(
         "the shards do not match: {} the shard of another chain or cosigner. Import the correct \
          shard on that cosigner",
         match .0 { Some(member) => format!("cosigner {member} has"), None =>
             "at least one cosigner has".to_owned() }
     )]
-    UnfitShard(Option<MemberId>),
+    MismatchedShard(Option<MemberId>),
     #[error(
         "the threshold of these shards is {t}. Import again on {} with --threshold {t}",
         name_members(members)
     )]
-    OtherThreshold {
-        /// What the shards say.
+    WrongThreshold {
+        /// The actual threshold of the shards.
         t: u16,
-        /// Who was told otherwise.
+        /// The cosigners whose operators specified a different one.
         members: Vec<MemberId>,
     },
-    /// A double sign could follow if the states were reset.
+    /// If the state files were reset, trusting them could cause a double sign.
     #[error(
         "the state files of all cosigners say that this key has never signed. If that is true, \
          import one of the shards again with --state-height 1. If the key has signed, find the \
@@ -191,17 +193,18 @@ pub enum CustodyError {
     )]
     NeverSigned,
     #[error("{} not confirmed having these shares", members_and_verb(.0, "has", "have"))]
-    NotAtAll(Vec<MemberId>),
+    Unconfirmed(Vec<MemberId>),
 }
 
 impl CustodyError {
-    /// Nothing has failed: the operator of this member has agreed to a change, and others have yet to. Returns what to tell him.
+    /// Returns a message for the operator if nothing has failed: the local operator has approved a
+    /// change, and other operators have not yet.
     pub fn waits_for_others(&self) -> Option<String> {
         let awaits_operator =
             |refusal: &str| Refusal::from_peer(refusal) == Refusal::AwaitsOperator;
         match self {
-            Self::Leaves => Some(self.to_string()),
-            Self::Members(all) if all.iter().all(|(_, why)| awaits_operator(why)) => {
+            Self::LeaderHasNoShare => Some(self.to_string()),
+            Self::Members(all) if all.iter().all(|(_, reason)| awaits_operator(reason)) => {
                 let missing = name_members(all.iter().map(|(member, _)| member));
                 Some(format!("this cosigner has approved. Now run the same command on {missing}"))
             }

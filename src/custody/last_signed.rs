@@ -1,4 +1,4 @@
-//! The last signature of the signer that had a key before, as commands and members pass it on.
+//! The old signer's last signature, in the form in which commands and cosigners exchange it.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,19 +11,24 @@ use crate::watermark::Mark;
 #[serde(deny_unknown_fields)]
 pub struct LastSigned {
     pub hrs: Hrs,
-    /// What was signed there, if that is known: only that may be signed again.
+    /// The signed content, if known. Only this content may be signed again at `hrs`.
     sign_bytes: Option<Bytes>,
 }
 
 impl LastSigned {
-    pub fn of(chain: &ChainId, mark: &Mark) -> Self {
-        Self { hrs: mark.hrs(), sign_bytes: mark.fields().map(|it| Bytes(sign_bytes(chain, it))) }
+    pub fn from_mark(chain: &ChainId, mark: &Mark) -> Self {
+        Self {
+            hrs: mark.hrs(),
+            sign_bytes: mark.fields().map(|fields| Bytes(sign_bytes(chain, fields))),
+        }
     }
 
-    /// Bytes that are not those of this chain, height, round and step count as unknown.
+    /// Sign bytes that do not match this chain, height, round and step count as unknown.
     pub fn mark(&self, chain: &ChainId) -> Mark {
         match self.sign_bytes.as_ref().map(|bytes| parse_sign_bytes(&bytes.0)) {
-            Some(Ok((of, fields))) if of == *chain && fields.hrs() == self.hrs => {
+            Some(Ok((signed_chain, fields)))
+                if signed_chain == *chain && fields.hrs() == self.hrs =>
+            {
                 Mark::signed(fields)
             }
             _ => Mark::bytes_unknown(self.hrs),

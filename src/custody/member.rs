@@ -1,4 +1,8 @@
-//! One member's answers.
+//! One cosigner's side of a run: it answers calls, and checks every step itself.
+//!
+//! The leader of a run is not trusted. Before a cosigner stores, activates or wipes shares, it
+//! checks its own operator's approval or asks the other holders directly, as the step requires. The
+//! rules are described in the parent module, and `lead` contains the leader's side.
 
 mod adopt;
 mod lead;
@@ -9,11 +13,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
 
-use super::adopt::{Brought, KeptShard, Past};
+use super::adopt::{ImportExtras, PendingShard, SigningHistory};
 use super::call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 use super::ceremony::Ceremony;
 use super::error::CustodyError;
-use super::holders::{Holders, Wish};
+use super::holders::{Holders, ReshareRequest};
 use super::secret::Bytes;
 use crate::frost::dkg::DkgError;
 use crate::key_share::KeyShare;
@@ -21,8 +25,9 @@ use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::Record;
 use crate::wire_text::Refusal;
 
+/// The connections to the other cosigners.
 pub trait Peers: Send + Sync {
-    /// Asks another member. An error says why there is no answer.
+    /// Calls a peer. The error says why there is no answer.
     fn call(
         &self,
         to: MemberId,
@@ -30,29 +35,31 @@ pub trait Peers: Send + Sync {
     ) -> impl Future<Output = Result<CallReply, String>> + Send;
 }
 
-/// What this member keeps. An error says what is wrong, and what to do.
+/// This cosigner's storage for shares and watermarks. Errors are messages for the operator that say
+/// what is wrong and what to do.
 pub trait Vault: Send + Sync {
-    /// What is held of a chain's key.
-    fn look(&self, chain: &ChainId) -> impl Future<Output = Result<Local, String>> + Send;
+    /// Reads the local state of a chain's key.
+    fn look(&self, chain: &ChainId) -> impl Future<Output = Result<LocalKeyState, String>> + Send;
 
-    /// The share with this public half, of any generation that is held.
+    /// Returns the share that has this verifying share, from any generation that is held.
     fn share(
         &self,
         chain: &ChainId,
         public: Bytes,
     ) -> impl Future<Output = Result<KeyShare, String>> + Send;
 
-    /// Stores one more generation beside the others. When this returns it is durable, and this member
-    /// gives shares of it. If the key is new here, its watermark begins first, above its `past`.
+    /// Stores an additional generation. On return, it is durable and this cosigner signs with it on
+    /// request. For a key that is new here, the watermark is created first, above `past`.
     fn hold(
         &self,
         key: ClusterKey,
         share: KeyShare,
-        past: Past,
+        past: SigningHistory,
     ) -> impl Future<Output = Result<Generation, String>> + Send;
 
-    /// Puts a generation in force, with this edition of the member list; never an earlier one than is in force. Returns
-    /// what is left to do for the operator.
+    /// Activates a generation in version `serial` of the member list. It never activates a
+    /// generation earlier than the active one. Returns what the operator still has to do, if
+    /// anything.
     fn put_in_force(
         &self,
         key: ClusterKey,
@@ -60,18 +67,18 @@ pub trait Vault: Send + Sync {
         serial: u64,
     ) -> impl Future<Output = Result<Option<String>, String>> + Send;
 
-    /// Wipes all generations before the one in force, which must be this one. Returns what is left to do for the
-    /// operator.
+    /// Wipes all generations before `generation`, which must be the active one. Returns what the
+    /// operator still has to do, if anything.
     fn forget(
         &self,
         chain: &ChainId,
         generation: Generation,
     ) -> impl Future<Output = Result<Option<String>, String>> + Send;
 
-    /// The record of what this member has signed, if there is one.
+    /// This cosigner's encoded watermark record, if there is one.
     fn marks(&self, chain: &ChainId) -> impl Future<Output = Result<Option<Bytes>, String>> + Send;
 
-    /// The watermark of a key that is held, also before it is in the member list.
+    /// The watermark record of a key that is held, even if it is not in the member list yet.
     fn record(
         &self,
         _: &ClusterKey,
@@ -79,8 +86,8 @@ pub trait Vault: Send + Sync {
         ready(Ok(None))
     }
 
-    /// Takes over the records of others, and gives no shares before this generation any more. When this returns it is
-    /// durable.
+    /// Merges the peers' watermark records, and stops signing with generations before `lowest`.
+    /// Both are durable on return.
     fn take_over(
         &self,
         chain: &ChainId,
@@ -88,27 +95,29 @@ pub trait Vault: Send + Sync {
         lowest: u32,
     ) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Stores that nothing is unknown any more that was signed with shares which other members had.
+    /// Records that this cosigner knows everything that was signed with the previous holders'
+    /// shares.
     fn settle(&self, chain: &ChainId) -> impl Future<Output = Result<(), String>> + Send;
 
-    /// Keeps in mind what this member's operator has brought with a key, until that is stored.
-    fn keep(&self, _: &ChainId, _public_key: Bytes, _: Brought) {}
+    /// Keeps in memory what the local operator supplied with a key, until that is stored.
+    fn keep(&self, _: &ChainId, _public_key: Bytes, _: ImportExtras) {}
 
-    /// Puts a whole key into the member list, after its watermark. Returns what is left to do for the operator.
+    /// Creates the watermark of a whole key, then adds the key to the member list. Returns what the
+    /// operator still has to do, if anything.
     fn list_whole(
         &self,
         _: ClusterKey,
-        _: Past,
+        _: SigningHistory,
     ) -> impl Future<Output = Result<Option<String>, String>> + Send {
         ready(Err("it does not support whole keys".to_owned()))
     }
 
-    /// This member's settings of a chain that others may take over, as lines.
+    /// The chain's settings that peers may copy, as lines of `cosigner.toml`.
     fn settings(&self, _: &ChainId) -> impl Future<Output = Result<String, String>> + Send {
         ready(Ok(String::new()))
     }
 
-    /// Takes over those of another member, if the chain is new here.
+    /// Copies a peer's settings if the chain is new here.
     fn take_settings(
         &self,
         _: &ChainId,
@@ -118,85 +127,99 @@ pub trait Vault: Send + Sync {
     }
 }
 
-/// What a member holds of one chain's key.
-pub struct Local {
+/// The state of one chain's key on this cosigner.
+pub struct LocalKeyState {
     pub cluster: Cluster,
-    /// With which shares it coordinates.
+    /// The active generation, with which this cosigner coordinates signing.
     pub in_force: Option<Generation>,
-    /// Of which generations it gives shares, and what all members know of them.
+    /// The generations with which it signs on request, and their public data.
     pub held: BTreeMap<Generation, ClusterKey>,
-    /// Whether it knows all that was signed with shares that other members had.
+    /// Whether it knows everything that was signed with the previous holders' shares.
     pub is_settled: bool,
     /// Whether its disk is proven to be current (I8).
     pub is_proven: bool,
-    /// It gives no shares of generations before this one.
+    /// It refuses to sign with generations before this number.
     pub lowest: u32,
     /// Whether this process signs for the chain.
     pub serves: bool,
 }
 
+/// A cosigner as a participant in runs, and as their leader.
 pub struct Member<P, V> {
     me: MemberId,
     peers: P,
     vault: V,
-    run: Mutex<Option<Ceremony>>,
-    /// Shards that wait for those of the other members. In memory only: their files are still there.
-    shards: Mutex<BTreeMap<ChainId, KeptShard>>,
-    /// What the operator of this member has asked for.
-    agreed: Mutex<BTreeMap<ChainId, Agreed>>,
+    /// The latest run in which this cosigner takes part.
+    ceremony: Mutex<Option<Ceremony>>,
+    /// Imported shards that are waiting for those of the peers. They are kept only in memory,
+    /// because their files still exist.
+    shards: Mutex<BTreeMap<ChainId, PendingShard>>,
+    /// The reshares that the local operator has approved.
+    approvals: Mutex<BTreeMap<ChainId, ApprovedReshare>>,
 }
 
 #[derive(Clone, Default)]
-struct Agreed {
-    wish: Wish,
-    /// Those that shall have no share any more and did not answer when he said so.
-    gone: BTreeSet<MemberId>,
+struct ApprovedReshare {
+    request: ReshareRequest,
+    /// The members to be removed that did not answer when the operator approved the request.
+    lost: BTreeSet<MemberId>,
 }
 
-/// The name of a run is random, and has so many bytes.
-const RUN_BYTES: usize = 16;
+/// The length of a run's random ID.
+const RUN_ID_BYTES: usize = 16;
 
-/// Nobody is so many renewals, or editions of the list, behind the others.
-const MOST_BEHIND: u32 = 10_000;
+/// No cosigner plausibly lags its peers by more share generations or member list versions.
+const MAX_VERSION_LAG: u32 = 10_000;
 
 impl<P: Peers, V: Vault> Member<P, V> {
-    /// A member that takes part in no run yet.
     pub fn new(me: MemberId, peers: P, vault: V) -> Self {
-        let (shards, agreed) = (BTreeMap::new(), BTreeMap::new());
+        let shards = BTreeMap::new();
+        let agreed = BTreeMap::new();
         let run = Mutex::new(None);
-        Self { me, peers, vault, run, shards: Mutex::new(shards), agreed: Mutex::new(agreed) }
+        Self {
+            me,
+            peers,
+            vault,
+            ceremony: run,
+            shards: Mutex::new(shards),
+            approvals: Mutex::new(agreed),
+        }
     }
 
-    /// The list has other members: what the operator has asked for may name a number that another one has now.
-    pub fn forget_agreed(&self) {
-        lock(&self.agreed).clear();
+    /// Call this when the members change, because an approval may name a member ID that now belongs
+    /// to another cosigner.
+    pub fn clear_approvals(&self) {
+        lock(&self.approvals).clear();
     }
 
     pub const fn vault(&self) -> &V {
         &self.vault
     }
 
+    /// Handles a call from a peer or from this cosigner itself. Errors become refusals.
     pub async fn answer(&self, from: MemberId, call: Call) -> CallReply {
-        let answered = match call {
+        let result = match call {
             Call::Look { chain } => self.holding(&chain).await.map(CallReply::Holds),
             Call::Shard { chain } => Ok(CallReply::Shard(self.public_shard(&chain))),
-            Call::ListWhole { chain } => self.list_whole(&chain).await.map(done),
+            Call::ListWhole { chain } => self.list_whole(&chain).await.map(done_reply),
             Call::Deal(proposal) => self.deal(&proposal).await.map(CallReply::Dealt),
-            Call::Agree { run, dealings } => {
-                self.run(&run, |ceremony| ceremony.dealings.agree(&dealings)).map(CallReply::Agreed)
-            }
+            Call::Agree { run, dealings } => self
+                .with_ceremony(&run, |ceremony| ceremony.dealings.agree(&dealings))
+                .map(CallReply::Agreed),
             Call::Store { run } => self.store(&run).await.map(CallReply::Stored),
             Call::Part { run, transcript } => self
-                .run(&run, |ceremony| ceremony.dealings.part(from, &transcript))
+                .with_ceremony(&run, |ceremony| ceremony.dealings.part(from, &transcript))
                 .map(CallReply::Part),
             Call::Use { chain, generation, serial, key } => {
-                self.put_in_force(&chain, generation, serial, key).await.map(done)
+                self.activate(&chain, generation, serial, key).await.map(done_reply)
             }
             Call::Marks { chain } => self.marks(&chain).await.map(CallReply::Marks),
             Call::Settle { chain, generation } => {
                 self.settle(&chain, generation).await.map(|()| CallReply::Done)
             }
-            Call::Forget { chain, generation } => self.forget(&chain, generation).await.map(done),
+            Call::Forget { chain, generation } => {
+                self.forget(&chain, generation).await.map(done_reply)
+            }
             Call::TellSettings { chain } => self
                 .vault
                 .settings(&chain)
@@ -210,14 +233,15 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 .map(|()| CallReply::Done)
                 .map_err(CustodyError::Vault),
         };
-        answered.unwrap_or_else(|why| CallReply::Refused(why.to_string()))
+
+        result.unwrap_or_else(|error| CallReply::Refused(error.to_string()))
     }
 
     async fn holding(&self, chain: &ChainId) -> Result<Holding, CustodyError> {
-        let local = self.look(chain).await?;
+        let local = self.local_state(chain).await?;
         Ok(Holding {
             serial: local.cluster.serial(),
-            list: local.cluster.hash_beside(chain),
+            list: local.cluster.hash_excluding(chain),
             in_force: local.in_force,
             held: local.held.into_keys().collect(),
             is_settled: local.is_settled,
@@ -228,97 +252,120 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 
     async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CustodyError> {
-        // A disk that went back has forgotten what the others are to learn from it.
-        self.check_proven(&self.look(chain).await?)?;
+        // A rolled-back disk has forgotten the signatures that the peers need to learn.
+        self.check_proven(&self.local_state(chain).await?)?;
         self.vault.marks(chain).await.map_err(CustodyError::Vault)
     }
 
-    async fn look(&self, chain: &ChainId) -> Result<Local, CustodyError> {
+    async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CustodyError> {
         self.vault.look(chain).await.map_err(CustodyError::Vault)
     }
 
+    /// Checks a proposal and joins its run. Returns this cosigner's dealing if it is a dealer.
     async fn deal(&self, proposal: &Proposal) -> Result<Option<Bytes>, CustodyError> {
         let chain = proposal.chain.clone();
-        // Also where it deals nothing: its last signature counts.
+        // Check the shard even if this cosigner is not a dealer, because its last signature counts.
         proposal.shards.as_ref().map(|shards| self.own_shard(&chain, shards)).transpose()?;
-        let local = self.look(&chain).await?;
-        if local.cluster.hash_beside(&chain) != proposal.list {
+
+        let local = self.local_state(&chain).await?;
+        if local.cluster.hash_excluding(&chain) != proposal.list {
             return Err(CustodyError::DifferentLists(vec![self.me]));
         }
-        if proposal.run.0.len() != RUN_BYTES {
+        if proposal.run.0.len() != RUN_ID_BYTES {
             return Err(CustodyError::NoSuchRun);
         }
+
         let newest = local.held.keys().next_back().copied().max(local.in_force);
         let newest = newest.map_or(0, |newest| newest.number);
         if proposal.generation <= newest {
-            return Err(CustodyError::Later);
+            return Err(CustodyError::HasNewerShares);
         }
-        if proposal.generation > newest.saturating_add(MOST_BEHIND) {
+        if proposal.generation > newest.saturating_add(MAX_VERSION_LAG) {
             return Err(CustodyError::Implausible);
         }
-        self.check_agreed(&local, &chain, proposal)?;
-        local.check_not_over(&chain, proposal)?;
+
+        self.check_approved(&local, &chain, proposal)?;
+        local.check_not_retired(&chain, proposal)?;
+
         let is_dealer = |dealers: &BTreeMap<MemberId, Bytes>| dealers.contains_key(&self.me);
-        let share = match proposal.dealers.as_ref().is_some_and(is_dealer) {
-            true => Some(self.share_to_deal(&chain, proposal).await?),
-            false => None,
+        let share = if proposal.dealers.as_ref().is_some_and(is_dealer) {
+            Some(self.share_to_deal(&chain, proposal).await?)
+        } else {
+            None
         };
-        let ceremony = Ceremony::begin(self.me, &local.cluster, proposal, share.as_ref())?;
+
+        let ceremony = Ceremony::new(self.me, &local.cluster, proposal, share.as_ref())?;
         let dealing = ceremony.dealings.own();
-        *lock(&self.run) = Some(ceremony);
+        *lock(&self.ceremony) = Some(ceremony);
         Ok(dealing)
     }
 
-    /// The operator of this member wants other holders, or another threshold. Returns what he wants in numbers: in the
-    /// middle of a change the same words would mean something else.
-    pub async fn agree(&self, chain: &ChainId, wish: &Wish) -> Result<Wish, CustodyError> {
-        let local = self.look(chain).await?;
-        let mut wish = wish.clone();
-        let before = lock(&self.agreed).get(chain).map(|agreed| agreed.wish.clone());
-        let changes = wish.changes_holders();
-        let is_same = |it: &Wish| changes && it.with == wish.with && it.without == wish.without;
+    /// Records that the local operator wants different holders or a different threshold.
+    ///
+    /// Returns the request with an explicit threshold if the holders change, because the default
+    /// would resolve differently in the middle of the change.
+    pub async fn approve_reshare(
+        &self,
+        chain: &ChainId,
+        request: &ReshareRequest,
+    ) -> Result<ReshareRequest, CustodyError> {
+        let local = self.local_state(chain).await?;
+        let mut request = request.clone();
+
+        let before = lock(&self.approvals).get(chain).map(|agreed| agreed.request.clone());
+        let changes = request.changes_holders();
+        let is_same = |earlier: &ReshareRequest| {
+            changes && earlier.add == request.add && earlier.remove == request.remove
+        };
         if let Some(before) = before.filter(is_same) {
-            wish.threshold = wish.threshold.or(before.threshold);
+            request.threshold = request.threshold.or(before.threshold);
         }
-        let present = local.cluster.keys().get(chain).and_then(Holders::of);
+
+        let present = local.cluster.keys().get(chain).and_then(Holders::from_key);
         if let Some(present) = present.filter(|_| changes) {
-            wish.threshold = Some(present.wanted(&local.cluster, &wish)?.threshold.t());
+            request.threshold = Some(present.wanted(&local.cluster, &request)?.threshold.t());
         }
+
         let call = Call::Look { chain: chain.clone() };
-        let replies = self.ask_others(wish.without.iter().copied(), &call).await;
-        let gone = replies.into_iter().filter(|(_, reply)| reply.is_err());
-        let gone = gone.map(|(member, _)| member).collect();
-        lock(&self.agreed).insert(chain.clone(), Agreed { wish: wish.clone(), gone });
-        Ok(wish)
+        let replies = self.ask_others(request.remove.iter().copied(), &call).await;
+        let offline = replies.into_iter().filter(|(_, reply)| reply.is_err());
+        let offline = offline.map(|(member, _)| member).collect();
+
+        lock(&self.approvals)
+            .insert(chain.clone(), ApprovedReshare { request: request.clone(), lost: offline });
+        Ok(request)
     }
 
-    /// The threshold, and who holds shares, protect the key from members that lie or were broken into: none of them may
-    /// change it.
-    fn check_agreed(
+    /// Checks a proposal against the local operator's approval. The threshold and the set of
+    /// holders protect the key from malicious or compromised cosigners, so no peer may change them.
+    fn check_approved(
         &self,
-        local: &Local,
+        local: &LocalKeyState,
         chain: &ChainId,
         proposal: &Proposal,
     ) -> Result<(), CustodyError> {
-        let proposed = Holders::proposed(proposal)?;
+        let proposed = Holders::from_proposal(proposal)?;
         let listed = local.cluster.keys().get(chain);
-        let Some(present) = listed.and_then(Holders::of) else {
-            return local.check_for_all(&proposed);
+        let Some(present) = listed.and_then(Holders::from_key) else {
+            return local.check_covers_all_signers(&proposed);
         };
-        let Agreed { wish, .. } = lock(&self.agreed).get(chain).cloned().unwrap_or_default();
-        let wanted = present.wanted(&local.cluster, &wish)?;
+
+        let ApprovedReshare { request: approved, .. } =
+            lock(&self.approvals).get(chain).cloned().unwrap_or_default();
+        let wanted = present.wanted(&local.cluster, &approved)?;
         if !proposed.may_follow(&present, &wanted) {
-            return Err(CustodyError::NotAgreed);
+            return Err(CustodyError::NotApproved);
         }
-        let has_others = local.held.keys().any(|held| Some(*held) < local.in_force);
-        let is_fit = local.is_proven && local.is_settled && !has_others;
-        if proposed != present && !is_fit {
+
+        let has_earlier = local.held.keys().any(|held| Some(*held) < local.in_force);
+        let is_ready = local.is_proven && local.is_settled && !has_earlier;
+        if proposed != present && !is_ready {
             return Err(CustodyError::Unsettled(vec![self.me]));
         }
         Ok(())
     }
 
-    /// Its share in force, or its shard of a key that comes from outside.
+    /// This cosigner's share of the existing key, or its shard of an imported key.
     async fn share_to_deal(
         &self,
         chain: &ChainId,
@@ -335,50 +382,55 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
     }
 
-    /// Does something with a run that this member takes part in.
-    fn run<T>(
+    /// Applies `action` to the current ceremony if it belongs to `run`.
+    fn with_ceremony<T>(
         &self,
         run: &Bytes,
         action: impl FnOnce(&mut Ceremony) -> Result<T, CustodyError>,
     ) -> Result<T, CustodyError> {
-        let mut newest = lock(&self.run);
+        let mut newest = lock(&self.ceremony);
         let ceremony = newest.as_mut().filter(|ceremony| ceremony.run == *run);
         action(ceremony.ok_or(CustodyError::NoSuchRun)?)
     }
 
-    /// Whether this member may hold the shares of a run: it must know all that was signed with shares that are gone, if
-    /// others hold them than the present ones.
+    /// Checks that this cosigner may store a share for `holders`. If the holders change or the
+    /// threshold falls, the peers must know everything that was signed with retired shares. A
+    /// cosigner that has no share yet also merges the current holders' watermarks.
     async fn check_settled(&self, chain: &ChainId, holders: &Holders) -> Result<(), CustodyError> {
-        let local = self.look(chain).await?;
-        let Some(present) = local.cluster.keys().get(chain).and_then(Holders::of) else {
+        let local = self.local_state(chain).await?;
+        let Some(present) = local.cluster.keys().get(chain).and_then(Holders::from_key) else {
             return Ok(());
         };
+
         let is_change = present.members != holders.members;
         if !is_change && holders.threshold.t() >= present.threshold.t() {
             if holders.members.contains(&self.me) && local.held.is_empty() {
-                // A machine in the place of a lost one: the chain may have been handed over since it began.
-                return self.learn(chain, &present.members, local.lowest).await;
+                // This machine replaces a lost one. The chain may have been handed over since the
+                // machine started.
+                return self.merge_watermarks(chain, &present.members, local.lowest).await;
             }
             return Ok(());
         }
-        let is_settled = |it: &Holding| {
-            let has_others = it.held.iter().any(|held| Some(*held) < local.in_force);
-            let is_present = it.in_force == local.in_force && !has_others;
-            it.is_settled && (!is_change || (it.is_proven && is_present))
+
+        let is_settled = |holding: &Holding| {
+            let has_earlier = holding.held.iter().any(|held| Some(*held) < local.in_force);
+            let is_current = holding.in_force == local.in_force && !has_earlier;
+            holding.is_settled && (!is_change || (holding.is_proven && is_current))
         };
-        let unfit = self.unfit(chain, &holders.members, is_settled).await;
-        if !unfit.is_empty() {
-            return Err(CustodyError::Unsettled(unfit));
+        let unsettled = self.failing_peers(chain, &holders.members, is_settled).await;
+        if !unsettled.is_empty() {
+            return Err(CustodyError::Unsettled(unsettled));
         }
+
         if !is_change || present.members.contains(&self.me) {
             return Ok(());
         }
         let lowest = local.in_force.map_or(0, |generation| generation.number);
-        self.learn(chain, &present.members, lowest).await
+        self.merge_watermarks(chain, &present.members, lowest).await
     }
 
-    /// Takes over what these members have signed.
-    async fn learn(
+    /// Merges the watermarks of these cosigners. All of them must answer.
+    async fn merge_watermarks(
         &self,
         chain: &ChainId,
         members: &BTreeSet<MemberId>,
@@ -390,23 +442,28 @@ impl<P: Peers, V: Vault> Member<P, V> {
             CallReply::Marks(record) => Ok(record),
             other => Err(other),
         })?;
+
         let records = records.into_values().flatten().collect();
         self.vault.take_over(chain, records, lowest).await.map_err(CustodyError::Vault)
     }
 
-    /// Fetches this member's part from every dealer, and stores the sum.
+    /// Fetches this cosigner's part from every dealer, and stores the sum as its share.
     async fn store(&self, run: &Bytes) -> Result<Generation, CustodyError> {
-        let (transcript, dealers) = self.run(run, |ceremony| ceremony.dealings.agreed())?;
+        let (transcript, dealers) =
+            self.with_ceremony(run, |ceremony| ceremony.dealings.agreed())?;
         let call = Call::Part { run: run.clone(), transcript: transcript.clone() };
         let replies = self.ask_others(dealers.iter().copied(), &call).await;
         let mut parts = answers_of_all(replies, |reply| match reply {
             CallReply::Part(part) => Ok(part),
             other => Err(other),
         })?;
-        let (chain, holders) =
-            self.run(run, |ceremony| Ok((ceremony.chain.clone(), ceremony.holders.clone())))?;
+
+        let (chain, holders) = self.with_ceremony(run, |ceremony| {
+            Ok((ceremony.chain.clone(), ceremony.holders.clone()))
+        })?;
         self.check_settled(&chain, &holders).await?;
-        let (past, (key, share)) = self.run(run, |ceremony| {
+
+        let (past, (key, share)) = self.with_ceremony(run, |ceremony| {
             if dealers.contains(&self.me) {
                 parts.insert(self.me, ceremony.dealings.part(self.me, &transcript)?);
             }
@@ -415,169 +472,199 @@ impl<P: Peers, V: Vault> Member<P, V> {
         self.vault.hold(key, share, past).await.map_err(CustodyError::Vault)
     }
 
-    /// Only what all its holders hold, and never an earlier generation.
-    async fn put_in_force(
+    /// Activates a generation, but only if all its holders hold it, and never an earlier one.
+    async fn activate(
         &self,
         chain: &ChainId,
         generation: Generation,
         serial: u64,
         key: SplitKey,
     ) -> Result<Option<String>, CustodyError> {
-        let local = self.look(chain).await?;
-        if serial > local.cluster.serial().saturating_add(MOST_BEHIND.into()) {
+        let local = self.local_state(chain).await?;
+        if serial > local.cluster.serial().saturating_add(MAX_VERSION_LAG.into()) {
             return Err(CustodyError::Implausible);
         }
+
         let serial = serial.max(local.cluster.serial());
         if (local.in_force, local.cluster.serial()) == (Some(generation), serial) {
             return Ok(None);
         }
         if local.in_force > Some(generation) {
-            return Err(CustodyError::Later);
+            return Err(CustodyError::HasNewerShares);
         }
-        let key = key.listed(chain, generation.number)?;
-        let next = Holders::of(&key).ok_or_else(|| CustodyError::NoSplitKey(chain.clone()))?;
+
+        let key = key.into_cluster_key(chain, generation.number)?;
+        let next =
+            Holders::from_key(&key).ok_or_else(|| CustodyError::NoSplitKey(chain.clone()))?;
         self.check_successor(&local, chain, &key, &next)?;
+
         let holds = |holding: &Holding| holding.held.contains(&generation);
         self.check_others(chain, &next, holds).await?;
         let is_own = next.members.contains(&self.me);
         if is_own && !local.held.contains_key(&generation) {
-            return Err(CustodyError::NotAtAll(vec![self.me]));
+            return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
-        let done = self.vault.put_in_force(key, generation, serial).await;
-        // What was dealt is secret, and nobody needs it any more.
-        lock(&self.run).take();
-        // The operator has what he wanted.
-        let mut agreed = lock(&self.agreed);
-        let has_all =
-            |it: &Agreed| next.wanted(&local.cluster, &it.wish).is_ok_and(|it| it == next);
-        if agreed.get(chain).is_some_and(has_all) {
+
+        let result = self.vault.put_in_force(key, generation, serial).await;
+        // The dealt parts are secret, and are no longer needed.
+        lock(&self.ceremony).take();
+
+        // Drop the operator's approval once it is fulfilled.
+        let mut agreed = lock(&self.approvals);
+        let is_fulfilled = |target: &ApprovedReshare| {
+            next.wanted(&local.cluster, &target.request).is_ok_and(|target| target == next)
+        };
+        if agreed.get(chain).is_some_and(is_fulfilled) {
             agreed.remove(chain);
         }
         drop(agreed);
+
         lock(&self.shards).remove(chain);
-        done.map_err(CustodyError::Vault)
+        result.map_err(CustodyError::Vault)
     }
 
-    /// Enough present holders must be among the next ones to sign: those of them that are honest hold only what their own
-    /// operators have agreed to. So no member puts a key of its own making in force here.
+    /// Checks that a threshold of the current holders are among the next ones. Honest holders store
+    /// only what their own operators have approved, so a malicious peer cannot activate a key of
+    /// its own making here.
     fn check_successor(
         &self,
-        local: &Local,
+        local: &LocalKeyState,
         chain: &ChainId,
         key: &ClusterKey,
         next: &Holders,
     ) -> Result<(), CustodyError> {
         let Some(listed) = local.cluster.keys().get(chain) else {
-            return local.check_for_all(next);
+            return local.check_covers_all_signers(next);
         };
-        let present = Holders::of(listed).ok_or_else(|| CustodyError::HasKey(chain.clone()))?;
-        let gone = self.gone(chain);
+        let present =
+            Holders::from_key(listed).ok_or_else(|| CustodyError::HasKey(chain.clone()))?;
+
+        let lost = self.lost_members(chain);
         let staying = present.members.intersection(&next.members);
-        let staying = staying.filter(|member| !gone.contains(member)).count();
+        let staying = staying.filter(|member| !lost.contains(member)).count();
         if listed.public_key != key.public_key || staying < present.threshold.t().into() {
-            return Err(CustodyError::NotAgreed);
+            return Err(CustodyError::NotApproved);
         }
+
         if present.members == next.members { Ok(()) } else { self.check_proven(local) }
     }
 
-    /// Only once all members have this generation in force.
+    /// Wipes earlier generations, but only once all holders have activated `generation`.
     async fn forget(
         &self,
         chain: &ChainId,
         generation: Generation,
     ) -> Result<Option<String>, CustodyError> {
-        let local = self.look(chain).await?;
+        let local = self.local_state(chain).await?;
         if local.in_force != Some(generation) {
-            return Err(CustodyError::NotAtAll(vec![self.me]));
+            return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
         if !local.is_settled {
             self.check_proven(&local)?;
         }
+
         let uses = |holding: &Holding| holding.in_force == Some(generation);
-        let holders = local.present(chain)?;
+        let holders = local.current_holders(chain)?;
         self.check_others(chain, &holders, uses).await?;
+
         if !holders.members.contains(&self.me) {
-            // Nor does this process give shares that are still in its memory.
-            let done = self.vault.take_over(chain, Vec::new(), generation.number).await;
-            done.map_err(CustodyError::Vault)?;
+            // This cosigner has left. It must also stop signing with the shares that are still in
+            // memory.
+            let result = self.vault.take_over(chain, Vec::new(), generation.number).await;
+            result.map_err(CustodyError::Vault)?;
         }
         self.vault.forget(chain, generation).await.map_err(CustodyError::Vault)
     }
 
-    /// While holders change, a member whose disk may have gone back does nothing: it could have forgotten a later step.
-    fn check_proven(&self, local: &Local) -> Result<(), CustodyError> {
+    /// While the holders change, a cosigner whose disk may be rolled back takes no step, because it
+    /// may have forgotten a later one.
+    fn check_proven(&self, local: &LocalKeyState) -> Result<(), CustodyError> {
         if local.is_proven { Ok(()) } else { Err(CustodyError::Unsettled(vec![self.me])) }
     }
 
-    /// Only once nobody can sign with earlier shares any more: then all that was signed with them can be known.
+    /// Merges the other holders' watermarks, but only once no holder can sign with earlier shares.
+    /// Only then do the watermarks cover everything that was signed with those shares.
     async fn settle(&self, chain: &ChainId, generation: Generation) -> Result<(), CustodyError> {
-        let local = self.look(chain).await?;
+        let local = self.local_state(chain).await?;
         if local.in_force != Some(generation) {
-            return Err(CustodyError::NotAtAll(vec![self.me]));
+            return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
         if local.is_settled {
             return Ok(());
         }
         self.check_proven(&local)?;
-        let has_only = |it: &Holding| {
-            it.is_proven && it.in_force == Some(generation) && it.held.first() == Some(&generation)
+
+        let has_only = |holding: &Holding| {
+            holding.is_proven
+                && holding.in_force == Some(generation)
+                && holding.held.first() == Some(&generation)
         };
-        let left = self.check_others(chain, &local.present(chain)?, has_only).await?;
-        self.learn(chain, &left, generation.number).await?;
+        let remaining = self.check_others(chain, &local.current_holders(chain)?, has_only).await?;
+
+        self.merge_watermarks(chain, &remaining, generation.number).await?;
         self.vault.settle(chain).await.map_err(CustodyError::Vault)
     }
 
-    /// Members that are gone for good: the operator of this one has said that they shall have no share, and they did not
-    /// answer then.
-    fn gone(&self, chain: &ChainId) -> BTreeSet<MemberId> {
-        lock(&self.agreed).get(chain).map(|agreed| agreed.gone.clone()).unwrap_or_default()
+    /// The members that are permanently lost: the local operator has approved their removal, and
+    /// they did not answer at that time.
+    fn lost_members(&self, chain: &ChainId) -> BTreeSet<MemberId> {
+        lock(&self.approvals).get(chain).map(|agreed| agreed.lost.clone()).unwrap_or_default()
     }
 
-    /// Asks all holders what they hold. Those that are gone for good need not answer, if the others can sign. Returns who is
-    /// left.
+    /// Checks that the state of every other holder satisfies `condition`. Lost members need not
+    /// answer if the rest still reach the threshold. Returns the remaining holders.
     async fn check_others(
         &self,
         chain: &ChainId,
         holders: &Holders,
-        is_fit: impl Fn(&Holding) -> bool,
+        condition: impl Fn(&Holding) -> bool,
     ) -> Result<BTreeSet<MemberId>, CustodyError> {
-        let (call, gone) = (Call::Look { chain: chain.clone() }, self.gone(chain));
-        let (mut left, mut unfit) = (holders.members.clone(), Vec::new());
+        let call = Call::Look { chain: chain.clone() };
+        let lost = self.lost_members(chain);
+        let mut remaining = holders.members.clone();
+        let mut failing = Vec::new();
+
         for (member, reply) in self.ask_others(holders.members.iter().copied(), &call).await {
             match reply {
-                Ok(CallReply::Holds(holding)) if is_fit(&holding) => {}
-                Err(_) if gone.contains(&member) => drop(left.remove(&member)),
-                _ => unfit.push(member),
+                Ok(CallReply::Holds(holding)) if condition(&holding) => {}
+                Err(_) if lost.contains(&member) => drop(remaining.remove(&member)),
+                _ => failing.push(member),
             }
         }
-        if !unfit.is_empty() {
-            return Err(CustodyError::NotAtAll(unfit));
+
+        if !failing.is_empty() {
+            return Err(CustodyError::Unconfirmed(failing));
         }
+
         let needed = holders.threshold.t();
-        if left.len() < needed.into() {
-            return Err(CustodyError::TooFew { needed, holders: left.into_iter().collect() });
+        if remaining.len() < needed.into() {
+            return Err(CustodyError::TooFewHolders {
+                needed,
+                holders: remaining.into_iter().collect(),
+            });
         }
-        Ok(left)
+        Ok(remaining)
     }
 
-    /// Those of them, without this member, that are not so, or do not answer.
-    async fn unfit(
+    /// The peers among `members` that do not satisfy `condition` or do not answer.
+    async fn failing_peers(
         &self,
         chain: &ChainId,
         members: &BTreeSet<MemberId>,
-        is_fit: impl Fn(&Holding) -> bool,
+        condition: impl Fn(&Holding) -> bool,
     ) -> Vec<MemberId> {
         let call = Call::Look { chain: chain.clone() };
         let replies = self.ask_others(members.iter().copied(), &call).await;
-        let is_unfit = |reply: &Result<CallReply, String>| match reply {
-            Ok(CallReply::Holds(holding)) => !is_fit(holding),
+
+        let fails = |reply: &Result<CallReply, String>| match reply {
+            Ok(CallReply::Holds(holding)) => !condition(holding),
             _ => true,
         };
-        let unfit = replies.into_iter().filter(|(_, reply)| is_unfit(reply));
-        unfit.map(|(member, _)| member).collect()
+        let failing = replies.into_iter().filter(|(_, reply)| fails(reply));
+        failing.map(|(member, _)| member).collect()
     }
 
-    /// Asks these members at the same time, without this one.
+    /// Calls these members concurrently, skipping the local cosigner.
     async fn ask_others(
         &self,
         members: impl Iterator<Item = MemberId>,
@@ -589,29 +676,31 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 }
 
-impl Local {
-    /// I1: shares that are over are not renewed. The new ones would be above `lowest`, and sign beside those of the present holders.
-    fn check_not_over(&self, chain: &ChainId, proposal: &Proposal) -> Result<(), CustodyError> {
+impl LocalKeyState {
+    /// I1: retired shares are never reshared. The new generation would be above `lowest`, so it
+    /// could sign alongside the shares of the current holders.
+    fn check_not_retired(&self, chain: &ChainId, proposal: &Proposal) -> Result<(), CustodyError> {
         let is_dealt = |key: &&ClusterKey| {
             let mut dealers = proposal.dealers.iter().flatten();
             dealers.any(|(dealer, share)| key.verifying_shares.get(dealer) == Some(&share.0))
         };
+
         let mut dealt = self.held.values().chain(self.cluster.keys().get(chain)).filter(is_dealt);
         match dealt.find(|key| key.generation < self.lowest) {
-            Some(key) => Err(CustodyError::Over(key.generation)),
+            Some(key) => Err(CustodyError::RetiredGeneration(key.generation)),
             None => Ok(()),
         }
     }
 
-    /// A key that is new here is for all that hold shares.
-    fn check_for_all(&self, holders: &Holders) -> Result<(), CustodyError> {
+    /// A key that is new here must be shared among all share holders of the cluster.
+    fn check_covers_all_signers(&self, holders: &Holders) -> Result<(), CustodyError> {
         let is_all = holders.members == self.cluster.signers();
-        if is_all { Ok(()) } else { Err(CustodyError::NotAgreed) }
+        if is_all { Ok(()) } else { Err(CustodyError::NotApproved) }
     }
 
-    /// Who has shares of the generation in force, and how many of them sign.
-    fn present(&self, chain: &ChainId) -> Result<Holders, CustodyError> {
-        let listed = self.cluster.keys().get(chain).and_then(Holders::of);
+    /// The holders and the threshold of the active generation.
+    fn current_holders(&self, chain: &ChainId) -> Result<Holders, CustodyError> {
+        let listed = self.cluster.keys().get(chain).and_then(Holders::from_key);
         listed.ok_or_else(|| CustodyError::NoSplitKey(chain.clone()))
     }
 }
@@ -620,33 +709,36 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn done(left: Option<String>) -> CallReply {
-    left.map_or(CallReply::Done, CallReply::DoneBut)
+fn done_reply(follow_up: Option<String>) -> CallReply {
+    follow_up.map_or(CallReply::Done, CallReply::DoneBut)
 }
 
-/// What all of them have answered, or why some have not. `answer` gives a reply back that is none.
+/// Collects the answers of all members, or the reasons why some are missing. `answer` extracts the
+/// value, and returns an unexpected reply as its error.
 fn answers_of_all<T>(
     replies: Vec<(MemberId, Result<CallReply, String>)>,
     answer: impl Fn(CallReply) -> Result<T, CallReply>,
 ) -> Result<BTreeMap<MemberId, T>, CustodyError> {
-    let (mut answers, mut missing) = (BTreeMap::new(), Vec::new());
+    let mut answers = BTreeMap::new();
+    let mut missing = Vec::new();
     for (member, reply) in replies {
-        match reply.and_then(|reply| answer(reply).map_err(unexpected)) {
+        match reply.and_then(|reply| answer(reply).map_err(describe_unexpected)) {
             Ok(answer) => drop(answers.insert(member, answer)),
-            Err(why) => missing.push((member, why)),
+            Err(reason) => missing.push((member, reason)),
         }
     }
+
     if missing.is_empty() { Ok(answers) } else { Err(CustodyError::Members(missing)) }
 }
 
-fn unexpected(reply: CallReply) -> String {
+fn describe_unexpected(reply: CallReply) -> String {
     match reply {
-        CallReply::Refused(why) if Refusal::from_peer(&why) == Refusal::UnknownRequest => {
+        CallReply::Refused(reason) if Refusal::from_peer(&reason) == Refusal::UnknownRequest => {
             "is running an older release that does not support this step. Upgrade it \
              first"
                 .to_owned()
         }
-        CallReply::Refused(why) => format!("refused: {why}"),
+        CallReply::Refused(reason) => format!("refused: {reason}"),
         _ => "sent an unexpected answer".to_owned(),
     }
 }

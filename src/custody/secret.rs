@@ -1,4 +1,5 @@
-//! Parts of shares and shards on their way through memory, the JSON around them, and public bytes beside them.
+//! Containers that wipe shards and share parts from memory, including their JSON form, and a hex
+//! encoding for public bytes.
 
 use std::{fmt, io};
 
@@ -6,7 +7,7 @@ use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-/// A secret scalar; in JSON, hexadecimal text. It is wiped when dropped, and neither copied nor printed.
+/// A secret scalar, encoded as hex in JSON. It is wiped on drop, and cannot be cloned or printed.
 ///
 /// ```
 /// # fn with(secret: cosigner::custody::Secret) {
@@ -41,24 +42,25 @@ impl fmt::Debug for Secret {
 }
 
 impl Serialize for Secret {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut digits = Zeroizing::new([0; 64]);
         hex::encode_to_slice(self.expose(), digits.as_mut_slice())
             .map_err(serde::ser::Error::custom)?;
-        to.serialize_str(str::from_utf8(digits.as_slice()).map_err(serde::ser::Error::custom)?)
+        serializer
+            .serialize_str(str::from_utf8(digits.as_slice()).map_err(serde::ser::Error::custom)?)
     }
 }
 
 impl<'de> Deserialize<'de> for Secret {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_str(Digits)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(HexVisitor)
     }
 }
 
-/// Decodes the text where it stands. No error quotes it.
-struct Digits;
+/// Decodes hex without an intermediate copy. Its errors never quote the input.
+struct HexVisitor;
 
-impl Visitor<'_> for Digits {
+impl Visitor<'_> for HexVisitor {
     type Value = Secret;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -73,15 +75,17 @@ impl Visitor<'_> for Digits {
     }
 }
 
-/// JSON that may hold a [`Secret`]. It is wiped when dropped, and neither copied nor printed.
+/// JSON that may contain a [`Secret`]. It is wiped on drop, and cannot be cloned or printed.
 pub struct SecretJson(Zeroizing<Vec<u8>>);
 
 impl SecretJson {
-    /// A message, followed by `end`. Empty if it cannot be encoded, which numbers and texts always can.
-    pub fn of(message: &impl Serialize, end: &[u8]) -> Self {
-        // A buffer that grows leaves copies behind, so the length is counted first.
-        let mut length = Length(end.len());
+    /// Encodes `message`, followed by `end`. The result is empty if encoding fails, which cannot
+    /// happen for numbers and strings.
+    pub fn encode(message: &impl Serialize, end: &[u8]) -> Self {
+        // Count the length first, because reallocation would leave unwiped copies.
+        let mut length = ByteCounter(end.len());
         let counted = serde_json::to_writer(&mut length, message);
+
         let mut json = Zeroizing::new(Vec::with_capacity(length.0));
         if counted.and_then(|()| serde_json::to_writer(&mut *json, message)).is_ok() {
             json.extend_from_slice(end);
@@ -96,9 +100,9 @@ impl AsRef<[u8]> for SecretJson {
     }
 }
 
-struct Length(usize);
+struct ByteCounter(usize);
 
-impl io::Write for Length {
+impl io::Write for ByteCounter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0 = self.0.saturating_add(bytes.len());
         Ok(bytes.len())
@@ -109,7 +113,7 @@ impl io::Write for Length {
     }
 }
 
-/// Public bytes, as hexadecimal text.
+/// Public bytes, encoded as hex in JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Bytes(pub Vec<u8>);
@@ -133,13 +137,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_hexadecimal_in_a_buffer_that_never_grew_and_is_in_no_message() {
+    fn secret_is_hex_encoded_without_reallocation_and_redacted_in_messages() {
         let secret = Secret::new(&[0xab; 32]);
-        let json = SecretJson::of(&secret, b"\n");
+        let json = SecretJson::encode(&secret, b"\n");
         assert_eq!(json.as_ref(), format!("\"{}\"\n", "ab".repeat(32)).as_bytes());
         assert_eq!(json.0.capacity(), json.0.len());
         assert_eq!(serde_json::from_slice::<Secret>(json.as_ref()).unwrap(), secret);
         assert_eq!(format!("{secret:?}"), "secret");
+
         let cut = serde_json::from_str::<Secret>("\"abab\"").unwrap_err();
         assert!(!cut.to_string().contains("abab"), "{cut}");
     }

@@ -1,4 +1,4 @@
-//! The chain, as a node's RPC tells it: whether the next vote would be signed.
+//! Checks against a node's RPC whether the next vote on the chain would be signed.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -12,10 +12,10 @@ use crate::watermark::{Record, list};
 
 const CHAIN: &str = "chain";
 
-/// How long to wait for an RPC that limits its rate.
+/// How long to keep retrying a rate-limited RPC.
 const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
-/// A node may be this far behind the height at which its validator votes.
-const BEHIND: u64 = 10;
+/// How many heights the RPC node may be behind the watermark before that is a problem.
+const MAX_NODE_LAG_BLOCKS: u64 = 10;
 
 struct Node {
     chain: String,
@@ -25,21 +25,22 @@ struct Node {
     stuck_for: Option<Duration>,
 }
 
-/// Compares the watermark of a home with the height of the chain, as the node at this address knows it.
+/// Compares the local watermark with the chain's height, as reported by the node at `rpc`.
 pub fn compare_with_chain(
     rpc: &RpcUrl,
     chains: &[ChainSettings],
     watermarks: &Path,
     now: UnixMillis,
 ) -> Vec<Finding> {
-    let node = match ask(rpc) {
+    let node = match query_node(rpc) {
         Ok(node) => node,
-        Err(why) => {
-            let text = format!("cannot get the chain's height from {rpc}: {why}");
+        Err(error) => {
+            let text = format!("cannot get the chain's height from {rpc}: {error}");
             let remedy = "use the RPC address of a CometBFT node ([rpc] laddr in its config.toml)";
             return vec![Finding::problem(CHAIN, text, remedy)];
         }
     };
+
     let clock = node.offset.as_ref();
     let clock = clock.map(|offset| clock_differs(&format!("the node at {rpc}"), offset));
     let Some(chain) = chains.iter().find(|chain| chain.id.as_str() == node.chain) else {
@@ -50,10 +51,11 @@ pub fn compare_with_chain(
         let remedy = "use the RPC of a configured chain, or correct the chain ID in cosigner.toml";
         return [Finding::problem(CHAIN, text, remedy)].into_iter().chain(clock).collect();
     };
-    // A key that was replaced has left a file, which no longer changes.
+
+    // A replaced key leaves behind a file that is no longer updated, so use the newest record.
     let stored = list(watermarks).unwrap_or_default().into_iter().flatten();
-    let of_chain = stored.filter(|stored| stored.chain == chain.id).map(|stored| stored.record);
-    let finding = match of_chain.max_by_key(Record::at) {
+    let records = stored.filter(|stored| stored.chain == chain.id).map(|stored| stored.record);
+    let finding = match records.max_by_key(Record::at) {
         Some(record) => compare(&node, chain, &record, now),
         None => Finding::problem(
             CHAIN,
@@ -61,6 +63,7 @@ pub fn compare_with_chain(
             "run `cosigner config check` for details",
         ),
     };
+
     let stuck = node.stuck_for.map(|age| {
         let text = format!(
             "chain {}: the latest block of the node at {rpc} is {} minutes old",
@@ -74,13 +77,15 @@ pub fn compare_with_chain(
              RPC of another node",
         )
     });
+
     [finding].into_iter().chain(stuck).chain(clock).collect()
 }
 
-/// Whether the rule lets the next height through, as far as height and time decide.
+/// Checks whether the double-sign rule would permit the next height, based only on height and time.
 fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis) -> Finding {
     let Node { height, .. } = node;
     let id = &chain.id;
+
     if node.catching_up {
         return Finding::warning(
             CHAIN,
@@ -91,7 +96,8 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             "run `cosigner doctor` again when the node has caught up",
         );
     }
-    if record.awaits_begin() {
+
+    if record.is_staged() {
         return Finding::ok(
             CHAIN,
             format!(
@@ -100,6 +106,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             ),
         );
     }
+
     if let Some(suspended) = record.suspended_at() {
         return Finding::problem(
             CHAIN,
@@ -113,6 +120,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             ),
         );
     }
+
     if !record.state().is_active() {
         return Finding::problem(
             CHAIN,
@@ -127,6 +135,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             ),
         );
     }
+
     let next = Height::new(height.get().saturating_add(1)).unwrap_or(*height);
     if let Some(ceiling) = record.ceiling().filter(|ceiling| next > *ceiling) {
         return Finding::problem(
@@ -142,6 +151,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             ),
         );
     }
+
     let Some(mark) = record.hrs().map(|hrs| hrs.height) else {
         return Finding::ok(
             CHAIN,
@@ -151,8 +161,9 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             ),
         );
     };
+
     let text = format!("chain {id} is at height {height}, and the watermark is at {mark}");
-    if mark > *height && mark.get().abs_diff(height.get()) > BEHIND {
+    if mark > *height && mark.get().abs_diff(height.get()) > MAX_NODE_LAG_BLOCKS {
         return Finding::problem(
             CHAIN,
             format!("{text}. Votes are denied until the chain passes the watermark"),
@@ -161,6 +172,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
              genesis, see `cosigner state reset --help`",
         );
     }
+
     if !record.allows_rise_to(next, now, chain.height_jump) {
         return Finding::problem(
             CHAIN,
@@ -172,20 +184,22 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             ),
         );
     }
+
     Finding::ok(CHAIN, text)
 }
 
-fn ask(rpc: &RpcUrl) -> Result<Node, String> {
+fn query_node(rpc: &RpcUrl) -> Result<Node, String> {
     let client = RpcClient::new(&rpc.clone().into(), RPC_RETRY_TIMEOUT)?;
-    let asked = SystemTime::now();
+    let requested_at = SystemTime::now();
     let status = block_on(client.status()).map_err(|error| error.to_string())?;
-    let (status, answered) = (status.map_err(|error| error.to_string())?, SystemTime::now());
+    let status = status.map_err(|error| error.to_string())?;
+    let responded_at = SystemTime::now();
 
     Ok(Node {
         height: Height::new(status.latest).map_err(|error| error.to_string())?,
         catching_up: status.is_catching_up,
-        offset: status.date.and_then(|date| clock_offset(date, asked, answered)),
-        stuck_for: status.stuck_for(answered),
+        offset: status.date.and_then(|date| clock_offset(date, requested_at, responded_at)),
+        stuck_for: status.stuck_for(responded_at),
         chain: status.chain,
     })
 }
@@ -213,7 +227,7 @@ mod tests {
         Settings::parse(text, Path::new("f"), Path::new("/h")).unwrap().chains
     }
 
-    /// Answers one question as a CometBFT node does, with another clock.
+    /// Starts a mock CometBFT node that answers one request, using `clock` as its time.
     fn node(network: &str, at: i64, clock: SystemTime) -> RpcUrl {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
@@ -222,19 +236,20 @@ mod tests {
             "sync_info":{{"latest_block_height":"{at}","catching_up":false}}}}}}"#
         );
         let date = httpdate::fmt_http_date(clock);
+
         thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
-            let mut question = [0; 256];
-            let read = stream.read(&mut question).unwrap();
-            assert!(question[..read].starts_with(b"GET /status HTTP/1.1\r\n"));
+            let mut request = [0; 256];
+            let read = stream.read(&mut request).unwrap();
+            assert!(request[..read].starts_with(b"GET /status HTTP/1.1\r\n"));
             write!(stream, "HTTP/1.0 200 OK\r\nDate: {date}\r\n\r\n{body}").unwrap();
         });
         address.parse().unwrap()
     }
 
     #[test]
-    fn the_watermark_is_compared_with_the_chain() {
-        let of = |record: &Record, at: i64, catching_up: bool| {
+    fn doctor_compares_the_watermark_with_the_chain_height() {
+        let check = |record: &Record, at: i64, catching_up: bool| {
             let node = Node {
                 chain: "c-1".into(),
                 height: height(at),
@@ -244,46 +259,51 @@ mod tests {
             };
             compare(&node, &chains()[0], record, TODAY)
         };
+
         let record = Record::floor(height(50_000), TODAY);
-        for (at, level, says) in [
+        for (at, level, expected) in [
             (50_000, Level::Ok, "chain c-1 is at height 50000, and the watermark is at 50000"),
             (49_995, Level::Ok, "at height 49995"),
             (55_000, Level::Ok, "at height 55000"),
             (49_000, Level::Problem, "Votes are denied until the chain passes the watermark"),
             (61_000, Level::Problem, "height_jump"),
         ] {
-            let found = of(&record, at, false);
+            let found = check(&record, at, false);
             assert_eq!(found.level, level, "{found:?}");
-            assert!(found.text.contains(says), "{found:?}");
+            assert!(found.text.contains(expected), "{found:?}");
         }
-        assert_eq!(of(&record, 1, true).level, Level::Warning, "it is catching up");
+
+        assert_eq!(check(&record, 1, true).level, Level::Warning, "it is catching up");
         let never = Record::never_signed(TODAY);
-        assert_eq!(of(&never, 9_000_000, false).level, Level::Ok);
-        let away = record.clone().with_elsewhere(Some(crate::watermark::Elsewhere::HandedOver));
-        assert!(of(&away, 50_100, false).text.contains("was handed over"));
-        let found = of(&record.with_ceiling(Some(height(50_100))), 50_100, false);
+        assert_eq!(check(&never, 9_000_000, false).level, Level::Ok);
+        let handed_over =
+            record.clone().with_elsewhere(Some(crate::watermark::InactiveReason::HandedOver));
+        assert!(check(&handed_over, 50_100, false).text.contains("was handed over"));
+        let found = check(&record.with_ceiling(Some(height(50_100))), 50_100, false);
         assert!(found.text.contains("nothing is signed above the ceiling 50100"), "{found:?}");
     }
 
     #[test]
-    fn a_node_is_asked_for_its_chain_and_its_clock() {
+    fn doctor_checks_the_chain_id_and_clock_of_the_node() {
         let watermarks = tempfile::tempdir().unwrap();
-        let (chain, key) = (ChainId::new("c-1").unwrap(), KeyId::from_bytes([1; 32]));
+        let chain = ChainId::new("c-1").unwrap();
+        let key = KeyId::from_bytes([1; 32]);
         let now = SystemTime::now();
-        let look = |rpc: &RpcUrl| compare_with_chain(rpc, &chains(), watermarks.path(), TODAY);
-        assert!(look(&node("c-1", 9, now))[0].text.contains("no readable watermark"));
+        let check = |rpc: &RpcUrl| compare_with_chain(rpc, &chains(), watermarks.path(), TODAY);
+        assert!(check(&node("c-1", 9, now))[0].text.contains("no readable watermark"));
         let record = Record::floor(height(8), TODAY);
         WatermarkFile::create(watermarks.path(), &chain, &key, &record).unwrap();
 
-        let found = look(&node("c-1", 9, now));
+        let found = check(&node("c-1", 9, now));
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!(found[0].text, "chain c-1 is at height 9, and the watermark is at 8");
-        let found = look(&node("c-1", 9, now - Duration::from_secs(100)));
+        let found = check(&node("c-1", 9, now - Duration::from_secs(100)));
         assert!(found[1].text.ends_with(" s behind the local clock"), "{found:?}");
-        let found = look(&node("c-2", 9, now));
+        let found = check(&node("c-2", 9, now));
         assert!(found[0].text.contains("is on chain c-2, which is not configured"));
+
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let found = look(&format!("http://{closed}").parse().unwrap());
+        let found = check(&format!("http://{closed}").parse().unwrap());
         assert!(found[0].text.contains("Connection refused"), "{found:?}");
     }
 }

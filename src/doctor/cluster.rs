@@ -1,4 +1,4 @@
-//! The other members: reached from here before a start, or as the running node sees them.
+//! Checks the peers: directly if the local cosigner is stopped, and otherwise through its status.
 
 use std::error::Error;
 use std::io;
@@ -31,115 +31,122 @@ const MEMBERS: &str = "members";
 const READY: &str = "ready";
 const VERSION: &str = "version";
 
-/// For the connection, and again for the answer.
-const TIMEOUT: Duration = Duration::from_secs(3);
+/// Applies separately to the connection and to the response.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a member could not be talked to.
+/// Why a peer could not be contacted.
 #[derive(Debug)]
-enum Unreached {
-    /// The machine is there, the cosigner is not.
+enum ProbeError {
+    /// The machine is reachable, but it refused the TCP connection.
     NotListening,
-    /// No connection.
+    /// The connection failed or timed out.
     Network(String),
-    /// Something else listens there.
+    /// The server presented an unexpected certificate, with this fingerprint.
     OtherCertificate(CertificatePin),
-    /// It ended the connection once it had seen who called.
+    /// The peer closed the connection after it saw the client certificate.
     Refused(String),
 }
 
-struct Reached {
-    /// What TCP and TLS took.
+struct ProbeSuccess {
+    /// The duration of the TCP and TLS handshakes.
     took: Duration,
-    /// How far its clock is off at least.
+    /// A lower bound on the peer's clock offset, as display text.
     offset: Option<String>,
 }
 
-/// Connects to each other member as this one, asks for a page that no cosigner has, and leaves. That shows both
-/// certificates to be pinned, and the time of the answer. Only for a home whose node does not run: its members would
-/// take the call for the node's.
+/// Connects to each peer with this cosigner's identity, requests a path that does not exist, and
+/// disconnects. This shows that both sides accept the other's certificate, and reveals the peer's
+/// clock.
+///
+/// Call this only while the local cosigner is stopped. Its peers would mistake the probe for a
+/// connection from the running process.
 pub fn reach_members(
     cluster: &Cluster,
     me: MemberId,
     identity: &Identity,
     certificates: &Certificates,
 ) -> Vec<Finding> {
-    match ask_all(cluster, me, identity, certificates) {
-        Ok(answers) => {
-            answers.into_iter().flat_map(|(member, answer)| of_member(&member, answer)).collect()
-        }
-        Err(why) => {
-            let text = format!("cannot contact the other cosigners: {why}");
+    match probe_all(cluster, me, identity, certificates) {
+        Ok(answers) => answers
+            .into_iter()
+            .flat_map(|(member, answer)| probe_findings(&member, answer))
+            .collect(),
+        Err(error) => {
+            let text = format!("cannot contact the other cosigners: {error}");
             vec![Finding::problem(MEMBERS, text, "fix this, then run `cosigner doctor` again")]
         }
     }
 }
 
-/// The other members that do not accept this identity as that of `me`, or do not answer, each with the reason. Asks as
-/// [`reach_members`] does, but with a certificate that is not in use yet: that disturbs no running node.
+/// Returns the peers that do not accept `identity` for `me` or do not respond, each with the
+/// reason. The probe is the same as in [`reach_members`], but its certificate is not in use yet, so
+/// it does not disturb a running cosigner.
 pub fn refusing_members(
     cluster: &Cluster,
     me: MemberId,
     identity: &Identity,
     certificates: &Certificates,
 ) -> io::Result<Vec<(MemberId, String)>> {
-    let answers = ask_all(cluster, me, identity, certificates)?.into_iter();
+    let answers = probe_all(cluster, me, identity, certificates)?.into_iter();
     let refusing = answers.filter_map(|(member, answer)| {
-        let why = match answer.err()? {
-            Unreached::NotListening => "it is not listening".to_owned(),
-            Unreached::Network(why) => format!("it is unreachable: {why}"),
-            Unreached::OtherCertificate(found) => {
+        let reason = match answer.err()? {
+            ProbeError::NotListening => "it is not listening".to_owned(),
+            ProbeError::Network(error) => format!("it is unreachable: {error}"),
+            ProbeError::OtherCertificate(found) => {
                 format!("it presents the certificate {found}, which this cosigner does not accept")
             }
-            Unreached::Refused(_) => "it does not accept the certificate".to_owned(),
+            ProbeError::Refused(_) => "it does not accept the certificate".to_owned(),
         };
-        Some((member.id, why))
+        Some((member.id, reason))
     });
     Ok(refusing.collect())
 }
 
-/// Each other member with its present certificate, and its answer.
-fn ask_all(
+/// Probes all peers concurrently. Returns each peer, with its current certificate, and the result.
+fn probe_all(
     cluster: &Cluster,
     me: MemberId,
     identity: &Identity,
     certificates: &Certificates,
-) -> io::Result<Vec<(Member, Result<Reached, Unreached>)>> {
+) -> io::Result<Vec<(Member, Result<ProbeSuccess, ProbeError>)>> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let others = cluster.members().values().filter(|it| it.id != me).map(|it| Member {
-        certificate: certificates.present(it.id).unwrap_or(it.certificate),
-        ..it.clone()
+    let peers = cluster.members().values().filter(|peer| peer.id != me).map(|peer| Member {
+        certificate: certificates.current(peer.id).unwrap_or(peer.certificate),
+        ..peer.clone()
     });
-    let others: Vec<Member> = others.collect();
+    let peers: Vec<Member> = peers.collect();
+
     let accepted = watch::Sender::new(certificates.clone());
-    let asked = others.iter().map(|member| reach(member, identity, accepted.subscribe()));
-    let answers = runtime.block_on(join_all(asked));
-    Ok(others.into_iter().zip(answers).collect())
+    let probes = peers.iter().map(|member| probe(member, identity, accepted.subscribe()));
+    let results = runtime.block_on(join_all(probes));
+    Ok(peers.into_iter().zip(results).collect())
 }
 
-fn of_member(member: &Member, answer: Result<Reached, Unreached>) -> Vec<Finding> {
+fn probe_findings(member: &Member, result: Result<ProbeSuccess, ProbeError>) -> Vec<Finding> {
     let Member { id, address, certificate } = member;
-    let who = format!("cosigner {id} at {address}");
-    let finding = match answer {
-        Ok(Reached { took, offset }) => {
+    let peer = format!("cosigner {id} at {address}");
+
+    let finding = match result {
+        Ok(ProbeSuccess { took, offset }) => {
             let ms = took.as_secs_f64() * 1000.0;
-            let text = format!("{who} has the expected certificate (connected in {ms:.1} ms)");
+            let text = format!("{peer} has the expected certificate (connected in {ms:.1} ms)");
             let clock = offset.map(|offset| clock_differs(&format!("cosigner {id}"), &offset));
             return [Finding::ok(MEMBERS, text)].into_iter().chain(clock).collect();
         }
-        Err(Unreached::NotListening) => Finding::warning(
+        Err(ProbeError::NotListening) => Finding::warning(
             MEMBERS,
-            format!("{who} is not listening, or a firewall is rejecting the connection"),
+            format!("{peer} is not listening, or a firewall is rejecting the connection"),
             format!("start cosigner {id}. If it is already running, open its port to this machine"),
         ),
-        Err(Unreached::Network(why)) => Finding::problem(
+        Err(ProbeError::Network(reason)) => Finding::problem(
             MEMBERS,
-            format!("{who} is unreachable: {why}"),
+            format!("{peer} is unreachable: {reason}"),
             "check the address, the machine and any firewalls in between. See docs/setup.md for \
              the ports",
         ),
-        Err(Unreached::OtherCertificate(found)) => Finding::problem(
+        Err(ProbeError::OtherCertificate(found)) => Finding::problem(
             MEMBERS,
-            format!("{who} presents the certificate {found}, but {certificate} was expected"),
+            format!("{peer} presents the certificate {found}, but {certificate} was expected"),
             format!(
                 "correct the address, or make sure that all cosigners have the cluster.toml from \
                  the same key split. If the certificate was rotated, run `cosigner certificate \
@@ -147,9 +154,9 @@ fn of_member(member: &Member, answer: Result<Reached, Unreached>) -> Vec<Finding
                  accept {id} {found}` here"
             ),
         ),
-        Err(Unreached::Refused(why)) => Finding::problem(
+        Err(ProbeError::Refused(reason)) => Finding::problem(
             MEMBERS,
-            format!("{who} is rejecting this cosigner: {why}"),
+            format!("{peer} is rejecting this cosigner: {reason}"),
             format!(
                 "compare cluster.toml here and on cosigner {id}. Both must come from the same \
                      key split"
@@ -159,38 +166,43 @@ fn of_member(member: &Member, answer: Result<Reached, Unreached>) -> Vec<Finding
     vec![finding]
 }
 
-async fn reach(
+async fn probe(
     member: &Member,
     identity: &Identity,
     certificates: watch::Receiver<Certificates>,
-) -> Result<Reached, Unreached> {
-    let began = Instant::now();
-    let network = |why: &dyn Error| Unreached::Network(why.to_string());
-    let late = || Unreached::Network(format!("no response within {} s", TIMEOUT.as_secs()));
-    let tls = client_config(identity, member.id, certificates).map_err(|why| network(&why))?;
-    let connected = timeout(TIMEOUT, async {
-        let tcp = TcpStream::connect(&member.address).await.map_err(|why| match why.kind() {
-            io::ErrorKind::ConnectionRefused => Unreached::NotListening,
-            _ => network(&why),
-        })?;
-        // Neither sent nor checked.
-        let name = ServerName::try_from("cosigner").map_err(|why| network(&why))?;
+) -> Result<ProbeSuccess, ProbeError> {
+    let started = Instant::now();
+    let network = |error: &dyn Error| ProbeError::Network(error.to_string());
+    let timed_out =
+        || ProbeError::Network(format!("no response within {} s", PEER_TIMEOUT.as_secs()));
+    let tls = client_config(identity, member.id, certificates).map_err(|error| network(&error))?;
+
+    let connected = timeout(PEER_TIMEOUT, async {
+        let tcp =
+            TcpStream::connect(&member.address).await.map_err(|error| match error.kind() {
+                io::ErrorKind::ConnectionRefused => ProbeError::NotListening,
+                _ => network(&error),
+            })?;
+        // The server name is neither sent nor verified.
+        let name = ServerName::try_from("cosigner").map_err(|error| network(&error))?;
         let connected = TlsConnector::from(tls).connect(name, tcp).await;
-        connected.map_err(|why| match other_certificate(&why) {
-            Some(found) => Unreached::OtherCertificate(found),
-            None => network(&why),
+        connected.map_err(|error| match other_certificate(&error) {
+            Some(found) => ProbeError::OtherCertificate(found),
+            None => network(&error),
         })
     });
-    let stream = connected.await.map_err(|_| late())??;
-    let took = began.elapsed();
-    let asked = SystemTime::now();
-    let answered = timeout(TIMEOUT, time_of_answer(stream)).await.map_err(|_| late())?;
-    let theirs = answered.map_err(Unreached::Refused)?;
-    Ok(Reached { took, offset: clock_offset(theirs, asked, SystemTime::now()) })
+    let stream = connected.await.map_err(|_| timed_out())??;
+    let took = started.elapsed();
+
+    let requested_at = SystemTime::now();
+    let response =
+        timeout(PEER_TIMEOUT, request_peer_time(stream)).await.map_err(|_| timed_out())?;
+    let peer_time = response.map_err(ProbeError::Refused)?;
+    Ok(ProbeSuccess { took, offset: clock_offset(peer_time, requested_at, SystemTime::now()) })
 }
 
-/// Asks for a page. Whatever the answer is, HTTP puts the time into it.
-async fn time_of_answer(stream: TlsStream<TcpStream>) -> Result<SystemTime, String> {
+/// Sends a request and returns the time in the `Date` header, which every response has.
+async fn request_peer_time(stream: TlsStream<TcpStream>) -> Result<SystemTime, String> {
     let once = Mutex::new(Some(stream));
     let connector = service_fn(move |_| {
         let stream = once.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -198,15 +210,16 @@ async fn time_of_answer(stream: TlsStream<TcpStream>) -> Result<SystemTime, Stri
         std::future::ready(stream.map(TokioIo::new))
     });
     let channel = Endpoint::from_static("http://cosigner").connect_with_connector(connector).await;
-    let asked = channel.map_err(|why| root_cause(&why))?.oneshot(Request::new(Body::empty()));
-    let answer = asked.await.map_err(|why| root_cause(&why))?;
-    let date = answer.headers().get(DATE).and_then(|date| date.to_str().ok());
+
+    let request = channel.map_err(|error| root_cause(&error))?.oneshot(Request::new(Body::empty()));
+    let response = request.await.map_err(|error| root_cause(&error))?;
+    let date = response.headers().get(DATE).and_then(|date| date.to_str().ok());
     let date = date.and_then(|date| httpdate::parse_http_date(date).ok());
     date.ok_or_else(|| "its response has no valid Date header".to_owned())
 }
 
-/// Checks what the running node says of itself and of its links. `version` is that of this program.
-pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
+/// Checks the status of the running cosigner and its connections. `version` is this binary's.
+pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     let mut findings = vec![if status.version == version {
         Finding::ok(
             VERSION,
@@ -225,13 +238,16 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
             "restart the cosigners one at a time",
         )
     }];
+
     findings.extend(status.not_ready_lines().iter().map(|line| {
         let text = format!("the running cosigner is not ready: {line}");
-        let mut limited = status.chains.iter().filter(|chain| chain.ceiling.is_some());
+        let mut with_ceiling = status.chains.iter().filter(|chain| chain.ceiling.is_some());
         match (line.reason(), &line.explanation) {
-            // Before go-live the validator still has its old signer, and a new cluster no key.
+            // Before the cutover the node still uses its old signer, and a new cluster has no key.
             (Some(NotReady::NoValidator), _) => Finding::warning(READY, text, "start the node"),
-            (Some(NotReady::CeilingReached), None) if limited.all(|chain| chain.awaits_begin()) => {
+            (Some(NotReady::CeilingReached), None)
+                if with_ceiling.all(|chain| chain.is_staged()) =>
+            {
                 Finding::warning(
                     READY,
                     text,
@@ -250,19 +266,23 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
     if status.ready {
         findings.push(Finding::ok(READY, "the running cosigner is ready"));
     }
-    // Its own reasons stand above, and links below.
-    let besides =
-        status.findings.iter().filter(|it| !it.is_reason_of(status.node_id) && !it.is_of_a_link());
-    findings.extend(besides.map(|it| {
-        // Before go-live the validator still has its old signer.
-        let is_expected = matches!(it.word.as_str(), "validator_away" | "not_in_set");
-        match it.level == ops::Level::Problem && !is_expected {
-            true => Finding::problem(READY, &it.text, &it.remedy),
-            false => Finding::warning(READY, &it.text, &it.remedy),
+
+    // Skip this cosigner's readiness reasons (reported above) and connections (reported below).
+    let remaining = status.findings.iter().filter(|finding| {
+        !finding.is_not_ready_reason_for(status.node_id) && !finding.is_connection_issue()
+    });
+    findings.extend(remaining.map(|finding| {
+        // Before the cutover, the node still uses its old signer.
+        let is_expected = matches!(finding.word.as_str(), "validator_away" | "not_in_set");
+        if finding.level == ops::Level::Problem && !is_expected {
+            Finding::problem(READY, &finding.text, &finding.remedy)
+        } else {
+            Finding::warning(READY, &finding.text, &finding.remedy)
         }
     }));
-    let others = || status.members.iter().filter(|member| member.id != status.node_id);
-    let apart = others().filter_map(|member| {
+
+    let peers = || status.members.iter().filter(|member| member.id != status.node_id);
+    let version_mismatches = peers().filter_map(|member| {
         let theirs = member.version.as_ref().filter(|theirs| **theirs != status.version)?;
         let text = format!(
             "cosigner {} is running version {theirs}, but this cosigner is running {}",
@@ -271,10 +291,11 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
         let remedy = "upgrade the cosigners one at a time until all run the same version";
         Some(Finding::warning(VERSION, text, remedy))
     });
-    findings.extend(apart);
-    findings.extend(others().map(|member| {
+    findings.extend(version_mismatches);
+
+    findings.extend(peers().map(|member| {
         let MemberStatus { id, address, connected, rtt_ms, .. } = member;
-        let who = format!("cosigner {id} at {address}");
+        let peer = format!("cosigner {id} at {address}");
         if let Some(refusal) = &member.refusal {
             return Finding::problem(MEMBERS, &refusal.text, &refusal.remedy);
         }
@@ -283,10 +304,11 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
                 "start cosigner {id}. If it is already running, check the logs of \
                 both cosigners"
             );
-            return Finding::problem(MEMBERS, format!("{who} is not connected"), remedy);
+            return Finding::problem(MEMBERS, format!("{peer} is not connected"), remedy);
         }
+
         let rtt = rtt_ms.map_or_else(String::new, |rtt| format!(" (round trip {rtt:.1} ms)"));
-        Finding::ok(MEMBERS, format!("{who} is connected with the expected certificate{rtt}"))
+        Finding::ok(MEMBERS, format!("{peer} is connected with the expected certificate{rtt}"))
     }));
     findings
 }
@@ -307,7 +329,7 @@ mod tests {
     use super::*;
     use crate::doctor::Level;
 
-    /// A cluster of two, in which the second is at this address.
+    /// A cluster of two, with the second member at `address`.
     fn cluster(identities: &[Identity; 2], address: &str) -> Cluster {
         let member = |number: usize, address: &str| Member {
             id: MemberId::new(number as u64).unwrap(),
@@ -317,7 +339,7 @@ mod tests {
         Cluster::new(1, vec![member(1, "127.0.0.1:1"), member(2, address)], vec![]).unwrap()
     }
 
-    /// Accepts one caller with this certificate, and leaves.
+    /// Completes one TLS handshake with this certificate, then disconnects. Returns the address.
     fn accept_once(identity: &Identity) -> String {
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&TLS13])
@@ -327,6 +349,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();
+
         thread::spawn(move || {
             Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
                 let listener = TcpListener::from_std(listener).unwrap();
@@ -338,24 +361,27 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_another_or_refuses_is_told() {
+    fn doctor_reports_a_rejecting_unexpected_or_unreachable_peer() {
         let identities = [Identity::generate().unwrap(), Identity::generate().unwrap()];
         let [me, other] = &identities;
         let reach = |address: &str| {
             let cluster = cluster(&identities, address);
-            let certificates = Certificates::first(&cluster);
+            let certificates = Certificates::from_cluster(&cluster);
             let mut findings = reach_members(&cluster, MemberId::FIRST, me, &certificates);
             assert_eq!(findings.len(), 1, "{findings:?}");
             findings.remove(0)
         };
+
         let refused = reach(&accept_once(other));
         assert_eq!(refused.level, Level::Problem);
         assert!(refused.text.contains("is rejecting this cosigner"), "{refused:?}");
+
         let stranger = Identity::generate().unwrap();
         let other = reach(&accept_once(&stranger));
         assert_eq!(other.level, Level::Problem);
         let shows = format!("presents the certificate {}", stranger.pin());
         assert!(other.text.contains(&shows), "{other:?}");
+
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         thread::spawn(move || drop(listener.accept()));
@@ -365,16 +391,18 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_a_member_is_told_when_it_is_off() {
+    fn doctor_reports_peer_clock_skew() {
         let identities = [Identity::generate().unwrap(), Identity::generate().unwrap()];
         let cluster = cluster(&identities, "127.0.0.1:2");
         let member = cluster.members().values().last().unwrap();
-        let answer = |offset| of_member(member, Ok(Reached { took: TIMEOUT, offset }));
-        let told = answer(Some("9 s ahead of".to_owned()));
-        assert_eq!([told[0].level, told[1].level], [Level::Ok, Level::Warning]);
+        let answer =
+            |offset| probe_findings(member, Ok(ProbeSuccess { took: PEER_TIMEOUT, offset }));
+
+        let findings = answer(Some("9 s ahead of".to_owned()));
+        assert_eq!([findings[0].level, findings[1].level], [Level::Ok, Level::Warning]);
         assert!(
-            told[1].text.contains("the clock of cosigner 2 is at least 9 s ahead of the local"),
-            "{told:?}"
+            findings[1].text.contains("the clock of cosigner 2 is at least 9 s ahead of the local"),
+            "{findings:?}"
         );
         assert_eq!(answer(None).len(), 1);
     }
@@ -394,20 +422,21 @@ mod tests {
     }
 
     #[test]
-    fn a_running_node_tells_of_itself_and_of_its_links() {
+    fn doctor_checks_version_readiness_and_peers_of_a_running_cosigner() {
         let levels = |status: &Status| {
-            let findings = look_at_status(status, "1.0.0");
+            let findings = check_status(status, "1.0.0");
             findings.iter().map(|it| (it.check, it.level)).collect::<Vec<_>>()
         };
-        let well = [(VERSION, Level::Ok), (READY, Level::Ok), (MEMBERS, Level::Ok)];
-        assert_eq!(levels(&status("1.0.0", &[], true)), well);
-        // This program is another one than the running node, and member 2 than both.
-        let ill = [
+        let healthy = [(VERSION, Level::Ok), (READY, Level::Ok), (MEMBERS, Level::Ok)];
+        assert_eq!(levels(&status("1.0.0", &[], true)), healthy);
+
+        // The running cosigner's version differs from both this binary's and member 2's.
+        let unhealthy = [
             (VERSION, Level::Warning),
             (READY, Level::Problem),
             (VERSION, Level::Warning),
             (MEMBERS, Level::Problem),
         ];
-        assert_eq!(levels(&status("0.9.0", &["no_quorum"], false)), ill);
+        assert_eq!(levels(&status("0.9.0", &["no_quorum"], false)), unhealthy);
     }
 }

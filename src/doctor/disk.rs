@@ -1,5 +1,5 @@
-//! The disk under `state/`: how fast and how surely it keeps a watermark, and whether there is room. And the place of
-//! the witness, which has to be in memory.
+//! Checks the disk that holds `state/`: its write latency, durability and free space. Also checks
+//! that the boot record's directory is in memory.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -17,61 +17,64 @@ use crate::watermark::{FileDisk, SLOT_BYTES, SlotDisk as _};
 const WRITES: &str = "disk_writes";
 const FILE_SYSTEM: &str = "file_system";
 const FREE_SPACE: &str = "free_space";
-const WITNESS: &str = "witness";
+const BOOT_RECORD: &str = "witness";
 
-/// Written and removed in `state/`. One that was left behind by a killed process is replaced.
+/// A temporary file in `state/`. A copy left behind by a killed process is replaced.
 const TEST_FILE: &str = "doctor-test";
-/// Enough to see the usual time. The longest of a day is rarely among them.
-const SAMPLES: usize = 50;
-/// Between two writes, so that a node on the same disk is not held up.
-const PAUSE: Duration = Duration::from_millis(10);
+/// Enough to measure the typical latency, but rarely enough to catch the worst write of a day.
+const MAX_SAMPLES: usize = 50;
+/// Spaces out the writes, so that they do not slow down a running process on the same disk.
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 /// No further writes are made after this time.
-const LIMIT: Duration = Duration::from_secs(3);
+const MAX_TEST_DURATION: Duration = Duration::from_secs(3);
 
 /// CometBFT waits one second for late votes, by default. Each vote waits for one write.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A usual write that takes more than this part of it makes votes late.
-const TOO_SLOW: Duration = Duration::from_millis(100);
-/// A disk for servers takes less.
-const SLOW: Duration = Duration::from_millis(10);
+/// A typical write latency above this makes votes late.
+const LATENCY_PROBLEM_THRESHOLD: Duration = Duration::from_millis(100);
+/// A server-grade disk is faster than this.
+const LATENCY_WARNING_THRESHOLD: Duration = Duration::from_millis(10);
 
 const MIB: u64 = 1 << 20;
 /// Raft's log and snapshots need some tens of MiB.
-const LITTLE_SPACE: u64 = 1024 * MIB;
-const NO_SPACE: u64 = 100 * MIB;
+const LOW_SPACE_BYTES: u64 = 1024 * MIB;
+const CRITICAL_SPACE_BYTES: u64 = 100 * MIB;
 
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
-/// These belong to a container, and go with it.
+/// Container file systems, which are deleted with the container.
 const LAYERED: [&str; 2] = ["overlay", "aufs"];
-/// Files of another machine, or of a virtual machine's host: locks and synchronous writes may stay on this side.
+/// File systems on another machine or on a VM's host. Locks and synchronous writes may not reach
+/// it.
 const REMOTE: [&str; 13] = [
     "nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "virtiofs", "vboxsf", "prl_fs", "afs", "ceph",
     "lustre", "fuse",
 ];
 
-/// Checks the disk of `state`. `witness` is where the next start expects its witness.
-pub fn look_at_disk(state: &Path, witness: Option<&Path>) -> Vec<Finding> {
+/// Checks the disk that holds `state`. `boot_record_dir` is where the next start will expect its
+/// boot record.
+pub fn check_disk(state: &Path, boot_record_dir: Option<&Path>) -> Vec<Finding> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let written = time_writes(state);
     vec![
         match &written {
-            Ok(times) => write_times(times),
-            Err(why) => not_written(state, why),
+            Ok(times) => check_write_latency(times),
+            Err(error) => write_failure(state, error),
         },
         file_system(state, &mounts),
         free_space(state),
-        boot_record_place(witness, &mounts),
+        check_boot_record_dir(boot_record_dir, &mounts),
     ]
 }
 
-/// Writes to a file of its own as a vote writes its watermark.
+/// Times writes to a temporary file, made in the same way as watermark writes.
 fn time_writes(state: &Path) -> io::Result<Vec<Duration>> {
     let file = TestFile::create(state)?;
     let mut disk = FileDisk::open(&file.0).map_err(io::Error::other)?;
-    let began = Instant::now();
-    let mut times = Vec::with_capacity(SAMPLES);
-    while times.len() < SAMPLES && began.elapsed() < LIMIT {
-        thread::sleep(PAUSE);
+
+    let started = Instant::now();
+    let mut times = Vec::with_capacity(MAX_SAMPLES);
+    while times.len() < MAX_SAMPLES && started.elapsed() < MAX_TEST_DURATION {
+        thread::sleep(WRITE_INTERVAL);
         let before = Instant::now();
         disk.write_slot(times.len() % 2, &[0; SLOT_BYTES])?;
         times.push(before.elapsed());
@@ -83,13 +86,14 @@ fn time_writes(state: &Path) -> io::Result<Vec<Duration>> {
 struct TestFile(PathBuf);
 
 impl TestFile {
-    /// As long as a watermark file, so that no write makes it longer.
+    /// Preallocates the size of a watermark file, so that no timed write extends the file.
     fn create(state: &Path) -> io::Result<Self> {
         let path = state.join(TEST_FILE);
         match fs::remove_file(&path) {
-            Err(why) if why.kind() != io::ErrorKind::NotFound => return Err(why),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+
         let mut options = OpenOptions::new();
         let mut file = options.write(true).create_new(true).mode(0o600).open(&path)?;
         let created = Self(path);
@@ -106,10 +110,10 @@ impl Drop for TestFile {
     }
 }
 
-fn not_written(state: &Path, why: &io::Error) -> Finding {
-    let text = format!("cannot write to {}: {why}", state.display());
+fn write_failure(state: &Path, error: &io::Error) -> Finding {
+    let text = format!("cannot write to {}: {error}", state.display());
     let owner = fs::metadata(state).map(|state| user_name(state.uid()));
-    let remedy = match (why.kind(), owner) {
+    let remedy = match (error.kind(), owner) {
         (io::ErrorKind::PermissionDenied, Ok(owner)) => {
             format!("run this command as the cosigner's user: sudo -u {owner} cosigner doctor")
         }
@@ -120,15 +124,17 @@ fn not_written(state: &Path, why: &io::Error) -> Finding {
               failing"
             .to_owned(),
     };
+
     Finding::problem(WRITES, text, remedy)
 }
 
-/// Compares the times of synchronous writes with what a vote can bear.
-fn write_times(times: &[Duration]) -> Finding {
+/// Compares the latency of synchronous writes with the time that a vote can take.
+fn check_write_latency(times: &[Duration]) -> Finding {
     let mut sorted = times.to_vec();
     sorted.sort();
     let median = sorted.get(sorted.len() / 2).copied().unwrap_or_default();
     let worst = sorted.last().copied().unwrap_or_default();
+
     let text = format!(
         "synchronous writes take {:.1} ms (the slowest of {} took {:.1} ms)",
         median.as_secs_f64() * 1000.0,
@@ -137,9 +143,10 @@ fn write_times(times: &[Duration]) -> Finding {
     );
     let remedy =
         "move the home directory to a dedicated SSD. Every vote waits for one synchronous write";
-    if median > TOO_SLOW || worst > VOTE_TIMEOUT {
+
+    if median > LATENCY_PROBLEM_THRESHOLD || worst > VOTE_TIMEOUT {
         Finding::problem(WRITES, format!("{text}, so votes will be late"), remedy)
-    } else if median > SLOW || worst > TOO_SLOW {
+    } else if median > LATENCY_WARNING_THRESHOLD || worst > LATENCY_PROBLEM_THRESHOLD {
         Finding::warning(WRITES, format!("{text}, which is slow"), remedy)
     } else {
         Finding::ok(WRITES, text)
@@ -151,33 +158,37 @@ struct Mount<'m> {
     options: &'m str,
 }
 
-/// The mount that a path is on, by the kernel's list. A path that does not exist yet is on that of its parent.
+/// Finds the mount that contains `path` in the kernel's mountinfo. A path that does not exist yet
+/// belongs to the mount of its nearest existing ancestor.
 fn mount_of<'m>(path: &Path, mounts: &'m str) -> Option<Mount<'m>> {
     let known = path.ancestors().find_map(|path| path.canonicalize().ok())?;
-    let on_it = mounts.lines().filter_map(|line| {
+    let candidates = mounts.lines().filter_map(|line| {
         // 36 35 98:0 / /mount/point rw shared:1 - kind source options
-        let (place, how) = line.split_once(" - ")?;
-        let point = place.split(' ').nth(4)?.replace("\\040", " ");
-        let mut how = how.split(' ');
-        let (kind, options) = (how.next()?, how.nth(1)?);
+        let (mount_fields, fs_fields) = line.split_once(" - ")?;
+        let point = mount_fields.split(' ').nth(4)?.replace("\\040", " ");
+        let mut fs_fields = fs_fields.split(' ');
+        let kind = fs_fields.next()?;
+        let options = fs_fields.nth(1)?;
         known.starts_with(&point).then_some((point.len(), Mount { kind, options }))
     });
-    // Of two at the same place, the later one hides the other.
-    on_it.max_by_key(|(length, _)| *length).map(|(_, mount)| mount)
+
+    // The longest mount point wins. If two mounts share it, the later one hides the earlier one.
+    candidates.max_by_key(|(length, _)| *length).map(|(_, mount)| mount)
 }
 
-/// Checks whether the file system keeps synchronous writes and locks.
+/// Checks whether the file system honours synchronous writes and locks.
 fn file_system(state: &Path, mounts: &str) -> Finding {
-    let at = state.display();
+    let path = state.display();
     let Some(Mount { kind, options }) = mount_of(state, mounts) else {
         return Finding::warning(
             FILE_SYSTEM,
-            format!("cannot determine which file system {at} is on"),
+            format!("cannot determine which file system {path} is on"),
             "make sure that it is a local file system, such as ext4 or XFS",
         );
     };
+
     let family = kind.split('.').next().unwrap_or(kind);
-    let (what, remedy) = if IN_MEMORY.contains(&kind) {
+    let (risk, remedy) = if IN_MEMORY.contains(&kind) {
         ("its contents are lost on every reboot", "move the home directory to a local disk")
     } else if LAYERED.contains(&kind) {
         (
@@ -196,54 +207,57 @@ fn file_system(state: &Path, mounts: &str) -> Finding {
             "mount it without `nobarrier`",
         )
     } else {
-        return Finding::ok(FILE_SYSTEM, format!("{at} is on {kind}"));
+        return Finding::ok(FILE_SYSTEM, format!("{path} is on {kind}"));
     };
-    Finding::problem(FILE_SYSTEM, format!("{at} is on {kind}: {what}"), remedy)
+
+    Finding::problem(FILE_SYSTEM, format!("{path} is on {kind}: {risk}"), remedy)
 }
 
-/// Checks how much this user may still write.
+/// Checks how much space is available to this user.
 fn free_space(state: &Path) -> Finding {
     match statvfs(state) {
-        Ok(disk) => room(state, disk.f_bavail.saturating_mul(disk.f_frsize)),
-        Err(why) => {
-            let text = format!("cannot read the free space of {}: {why}", state.display());
+        Ok(disk) => classify_free_space(state, disk.f_bavail.saturating_mul(disk.f_frsize)),
+        Err(error) => {
+            let text = format!("cannot read the free space of {}: {error}", state.display());
             Finding::warning(FREE_SPACE, text, "check it with `df`")
         }
     }
 }
 
-fn room(state: &Path, free: u64) -> Finding {
+fn classify_free_space(state: &Path, free: u64) -> Finding {
     let text = format!("{} MiB free in {}", free / MIB, state.display());
     let remedy = "free up space, or move the home directory to a larger disk. A cosigner that cannot write \
          cannot sign";
     match free {
-        ..NO_SPACE => Finding::problem(FREE_SPACE, text, remedy),
-        NO_SPACE..LITTLE_SPACE => Finding::warning(FREE_SPACE, text, remedy),
+        ..CRITICAL_SPACE_BYTES => Finding::problem(FREE_SPACE, text, remedy),
+        CRITICAL_SPACE_BYTES..LOW_SPACE_BYTES => Finding::warning(FREE_SPACE, text, remedy),
         _ => Finding::ok(FREE_SPACE, text),
     }
 }
 
-/// Checks where the witness is, which lets a restarted node sign without waiting for others.
-fn boot_record_place(place: Option<&Path>, mounts: &str) -> Finding {
+/// Checks the directory of the boot record, which lets a restarted cosigner sign without waiting
+/// for its peers.
+fn check_boot_record_dir(dir: Option<&Path>, mounts: &str) -> Finding {
     let remedy = "keep `RuntimeDirectory=cosigner` in the systemd unit, as in the packaged one, or \
                   set `witness_dir`. See docs/restarts.md";
-    let Some(place) = place else {
+    let Some(dir) = dir else {
         return Finding::warning(
-            WITNESS,
+            BOOT_RECORD,
             "no directory for the boot record is known yet, which is normal before systemd first \
              starts the cosigner. Without one, every restart is treated as a reboot",
             remedy,
         );
     };
-    let at = place.display();
-    match mount_of(place, mounts) {
+
+    let path = dir.display();
+    match mount_of(dir, mounts) {
         Some(Mount { kind, .. }) if IN_MEMORY.contains(&kind) => {
-            Finding::ok(WITNESS, format!("the boot record is kept in memory, in {at}"))
+            Finding::ok(BOOT_RECORD, format!("the boot record is kept in memory, in {path}"))
         }
         _ => Finding::warning(
-            WITNESS,
+            BOOT_RECORD,
             format!(
-                "{at} is not on an in-memory file system, so no boot record is kept there and \
+                "{path} is not on an in-memory file system, so no boot record is kept there and \
                  every restart is treated as a reboot"
             ),
             remedy,
@@ -263,44 +277,46 @@ mod tests {
 ";
 
     #[test]
-    fn writes_are_timed_in_a_file_that_is_gone_afterwards() {
+    fn doctor_times_writes_in_a_temporary_file() {
         let state = tempfile::tempdir().unwrap();
         fs::write(state.path().join(TEST_FILE), "left behind").unwrap();
         let times = time_writes(state.path()).unwrap();
-        assert!(!times.is_empty() && times.len() <= SAMPLES, "{times:?}");
+        assert!(!times.is_empty() && times.len() <= MAX_SAMPLES, "{times:?}");
         assert_eq!(fs::read_dir(state.path()).unwrap().count(), 0);
 
         let missing = state.path().join("missing");
-        let found = not_written(&missing, &time_writes(&missing).unwrap_err());
+        let found = write_failure(&missing, &time_writes(&missing).unwrap_err());
         assert_eq!(found.level, Level::Problem);
         assert!(found.text.contains("missing: No such file"), "{found:?}");
     }
 
     #[test]
-    fn what_a_write_takes_is_compared_with_what_a_vote_bears() {
-        let of = |usual, worst| {
+    fn doctor_grades_write_latency() {
+        let check = |usual, worst| {
             let times = [[usual; 9].as_slice(), &[worst]].concat();
-            write_times(&times.into_iter().map(Duration::from_millis).collect::<Vec<_>>())
+            check_write_latency(&times.into_iter().map(Duration::from_millis).collect::<Vec<_>>())
         };
-        assert_eq!(of(1, 30).level, Level::Ok);
+
+        assert_eq!(check(1, 30).level, Level::Ok);
         assert_eq!(
-            of(1, 30).text,
+            check(1, 30).text,
             "synchronous writes take 1.0 ms (the slowest of 10 took 30.0 ms)"
         );
-        assert_eq!(of(20, 30).level, Level::Warning);
-        assert_eq!(of(1, 200).level, Level::Warning);
-        assert_eq!(of(150, 200).level, Level::Problem);
-        assert_eq!(of(1, 1500).level, Level::Problem);
+        assert_eq!(check(20, 30).level, Level::Warning);
+        assert_eq!(check(1, 200).level, Level::Warning);
+        assert_eq!(check(150, 200).level, Level::Problem);
+        assert_eq!(check(1, 1500).level, Level::Problem);
     }
 
     #[test]
-    fn a_file_system_that_does_not_keep_what_was_written_is_told() {
+    fn doctor_reports_non_durable_file_systems() {
         let state = tempfile::tempdir().unwrap();
         let at = state.path().canonicalize().unwrap();
         let with = |kind: &str, options: &str| {
             let mount = format!("25 22 0:9 / {} rw - {kind} source {options}\n", at.display());
             file_system(&at.join("not/yet"), &format!("{MOUNTS}{mount}"))
         };
+
         assert_eq!(with("xfs", "rw").level, Level::Ok);
         for kind in ["tmpfs", "overlay", "nfs4", "fuse.sshfs", "9p"] {
             let found = with(kind, "rw");
@@ -313,19 +329,19 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_without_room_is_told() {
+    fn doctor_reports_low_disk_space() {
         assert_eq!(free_space(Path::new("/proc")).level, Level::Problem, "it has no blocks");
         assert_eq!(free_space(Path::new("/nowhere")).level, Level::Warning);
         let state = Path::new("state");
-        assert_eq!(room(state, 500 * MIB).level, Level::Warning);
-        assert_eq!(room(state, 5000 * MIB).level, Level::Ok);
+        assert_eq!(classify_free_space(state, 500 * MIB).level, Level::Warning);
+        assert_eq!(classify_free_space(state, 5000 * MIB).level, Level::Ok);
     }
 
     #[test]
-    fn a_boot_record_has_to_be_in_memory() {
-        let place = |path: &str| boot_record_place(Some(Path::new(path)), MOUNTS);
+    fn doctor_warns_if_the_boot_record_is_not_in_memory() {
+        let place = |path: &str| check_boot_record_dir(Some(Path::new(path)), MOUNTS);
         assert_eq!(place("/dev/shm/cosigner").level, Level::Ok);
         assert_eq!(place("/var/lib/nowhere").level, Level::Warning);
-        assert_eq!(boot_record_place(None, MOUNTS).level, Level::Warning);
+        assert_eq!(check_boot_record_dir(None, MOUNTS).level, Level::Warning);
     }
 }

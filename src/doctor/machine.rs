@@ -1,4 +1,4 @@
-//! The machine: its clock, and the ways on which secrets could get from memory to a disk.
+//! Checks the machine: its clock, and the ways in which secrets could leak from memory to disk.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
@@ -17,33 +17,36 @@ const CLOCK: &str = "clock";
 const SWAP: &str = "swap";
 const CORE_DUMPS: &str = "core_dumps";
 
-/// How long `timedatectl` may take.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The resolution of the time in an HTTP answer.
+const TIMEDATECTL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The resolution of the HTTP `Date` header.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Checks clock, swap and core dumps. `node` is the process that runs with the home.
-pub fn look_at_machine(node: Option<u32>) -> Vec<Finding> {
-    let clock = clock(answer_of("timedatectl").as_deref());
-    vec![clock, swap(Path::new("/"), node), core_dumps()]
+/// Checks the clock, swap and core dumps. `pid` is the running cosigner's process, if there is one.
+pub fn check_machine(pid: Option<u32>) -> Vec<Finding> {
+    let clock = clock(query_ntp_status("timedatectl").as_deref());
+    vec![clock, swap(Path::new("/"), pid), core_dumps()]
 }
 
+/// Returns the ID of the process that holds a lock on `file`.
 pub fn lock_holder(file: &Path) -> Option<u32> {
     let file = fs::metadata(file).ok()?;
-    let (device, inode) = (file.dev(), file.ino());
-    let place = format!("{:02x}:{:02x}:{inode}", major(device), minor(device));
+    let device = file.dev();
+    let inode = file.ino();
+    let file_id = format!("{:02x}:{:02x}:{inode}", major(device), minor(device));
+
     let locks = fs::read_to_string("/proc/locks").ok()?;
-    // 1: FLOCK ADVISORY WRITE process place …
+    // Line format: 1: FLOCK ADVISORY WRITE <pid> <major:minor:inode> …
     locks.lines().find_map(|line| {
         let mut words = line.split_whitespace().skip(4);
         let process = words.next()?;
-        (words.next() == Some(&place)).then(|| process.parse().ok())?
+        (words.next() == Some(&file_id)).then(|| process.parse().ok())?
     })
 }
 
-/// Whether a time service has set the clock. `timedatectl` hands on what the kernel says, whichever service it is.
-fn clock(answer: Option<&str>) -> Finding {
-    match answer.map(str::trim) {
+/// Checks whether the clock is synchronized. `timedatectl` reports the kernel's flag, so this works
+/// with any time service.
+fn clock(output: Option<&str>) -> Finding {
+    match output.map(str::trim) {
         Some("yes") => Finding::ok(CLOCK, "the clock is synchronized"),
         Some("no") => Finding::warning(
             CLOCK,
@@ -59,61 +62,66 @@ fn clock(answer: Option<&str>) -> Finding {
     }
 }
 
-/// What the program says, unless it fails or hangs.
-fn answer_of(program: &str) -> Option<String> {
+/// Returns the output of `program`, or `None` if it cannot be run or times out.
+fn query_ntp_status(program: &str) -> Option<String> {
     let mut command = Command::new(program);
     command.args(["show", "--property=NTPSynchronized", "--value"]);
     command.stdin(Stdio::null()).stderr(Stdio::null());
-    let (answer, answered) = mpsc::channel();
-    // A program that hangs outlives the wait. Then nobody is there to receive its answer.
-    thread::spawn(move || answer.send(command.output()));
-    let output = answered.recv_timeout(ANSWER_TIMEOUT).ok()?.ok()?;
+
+    let (sender, receiver) = mpsc::channel();
+    // If the program hangs, this thread outlives the timeout and its result is discarded.
+    thread::spawn(move || sender.send(command.output()));
+    let output = receiver.recv_timeout(TIMEDATECTL_TIMEOUT).ok()?.ok()?;
     String::from_utf8(output.stdout).ok()
 }
 
-/// Compares the time in an HTTP answer, in whole seconds, with this machine's clock when the question left and when
-/// the answer came. Says how far the other clock is off at least, if that is a second or more.
+/// Compares an HTTP `Date` header, which has whole seconds, with the local times of the request and
+/// the response. Describes the smallest possible offset of the remote clock, if that is at least
+/// one second.
 pub(super) fn clock_offset(
-    theirs: SystemTime,
-    asked: SystemTime,
-    answered: SystemTime,
+    remote_time: SystemTime,
+    requested_at: SystemTime,
+    responded_at: SystemTime,
 ) -> Option<String> {
-    let ahead = theirs.duration_since(answered).unwrap_or_default();
-    let behind = asked.duration_since(theirs + SECOND).unwrap_or_default();
-    let (by, side) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
-    (by >= SECOND).then(|| format!("{} s {side}", by.as_secs()))
+    let ahead = remote_time.duration_since(responded_at).unwrap_or_default();
+    let behind = requested_at.duration_since(remote_time + SECOND).unwrap_or_default();
+    let (offset, side) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
+    (offset >= SECOND).then(|| format!("{} s {side}", offset.as_secs()))
 }
 
-pub(super) fn clock_differs(whose: &str, offset: &str) -> Finding {
+pub(super) fn clock_differs(owner: &str, offset: &str) -> Finding {
     Finding::warning(
         CLOCK,
-        format!("the clock of {whose} is at least {offset} the local clock"),
+        format!("the clock of {owner} is at least {offset} the local clock"),
         "run `timedatectl` on both machines, and enable time synchronization where it is off",
     )
 }
 
-/// Checks each swap device for encryption. `root` has `proc` and `sys`.
-fn swap(root: &Path, node: Option<u32>) -> Finding {
+/// Checks each swap device for encryption. `root` is the directory that contains `proc` and `sys`.
+fn swap(root: &Path, pid: Option<u32>) -> Finding {
     let swaps = fs::read_to_string(root.join("proc/swaps")).unwrap_or_default();
     let paths = swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next());
-    let open: Vec<&str> = paths.filter(|path| !is_safe_swap(root, Path::new(path))).collect();
-    if open.is_empty() {
+    let unencrypted: Vec<&str> =
+        paths.filter(|path| !is_safe_swap(root, Path::new(path))).collect();
+    if unencrypted.is_empty() {
         return Finding::ok(SWAP, "there is no unencrypted swap");
     }
-    let open = open.join(", ");
-    if node.is_some_and(|node| never_swaps(root, node)) {
+
+    let unencrypted = unencrypted.join(", ");
+    if pid.is_some_and(|pid| never_swaps(root, pid)) {
         return Finding::ok(
             SWAP,
             format!(
-                "swap on {open} is not encrypted, but swapping is \
+                "swap on {unencrypted} is not encrypted, but swapping is \
             disabled for the cosigner"
             ),
         );
     }
+
     Finding::warning(
         SWAP,
         format!(
-            "swap on {open} is not encrypted, so keys and shares could be written to disk in \
+            "swap on {unencrypted} is not encrypted, so keys and shares could be written to disk in \
                  plaintext"
         ),
         "run the cosigner with `MemorySwapMax=0`, as the packaged systemd unit does, or run \
@@ -129,37 +137,42 @@ fn is_safe_swap(root: &Path, path: &Path) -> bool {
     is_in_memory(&device) || is_encrypted(&device)
 }
 
-/// Whether this is zram without a disk behind it.
+/// Whether the device is zram without a backing disk.
 fn is_in_memory(device: &Path) -> bool {
-    let behind = fs::read_to_string(device.join("backing_dev"));
-    device.join("mm_stat").exists() && behind.map_or(true, |behind| behind.trim() == "none")
+    let backing = fs::read_to_string(device.join("backing_dev"));
+    device.join("mm_stat").exists() && backing.map_or(true, |backing| backing.trim() == "none")
 }
 
-/// Whether this is dm-crypt, or consists of such devices alone, as a logical volume may.
+/// Whether the device is dm-crypt, or is built only from such devices, as a logical volume may be.
 fn is_encrypted(device: &Path) -> bool {
     let uuid = fs::read_to_string(device.join("dm/uuid")).unwrap_or_default();
     if uuid.starts_with("CRYPT-") {
         return true;
     }
+
     let Ok(parts) = fs::read_dir(device.join("slaves")) else { return false };
     let mut parts = parts.flatten().peekable();
     parts.peek().is_some() && parts.all(|part| is_encrypted(&part.path()))
 }
 
-/// Whether a control group of the process, or one around it, allows no swap.
+/// Whether the process's cgroup, or one of its ancestors, disables swap.
 fn never_swaps(root: &Path, process: u32) -> bool {
     let groups = fs::read_to_string(root.join(format!("proc/{process}/cgroup")));
     let groups = groups.unwrap_or_default();
     let Some(group) = groups.lines().find_map(|line| line.strip_prefix("0::/")) else {
         return false;
     };
-    let all = root.join("sys/fs/cgroup");
-    all.join(group).ancestors().take_while(|group| group.starts_with(&all)).any(|group| {
-        fs::read_to_string(group.join("memory.swap.max")).is_ok_and(|most| most.trim() == "0")
-    })
+
+    let cgroup_root = root.join("sys/fs/cgroup");
+    cgroup_root.join(group).ancestors().take_while(|group| group.starts_with(&cgroup_root)).any(
+        |group| {
+            fs::read_to_string(group.join("memory.swap.max")).is_ok_and(|limit| limit.trim() == "0")
+        },
+    )
 }
 
-/// Asks whether this process could be dumped. Every command switches that off first, a node as well as this one.
+/// Checks whether this process can dump core. Every command disables core dumps at startup, so the
+/// result also applies to a running cosigner.
 fn core_dumps() -> Finding {
     match dumpable_behavior() {
         Ok(DumpableBehavior::NotDumpable) => {
@@ -191,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_is_what_the_kernel_says_of_it() {
+    fn doctor_reports_clock_synchronization_status() {
         assert_eq!(clock(Some("yes\n")).level, Level::Ok);
         let off = clock(Some("no\n"));
         assert_eq!(off.level, Level::Warning);
@@ -199,12 +212,12 @@ mod tests {
         for answer in [None, Some("")] {
             assert!(clock(answer).text.contains("cannot tell"), "{answer:?}");
         }
-        assert_eq!(answer_of("echo").unwrap(), "show --property=NTPSynchronized --value\n");
-        assert_eq!(answer_of("/nowhere/timedatectl"), None);
+        assert_eq!(query_ntp_status("echo").unwrap(), "show --property=NTPSynchronized --value\n");
+        assert_eq!(query_ntp_status("/nowhere/timedatectl"), None);
     }
 
     #[test]
-    fn an_offset_is_told_when_whole_seconds_prove_it() {
+    fn clock_offset_is_reported_only_if_provably_a_second_or_more() {
         let at = |millis| SystemTime::UNIX_EPOCH + Duration::from_millis(millis);
         let offset = |theirs, asked, answered| clock_offset(at(theirs), at(asked), at(answered));
         assert_eq!(offset(10_000, 10_000, 10_100), None);
@@ -217,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn swap_is_told_where_it_is_not_encrypted_and_the_node_may_use_it() {
+    fn doctor_warns_of_unencrypted_swap_that_the_cosigner_may_use() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let device = fs::metadata(file.path()).unwrap().dev();
         let device = format!("sys/dev/block/{}:{}", major(device), minor(device));
@@ -229,6 +242,7 @@ mod tests {
             fs::write(root.path().join("proc/swaps"), &swaps).unwrap();
             root
         };
+
         let found = swap(with(&[]).path(), None);
         assert_eq!(found.level, Level::Warning);
         assert!(found.text.contains(file.path().to_str().unwrap()), "{found:?}");
@@ -241,9 +255,10 @@ mod tests {
         fs::create_dir(&slaves).unwrap();
         symlink(volume.path().join("sys/luks"), slaves.join("dm-0")).unwrap();
         assert_eq!(swap(volume.path(), None).level, Level::Ok, "a volume on an encrypted disk");
-        let behind = format!("{device}/backing_dev");
+
+        let backing = format!("{device}/backing_dev");
         for (disk, level) in [("none\n", Level::Ok), ("/dev/sda1\n", Level::Warning)] {
-            let zram = with(&[(&format!("{device}/mm_stat"), ""), (&behind, disk)]);
+            let zram = with(&[(&format!("{device}/mm_stat"), ""), (&backing, disk)]);
             assert_eq!(swap(zram.path(), None).level, level, "zram, {disk}");
         }
 
@@ -254,9 +269,9 @@ mod tests {
         assert_eq!(swap(root(&[]).path(), None).level, Level::Ok, "no swap at all");
     }
 
-    /// Tests run without what every command does first.
+    /// Tests do not run the startup code that disables core dumps.
     #[test]
-    fn a_process_that_can_be_dumped_is_told() {
+    fn doctor_warns_if_core_dumps_are_enabled() {
         assert_eq!(core_dumps().level, Level::Warning);
     }
 

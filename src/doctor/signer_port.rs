@@ -1,7 +1,7 @@
 //! Whether the signer port of a node can be reached from this machine, before a cutover.
 //!
-//! A node serves one signer, and leaves further connections in the kernel's backlog. This check
-//! resets its connection at once and sends nothing, so a running signer keeps the node.
+//! A node serves one signer and leaves further connections in the kernel's backlog. This check
+//! sends nothing and resets its connection immediately, so a running signer stays connected.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
@@ -19,7 +19,7 @@ use crate::validator::Address;
 const CHECK: &str = "signer_port";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Checks all nodes at the same time.
+/// Checks all nodes concurrently.
 pub fn reach_nodes<'n>(nodes: impl Iterator<Item = &'n ValidatorSettings>) -> Vec<Finding> {
     thread::scope(|scope| {
         let checks: Vec<_> = nodes.map(|node| scope.spawn(move || reach(node))).collect();
@@ -31,7 +31,7 @@ fn reach(ValidatorSettings { chain, address, .. }: &ValidatorSettings) -> Findin
     let reached = match address {
         Address::Tcp(at) => connect_by_name(at.host(), at.port()),
         Address::Noise { at, .. } => connect(*at),
-        // There is no handshake, so the node would take a connection for its signer.
+        // A Unix socket has no handshake, so the node would mistake a connection for its signer.
         Address::Unix(path) => find_socket(path),
     };
 

@@ -1,124 +1,139 @@
-//! Heights that a node makes up for after an outage: it asks for their votes one right after the other, when the chain has long
-//! decided without them. A signature is of no use there.
+//! Detects heights at which a node was catching up after an outage. The node requests those votes
+//! in quick succession, long after the chain has committed the blocks, so the signatures are
+//! useless.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::event::Event;
 
-/// An interval is no sign of trouble unless it is longer than usual by this much, in milliseconds.
-const UNUSUAL_MS: u64 = 2000;
-/// Where heights are usually closer than this, in milliseconds, a quick one says nothing.
-const FASTEST_PACE_MS: u64 = 200;
+/// An interval only counts as a pause if it exceeds the usual interval by at least this much.
+const MIN_PAUSE_EXCESS_MS: u64 = 2000;
+/// If the usual interval is shorter than this, a quick request does not indicate catching up.
+const MIN_BLOCK_INTERVAL_MS: u64 = 200;
 
-/// When validators asked for the precommits that are remembered.
-pub(super) struct Pace {
-    members: BTreeMap<u16, Asked>,
+/// The timing of the recorded precommit requests.
+pub(super) struct RequestTiming {
+    members: BTreeMap<u16, RequestTimes>,
 }
 
-/// Of one member: the clocks of two may differ.
+/// The request times at one cosigner. They are kept per cosigner because clocks may differ.
 #[derive(Default)]
-struct Asked {
-    /// When the validator first asked for each height.
+struct RequestTimes {
+    /// When the node first requested each height.
     at: BTreeMap<i64, u64>,
-    made_up: BTreeSet<i64>,
+    catch_up_heights: BTreeSet<i64>,
 }
 
-impl Pace {
-    pub(super) fn of<'e>(precommits: impl Iterator<Item = (u16, &'e Event)>) -> Self {
-        let mut all: BTreeMap<u16, Asked> = BTreeMap::new();
+impl RequestTiming {
+    pub(super) fn new<'e>(precommits: impl Iterator<Item = (u16, &'e Event)>) -> Self {
+        let mut all: BTreeMap<u16, RequestTimes> = BTreeMap::new();
         for (member, event) in precommits {
-            let asked = &mut all.entry(member).or_default().at;
-            let first = asked.entry(event.height).or_insert(event.at);
+            let times = &mut all.entry(member).or_default().at;
+            let first = times.entry(event.height).or_insert(event.at);
             *first = event.at.min(*first);
         }
-        all.values_mut().for_each(|asked| asked.made_up = made_up(&asked.at));
+
+        all.values_mut()
+            .for_each(|times| times.catch_up_heights = find_catch_up_heights(&times.at));
         Self { members: all }
     }
 
-    /// Whether this member's validator asked for a height when the chain had gone on.
-    pub(super) fn is_made_up(&self, member: u16, height: i64) -> bool {
-        self.members.get(&member).is_some_and(|asked| asked.made_up.contains(&height))
+    /// Whether the node of `member` requested `height` after the chain had moved on.
+    pub(super) fn is_catch_up(&self, member: u16, height: i64) -> bool {
+        self.members.get(&member).is_some_and(|times| times.catch_up_heights.contains(&height))
     }
 
-    /// How long after the height before this one was asked for, and how long that usually takes, if it is a pause.
+    /// If a pause preceded `height`, returns its length and the usual interval, in milliseconds.
     pub(super) fn pause(&self, member: u16, height: i64) -> Option<(u64, u64)> {
-        let asked = &self.members.get(&member)?.at;
-        let (waited, usual) = (since_last(asked, height)?, usual(asked, height)?);
+        let times = &self.members.get(&member)?.at;
+        let waited = interval_before(times, height)?;
+        let usual = usual_interval(times, height)?;
         is_pause(waited, usual).then_some((waited, usual))
     }
 }
 
-/// How long after the previous vote a height was first asked for, if that is a pause. `heard` has
-/// the time at which any member first heard of each height.
-pub(super) fn pause_before(heard: &BTreeMap<i64, u64>, height: i64, asked_at: u64) -> Option<u64> {
-    let (_, previous) = heard.range(..height).next_back()?;
-    let waited = asked_at.saturating_sub(*previous);
-    is_pause(waited, usual(heard, height)?).then_some(waited)
+/// Returns the time from the previous vote to the first request for `height`, if it counts as a
+/// pause. `first_seen` holds the time at which any cosigner first saw each height.
+pub(super) fn pause_before(
+    first_seen: &BTreeMap<i64, u64>,
+    height: i64,
+    requested_at: u64,
+) -> Option<u64> {
+    let (_, previous) = first_seen.range(..height).next_back()?;
+    let waited = requested_at.saturating_sub(*previous);
+    is_pause(waited, usual_interval(first_seen, height)?).then_some(waited)
 }
 
-/// The time from the height before to this one, where both are known.
-fn since_last(asked: &BTreeMap<i64, u64>, height: i64) -> Option<u64> {
-    let before = asked.get(&height.checked_sub(1)?)?;
-    Some(asked.get(&height)?.saturating_sub(*before))
+/// The time between the previous height and `height`, if both are known.
+fn interval_before(times: &BTreeMap<i64, u64>, height: i64) -> Option<u64> {
+    let before = times.get(&height.checked_sub(1)?)?;
+    Some(times.get(&height)?.saturating_sub(*before))
 }
 
-/// How far apart the votes before this height usually are.
-fn usual(asked: &BTreeMap<i64, u64>, before: i64) -> Option<u64> {
-    let earlier = asked.range(..before).filter_map(|(&height, _)| since_last(asked, height));
+/// The median interval between the votes below the height `before`.
+fn usual_interval(times: &BTreeMap<i64, u64>, before: i64) -> Option<u64> {
+    let earlier = times.range(..before).filter_map(|(&height, _)| interval_before(times, height));
     let mut earlier: Vec<u64> = earlier.collect();
     earlier.sort_unstable();
-    // Of two, the shorter one: the other may be an outage.
+    // Take the lower median, because the longer of two intervals may be an outage.
     earlier.get(earlier.len().saturating_sub(1) / 2).copied()
 }
 
-/// Whether the validator paused before it asked for this height.
+/// Whether an interval is long enough to count as a pause.
 fn is_pause(waited: u64, usual: u64) -> bool {
-    waited >= usual.saturating_mul(3).max(usual.saturating_add(UNUSUAL_MS))
+    waited >= usual.saturating_mul(3).max(usual.saturating_add(MIN_PAUSE_EXCESS_MS))
 }
 
-/// The heights that were made up for: from a pause on, as long as each next one is asked for right away.
-fn made_up(asked: &BTreeMap<i64, u64>) -> BTreeSet<i64> {
-    let mut late = BTreeSet::new();
-    // The median of all: an outage does not move it.
-    let Some(usual) = usual(asked, i64::MAX).filter(|it| *it >= FASTEST_PACE_MS) else {
-        return late;
+/// Finds the heights at which the node was catching up. They start after a pause, and continue
+/// while each request quickly follows the previous one.
+fn find_catch_up_heights(times: &BTreeMap<i64, u64>) -> BTreeSet<i64> {
+    let mut catch_up = BTreeSet::new();
+    // Use the median of all intervals, because an outage does not shift it.
+    let Some(usual) =
+        usual_interval(times, i64::MAX).filter(|interval| *interval >= MIN_BLOCK_INTERVAL_MS)
+    else {
+        return catch_up;
     };
-    for &height in asked.keys() {
-        // Before the first height that is known here, the validator may have been silent.
-        let is_after_pause = since_last(asked, height).is_none_or(|waited| is_pause(waited, usual));
-        let is_quick = |height| since_last(asked, height).is_some_and(|it| it < usual / 2);
+
+    for &height in times.keys() {
+        // If the previous height is unknown, there may have been a pause.
+        let is_after_pause =
+            interval_before(times, height).is_none_or(|waited| is_pause(waited, usual));
+        let is_quick =
+            |height| interval_before(times, height).is_some_and(|interval| interval < usual / 2);
         let is_first = is_after_pause && is_quick(height.saturating_add(1));
-        if is_first || (late.contains(&height.saturating_sub(1)) && is_quick(height)) {
-            late.insert(height);
+        if is_first || (catch_up.contains(&height.saturating_sub(1)) && is_quick(height)) {
+            catch_up.insert(height);
         }
     }
-    late
+
+    catch_up
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Each height with the time since the one before.
+    /// Returns the catch-up heights, given the interval before each height.
     fn late(intervals: &[u64]) -> Vec<i64> {
         let mut at = 0;
         let asked = (1..).zip(intervals).map(|(height, since)| {
             at += since;
             (height, at)
         });
-        made_up(&asked.collect()).into_iter().collect()
+        find_catch_up_heights(&asked.collect()).into_iter().collect()
     }
 
     #[test]
-    fn heights_are_made_up_for_from_a_pause_until_the_usual_pace_is_back() {
+    fn catch_up_lasts_from_a_pause_until_the_usual_pace_resumes() {
         let second = [1000; 6];
         assert_eq!(late(&second), [0; 0]);
         assert_eq!(late(&[&second[..], &[10_000, 200, 200, 300], &second].concat()), [7, 8, 9, 10]);
-        // The chain stood still, and goes on at its pace.
+        // The chain stalled, then resumed at its usual pace.
         assert_eq!(late(&[&second[..], &[10_000], &second].concat()), [0; 0]);
         assert_eq!(late(&[&second[..], &[200, 200], &second].concat()), [0; 0]);
         assert_eq!(late(&[0, 1, 1, 9, 9, 9, 9]), [0; 0], "no chain is that fast");
-        // It came to this member in the middle of it.
+        // The node switched to this cosigner while catching up.
         assert_eq!(late(&[&[0, 200, 200], &second[..]].concat()), [1, 2, 3]);
     }
 }

@@ -1,6 +1,6 @@
-//! The events: what a member did for one vote or proposal.
+//! Events, which record what a cosigner did for one vote or proposal.
 //!
-//! In memory and between members they are protocol buffers, for operators JSON.
+//! They are encoded as protocol buffers in memory and between cosigners, and as JSON for operators.
 
 pub mod record;
 
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::printable;
 
-/// Longest explanation that is kept, in bytes.
-const LONGEST_TEXT: usize = 400;
+/// Limits the length of a stored explanation.
+const MAX_TEXT_BYTES: usize = 400;
 
-/// One event. Numbers of fields never change: a member may run another release than the one that asks.
+/// One event. Field numbers must never change, because peers may run different releases.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 pub struct Event {
     #[prost(int64, tag = "1")]
@@ -21,7 +21,7 @@ pub struct Event {
     /// 1 propose, 2 prevote, 3 precommit.
     #[prost(uint32, tag = "3")]
     pub step: u32,
-    /// When it began, by the clock of this member: milliseconds since the Unix epoch.
+    /// The start time, in Unix milliseconds on the recording cosigner's clock.
     #[prost(uint64, tag = "4")]
     pub at: u64,
     #[prost(oneof = "What", tags = "5, 6, 7")]
@@ -32,23 +32,24 @@ pub struct Event {
 #[derive(Clone, PartialEq, prost::Oneof, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum What {
-    /// A validator of this member asked, and was answered.
+    /// This cosigner replied to a request from its node.
     #[prost(message, tag = "5")]
-    Answered(Answered),
-    /// This member coordinated a request, of its own validator or of another member's.
+    Answered(ReplyEvent),
+    /// This cosigner coordinated a request, from its own node or a peer's.
     #[prost(message, tag = "6")]
-    Coordinated(Coordinated),
-    /// This member wrote its watermark.
+    Coordinated(CoordinationEvent),
+    /// This cosigner wrote its watermark.
     #[prost(message, tag = "7")]
-    Written(Written),
+    Written(WriteEvent),
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
-pub struct Answered {
-    /// `signed`, `repeated`, `denied`, `failed`, or `given_up`: failed, and the validator goes on without.
+pub struct ReplyEvent {
+    /// `signed`, `repeated`, `denied`, `failed` or `given_up`. The last means that the request
+    /// failed and the node continued without the signature.
     #[prost(string, tag = "1")]
     pub outcome: String,
-    /// One word for a denial or a failure, as in the metrics.
+    /// The reason code of a denial or a failure, as in the metrics.
     #[prost(string, tag = "2")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
@@ -56,32 +57,34 @@ pub struct Answered {
     #[prost(string, tag = "3")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
-    /// From the request to the answer, in microseconds.
+    /// The time from the request to the reply, in microseconds.
     #[prost(uint32, tag = "4")]
     pub took_us: u32,
     #[prost(uint32, tag = "5")]
     pub coordinator: u32,
-    /// The vote is for no block.
+    /// Whether this is a nil vote.
     #[prost(bool, tag = "6")]
     pub nil: bool,
-    /// A precommit for no block, for whose height no prevote was asked for: the node had not followed the chain there.
+    /// Whether this is a nil precommit at a height for which no prevote was requested. That means
+    /// the node was not following the chain at that height.
     #[prost(bool, tag = "7")]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_prevote: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
-pub struct Coordinated {
-    /// From the request to the first message to a member, in microseconds; absent if none was asked.
+pub struct CoordinationEvent {
+    /// Microseconds from the request to the first message to a signer. Absent if none was sent.
     #[prost(uint32, optional, tag = "1")]
     pub asked_after_us: Option<u32>,
-    /// From there to the signature, in microseconds; absent without a signature.
+    /// Microseconds from that message to the signature. Absent if there was no signature.
     #[prost(uint32, optional, tag = "2")]
     pub signed_after_us: Option<u32>,
     /// Members whose shares are in the signature.
     #[prost(uint32, repeated, tag = "3")]
     pub signers: Vec<u32>,
-    /// What each asked member answered, in the order of arrival; those without an answer last.
+    /// Each contacted member's response, in order of arrival. Members that did not respond are
+    /// last.
     #[prost(message, repeated, tag = "4")]
     pub answers: Vec<MemberAnswer>,
 }
@@ -90,10 +93,10 @@ pub struct Coordinated {
 pub struct MemberAnswer {
     #[prost(uint32, tag = "1")]
     pub member: u32,
-    /// How long after the first message of the session, in microseconds; absent without an answer.
+    /// Microseconds since the session's first message. Absent if the member did not respond.
     #[prost(uint32, optional, tag = "2")]
     pub after_us: Option<u32>,
-    /// Why it gave no share or approval, in a word; empty if it did.
+    /// The reason code if the member refused to give a share or approval, and otherwise empty.
     #[prost(string, tag = "3")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub refused: String,
@@ -101,52 +104,56 @@ pub struct MemberAnswer {
 
 /// A synchronous write of the watermark.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
-pub struct Written {
+pub struct WriteEvent {
     #[prost(uint32, tag = "1")]
     pub took_us: u32,
 }
 
 impl Event {
-    pub(super) const fn answered(&self) -> Option<&Answered> {
+    pub(super) const fn answered(&self) -> Option<&ReplyEvent> {
         match &self.what {
             Some(What::Answered(answered)) => Some(answered),
             _ => None,
         }
     }
 
-    /// An answer to a precommit, or a request that was not signed. A signed prevote says nothing about the precommit.
+    /// Whether this is a reply to a precommit, or any request that was not signed. A signed prevote
+    /// says nothing about the precommit.
     pub(super) fn decides_a_vote(&self) -> bool {
         self.answered().is_some_and(|answered| self.step == 3 || !answered.is_signed())
     }
 
-    /// This member took part in a precommit.
+    /// Whether this shows that the cosigner took part in a precommit.
     pub(super) const fn is_written_precommit(&self) -> bool {
         self.step == 3 && matches!(self.what, Some(What::Written(_)))
     }
 
-    /// The same with [`Answered::no_prevote`], if it is a precommit for no block.
+    /// Returns a copy with [`ReplyEvent::no_prevote`] set, if this is a nil precommit.
     pub(super) fn without_prevote(&self) -> Option<Self> {
         let answered = self.answered().filter(|answered| self.step == 3 && answered.nil)?;
-        let what = Some(What::Answered(Answered { no_prevote: true, ..answered.clone() }));
+        let what = Some(What::Answered(ReplyEvent { no_prevote: true, ..answered.clone() }));
         Some(Self { what, ..self.clone() })
     }
 
-    /// Takes out what could control a terminal. The texts of other members are shown there.
-    pub fn clean(&mut self) {
+    /// Removes terminal control characters, because text from peers is printed to a terminal.
+    pub fn sanitize(&mut self) {
         let texts: Vec<&mut String> = match &mut self.what {
-            Some(What::Answered(it)) => vec![&mut it.outcome, &mut it.reason, &mut it.why],
-            Some(What::Coordinated(it)) => {
-                it.answers.iter_mut().map(|answer| &mut answer.refused).collect()
+            Some(What::Answered(reply)) => {
+                vec![&mut reply.outcome, &mut reply.reason, &mut reply.why]
+            }
+            Some(What::Coordinated(coordination)) => {
+                coordination.answers.iter_mut().map(|answer| &mut answer.refused).collect()
             }
             Some(What::Written(_)) | None => Vec::new(),
         };
+
         for text in texts {
-            *text = printable(text, LONGEST_TEXT);
+            *text = printable(text, MAX_TEXT_BYTES);
         }
     }
 }
 
-impl Answered {
+impl ReplyEvent {
     pub(super) fn is_signed(&self) -> bool {
         matches!(self.outcome.as_str(), "signed" | "repeated")
     }
@@ -163,21 +170,21 @@ pub(super) mod tests {
     }
 
     pub(in crate::history) fn answered(height: i64, step: u32, outcome: &str) -> Event {
-        let answered = Answered {
+        let answered = ReplyEvent {
             outcome: outcome.to_owned(),
             took_us: 2000,
             coordinator: 1,
-            ..Answered::default()
+            ..ReplyEvent::default()
         };
         event(height, step, What::Answered(answered))
     }
 
     pub(in crate::history) fn written(height: i64, step: u32) -> Event {
-        event(height, step, What::Written(Written { took_us: 500 }))
+        event(height, step, What::Written(WriteEvent { took_us: 500 }))
     }
 
     #[test]
-    fn is_flat_in_json_and_leaves_out_what_is_empty() {
+    fn event_json_is_flat_and_omits_empty_fields() {
         let json = serde_json::to_value(answered(5, 3, "signed")).unwrap();
         let answered = serde_json::json!({
             "outcome": "signed", "took_us": 2000, "coordinator": 1, "nil": false

@@ -1,50 +1,51 @@
-//! A node that turns to another cosigner after a pause. Neither cosigner sees that pause by itself.
+//! Detects a node that switched to another cosigner after a pause. Neither cosigner can see that
+//! pause in its own history.
 
 use std::collections::BTreeMap;
 
 use super::catch_up::pause_before;
-use super::explain::{MemberPart, Part, events, precommits, seconds};
+use super::explain::{HistoryResponse, MemberHistory, events, precommits, seconds};
 
 pub(super) struct Failover {
     /// The first height that the node requested from its new cosigner.
     pub(super) height: i64,
-    /// Whether there is a sign that the previous cosigner, and not the node, has caused the pause.
+    /// Whether the evidence suggests that the previous cosigner caused the pause, and not the node.
     pub(super) is_cosigners_fault: bool,
     pub(super) text: String,
 }
 
 impl Failover {
-    /// The failover that has brought the node to `member`, which has answered it up to `height`.
-    pub(super) fn find(members: &[MemberPart], member: u16, height: i64) -> Option<Self> {
-        let mut heard: BTreeMap<i64, u64> = BTreeMap::new();
+    /// Finds the failover that brought the node to `member`, which has served it up to `height`.
+    pub(super) fn find(members: &[MemberHistory], member: u16, height: i64) -> Option<Self> {
+        let mut first_seen: BTreeMap<i64, u64> = BTreeMap::new();
         let mut answered: BTreeMap<i64, u64> = BTreeMap::new();
         for (by, event) in events(members).filter(|(_, event)| event.step == 3) {
-            note_first(&mut heard, event.height, event.at);
+            record_earliest(&mut first_seen, event.height, event.at);
             if by == member && event.answered().is_some() {
-                note_first(&mut answered, event.height, event.at);
+                record_earliest(&mut answered, event.height, event.at);
             }
         }
 
-        // The start of the unbroken run of heights that this member has answered.
+        // Find the start of the consecutive heights that `member` has served.
         let run = answered.range(..=height).rev().zip(0..);
         let run = run.take_while(|((earlier, _), back)| **earlier == height.saturating_sub(*back));
         let ((&first, &asked_at), _) = run.last()?;
-        let waited = seconds(pause_before(&heard, first, asked_at)?);
+        let waited = seconds(pause_before(&first_seen, first, asked_at)?);
 
-        let (&last_before, &heard_at) = heard.range(..first).next_back()?;
+        let (&last_before, &previous_vote_at) = first_seen.range(..first).next_back()?;
         let previous = precommits(members).find(|(_, event, _)| event.height == last_before);
         let previous = previous.map(|(by, ..)| by);
         if previous == Some(member) {
             return None;
         }
 
-        // A frozen cosigner handles the node's request when it wakes. A lost one remembers nothing.
+        // A frozen cosigner handles the node's request when it resumes. A lost one has no history.
         let woke_up = events(members).any(|(by, event)| {
             Some(by) == previous && event.height >= first && event.answered().is_some()
         });
-        let has_forgotten = |part: &MemberPart| match &part.part {
-            Part::Remembered(remembered) => remembered.since > heard_at,
-            Part::Unreachable { .. } => true,
+        let has_forgotten = |part: &MemberHistory| match &part.part {
+            HistoryResponse::Remembered(remembered) => remembered.since > previous_vote_at,
+            HistoryResponse::Unreachable { .. } => true,
         };
         let is_lost = previous.is_none() && members.iter().any(has_forgotten);
 
@@ -62,7 +63,7 @@ impl Failover {
     }
 }
 
-fn note_first(times: &mut BTreeMap<i64, u64>, height: i64, at: u64) {
+fn record_earliest(times: &mut BTreeMap<i64, u64>, height: i64, at: u64) {
     times.entry(height).and_modify(|first| *first = at.min(*first)).or_insert(at);
 }
 
@@ -75,8 +76,8 @@ mod tests {
     use super::super::explain::tests::{part, signed};
     use super::*;
 
-    /// Member 2 answers height 9, five seconds late, after member 1 has answered those before.
-    fn verdict(first_member: MemberPart) -> (String, String) {
+    /// Member 1 serves heights 1 to 8. Member 2 then serves height 9, five seconds late.
+    fn verdict(first_member: MemberHistory) -> (String, String) {
         let late = answered(9, 3, "signed");
         let late = Event { at: late.at + 5000, ..late };
         let second = (1..=8).map(|height| written(height, 3)).chain([late]).collect();
@@ -87,16 +88,16 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_before_a_failover_is_put_down_to_a_frozen_or_lost_cosigner() {
+    fn pause_before_a_failover_is_attributed_to_a_frozen_or_lost_cosigner() {
         let denied = Event { at: 30_000, ..answered(9, 2, "denied") };
-        let (word, text) = verdict(part(1, [signed(1..=8), vec![denied]].concat()));
-        assert!(word == "late" && text.contains("cosigner 1, which had stopped"), "{word}: {text}");
+        let (code, text) = verdict(part(1, [signed(1..=8), vec![denied]].concat()));
+        assert!(code == "late" && text.contains("cosigner 1, which had stopped"), "{code}: {text}");
 
-        let lost = Part::Unreachable { unreachable: "no route".to_owned() };
-        let (word, text) = verdict(MemberPart { member: 1, part: lost });
-        assert!(word == "late" && text.contains("another cosigner, which had"), "{word}: {text}");
+        let lost = HistoryResponse::Unreachable { unreachable: "no route".to_owned() };
+        let (code, text) = verdict(MemberHistory { member: 1, part: lost });
+        assert!(code == "late" && text.contains("another cosigner, which had"), "{code}: {text}");
 
-        let (word, text) = verdict(part(1, signed(1..=8)));
-        assert!(word == "asked_late" && text.contains("restarted"), "{word}: {text}");
+        let (code, text) = verdict(part(1, signed(1..=8)));
+        assert!(code == "asked_late" && text.contains("restarted"), "{code}: {text}");
     }
 }

@@ -1,106 +1,118 @@
-//! The heights without a precommit: from the blocks where they are known, else from what the members remember.
+//! Lists the heights without a precommit. Blocks are used where they are known, and the cosigners'
+//! histories otherwise.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::blocks::{Blocks, Heights, InBlock};
-use super::explain::{MemberPart, Record, events, may_be_forgotten, silent};
+use super::blocks::{Blocks, HeightRange, InBlock};
+use super::explain::{MemberHistory, VoteIndex, events, may_be_forgotten, unreachable_members};
 
-/// The answer to `cosigner explain --missed`.
+/// The result of `cosigner explain --missed`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Missed {
-    /// The first height that is known: from the blocks, or with a precommit that a member remembers.
+pub struct MissedVotes {
+    /// The first height that is known, either from a block or from a recorded precommit.
     pub since: i64,
     pub gaps: Vec<Gap>,
-    /// Members that gave no answer: they may have signed more.
+    /// Members that did not respond. They may have signed additional votes.
     pub no_answer: Vec<u16>,
-    /// The heights whose blocks were compared; absent without `rpc`.
+    /// The heights whose blocks were compared. Absent without `rpc`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub compared: Option<Heights>,
-    /// Those of them whose blocks have a precommit for no block. They are not missed.
+    pub compared: Option<HeightRange>,
+    /// Compared heights whose blocks contain a nil precommit. These do not count as missed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub nil: Vec<Heights>,
-    /// Those at which the validator was jailed or not bonded.
+    pub nil: Vec<HeightRange>,
+    /// Compared heights at which the validator was jailed or not bonded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub not_in_set: Vec<Heights>,
-    /// Those that the node had pruned.
+    pub not_in_set: Vec<HeightRange>,
+    /// Compared heights whose blocks the node had pruned.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unknown: Vec<Heights>,
+    pub unknown: Vec<HeightRange>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
     pub from: i64,
     pub to: i64,
-    /// The outcome of the last request for one of them: `denied`, `failed`, `given_up`, or `late`, where the chain had gone on before
-    /// the signature; absent if no validator asked.
+    /// The outcome of the last request in the gap: `denied`, `failed`, `given_up`, or `late` if the
+    /// chain had moved on before the signature. Absent if no node sent a request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
 }
 
-/// What the blocks lack, and beyond them the gaps between the precommits that all members together remember.
-pub fn missed(members: &[MemberPart], blocks: &Blocks) -> Missed {
-    let record = Record::of(members, blocks);
-    let (first, remembered) = remembered_gaps(members, &record);
+/// Returns the precommits that are absent from the compared blocks. Outside those heights, returns
+/// the gaps in the combined histories of all cosigners.
+pub fn missed(members: &[MemberHistory], blocks: &Blocks) -> MissedVotes {
+    let index = VoteIndex::new(members, blocks);
+    let (first, recorded) = recorded_gaps(members, &index);
     let compared = blocks.compared();
-    let all = remembered
+    let all = recorded
         .into_iter()
         .flat_map(|gap| outside(gap, compared))
-        .chain(blocks.with(InBlock::Absent));
-    let mut gaps: Vec<Gap> = all.filter(|it| it.from <= it.to).map(|it| gap(it, &record)).collect();
+        .chain(blocks.ranges_with(InBlock::Absent));
+    let mut gaps: Vec<Gap> =
+        all.filter(|range| range.from <= range.to).map(|range| gap(range, &index)).collect();
     gaps.sort_by_key(|gap| gap.from);
-    Missed {
-        since: first.into_iter().chain(compared.map(|it| it.from)).min().unwrap_or(0),
+
+    MissedVotes {
+        since: first.into_iter().chain(compared.map(|range| range.from)).min().unwrap_or(0),
         gaps,
-        no_answer: silent(members),
+        no_answer: unreachable_members(members),
         compared,
-        nil: blocks.with(InBlock::Nil).collect(),
-        not_in_set: blocks.with(InBlock::NotInSet).collect(),
-        unknown: blocks.with(InBlock::Unknown).collect(),
+        nil: blocks.ranges_with(InBlock::Nil).collect(),
+        not_in_set: blocks.ranges_with(InBlock::NotInSet).collect(),
+        unknown: blocks.ranges_with(InBlock::Unknown).collect(),
     }
 }
 
-/// The first height with a vote, and the heights up to the last one that are known to have none that can be in the block.
-fn remembered_gaps(members: &[MemberPart], record: &Record<'_>) -> (Option<i64>, Vec<Heights>) {
-    let mut heard: BTreeMap<i64, u64> = BTreeMap::new();
+/// Returns the first height with a vote, and the gaps from there to the last vote. A gap contains
+/// only heights that are known to have no timely vote.
+fn recorded_gaps(
+    members: &[MemberHistory],
+    index: &VoteIndex<'_>,
+) -> (Option<i64>, Vec<HeightRange>) {
+    let mut last_seen: BTreeMap<i64, u64> = BTreeMap::new();
     for (_, event) in events(members) {
-        heard.entry(event.height).and_modify(|at| *at = event.at.max(*at)).or_insert(event.at);
+        last_seen.entry(event.height).and_modify(|at| *at = event.at.max(*at)).or_insert(event.at);
     }
-    // Without an answer, the member that gave it has forgotten it.
+
+    // A height with events but no reply is not missed. The cosigner that replied has lost its
+    // record of it.
     let is_missed = |height: i64| {
-        record.answers.contains_key(&height)
-            && !record.signed(height, None).is_some_and(|it| it.is_in_time())
+        index.answers.contains_key(&height)
+            && !index.signed(height, None).is_some_and(|vote| vote.is_in_time())
     };
-    let mut voted = heard.keys().copied().filter(|height| !is_missed(*height));
+    let mut voted = last_seen.keys().copied().filter(|height| !is_missed(*height));
     let Some((first, last)) = voted.next().zip(voted.next_back()) else {
-        return (heard.into_keys().find(|height| !is_missed(*height)), Vec::new());
+        return (last_seen.into_keys().find(|height| !is_missed(*height)), Vec::new());
     };
-    let mut gaps: Vec<Heights> = Vec::new();
-    let heard = heard.range(first..=last);
-    for ((&height, &at), (&next, _)) in heard.clone().zip(heard.skip(1)) {
+
+    let mut gaps: Vec<HeightRange> = Vec::new();
+    let last_seen = last_seen.range(first..=last);
+    for ((&height, &at), (&next, _)) in last_seen.clone().zip(last_seen.skip(1)) {
         let from = if is_missed(height) { height } else { height.saturating_add(1) };
         let to = if may_be_forgotten(members, Some(at)) { height } else { next.saturating_sub(1) };
         match gaps.last_mut() {
             _ if from > to => {}
             Some(gap) if gap.to.saturating_add(1) == from => gap.to = to,
-            _ => gaps.push(Heights { from, to }),
+            _ => gaps.push(HeightRange { from, to }),
         }
     }
+
     (Some(first), gaps)
 }
 
-/// The parts of a gap below and above the compared heights. They may be empty.
-fn outside(gap: Heights, compared: Option<Heights>) -> Vec<Heights> {
-    let Some(Heights { from, to }) = compared else { return vec![gap] };
-    let below = Heights { to: gap.to.min(from.saturating_sub(1)), ..gap };
-    vec![below, Heights { from: gap.from.max(to.saturating_add(1)), ..gap }]
+/// Returns the parts of a gap below and above the compared heights. They may be empty.
+fn outside(gap: HeightRange, compared: Option<HeightRange>) -> Vec<HeightRange> {
+    let Some(HeightRange { from, to }) = compared else { return vec![gap] };
+    let below = HeightRange { to: gap.to.min(from.saturating_sub(1)), ..gap };
+    vec![below, HeightRange { from: gap.from.max(to.saturating_add(1)), ..gap }]
 }
 
-fn gap(Heights { from, to }: Heights, record: &Record<'_>) -> Gap {
-    let last = record.answers.range(from..=to).next_back().and_then(|(height, answers)| {
+fn gap(HeightRange { from, to }: HeightRange, index: &VoteIndex<'_>) -> Gap {
+    let last = index.answers.range(from..=to).next_back().and_then(|(height, answers)| {
         let (_, _, answered) = answers.iter().max_by_key(|(_, event, _)| event.at)?;
-        let is_signed = record.signed(*height, None).is_some();
+        let is_signed = index.signed(*height, None).is_some();
         Some(if is_signed { "late".to_owned() } else { answered.outcome.clone() })
     });
     Gap { from, to, outcome: last }
@@ -111,7 +123,7 @@ mod tests {
     use super::super::blocks::tests::blocks;
     use super::super::event::tests::{answered, written};
     use super::super::explain::tests::{part, signed};
-    use super::super::{Part, Remembered};
+    use super::super::{HistoryResponse, RecordedEvents};
     use super::*;
 
     fn gap(from: i64, to: i64, outcome: Option<&str>) -> Gap {
@@ -119,28 +131,31 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_counts_only_where_no_member_has_signed() {
-        let (one, two) = (signed([1, 2, 6].into_iter()), signed([3, 9].into_iter()));
+    fn gap_counts_only_where_no_cosigner_signed() {
+        let one = signed([1, 2, 6].into_iter());
+        let two = signed([3, 9].into_iter());
         let failed = answered(8, 3, "failed");
-        let away = Part::Unreachable { unreachable: "no route".to_owned() };
-        let away = MemberPart { member: 3, part: away };
-        let members = [part(1, one), part(2, [two, vec![failed]].concat()), away];
+        let offline = HistoryResponse::Unreachable { unreachable: "no route".to_owned() };
+        let offline = MemberHistory { member: 3, part: offline };
+        let members = [part(1, one), part(2, [two, vec![failed]].concat()), offline];
+
         let missed = missed(&members, &Blocks::default());
         assert_eq!(missed.gaps, [gap(4, 5, None), gap(7, 8, Some("failed"))]);
         assert_eq!((missed.since, missed.no_answer), (1, vec![3]));
     }
 
     #[test]
-    fn what_two_members_may_have_signed_and_forgotten_is_no_gap_but_what_has_failed_is() {
+    fn possibly_forgotten_votes_are_not_gaps_but_failed_votes_are() {
         let restarted = |member| {
-            let remembered = Remembered { since: 8500, ..Remembered::default() };
-            MemberPart { member, part: Part::Remembered(remembered) }
+            let remembered = RecordedEvents { since: 8500, ..RecordedEvents::default() };
+            MemberHistory { member, part: HistoryResponse::Remembered(remembered) }
         };
         let events =
             [signed([3, 9, 12].into_iter()), vec![written(4, 3), answered(6, 3, "failed")]];
-        let gaps = |others: Vec<MemberPart>| {
+        let gaps = |others: Vec<MemberHistory>| {
             missed(&[vec![part(1, events.concat())], others].concat(), &Blocks::default()).gaps
         };
+
         assert_eq!(
             gaps(vec![part(2, vec![]), restarted(3)]),
             [gap(5, 8, Some("failed")), gap(10, 11, None)]
@@ -152,14 +167,15 @@ mod tests {
     }
 
     #[test]
-    fn where_the_blocks_are_known_only_they_count() {
+    fn known_blocks_override_the_history_when_finding_gaps() {
         let members = [part(1, signed([3, 7, 8, 9, 16].into_iter()))];
         let missed = missed(&members, &blocks(6, "ccan--?a"));
         let expected =
             [gap(4, 5, None), gap(8, 8, Some("late")), gap(13, 13, None), gap(14, 15, None)];
         assert_eq!(missed.gaps, expected);
-        let heights = |from, to| vec![Heights { from, to }];
-        let apart = (missed.nil, missed.not_in_set, missed.unknown);
-        assert_eq!(apart, (heights(9, 9), heights(10, 11), heights(12, 12)));
+
+        let heights = |from, to| vec![HeightRange { from, to }];
+        let not_missed = (missed.nil, missed.not_in_set, missed.unknown);
+        assert_eq!(not_missed, (heights(9, 9), heights(10, 11), heights(12, 12)));
     }
 }

@@ -1,4 +1,4 @@
-//! Events behind each other in one piece of memory, the oldest first.
+//! A ring buffer of encoded events in a single allocation, oldest first.
 
 use std::collections::VecDeque;
 
@@ -6,14 +6,14 @@ use prost::Message as _;
 
 use super::event::Event;
 
-/// A signed vote leaves up to three events, so this is room for the newest 10 000.
-const MOST_EVENTS: usize = 30_000;
-/// The memory grows by so much. Doubling it would leave a third of it unused, for every chain.
-const STEP_BYTES: usize = 64 << 10;
-/// Most memory of one chain. Only explanations of many failures need as much.
-const MOST_BYTES: usize = 2 << 20;
+/// A signed vote produces up to three events, so this holds the last 10,000 votes.
+const MAX_EVENTS: usize = 30_000;
+/// The buffer grows in fixed steps. Doubling would leave a third of it unused for every chain.
+const GROWTH_STEP_BYTES: usize = 64 << 10;
+/// The memory limit for one chain. It is only reached by the explanations of many failures.
+const MAX_BYTES: usize = 2 << 20;
 
-/// The newest events of one chain, each encoded behind its length.
+/// The newest events of one chain, each with a length prefix.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ring {
     bytes: VecDeque<u8>,
@@ -24,25 +24,26 @@ pub(super) struct Ring {
 impl Ring {
     pub(super) fn push(&mut self, event: &Event) {
         let encoded = event.encode_length_delimited_to_vec();
-        while self.count >= MOST_EVENTS || self.bytes.len() + encoded.len() > MOST_BYTES {
+        while self.count >= MAX_EVENTS || self.bytes.len() + encoded.len() > MAX_BYTES {
             match Event::decode_length_delimited(&mut self.bytes) {
                 Ok(oldest) => self.forgotten_until = Some(oldest.at),
-                // Nothing is left that could be dropped.
+                // There is nothing left to drop.
                 Err(_) => return *self = Self::default(),
             }
             self.count = self.count.saturating_sub(1);
         }
+
         if self.bytes.capacity() - self.bytes.len() < encoded.len() {
-            self.bytes.reserve_exact(STEP_BYTES.max(encoded.len()));
+            self.bytes.reserve_exact(GROWTH_STEP_BYTES.max(encoded.len()));
         }
         self.bytes.extend(encoded);
         self.count = self.count.saturating_add(1);
     }
 
-    /// What [`Self::to_vec`] gave; empty if that was damaged.
-    pub(super) fn of(bytes: Vec<u8>) -> Self {
-        match events_in(&bytes) {
-            Some(events) if bytes.len() <= MOST_BYTES => {
+    /// Restores the output of [`Self::to_vec`]. The ring is empty if the bytes are corrupt.
+    pub(super) fn from_bytes(bytes: Vec<u8>) -> Self {
+        match split_events(&bytes) {
+            Some(events) if bytes.len() <= MAX_BYTES => {
                 Self { count: events.len(), bytes: bytes.into(), forgotten_until: None }
             }
             _ => Self::default(),
@@ -53,14 +54,14 @@ impl Ring {
         self.bytes.iter().copied().collect()
     }
 
-    pub(super) fn last(&self, many: usize) -> Vec<Event> {
+    pub(super) fn last(&self, count: usize) -> Vec<Event> {
         let bytes = self.to_vec();
-        let events = events_in(&bytes).unwrap_or_default();
-        let newest = events.iter().skip(events.len().saturating_sub(many));
+        let events = split_events(&bytes).unwrap_or_default();
+        let newest = events.iter().skip(events.len().saturating_sub(count));
         newest.filter_map(|event| Event::decode(*event).ok()).collect()
     }
 
-    /// When the newest event happened that was dropped.
+    /// The time of the newest event that was dropped.
     pub(super) const fn forgotten_until(&self) -> Option<u64> {
         self.forgotten_until
     }
@@ -73,8 +74,8 @@ impl Ring {
     }
 }
 
-/// The events without their lengths, not decoded; `None` if the lengths do not fit.
-fn events_in(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
+/// Splits the bytes into encoded events. Returns `None` if a length prefix is invalid.
+fn split_events(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let mut events = Vec::new();
     while !bytes.is_empty() {
         let length = prost::decode_length_delimiter(&mut bytes).ok()?;
@@ -98,34 +99,36 @@ mod tests {
             ring.push(&written(height, 3));
             ring.push(&written(height, 3));
         }
-        assert!(ring.bytes.capacity() < MOST_BYTES, "{}", ring.bytes.capacity());
+
+        assert!(ring.bytes.capacity() < MAX_BYTES, "{}", ring.bytes.capacity());
         let events: Vec<Event> = ring.events().collect();
-        assert_eq!(events.len(), MOST_EVENTS);
+        assert_eq!(events.len(), MAX_EVENTS);
         assert_eq!(events.first(), Some(&answered(2001, 3, "signed")));
         assert_eq!(events.last(), Some(&written(12_000, 3)));
     }
 
     #[test]
-    fn long_explanations_never_take_more_memory() {
+    fn long_explanations_stay_within_the_ring_size_limit() {
         let mut ring = Ring::default();
         let mut failed = answered(1, 3, "failed");
         let Some(super::super::What::Answered(answered)) = &mut failed.what else { panic!() };
         answered.why = "x".repeat(1000);
+
         for _ in 0..5000 {
             ring.push(&failed);
         }
-        assert!(ring.bytes.len() <= MOST_BYTES && ring.events().count() > 1000);
+        assert!(ring.bytes.len() <= MAX_BYTES && ring.events().count() > 1000);
     }
 
     #[test]
-    fn comes_back_from_its_bytes_and_is_empty_if_they_are_damaged() {
+    fn ring_round_trips_and_is_empty_if_its_bytes_are_damaged() {
         let mut ring = Ring::default();
         (1..=9).for_each(|height| ring.push(&answered(height, 3, "signed")));
         let bytes = ring.to_vec();
-        let mut back = Ring::of(bytes.clone());
-        assert_eq!(back.last(2), [answered(8, 3, "signed"), answered(9, 3, "signed")]);
-        back.push(&answered(10, 3, "signed"));
-        assert_eq!((back.count, back.events().count()), (10, 10));
-        assert_eq!(Ring::of(bytes[..bytes.len() - 1].to_vec()).events().count(), 0);
+        let mut restored = Ring::from_bytes(bytes.clone());
+        assert_eq!(restored.last(2), [answered(8, 3, "signed"), answered(9, 3, "signed")]);
+        restored.push(&answered(10, 3, "signed"));
+        assert_eq!((restored.count, restored.events().count()), (10, 10));
+        assert_eq!(Ring::from_bytes(bytes[..bytes.len() - 1].to_vec()).events().count(), 0);
     }
 }

@@ -1,4 +1,5 @@
-//! The change that the operator of this member has approved: `state/approved.json`. There is one place, for one change.
+//! Stores the change that this cosigner's operator has approved, in `state/approved.json`. Only one
+//! change can be approved at a time.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,16 +12,16 @@ use crate::custody::Change;
 use crate::fs::{read_text, remove_secret, replace_private};
 use crate::types::ChainId;
 
-/// Chains, each with the address of a validator.
+/// Pairs of a chain and the address of a node.
 pub type Validators = BTreeSet<(ChainId, String)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Approval {
     pub change: Change,
-    /// `join` has written it, and the home has never been started.
+    /// Whether `join` wrote this approval and the cosigner has never been started.
     pub is_before_first_start: bool,
-    /// What a new machine dials as soon as it has its shares.
+    /// The nodes that a new cosigner dials as soon as it has its shares.
     pub validators: Validators,
 }
 
@@ -28,12 +29,12 @@ fn path(home: &Home) -> PathBuf {
     home.state().join("approved.json")
 }
 
-/// `None` also if the file is damaged: the operator is asked again then.
+/// Returns `None` if there is no approval or the file is damaged. The operator is then asked again.
 pub fn read_approval(home: &Home) -> Option<Approval> {
     serde_json::from_str(&read_text(&path(home)).ok()?).ok()
 }
 
-/// Stores an approval, or that there is none.
+/// Stores an approval, or deletes the stored one if `approval` is `None`.
 pub fn write_approval(home: &Home, approval: Option<&Approval>) -> io::Result<()> {
     match approval {
         Some(approval) => replace_private(&path(home), &serde_json::to_vec(approval)?),

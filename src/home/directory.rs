@@ -1,4 +1,4 @@
-//! The home directory: its paths, the text in it, its modes, its lock.
+//! The paths, configuration files, permissions and lock of a home directory.
 
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
@@ -12,10 +12,10 @@ use crate::config::{
     ConfigError, EffectiveSetting, Overrides, Settings, effective_settings, parse_cluster,
 };
 use crate::fs::LockFile;
-use crate::fs::{read_text, shell};
+use crate::fs::{read_text, shell_quote};
 use crate::types::Cluster;
 
-/// What to do without a state that can be trusted.
+/// The remedy for a state that is missing or damaged.
 pub(super) const LOST_STATE: &str = ". This cosigner cannot sign until its state is recovered. \
     Never restore state/ from a backup, because an old copy lacks what was signed since. In a \
     cluster, move what is left of state/ out of the home directory, run `cosigner state rejoin`, \
@@ -24,18 +24,18 @@ pub(super) const LOST_STATE: &str = ". This cosigner cannot sign until its state
     --state-height to a height that the chain has not reached. If another signer is using the key, \
     pass --state-later instead";
 
-/// What to do without the rest of a home.
-const NOT_WHOLE: &str = ". A home directory needs cosigner.toml and state/, plus cluster.toml and \
+/// The remedy for any other missing part of a home.
+const INCOMPLETE_HOME: &str = ". A home directory needs cosigner.toml and state/, plus cluster.toml and \
     keys/ in a cluster. Copy the entire directory created by `cosigner split-key` or `cosigner \
     init`";
 
-/// A node's home. Holding one says nothing about what is there.
+/// The path of a cosigner's home directory. The directory is not guaranteed to exist or be valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Home {
     root: PathBuf,
 }
 
-/// Held while a process uses a home. The kernel frees it with the process, however that ends.
+/// Held while a process is using a home. The kernel releases it however the process exits.
 #[derive(Debug)]
 pub struct HomeLock {
     _file: LockFile,
@@ -44,7 +44,7 @@ pub struct HomeLock {
 /// Why a home was refused. All of these are about safety: exit code 3.
 #[derive(Debug, thiserror::Error)]
 pub enum HomeError {
-    #[error("{path}: not found{}", if path.ends_with("state") { LOST_STATE } else { NOT_WHOLE }, path = path.display())]
+    #[error("{path}: not found{}", if path.ends_with("state") { LOST_STATE } else { INCOMPLETE_HOME }, path = path.display())]
     Missing { path: PathBuf },
     #[error(
         "{path}: another process is using this home directory and holds this lock. Two processes \
@@ -52,8 +52,8 @@ pub enum HomeError {
         path = path.display()
     )]
     InUse { path: PathBuf },
-    /// Others on this machine may read or write what they must not, or what this process writes would be out of the
-    /// reach of the user whose home it is.
+    /// Other users can read or write files that they must not, or the home's owner could not use
+    /// the files that this process would write.
     #[error("{0}")]
     Refused(String),
     #[error("{path}: {source}", path = path.display())]
@@ -61,19 +61,21 @@ pub enum HomeError {
 }
 
 impl Home {
-    /// What is left for this user on the disk of `state/`, if the system tells.
+    /// The free space for this user on the disk of `state/`, if the system reports it.
     pub fn free_bytes(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(self.state()).ok()?;
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// A home at this path; a relative one is taken from the working directory, once. No shell has said
-    /// what `~` is in `--home=~/x`, nor in a service's environment; a directory that is really called so is meant itself.
+    /// Creates a home at `root`. A relative path is resolved against the working directory now.
+    ///
+    /// A leading `~` is expanded, because nothing else does so in `--home=~/x` or in a service's
+    /// environment. The path is taken literally if it exists as written.
     pub fn new(root: &Path) -> Self {
-        let user = std::env::home_dir();
+        let user_home = std::env::home_dir();
         let rest = root.strip_prefix("~").ok().filter(|_| !root.exists());
-        let whole = rest.and_then(|rest| Some(user?.join(rest)));
-        let root = whole.as_deref().unwrap_or(root);
+        let expanded = rest.and_then(|rest| Some(user_home?.join(rest)));
+        let root = expanded.as_deref().unwrap_or(root);
         Self { root: std::path::absolute(root).unwrap_or_else(|_| root.to_owned()) }
     }
 
@@ -89,17 +91,17 @@ impl Home {
         self.root.join("cluster.toml")
     }
 
-    /// Who this signer is for `noise://` validators, unless `cosigner.toml` says another file.
+    /// The identity that is shown to `noise://` nodes, unless `cosigner.toml` names another file.
     pub fn identity_json(&self) -> PathBuf {
         self.root.join("identity.json")
     }
 
-    /// The certificates of renewed members, as this one accepts them.
+    /// The rotated certificates that this cosigner accepts.
     pub fn certificates_toml(&self) -> PathBuf {
         self.root.join("certificates.toml")
     }
 
-    /// This member's certificate with its key, if it was renewed.
+    /// This cosigner's certificate and its key, if the certificate was rotated.
     pub fn certificate_key(&self) -> PathBuf {
         self.root.join("certificate.key")
     }
@@ -108,7 +110,7 @@ impl Home {
         self.root.join("next-certificate.key")
     }
 
-    /// The identity of a member that has no list of members yet.
+    /// The identity of a cosigner that has no member list yet.
     pub fn member_key(&self) -> PathBuf {
         self.root.join("member.key")
     }
@@ -117,7 +119,7 @@ impl Home {
         self.root.join("keys")
     }
 
-    /// All that must never come back from a backup.
+    /// The directory with everything that must never be restored from a backup.
     pub fn state(&self) -> PathBuf {
         self.root.join("state")
     }
@@ -130,8 +132,8 @@ impl Home {
         self.state().join("db")
     }
 
-    /// The socket over which the commands of the home's user reach the running node. Beside the lock, where
-    /// others cannot come.
+    /// The socket over which commands reach the running cosigner. It is in `state/`, which other
+    /// users cannot access.
     pub fn control_socket(&self) -> PathBuf {
         self.state().join("control")
     }
@@ -140,15 +142,15 @@ impl Home {
         self.state().join("lock")
     }
 
-    /// Reads `cosigner.toml` and lays flags and variables over it.
-    /// The error names file, line and what to do.
+    /// Reads `cosigner.toml`, and applies the overrides from flags and environment variables. An
+    /// error names the file, the line and the remedy.
     pub fn settings(&self, overrides: &Overrides) -> Result<Settings, ConfigError> {
         self.settings_in(&self.settings_text()?, overrides)
     }
 
-    /// The text of `cosigner.toml`. There may be a PIN in it.
+    /// Reads the text of `cosigner.toml`, which may contain a PIN.
     pub fn settings_text(&self) -> Result<Zeroizing<String>, ConfigError> {
-        read(&self.cosigner_toml()).map_err(|why| match why {
+        read(&self.cosigner_toml()).map_err(|error| match error {
             ConfigError::Missing { .. } if self.member_key().exists() => {
                 ConfigError::Refused(format!(
                     "{}: this cosigner has no member list yet. Run `cosigner member list` with the \
@@ -160,14 +162,15 @@ impl Home {
         })
     }
 
-    /// As [`Self::settings`], where the file has this text.
+    /// Like [`Self::settings`], with `text` as the content of the file.
     pub fn settings_in(&self, text: &str, overrides: &Overrides) -> Result<Settings, ConfigError> {
         let file = self.cosigner_toml();
         let mut settings = Settings::parse(text, &file, &self.root)?;
-        // I7: without its [node] a member would use the whole key without anybody's approval.
-        let of_member = [self.cluster_toml(), self.keys(), self.state_db()];
+
+        // I7: without its [node] section, a member would use a whole key without any approval.
+        let member_paths = [self.cluster_toml(), self.keys(), self.state_db()];
         if settings.node.is_none()
-            && let Some(trace) = of_member.into_iter().find(|path| path.exists())
+            && let Some(trace) = member_paths.into_iter().find(|path| path.exists())
         {
             return Err(ConfigError::Refused(format!(
                 "{} has no [node] section, but {} shows that this home directory belongs to a \
@@ -179,11 +182,12 @@ impl Home {
                 trace.display()
             )));
         }
-        settings.lay_over(overrides, &self.root)?;
+
+        settings.apply_overrides(overrides, &self.root)?;
         Ok(settings)
     }
 
-    /// Every setting as it is in force, in the order of the tables in `cosigner.toml`.
+    /// Every effective setting, in the order of the tables in `cosigner.toml`.
     pub fn effective_settings(
         &self,
         overrides: &Overrides,
@@ -192,37 +196,40 @@ impl Home {
         effective_settings(&self.settings(overrides)?, &read(&file)?, &file)
     }
 
-    /// Reads the member list.
-    /// The error names file, line and what to do.
+    /// Reads the member list. An error names the file, the line and the remedy.
     pub fn cluster(&self) -> Result<Cluster, ConfigError> {
         read_cluster(&self.cluster_toml())
     }
 
-    /// Refuses a home with something secret that others on this machine may read or change:
-    /// `cosigner.toml`, `keys/` (a member of a cluster has one), `state/` and all inside. Others may read, but not write, the home
-    /// itself and `certificates.toml`, which says who may connect.
-    /// [`HomeError::Refused`] names the `chmod` to run.
-    pub fn check_modes(&self, of_member: bool) -> Result<(), HomeError> {
+    /// Refuses a home whose secrets other users can read or modify. This covers `cosigner.toml`,
+    /// `state/` and, in a cluster, `keys/`, with all their contents.
+    ///
+    /// Other users may read but not write the home itself and `certificates.toml`, which controls
+    /// who may connect. [`HomeError::Refused`] names the `chmod` to run.
+    pub fn check_permissions(&self, is_member: bool) -> Result<(), HomeError> {
         let mut loose = Vec::new();
-        look_at(&self.cosigner_toml(), &mut loose)?;
-        if of_member {
-            look_at(&self.keys(), &mut loose)?;
+        collect_exposed(&self.cosigner_toml(), &mut loose)?;
+        if is_member {
+            collect_exposed(&self.keys(), &mut loose)?;
         }
-        look_at(&self.state(), &mut loose)?;
+        collect_exposed(&self.state(), &mut loose)?;
+
         for (path, directory) in [(self.root().to_owned(), true), (self.certificates_toml(), false)]
         {
             match writable_at(&path) {
-                Ok(mode) => loose.extend(mode.map(|mode| Loose { path, mode, directory })),
+                Ok(mode) => loose.extend(mode.map(|mode| ExposedPath { path, mode, directory })),
                 Err(source) if source.kind() == io::ErrorKind::NotFound => {}
                 Err(source) => return Err(HomeError::Io { path, source }),
             }
         }
-        if loose.is_empty() { Ok(()) } else { Err(refuse_loose(&loose)) }
+
+        if loose.is_empty() { Ok(()) } else { Err(exposed_paths_error(&loose)) }
     }
 
-    /// Takes the home for this process, until the lock is dropped.
+    /// Locks the home for this process, until the returned lock is dropped.
     pub fn lock(&self) -> Result<HomeLock, HomeError> {
         self.check_writer()?;
+
         let path = self.lock_file();
         let opened =
             OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
@@ -233,6 +240,7 @@ impl Home {
             }
             Err(source) => return Err(HomeError::Io { path, source }),
         };
+
         match file.try_lock() {
             Ok(()) => Ok(HomeLock { _file: file.into() }),
             Err(TryLockError::WouldBlock) => Err(HomeError::InUse { path }),
@@ -240,41 +248,43 @@ impl Home {
         }
     }
 
-    /// Refuses to write for another user: the node could not use the files.
-    /// [`HomeError::Refused`] names the user.
+    /// Refuses to write to another user's home, because the cosigner could not use the files.
+    /// [`HomeError::Refused`] names that user.
     pub fn check_writer(&self) -> Result<(), HomeError> {
         self.check_user(rustix::process::geteuid().as_raw())
     }
 
-    /// The databases write new files as soon as they are opened. Root may have filled a volume that the
-    /// process's own group can write to; that it is the process's own is for [`Home::check_modes`] to say.
-    fn check_user(&self, us: u32) -> Result<(), HomeError> {
+    /// The databases create files as soon as they are opened, so the user must own `state/`. The
+    /// exception is a volume that root owns and its group can write to. [`Home::check_permissions`]
+    /// verifies that the group is the process's own.
+    fn check_user(&self, uid: u32) -> Result<(), HomeError> {
         let path = self.state();
-        // What is not there is said by whoever wants to read it.
-        let Ok(found) = fs::metadata(&path) else { return Ok(()) };
-        let owner = found.uid();
-        let by_group = owner == 0 && found.mode() & 0o070 == 0o070;
-        if owner == us || by_group {
+        // A missing directory is reported by the code that reads it.
+        let Ok(metadata) = fs::metadata(&path) else { return Ok(()) };
+        let owner = metadata.uid();
+        let is_group_volume = owner == 0 && metadata.mode() & 0o070 == 0o070;
+        if owner == uid || is_group_volume {
             return Ok(());
         }
+
         Err(HomeError::Refused(format!(
             "{} belongs to user {owner}, but you are {}, so the cosigner could not use files that \
              you write there; run: sudo -u {owner} cosigner …",
             path.display(),
-            user_name(us),
+            user_name(uid),
             owner = user_name(owner)
         )))
     }
 }
 
-struct Loose {
+/// A path whose permissions are too open.
+struct ExposedPath {
     path: PathBuf,
     mode: u32,
     directory: bool,
 }
 
-/// Reads the member list at `file`.
-/// The error names file, line and what to do.
+/// Reads the member list at `file`. An error names the file, the line and the remedy.
 pub fn read_cluster(file: &Path) -> Result<Cluster, ConfigError> {
     parse_cluster(&read(file)?, file)
 }
@@ -283,8 +293,8 @@ fn read(file: &Path) -> Result<Zeroizing<String>, ConfigError> {
     read_text(file).map_err(|source| ConfigError::from_io(file, source))
 }
 
-/// Notes a path, and all beneath a directory, with which others may do anything.
-fn look_at(path: &Path, loose: &mut Vec<Loose>) -> Result<(), HomeError> {
+/// Adds `path` and everything below it to `loose`, where other users have any access.
+fn collect_exposed(path: &Path, loose: &mut Vec<ExposedPath>) -> Result<(), HomeError> {
     let failed = |source: io::Error| {
         let path = path.to_owned();
         if source.kind() == io::ErrorKind::NotFound {
@@ -293,16 +303,18 @@ fn look_at(path: &Path, loose: &mut Vec<Loose>) -> Result<(), HomeError> {
             HomeError::Io { path, source }
         }
     };
+
     let directory = fs::metadata(path).map_err(failed)?.is_dir();
     if let Some(mode) = exposed_at(path).map_err(failed)? {
-        loose.push(Loose { path: path.to_owned(), mode, directory });
+        loose.push(ExposedPath { path: path.to_owned(), mode, directory });
     }
     if !directory {
         return Ok(());
     }
+
     for entry in fs::read_dir(path).map_err(failed)? {
-        match look_at(&entry.map_err(failed)?.path(), loose) {
-            // A database may remove its own old files while we look.
+        match collect_exposed(&entry.map_err(failed)?.path(), loose) {
+            // A database may remove its own old files during the scan.
             Err(HomeError::Missing { .. }) => {}
             other => other?,
         }
@@ -310,22 +322,26 @@ fn look_at(path: &Path, loose: &mut Vec<Loose>) -> Result<(), HomeError> {
     Ok(())
 }
 
-fn refuse_loose(loose: &[Loose]) -> HomeError {
-    let what: Vec<String> =
-        loose.iter().map(|it| format!("{} (mode {:04o})", it.path.display(), it.mode)).collect();
+fn exposed_paths_error(loose: &[ExposedPath]) -> HomeError {
+    let descriptions: Vec<String> = loose
+        .iter()
+        .map(|exposed| format!("{} (mode {:04o})", exposed.path.display(), exposed.mode))
+        .collect();
+
     let chmod = |directory: bool, mode: &str| {
         let paths: Vec<String> = loose
             .iter()
-            .filter(|it| it.directory == directory)
-            .map(|it| shell(&it.path.display().to_string()))
+            .filter(|exposed| exposed.directory == directory)
+            .map(|exposed| shell_quote(&exposed.path.display().to_string()))
             .collect();
         (!paths.is_empty()).then(|| format!("chmod {mode} {}", paths.join(" ")))
     };
+
     let remedy: Vec<String> =
         [chmod(true, "0700"), chmod(false, "0600")].into_iter().flatten().collect();
     HomeError::Refused(format!(
         "other users on this machine can read or modify {}; run: {}",
-        what.join(", "),
+        descriptions.join(", "),
         remedy.join(" && ")
     ))
 }
@@ -353,29 +369,30 @@ mod tests {
     }
 
     #[test]
-    fn a_home_belongs_to_one_process_at_a_time() {
+    fn home_can_be_locked_by_only_one_process() {
         let (_root, home) = home();
         let lock = home.lock().unwrap();
         assert!(matches!(home.lock(), Err(HomeError::InUse { .. })));
         drop(lock);
         home.lock().unwrap();
-        home.check_modes(true).unwrap();
+        home.check_permissions(true).unwrap();
     }
 
     #[test]
-    fn the_socket_of_a_node_that_was_killed_is_in_nobodys_way() {
+    fn stale_control_socket_does_not_block_the_home() {
         let (_root, home) = home();
         drop(std::os::unix::net::UnixListener::bind(home.control_socket()).unwrap());
         set_mode(&home.control_socket(), 0o600);
-        home.check_modes(true).unwrap();
+        home.check_permissions(true).unwrap();
         home.lock().unwrap();
     }
 
     #[test]
-    fn a_home_is_used_by_nobody_but_its_user() {
+    fn home_owned_by_another_user_is_refused() {
         let (_root, home) = home();
         let us = rustix::process::geteuid().as_raw();
         home.check_user(us).unwrap();
+
         let refused = home.check_user(us + 1).unwrap_err().to_string();
         let name = user_name(us);
         assert!(
@@ -386,26 +403,27 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_kubernetes_gives_to_the_group_of_its_pod_is_a_home() {
+    fn home_accepts_kubernetes_group_permissions() {
         let (_root, home) = home();
         for directory in [home.keys(), home.state(), home.watermarks()] {
             set_mode(&directory, 0o2770);
         }
         set_mode(&home.cosigner_toml(), 0o660);
-        home.check_modes(true).unwrap();
+        home.check_permissions(true).unwrap();
         home.lock().unwrap();
     }
 
     #[test]
-    fn what_says_who_may_connect_is_written_by_nobody_else() {
+    fn world_writable_home_or_certificates_file_is_refused() {
         let (_root, home) = home();
         fs::write(home.certificates_toml(), "").unwrap();
         set_mode(&home.certificates_toml(), 0o644);
         set_mode(home.root(), 0o755);
-        home.check_modes(true).unwrap();
+        home.check_permissions(true).unwrap();
+
         for (path, mode) in [(home.certificates_toml(), 0o646), (home.root().to_owned(), 0o757)] {
             set_mode(&path, mode);
-            let refused = home.check_modes(true).unwrap_err().to_string();
+            let refused = home.check_permissions(true).unwrap_err().to_string();
             assert!(
                 refused.contains(&format!("{} (mode {mode:04o})", path.display())),
                 "{refused}"
@@ -415,29 +433,32 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shell_knows_the_users_home_directory() {
+    fn leading_tilde_in_the_home_path_is_expanded() {
         let user = std::env::home_dir().unwrap();
         assert_eq!(Home::new(Path::new("~/x")).root(), user.join("x"));
         assert!(Home::new(Path::new("x~/x")).root().ends_with("x~/x"));
     }
 
     #[test]
-    fn names_every_loose_path_and_the_chmod_that_mends_it() {
+    fn permissions_error_lists_every_path_and_a_working_chmod() {
         let (_root, home) = home();
-        home.check_modes(true).unwrap();
+        home.check_permissions(true).unwrap();
+
         let deep = home.watermarks().join("a b");
         fs::write(&deep, "").unwrap();
         set_mode(&deep, 0o644);
         set_mode(&home.keys(), 0o755);
-        let text = home.check_modes(true).unwrap_err().to_string();
+
+        let text = home.check_permissions(true).unwrap_err().to_string();
         let keys = home.keys().display().to_string();
         assert!(text.contains(&format!("{keys} (mode 0755)")), "{text}");
         let remedy = format!("run: chmod 0700 {keys} && chmod 0600 '{}'", deep.display());
         assert!(text.ends_with(&remedy), "{text}");
+
         let chmod = text.split("run: ").nth(1).unwrap();
         let done = std::process::Command::new("sh").args(["-c", chmod]).status().unwrap();
         assert!(done.success());
-        home.check_modes(true).unwrap();
+        home.check_permissions(true).unwrap();
     }
 
     #[test]
@@ -446,18 +467,19 @@ mod tests {
         fs::remove_dir_all(home.state()).unwrap();
         let state = home.state();
         assert!(
-            matches!(home.check_modes(true), Err(HomeError::Missing { path }) if path == state)
+            matches!(home.check_permissions(true), Err(HomeError::Missing { path }) if path == state)
         );
         assert!(matches!(home.lock(), Err(HomeError::Missing { path }) if path == state));
     }
 
     #[test]
-    fn a_member_whose_node_is_gone_does_not_sign_alone() {
+    fn cluster_home_without_a_node_table_is_refused() {
         let directory = tempfile::tempdir().unwrap();
         let home = Home::new(directory.path());
         let text = "[[chain]]\nid = \"c\"\nkey = { backend = \"file\", path = \"k\" }\n";
         fs::write(home.cosigner_toml(), text).unwrap();
         home.settings(&Overrides::default()).unwrap();
+
         fs::write(home.cluster_toml(), "").unwrap();
         let refused = home.settings(&Overrides::default());
         let text = refused.unwrap_err().to_string();

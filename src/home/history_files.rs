@@ -1,8 +1,8 @@
-//! Where a node keeps what it remembers of its votes for the next process. It may lack the newest: it can show that a watermark is
-//! too old, never that one is current.
+//! Stores a cosigner's vote history for the next process. The history may lack the newest votes, so
+//! it can show that a watermark is stale, but never that one is current.
 //!
-//! Two files in turn, written without a sync and never renamed: a file system that makes a replaced file durable at once would
-//! have the next watermark wait for it.
+//! Two files are written in turn, without a sync or a rename. Some file systems sync a replaced
+//! file immediately, which would delay the next watermark write.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
@@ -11,34 +11,34 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use super::directory::Home;
-use crate::fs::remove_if_there;
+use crate::fs::remove_if_exists;
 
 const NAMES: [&str; 2] = ["history-1", "history-2"];
-/// With less room, the watermarks need it more.
-const LITTLE_SPACE: u64 = 256 << 20;
+/// With less free space than this, the history is not written, to leave room for the watermarks.
+const MIN_FREE_BYTES: u64 = 256 << 20;
 
-/// What was stored, the newest first. A crash can have left one that is not whole.
+/// Returns the stored histories, newest first. A crash may have left one incomplete.
 pub fn read_histories(home: &Home) -> Vec<Vec<u8>> {
     files(home).into_iter().rev().filter_map(|(_, path)| fs::read(path).ok()).collect()
 }
 
-/// Stores it in the place of the oldest.
-/// Fails also where there is little room.
+/// Replaces the oldest stored history. Also fails if the disk is nearly full.
 pub fn write_history(home: &Home, history: &[u8]) -> io::Result<()> {
-    if home.free_bytes().is_some_and(|free| free < LITTLE_SPACE) {
+    if home.free_bytes().is_some_and(|free| free < MIN_FREE_BYTES) {
         return Err(io::ErrorKind::StorageFull.into());
     }
+
     let Some((_, oldest)) = files(home).into_iter().next() else { return Ok(()) };
-    remove_if_there(&oldest)?;
+    remove_if_exists(&oldest)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&oldest)?;
-    file.write_all(history).inspect_err(|_| drop(remove_if_there(&oldest)))
+    file.write_all(history).inspect_err(|_| drop(remove_if_exists(&oldest)))
 }
 
-/// The oldest first, and before it one that is not there.
+/// Lists the history files from oldest to newest. A missing file comes first.
 fn files(home: &Home) -> Vec<(Option<SystemTime>, PathBuf)> {
     let file = |name| {
         let path = home.state().join(name);
-        (fs::metadata(&path).and_then(|it| it.modified()).ok(), path)
+        (fs::metadata(&path).and_then(|metadata| metadata.modified()).ok(), path)
     };
     let mut files: Vec<_> = NAMES.map(file).into();
     files.sort();
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_of_two_is_read_first() {
+    fn newer_history_file_is_read_first() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());
         fs::create_dir(home.state()).unwrap();

@@ -10,20 +10,22 @@ use crate::backend::{SecretFileError, read_secret_file};
 use crate::config::{ConfigError, KeysSecret, NodeSettings};
 use crate::keystore::{Keystore, StoredKeys};
 
-const WHAT: &str = "secret for keys/";
-/// Longer files hold something else, in bytes.
-const LONGEST_SECRET: usize = 4096;
+const FILE_DESCRIPTION: &str = "secret for keys/";
+/// A longer file is assumed to hold something other than the secret.
+const MAX_SECRET_BYTES: usize = 4096;
 
-/// Where systemd puts the credentials of a service.
+/// The environment variable in which systemd passes the directory of a service's credentials.
 const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
 
-/// Opens a member's `keys/`. If the settings say so, it reads its secret, or asks for it.
-/// Fails if they are another member's, cannot be opened, or are not encrypted as the settings say.
+/// Opens a cosigner's `keys/`, and reads or prompts for its secret if the settings require one.
+/// Fails if the keys belong to another member, cannot be opened, or are not encrypted as
+/// configured.
 pub fn open_keys(home: &Home, node: &NodeSettings) -> Result<Keystore, LoadError> {
     let stored = StoredKeys::open(&home.keys())?;
     let shown = home.keys();
     let shown = shown.display();
-    let refused = |why| Err(ConfigError::in_file(&home.cosigner_toml(), why).into());
+    let refused = |reason| Err(ConfigError::in_file(&home.cosigner_toml(), reason).into());
+
     let keystore = match (&node.keys_secret, stored.is_encrypted()) {
         (None, false) => stored.read(None)?,
         (Some(source), true) => {
@@ -43,22 +45,26 @@ pub fn open_keys(home: &Home, node: &NodeSettings) -> Result<Keystore, LoadError
             ));
         }
     };
+
     if keystore.me() != node.id {
-        let (path, configured, keys) = (home.keys(), node.id, keystore.me());
+        let path = home.keys();
+        let configured = node.id;
+        let keys = keystore.me();
         return Err(LoadError::WrongMember { path, configured, keys });
     }
     Ok(keystore)
 }
 
-/// The secret of an encrypted `keys/`; a person is asked this question.
-/// Fails with [`LoadError::Config`] if it is not there, [`LoadError::KeysSecret`] if its file cannot be used.
+/// Reads the secret of an encrypted `keys/`. `question` is the prompt for a passphrase. Fails with
+/// [`LoadError::Config`] if the secret is unavailable, or with [`LoadError::KeysSecret`] if its
+/// file cannot be used.
 pub fn read_keys_secret(
     source: &KeysSecret,
     question: &str,
 ) -> Result<Zeroizing<Vec<u8>>, LoadError> {
-    let refused = |why: String| LoadError::Config(ConfigError::Refused(why));
+    let refused = |reason: String| LoadError::Config(ConfigError::Refused(reason));
     match source {
-        KeysSecret::File(path) => Ok(read_secret_file(path, WHAT, LONGEST_SECRET)?),
+        KeysSecret::File(path) => Ok(read_secret_file(path, FILE_DESCRIPTION, MAX_SECRET_BYTES)?),
         KeysSecret::Credential(name) => {
             let missing = || {
                 refused(format!(
@@ -71,7 +77,11 @@ pub fn read_keys_secret(
                 ))
             };
             let directory = env::var_os(CREDENTIALS).ok_or_else(missing)?;
-            match read_secret_file(&Path::new(&directory).join(name), WHAT, LONGEST_SECRET) {
+            match read_secret_file(
+                &Path::new(&directory).join(name),
+                FILE_DESCRIPTION,
+                MAX_SECRET_BYTES,
+            ) {
                 Err(SecretFileError::Missing { .. }) => Err(missing()),
                 other => Ok(other?),
             }

@@ -1,8 +1,8 @@
-//! Everything that a node needs from its home before it opens a socket.
+//! Loads everything that a cosigner needs from its home before it opens a socket.
 //!
-//! The order is that of what can go wrong: modes, lock, text, then keys against the member list,
-//! then the state. Nothing has been signed then, and nothing in the home has changed: whether the disk is
-//! current is judged by what stands there (I8).
+//! The checks run in this order: permissions, the lock, the text files, the keys against the member
+//! list, and finally the state. Loading signs nothing and changes no state, because the verdict on
+//! the disk must be based on the unmodified evidence (I8).
 
 mod error;
 mod key_lock;
@@ -29,59 +29,60 @@ use super::{
     open_keys, read_certificate_key, read_certificates, read_incarnations,
 };
 use crate::config::{
-    ChainSettings, ConfigError, KeySource, NodeSettings, Overrides, Settings, share_alone,
+    ChainSettings, ConfigError, KeySource, NodeSettings, Overrides, Settings, share_without_cluster,
 };
 pub use error::LoadError;
 use key_lock::{LockedKey, Sharing};
 pub use service::{LoadedService, LoadedServiceKey};
 
-/// A home, opened and checked as a whole.
+/// A home whose contents have been opened and checked against each other.
 pub struct Loaded {
     pub home: Home,
     pub settings: Settings,
-    /// This node among others; `None` if it signs alone.
+    /// The cosigner's place in its cluster, or `None` for a standalone signer.
     pub membership: Option<Membership>,
-    /// The chains of the settings with their keys and watermarks, each once.
+    /// The configured chains, with their keys and watermarks.
     pub chains: BTreeMap<ChainId, LoadedChain>,
-    /// Who we are for `noise://` validators; `None` if there is none of them.
+    /// The identity that is shown to nodes. It may be `None` only if no node uses `noise://`.
     pub noise_identity: Option<Arc<noise::Identity>>,
-    /// Signatures over gRPC with keys of no chain.
+    /// The gRPC signer service, whose keys belong to no chain.
     pub service: Option<LoadedService>,
-    /// Keeps other processes out. Last, so that it is dropped after everything that it protects.
+    /// Keeps other processes out. Declared last, so that it is dropped after everything that it
+    /// protects.
     pub lock: HomeLock,
 }
 
 /// What a member of a cluster has besides its chains.
 #[derive(Debug)]
 pub struct Membership {
-    /// The members; `node.addresses` of the settings already applied.
+    /// The member list, with `node.addresses` from the settings applied.
     pub cluster: Cluster,
     pub me: MemberId,
-    /// Signs its incarnations. It has the certificate of the member list, unless this machine has taken the place of a
-    /// lost one.
+    /// Signs this cosigner's incarnations. Its certificate is the one in the member list, unless
+    /// this machine has replaced a lost one.
     pub identity: Identity,
-    /// The certificate that it shows the others instead, if it was renewed.
+    /// The identity that is shown to peers instead, if the certificate was rotated.
     pub renewed: Option<Identity>,
-    /// What it accepts as the others' certificates.
+    /// The certificates that this cosigner accepts from its peers.
     pub certificates: Certificates,
     pub listen: SocketAddr,
     pub state: Store,
-    /// The incarnations of this disk and of others', as they were recorded last.
+    /// The last recorded incarnations of this cosigner and its peers.
     pub incarnations: StoredIncarnations,
-    /// For renewing its shares.
+    /// The stored generations of shares, for resharing.
     pub shares: StoredShares,
 }
 
 impl Membership {
-    /// This node's certificate in the member list. It names its state and its boot record, whatever certificates it has
-    /// had since.
+    /// This cosigner's fingerprint in the member list. It identifies the state and the boot record,
+    /// even after the certificate is rotated.
     pub fn name(&self) -> CertificatePin {
         let listed = self.cluster.members().get(&self.me);
-        listed.map_or_else(|| self.identity.pin(), |it| it.certificate)
+        listed.map_or_else(|| self.identity.pin(), |member| member.certificate)
     }
 }
 
-/// What a node needs to sign for one chain.
+/// What a cosigner needs to sign for one chain.
 pub struct LoadedChain {
     /// From `cosigner.toml`.
     pub settings: ChainSettings,
@@ -92,176 +93,207 @@ pub struct LoadedChain {
 
 /// A chain's watermark as it was found.
 pub enum LoadedWatermark {
-    /// Whole; nothing has been written there yet.
+    /// Intact, and not yet written by this process.
     Whole(ReadFile),
-    /// Damaged, in a cluster: the others are asked for what it has lost (I8).
+    /// Damaged, in a cluster. State recovery will restore what was lost (I8).
     Damaged {
-        /// The highest that can still be read.
+        /// The highest record that can still be read.
         best: Option<Record>,
-        /// Makes it whole.
+        /// Repairs the file.
         repair: Repair,
     },
-    /// Not there, in a state that was made anew from nothing: the others are asked for it (I8).
+    /// Missing, in a state that was recreated empty. State recovery will create it (I8).
     Absent,
 }
 
-/// A chain's private key as this node has it.
+/// A chain's private key, in the form in which this cosigner holds it.
 pub enum LoadedKey {
-    /// A share, compared with the member list.
+    /// A share that was checked against the member list.
     Share(HeldShare),
     Whole {
         /// The key. Its calls block.
         key: Box<dyn WholeKey>,
-        /// How many approvals it takes to use it, of how many members (I7): 1 of 1 alone.
+        /// How many of the members must approve each use of the key (I7). It is 1-of-1 for a
+        /// standalone signer.
         approvals: Threshold,
         /// Hash of the members and of this key, named in every share request.
         setup: SetupHash,
     },
 }
 
-/// Opens a home as `start` does. Signs nothing and opens no socket. A whole key's backend is asked for
-/// its public key where that is not known; where it is, a token or a file that is missing is left to the
-/// key's own thread.
-/// The error says what is wrong in which file, and what to do.
+/// Opens a home as `start` does, without signing anything or opening a socket.
+///
+/// If the public key of a whole key is not known, its backend is asked for it. If it is known, a
+/// missing token or key file is not an error here, and the key's own thread handles it. An error
+/// names the file, the problem and the remedy.
 pub fn load(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
     load_with(home, home.settings(overrides)?)
 }
 
-/// The same with settings that were read before.
+/// Like [`load`], with settings that were already read.
 pub fn load_with(home: &Home, mut settings: Settings) -> Result<Loaded, LoadError> {
-    home.check_modes(settings.node.is_some())?;
+    home.check_permissions(settings.node.is_some())?;
     let lock = home.lock()?;
-    without_shares_that_have_gone(home, &mut settings)?;
-    let (identity, needed) = (&settings.noise_identity, settings.uses_noise());
+    drop_chains_without_shares(home, &mut settings)?;
+
+    let identity = &settings.noise_identity;
+    let needed = settings.uses_noise();
     let noise_identity = noise_identity::for_start(identity, home.root(), needed)?.map(Arc::new);
+
     let mut backends = Backends::default();
     let (membership, mut shares) = match &settings.node {
-        Some(node) => join(home, &settings, node).map(|(member, shares)| (Some(member), shares))?,
+        Some(node) => {
+            load_membership(home, &settings, node).map(|(member, shares)| (Some(member), shares))?
+        }
         None => {
-            key_lock::one_chain_each(&settings.chains)?;
+            key_lock::check_one_chain_per_key_file(&settings.chains)?;
             (None, BTreeMap::new())
         }
     };
+
     let mut chains = BTreeMap::new();
     for chain in &settings.chains {
         let share = shares.remove(&chain.id);
         let (public_key, key) = match (&membership, share) {
             (_, Some(share)) => (share.public_key.clone(), LoadedKey::Share(share)),
             (Some(membership), None) => whole_key_of_cluster(chain, membership, &mut backends)?,
-            (None, None) => whole_key_alone(chain, home, &mut backends)?,
+            (None, None) => whole_key_standalone(chain, home, &mut backends)?,
         };
         let watermark = open_watermark(chain, &public_key, home, membership.as_ref())?;
         let settings = chain.clone();
         chains.insert(chain.id.clone(), LoadedChain { settings, public_key, key, watermark });
     }
+
     let service = match &settings.service {
-        Some(it) => Some(service::open(home, it, &chains, membership.as_ref(), &mut backends)?),
+        Some(service_settings) => Some(service::open(
+            home,
+            service_settings,
+            &chains,
+            membership.as_ref(),
+            &mut backends,
+        )?),
         None => None,
     };
+
     Ok(Loaded { home: home.clone(), settings, membership, chains, noise_identity, service, lock })
 }
 
-/// A member that leaves loses its shares one key after the other. In between the others need it for the rest.
-fn without_shares_that_have_gone(home: &Home, settings: &mut Settings) -> Result<(), LoadError> {
+/// Removes from the settings the chains of which this cosigner no longer holds a share. A leaving
+/// member loses its shares one key at a time, and its peers still need it for the remaining keys.
+fn drop_chains_without_shares(home: &Home, settings: &mut Settings) -> Result<(), LoadError> {
     let Some(me) = settings.node.as_ref().map(|node| node.id) else { return Ok(()) };
     let list = member_list(home, settings)?;
-    let has_gone = |chain: &ChainId| {
+
+    let is_share_gone = |chain: &ChainId| {
         let split = list.keys().get(chain).filter(|key| key.threshold.is_some());
         list.signers().contains(&me)
             && split.is_some_and(|key| !key.verifying_shares.contains_key(&me))
     };
-    settings.chains.retain(|chain| !has_gone(&chain.id));
-    settings.validators.retain(|validator| !has_gone(&validator.chain));
+
+    settings.chains.retain(|chain| !is_share_gone(&chain.id));
+    settings.validators.retain(|validator| !is_share_gone(&validator.chain));
     Ok(())
 }
 
-/// Checks what people write in a home that a node runs with: settings, member list, modes. Returns the list as a start would use it.
-pub fn check_beside(home: &Home, settings: &Settings) -> Result<Option<Cluster>, LoadError> {
-    home.check_modes(settings.node.is_some())?;
+/// Checks the parts of a home that operators edit: the settings, the member list and permissions.
+/// Works while a cosigner is running. Returns the member list as a start would use it.
+pub fn check_without_lock(home: &Home, settings: &Settings) -> Result<Option<Cluster>, LoadError> {
+    home.check_permissions(settings.node.is_some())?;
+
     let mut list = None;
     if let Some(node) = &settings.node {
         let cluster = member_list(home, settings)?;
-        certificates(home, &cluster, node.id)?;
-        list = Some(moved(cluster, node, home)?);
+        load_certificates(home, &cluster, node.id)?;
+        list = Some(apply_address_overrides(cluster, node, home)?);
     }
-    let (identity, needed) = (&settings.noise_identity, settings.uses_noise());
+
+    let identity = &settings.noise_identity;
+    let needed = settings.uses_noise();
     noise_identity::for_start(identity, home.root(), needed)?;
     Ok(list)
 }
 
-/// What a member knows of all members, without its keys and its state.
+/// What a cosigner knows about the members, without opening its keys or its state.
 pub struct KnownMembers {
     pub me: MemberId,
-    /// The members; `node.addresses` of the settings already applied.
+    /// The member list, with `node.addresses` from the settings applied.
     pub cluster: Cluster,
-    /// The certificates that they show now, and its own.
+    /// The current certificates of all members, including this cosigner.
     pub certificates: Certificates,
 }
 
-/// What a member knows of the others; `None` for a node alone. Works while the node runs.
+/// Reads the members, or returns `None` for a standalone signer. Works while the cosigner is
+/// running.
 pub fn known_members(home: &Home) -> Result<Option<KnownMembers>, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     let Some(node) = &settings.node else { return Ok(None) };
     let cluster = member_list(home, &settings)?;
-    let (_, certificates) = certificates(home, &cluster, node.id)?;
-    Ok(Some(KnownMembers { me: node.id, cluster: moved(cluster, node, home)?, certificates }))
+    let (_, certificates) = load_certificates(home, &cluster, node.id)?;
+    Ok(Some(KnownMembers {
+        me: node.id,
+        cluster: apply_address_overrides(cluster, node, home)?,
+        certificates,
+    }))
 }
 
-/// What `state` commands work on: a home that no process uses.
-pub struct TakenState {
-    /// What `cosigner.toml` says.
+/// The locked state of a stopped cosigner, on which the `state` commands work.
+pub struct LockedState {
+    /// From `cosigner.toml`.
     pub settings: Settings,
     /// The validator's public key of each chain of the home.
     pub keys: BTreeMap<ChainId, PublicKey>,
-    /// The database of Raft; `None` if this node signs alone.
+    /// The state database, or `None` for a standalone signer.
     pub state: Option<Store>,
-    /// What a member's state says of its incarnations.
+    /// The incarnation records of a cluster member.
     pub incarnations: Option<StoredIncarnations>,
-    /// A member's certificate in the member list, which names its boot record.
+    /// A member's fingerprint in the member list, which identifies its boot record.
     pub name: Option<CertificatePin>,
     /// Keeps other processes out. Last, so that it is dropped last.
     pub lock: HomeLock,
 }
 
-/// Takes a home's state for this process and checks, without opening the shares, that it is this
-/// node's own.
-pub fn take_state(home: &Home) -> Result<TakenState, LoadError> {
+/// Locks a home and checks, without opening the shares, that its state belongs to this cosigner.
+pub fn lock_state(home: &Home) -> Result<LockedState, LoadError> {
     let settings = home.settings(&Overrides::default())?;
-    home.check_modes(settings.node.is_some())?;
+    home.check_permissions(settings.node.is_some())?;
     let lock = home.lock()?;
+
     let (keys, opened, name) = match &settings.node {
-        None => (lone_keys(home, &settings)?, None, None),
+        None => (standalone_keys(home, &settings)?, None, None),
         Some(node) => {
             let cluster = member_list(home, &settings)?;
-            let (_, certificates) = certificates(home, &cluster, node.id)?;
+            let (_, certificates) = load_certificates(home, &cluster, node.id)?;
             let member = cluster.members().get(&node.id);
             let state = member.map(|member| open_state(home, member, &certificates));
             (listed_keys(&cluster), state.transpose()?, member.map(|member| member.certificate))
         }
     };
+
     let (state, incarnations) = opened.unzip();
-    Ok(TakenState { settings, keys, state, incarnations, name, lock })
+    Ok(LockedState { settings, keys, state, incarnations, name, lock })
 }
 
-/// Who a home says that it is, by its keys and its member list, without its state; `None` for a node alone.
+/// Returns the member ID and fingerprint of a home according to its keys and member list, without
+/// reading its state. Returns `None` for a standalone signer.
 pub fn identity_of(home: &Home) -> Result<Option<(MemberId, CertificatePin)>, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     let Some(node) = &settings.node else { return Ok(None) };
     let cluster = member_list(home, &settings)?;
     let keystore = open_keys(home, node)?;
-    certificates(home, &cluster, node.id)?;
-    identity(&keystore, &home.keys(), node.id)?;
+    load_certificates(home, &cluster, node.id)?;
+    load_identity(&keystore, &home.keys(), node.id)?;
     Ok(cluster.members().get(&node.id).map(|member| (member.id, member.certificate)))
 }
 
-/// The validator's public key of each chain of a home, without its lock: from `cluster.toml`, else
-/// where `cosigner.toml` pins it, else from the key's backend itself.
+/// Returns the validator's public key for each chain, without locking the home. In a cluster the
+/// keys come from `cluster.toml`. Otherwise each comes from `cosigner.toml` if it is pinned there,
+/// or from the key's backend.
 pub fn consensus_keys(home: &Home) -> Result<BTreeMap<ChainId, PublicKey>, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     if settings.node.is_some() {
         return Ok(listed_keys(&home.cluster()?));
     }
-    lone_keys(home, &settings)
+    standalone_keys(home, &settings)
 }
 
 fn listed_keys(cluster: &Cluster) -> BTreeMap<ChainId, PublicKey> {
@@ -269,7 +301,10 @@ fn listed_keys(cluster: &Cluster) -> BTreeMap<ChainId, PublicKey> {
     keys.map(|key| (key.chain.clone(), key.public_key.clone())).collect()
 }
 
-fn lone_keys(home: &Home, settings: &Settings) -> Result<BTreeMap<ChainId, PublicKey>, LoadError> {
+fn standalone_keys(
+    home: &Home,
+    settings: &Settings,
+) -> Result<BTreeMap<ChainId, PublicKey>, LoadError> {
     let mut backends = Backends::default();
     let mut keys = BTreeMap::new();
     for chain in &settings.chains {
@@ -287,31 +322,34 @@ fn lone_keys(home: &Home, settings: &Settings) -> Result<BTreeMap<ChainId, Publi
     Ok(keys)
 }
 
-/// The member list, compared with the settings.
+/// Reads the member list, and checks it against the settings.
 fn member_list(home: &Home, settings: &Settings) -> Result<Cluster, ConfigError> {
     let cluster = home.cluster()?;
     settings.check_against(&cluster, &home.cosigner_toml())?;
     Ok(cluster)
 }
 
-/// Opens what makes this node a member, and its shares of the chains that are split.
-fn join(
+/// Opens this cosigner's identity, certificates and state, and its shares of the split keys.
+fn load_membership(
     home: &Home,
     settings: &Settings,
     node: &NodeSettings,
 ) -> Result<(Membership, BTreeMap<ChainId, HeldShare>), LoadError> {
     let cluster = member_list(home, settings)?;
     let me = node.id;
+
     let keystore = open_keys(home, node)?;
     let split = settings.chains.iter().filter(|chain| chain.key == KeySource::Threshold);
     let shares = keystore.keys(&cluster, split.map(|chain| &chain.id))?;
+
     let mut stored = StoredShares { cipher: keystore.cipher(), ..StoredShares::default() };
     for chain in shares.keys() {
         stored.generations.insert(chain.clone(), keystore.generations(&cluster, chain)?);
-        if let Some(former) = keystore.unsettled(chain)? {
-            stored.unsettled.insert(chain.clone(), former);
+        if let Some(previous_holders) = keystore.unsettled(chain)? {
+            stored.unsettled.insert(chain.clone(), previous_holders);
         }
     }
+
     let is_served = |chain: &ChainId| settings.chains.iter().any(|served| served.id == *chain);
     for (chain, listed) in cluster.keys().iter().filter(|(chain, _)| !is_served(chain)) {
         let shares = match listed.threshold {
@@ -320,7 +358,9 @@ fn join(
         };
         stored.unserved.insert(chain.clone(), shares);
     }
-    // I6: an edit of the member list does not turn a split key into a whole one with fewer approvals.
+
+    // I6: editing the member list must not turn a split key into a whole key that needs fewer
+    // approvals.
     for chain in settings.chains.iter().filter(|chain| chain.key != KeySource::Threshold) {
         let listed = cluster.keys().get(&chain.id);
         if let Some(listed) = listed
@@ -329,18 +369,22 @@ fn join(
             return Err(LoadError::IsSplit { path: home.keys(), chain: chain.id.clone() });
         }
     }
-    let (renewed, mut certificates) = certificates(home, &cluster, me)?;
-    let identity = identity(&keystore, &home.keys(), me)?;
-    // That of a machine that took the place of a lost one is in no list.
+
+    let (renewed, mut certificates) = load_certificates(home, &cluster, me)?;
+    let identity = load_identity(&keystore, &home.keys(), me)?;
+    // A machine that has replaced a lost one has a certificate that is not in the member list.
     let shown = renewed.as_ref().unwrap_or(&identity).pin();
     certificates
         .set_own(me, shown, [identity.pin()])
-        .map_err(|why| LoadError::Refused(format!("{}: {why}", home.keys().display())))?;
+        .map_err(|error| LoadError::Refused(format!("{}: {error}", home.keys().display())))?;
+
     let Some(listed) = cluster.members().get(&me) else {
         return Err(LoadError::Refused(format!("cluster.toml does not list cosigner {me}")));
     };
     let (state, incarnations) = open_state(home, listed, &certificates)?;
-    let (cluster, listen) = (moved(cluster, node, home)?, node.listen);
+
+    let cluster = apply_address_overrides(cluster, node, home)?;
+    let listen = node.listen;
     let membership = Membership {
         cluster,
         me,
@@ -355,19 +399,20 @@ fn join(
     Ok((membership, shares))
 }
 
-/// This member's certificate, if it was renewed, and those that all members show now.
-pub(super) fn certificates(
+/// Reads this cosigner's rotated identity, if any, and the current certificates of all members.
+pub(super) fn load_certificates(
     home: &Home,
     cluster: &Cluster,
     me: MemberId,
 ) -> Result<(Option<Identity>, Certificates), LoadError> {
     let path = home.certificate_key();
-    let renewed = read_certificate_key(&path).map_err(|why| LoadError::Refused(why.to_string()))?;
+    let renewed =
+        read_certificate_key(&path).map_err(|error| LoadError::Refused(error.to_string()))?;
     let mut certificates = read_certificates(home, cluster, me)?;
     if let Some(own) = renewed.as_ref().map(Identity::pin) {
-        certificates.set_own(me, own, []).map_err(|why| {
+        certificates.set_own(me, own, []).map_err(|error| {
             LoadError::Refused(format!(
-                "{}: {why}. Restore this cosigner's own copy of the file",
+                "{}: {error}. Restore this cosigner's own copy of the file",
                 path.display()
             ))
         })?;
@@ -380,7 +425,8 @@ fn whole_key_of_cluster(
     membership: &Membership,
     backends: &mut Backends,
 ) -> Result<(PublicKey, LoadedKey), LoadError> {
-    let (id, cluster) = (&settings.id, &membership.cluster);
+    let id = &settings.id;
+    let cluster = &membership.cluster;
     let unusable = || {
         LoadError::Refused(format!(
             "chain {id}: cluster.toml has no key that this cosigner can use"
@@ -392,21 +438,23 @@ fn whole_key_of_cluster(
     else {
         return Err(unusable());
     };
+
     // I6, I7: more than half of all members, counted in the sealed list.
     let members = u16::try_from(cluster.members().len()).unwrap_or(u16::MAX);
     let approvals = Threshold::majority(members).map_err(|_| unusable())?;
+
     let key = open_key(backends, id, source, Some(&listed.public_key))?;
-    // The members of a cluster may share a file; none of them signs without the others' approvals.
+    // Cosigners of a cluster may share a key file, because none of them signs without approvals.
     let key = LockedKey::take(source, Sharing::Members, key)?;
     Ok((listed.public_key.clone(), LoadedKey::Whole { key, approvals, setup }))
 }
 
-/// The settings of a node alone have no such chain.
+/// The error for a standalone signer that is configured with a share.
 fn needs_cluster(home: &Home, chain: &ChainId) -> LoadError {
-    ConfigError::in_file(&home.cosigner_toml(), share_alone(chain)).into()
+    ConfigError::in_file(&home.cosigner_toml(), share_without_cluster(chain)).into()
 }
 
-fn whole_key_alone(
+fn whole_key_standalone(
     settings: &ChainSettings,
     home: &Home,
     backends: &mut Backends,
@@ -416,10 +464,11 @@ fn whole_key_alone(
     };
     let key = open_key(backends, &settings.id, source, settings.public_key.as_ref())?;
     let public_key = key.public_key().clone();
-    // Nobody else is asked, so nobody compares it.
+
+    // A standalone signer sends no share requests, so this hash is never compared.
     let setup = SetupHash([0; 32]);
     let key = LockedKey::take(source, Sharing::Nobody, key)?;
-    Ok((public_key, LoadedKey::Whole { key, approvals: Threshold::ALONE, setup }))
+    Ok((public_key, LoadedKey::Whole { key, approvals: Threshold::STANDALONE, setup }))
 }
 
 fn open_key(
@@ -434,10 +483,12 @@ fn open_key(
         None => backends.open(source, None),
     };
     let key = key.map_err(refused)?;
+
     match expected {
-        // Whatever the backend: another key than the chain's is never used.
+        // Whatever the backend returns, never use a key other than the chain's.
         Some(expected) if key.public_key() != expected => {
-            let (expected, found) = (expected.clone(), key.public_key().clone());
+            let expected = expected.clone();
+            let found = key.public_key().clone();
             let fault = KeyFault::WrongKey { expected, found };
             Err(refused(OpenError::Fault { backend: source.name(), fault }))
         }
@@ -459,7 +510,7 @@ fn open_state(
     Ok((state, incarnations))
 }
 
-fn identity(keystore: &Keystore, path: &Path, me: MemberId) -> Result<Identity, LoadError> {
+fn load_identity(keystore: &Keystore, path: &Path, me: MemberId) -> Result<Identity, LoadError> {
     let path = path.display();
     if keystore.me() != me {
         return Err(LoadError::Refused(format!(
@@ -469,19 +520,23 @@ fn identity(keystore: &Keystore, path: &Path, me: MemberId) -> Result<Identity, 
         )));
     }
     Identity::from_bytes(&keystore.identity()?)
-        .map_err(|why| LoadError::Refused(format!("{path}: {why}")))
+        .map_err(|error| LoadError::Refused(format!("{path}: {error}")))
 }
 
-/// Members of a cluster can ask the others for what a watermark has lost.
+/// Reads a chain's watermark. In a cluster a damaged file is accepted, because the peers can
+/// restore what it has lost.
 fn open_watermark(
     settings: &ChainSettings,
     public_key: &PublicKey,
     home: &Home,
     membership: Option<&Membership>,
 ) -> Result<LoadedWatermark, LoadError> {
-    let (chain, key, dir) = (&settings.id, public_key.id(), home.watermarks());
-    // I2: missing or damaged ends the start here, or waits for what peers say (I8); nothing ever begins at
-    // zero by itself.
+    let chain = &settings.id;
+    let key = public_key.id();
+    let dir = home.watermarks();
+
+    // I2: a missing or damaged watermark either fails the start here or waits for state recovery
+    // (I8). It never silently starts from zero.
     let opened = match membership.map(|membership| membership.incarnations.lost) {
         None => WatermarkFile::read(&dir, chain, &key).map(LoadedWatermark::Whole),
         Some(lost) => match WatermarkFile::open_for_recovery(&dir, chain, &key) {
@@ -489,10 +544,13 @@ fn open_watermark(
             Ok(Opened::Damaged { best, mend: repair }) => {
                 Ok(LoadedWatermark::Damaged { best, repair })
             }
-            Err(why) if lost && matches!(why.fault, Fault::Missing) => Ok(LoadedWatermark::Absent),
-            Err(why) => Err(why),
+            Err(error) if lost && matches!(error.fault, Fault::Missing) => {
+                Ok(LoadedWatermark::Absent)
+            }
+            Err(error) => Err(error),
         },
     };
+
     opened.map_err(|source| LoadError::Watermark {
         chain: chain.clone(),
         home: home.root().to_owned(),
@@ -500,8 +558,8 @@ fn open_watermark(
     })
 }
 
-/// The member list with the addresses that `cosigner.toml` has newer. No hash changes by it.
-pub(super) fn moved(
+/// Applies the address overrides from `cosigner.toml` to the member list. This changes no hash.
+pub(super) fn apply_address_overrides(
     cluster: Cluster,
     node: &NodeSettings,
     home: &Home,
@@ -510,7 +568,7 @@ pub(super) fn moved(
         return Ok(cluster);
     }
     let addresses = node.addresses.iter().map(|(member, address)| (*member, address.to_string()));
-    cluster.moved(&addresses.collect()).map_err(|why| {
-        ConfigError::in_file(&home.cosigner_toml(), format!("[node] addresses: {why}"))
+    cluster.moved(&addresses.collect()).map_err(|error| {
+        ConfigError::in_file(&home.cosigner_toml(), format!("[node] addresses: {error}"))
     })
 }

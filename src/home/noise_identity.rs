@@ -1,22 +1,20 @@
-//! The file with our identity towards validators, on `noise://` and `tcp://`.
+//! The file with the identity that the cosigner shows to nodes, over `noise://` and `tcp://`.
 
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::backend::{SecretFileError, read_secret_file};
-use crate::fs::{shell, sync_directory_of, write_new};
+use crate::fs::{shell_quote, sync_directory_of, write_new};
 use crate::privval::noise::Identity;
 use crate::types::text_of;
 
-/// What the file is called in errors.
-const WHAT: &str = "identity (CometBFT's node_key.json, cosmos/kms's identity.json)";
-/// No identity file is as long as this, in bytes.
-const LONGEST_FILE: usize = 4 << 10;
+const FILE_DESCRIPTION: &str = "identity (CometBFT's node_key.json, cosmos/kms's identity.json)";
+const MAX_FILE_BYTES: usize = 4 << 10;
 
 #[derive(Debug, thiserror::Error)]
 pub enum NoiseIdentityError {
-    /// No such file, and a validator that needs it.
+    /// The file is missing, but a node needs it.
     #[error("{0}")]
     Missing(String),
     #[error(transparent)]
@@ -29,29 +27,30 @@ pub enum NoiseIdentityError {
     Write(PathBuf, #[source] io::Error),
 }
 
-/// Reads the identity file of a home; one that others may read or change is refused.
+/// Reads the identity file of a home. Refuses a file that other users can read or modify.
 pub fn read_noise_identity(path: &Path, home: &Path) -> Result<Identity, NoiseIdentityError> {
-    let text = read_secret_file(path, WHAT, LONGEST_FILE).map_err(|error| match error {
+    let text = read_secret_file(path, FILE_DESCRIPTION, MAX_FILE_BYTES).map_err(|error| match error {
         SecretFileError::Missing { path, .. } => NoiseIdentityError::Missing(format!(
             "{}: not found. Nodes with a noise:// address identify their signer by this file. A \
              node accepts only one peer ID, so copy the file from another cosigner if one has it. \
              Otherwise, create it with: cosigner peer-id --new --home {}",
             path.display(),
-            shell(&home.display().to_string())
+            shell_quote(&home.display().to_string())
         )),
         other => other.into(),
     })?;
-    text_of(&text).map_err(|why| unreadable(path, why))?;
-    Identity::parse(&text).map_err(|why| unreadable(path, why))
+
+    text_of(&text).map_err(|error| unreadable(path, error))?;
+    Identity::parse(&text).map_err(|error| unreadable(path, error))
 }
 
-fn unreadable(path: &Path, why: impl Display) -> NoiseIdentityError {
-    NoiseIdentityError::Content(format!("{}: {why}", path.display()))
+fn unreadable(path: &Path, error: impl Display) -> NoiseIdentityError {
+    NoiseIdentityError::Content(format!("{}: {error}", path.display()))
 }
 
-/// Makes an identity and writes its file, which must not be there.
+/// Generates an identity and writes it to `path`, which must not exist.
 pub fn create_noise_identity(path: &Path) -> Result<Identity, NoiseIdentityError> {
-    let identity = Identity::generate().map_err(|why| unreadable(path, why))?;
+    let identity = Identity::generate().map_err(|error| unreadable(path, error))?;
     let written = write_new(path, identity.render().as_bytes());
     written.and_then(|()| sync_directory_of(path)).map_err(|source| {
         if source.kind() == io::ErrorKind::AlreadyExists {
@@ -66,8 +65,9 @@ pub fn create_noise_identity(path: &Path) -> Result<Identity, NoiseIdentityError
     Ok(identity)
 }
 
-/// The identity that a node starts with. Unless `noise://` needs it, it may be missing, but not lie open: `tcp://` then
-/// takes a new key for each connection.
+/// Reads the identity for a start. Unless `noise://` needs it, the file may be missing or invalid,
+/// and `tcp://` then uses a new key for each connection. A file with open permissions is always
+/// refused.
 pub(super) fn for_start(
     path: &Path,
     home: &Path,
@@ -75,7 +75,9 @@ pub(super) fn for_start(
 ) -> Result<Option<Identity>, NoiseIdentityError> {
     match read_noise_identity(path, home) {
         Ok(identity) => Ok(Some(identity)),
-        Err(NoiseIdentityError::File(loose @ SecretFileError::Loose { .. })) => Err(loose.into()),
+        Err(NoiseIdentityError::File(loose @ SecretFileError::InsecurePermissions { .. })) => {
+            Err(loose.into())
+        }
         Err(_) if !needed => Ok(None),
         Err(error) => Err(error),
     }
@@ -89,13 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_created_is_private_read_again_and_never_replaced() {
+    fn noise_identity_is_private_readable_and_never_overwritten() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("identity.json");
         let made = create_noise_identity(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
         let read = read_noise_identity(&path, home.path()).unwrap();
         assert_eq!(read.peer_id(), made.peer_id());
+
         let before = fs::read(&path).unwrap();
         let refused = create_noise_identity(&path).unwrap_err();
         assert!(matches!(refused, NoiseIdentityError::Exists { .. }), "{refused}");
@@ -103,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_missing_names_the_command_that_makes_it() {
+    fn missing_noise_identity_error_names_the_command_to_create_it() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("identity.json");
         let text = for_start(&path, home.path(), true).unwrap_err().to_string();
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loose_file_is_refused_whether_it_is_needed_or_not() {
+    fn noise_identity_with_loose_permissions_is_refused_even_if_unused() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("identity.json");
         create_noise_identity(&path).unwrap();
@@ -122,6 +125,7 @@ mod tests {
             let text = for_start(&path, home.path(), needed).unwrap_err().to_string();
             assert!(text.contains("chmod 0600") && text.contains("mode 0644"), "{text}");
         }
+
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         fs::write(&path, "{}").unwrap();
         assert!(for_start(&path, home.path(), false).unwrap().is_none());

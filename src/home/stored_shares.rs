@@ -6,23 +6,25 @@ use crate::custody::Generation;
 use crate::keystore::{HeldGeneration, KeysCipher, Keystore, KeystoreError};
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 
-/// What a node keeps of its open `keys/`.
+/// What a cosigner remembers from `keys/` after opening it.
 #[derive(Debug, Default)]
 pub struct StoredShares {
-    /// All generations of shares of a key, where there are several: it is being renewed.
+    /// All generations of a key's shares, if there are several because a reshare is in progress.
     pub generations: BTreeMap<ChainId, Vec<HeldGeneration>>,
-    /// Keys of which this member may not know all that was signed before a change, with those that had shares of them.
+    /// The keys for which this cosigner may not know everything that was signed before a change of
+    /// holders, each with its previous holders.
     pub unsettled: BTreeMap<ChainId, BTreeSet<MemberId>>,
     /// The keys of the member list whose chains are not in the settings.
     pub unserved: BTreeMap<ChainId, KnownShares>,
     pub cipher: KeysCipher,
 }
 
-/// What is held of a key, without its secrets.
+/// The shares that a cosigner holds for one key, without their secrets.
 #[derive(Clone, Debug, Default)]
 pub struct KnownShares {
     pub held: BTreeMap<Generation, ClusterKey>,
-    /// Who had shares before a change of which this member does not know yet all that was signed.
+    /// The previous holders, if this cosigner does not yet know everything that was signed before a
+    /// change of holders.
     pub unsettled: Option<BTreeSet<MemberId>>,
 }
 
@@ -31,9 +33,11 @@ pub fn generation_of(cluster: &Cluster, chain: &ChainId) -> Option<Generation> {
     Some(Generation { number: key.generation, setup: cluster.key_hash(chain)? })
 }
 
-/// I1: a key that is split for other members than at first may have been whole here, for those before. That is over, also if older
-/// settings come back: a whole key has the generation 0.
-pub fn lowest_of_first_share(list: &Cluster, key: &ClusterKey) -> u32 {
+/// The minimum generation to record with a cosigner's first share of a key (I1).
+///
+/// If the members have changed, a split key may previously have been a whole key here. A whole key
+/// has generation 0, so a minimum of 1 rules it out even if older settings are restored.
+pub fn min_generation_for_first_share(list: &Cluster, key: &ClusterKey) -> u32 {
     u32::from(list.name().is_some() && key.threshold.is_some())
 }
 
@@ -43,17 +47,20 @@ pub fn known_shares(
     chain: &ChainId,
 ) -> Result<KnownShares, KeystoreError> {
     let unsettled = keystore.unsettled(chain)?;
-    let named =
-        |it: HeldGeneration| (Generation { number: it.key.generation, setup: it.setup }, it.key);
+    let named = |entry: HeldGeneration| {
+        (Generation { number: entry.key.generation, setup: entry.setup }, entry.key)
+    };
     let all = keystore.generations(cluster, chain)?;
     let mut held: BTreeMap<Generation, ClusterKey> = all.into_iter().map(named).collect();
+
     let listed = cluster.keys().get(chain);
     let listed = listed.filter(|key| key.verifying_shares.contains_key(&keystore.me()));
     match keystore.keys(cluster, [chain]) {
         Ok(_) => held.extend(generation_of(cluster, chain).zip(listed.cloned())),
-        // A share that is lost, or from before.
-        Err(KeystoreError::Unfit(_)) => {}
-        Err(why) => return Err(why),
+        // The share is lost or outdated.
+        Err(KeystoreError::Invalid(_)) => {}
+        Err(error) => return Err(error),
     }
+
     Ok(KnownShares { held, unsettled })
 }

@@ -1,16 +1,16 @@
-//! The file of `cosigner backup`: named secrets under a passphrase.
+//! The file that `cosigner backup` writes: named secrets, encrypted with a passphrase.
 //!
 //! | what | bytes |
 //! |---|---|
 //! | `cosigner backup 1`, newline | 18 |
 //! | salt | 16 |
 //! | nonce | 12 |
-//! | entries, encrypted, and their tag | the rest but 32 |
-//! | SHA-256 of all before | 32 |
+//! | encrypted entries and their tag | all but the last 32 |
+//! | SHA-256 of everything before | 32 |
 //!
-//! An entry is its kind (1 byte), then its name and its value, each after a big-endian length of 4
-//! bytes. The encryption is that of a share file. The hash only tells a damaged file from a wrong
-//! passphrase.
+//! An entry is its kind (1 byte), its name and its value. The name and the value each have a 4-byte
+//! big-endian length prefix. The encryption is the same as for a share file. The hash only
+//! distinguishes a damaged file from a wrong passphrase.
 
 use chacha20poly1305::Nonce;
 use chacha20poly1305::aead::AeadInOut as _;
@@ -27,14 +27,14 @@ const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 const SUM_BYTES: usize = 32;
 
-/// A home with a hundred chains needs less than a tenth of this.
+/// A home directory with a hundred chains needs less than a tenth of this.
 pub const MAX_BACKUP_BYTES: usize = 8 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// What the backup is of, as JSON.
+    /// A JSON description of the backup.
     Manifest = 0,
-    /// A file, named by its path in the home.
+    /// A file, named by its path in the home directory.
     File = 1,
     /// A record of `keys/` as it is stored, named by its namespace, a zero byte and its key.
     KeyRecord = 2,
@@ -67,7 +67,9 @@ pub enum BackupFileError {
 
 pub fn seal_backup(entries: &[BackupEntry], passphrase: &str) -> Result<Vec<u8>, BackupFileError> {
     check_passphrase(passphrase)?;
-    let (mut salt, mut nonce) = ([0; SALT_BYTES], [0; NONCE_BYTES]);
+
+    let mut salt = [0; SALT_BYTES];
+    let mut nonce = [0; NONCE_BYTES];
     getrandom::fill(&mut salt).map_err(ShareFileError::Randomness)?;
     getrandom::fill(&mut nonce).map_err(ShareFileError::Randomness)?;
 
@@ -83,7 +85,7 @@ pub fn seal_backup(entries: &[BackupEntry], passphrase: &str) -> Result<Vec<u8>,
     if file.len() > MAX_BACKUP_BYTES { Err(BackupFileError::TooLarge) } else { Ok(file) }
 }
 
-/// A backup that is whole, and not decrypted yet.
+/// A backup whose checksum is valid, and that has not been decrypted yet.
 pub struct SealedBackup<'f> {
     header: &'f [u8],
     salt: [u8; SALT_BYTES],
@@ -98,6 +100,7 @@ impl<'f> SealedBackup<'f> {
         if Sha256::digest(body).as_slice() != sum {
             return Err(BackupFileError::Damaged);
         }
+
         if !rest.starts_with(VERSION) {
             return Err(BackupFileError::UnknownVersion);
         }
@@ -106,7 +109,8 @@ impl<'f> SealedBackup<'f> {
 
     fn split(body: &'f [u8]) -> Option<Self> {
         let mut rest = Reader(body.strip_prefix(MAGIC)?.strip_prefix(VERSION)?);
-        let (salt, nonce) = (rest.take()?, rest.take()?);
+        let salt = rest.take()?;
+        let nonce = rest.take()?;
         Some(Self { header: body.strip_suffix(rest.0)?, salt, nonce, content: rest.0 })
     }
 
@@ -120,7 +124,7 @@ impl<'f> SealedBackup<'f> {
 }
 
 fn encode(entries: &[BackupEntry]) -> Result<Zeroizing<Vec<u8>>, BackupFileError> {
-    // With its capacity from the start, because growing would leave copies behind.
+    // Preallocate: reallocation would leave unwiped copies of the secrets.
     let sizes = entries.iter().flat_map(|entry| [9, entry.name.len(), entry.value.len()]);
     let mut content = Zeroizing::new(Vec::with_capacity(sizes.chain([TAG_BYTES]).sum()));
 
@@ -136,10 +140,12 @@ fn encode(entries: &[BackupEntry]) -> Result<Zeroizing<Vec<u8>>, BackupFileError
 }
 
 fn decode(content: &[u8]) -> Option<Vec<BackupEntry>> {
-    let (mut rest, mut entries) = (Reader(content), Vec::new());
+    let mut rest = Reader(content);
+    let mut entries = Vec::new();
     while let Some([kind]) = rest.take() {
         let kinds = [EntryKind::Manifest, EntryKind::File, EntryKind::KeyRecord];
         let kind = kinds.into_iter().find(|known| *known as u8 == kind)?;
+
         let mut field = || {
             let length = usize::try_from(u32::from_be_bytes(rest.take()?)).ok()?;
             rest.slice(length).map(<[u8]>::to_vec)
@@ -154,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_opens_only_whole_and_with_its_passphrase() {
+    fn backup_opens_only_if_intact_and_with_its_passphrase() {
         let value = Zeroizing::new(b"a secret value".to_vec());
         let entries = [BackupEntry { kind: EntryKind::File, name: b"name".to_vec(), value }];
         let file = seal_backup(&entries, "correct horse").unwrap();

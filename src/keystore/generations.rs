@@ -1,36 +1,40 @@
-//! Shares of several generations of one key, side by side while it is renewed.
+//! Stores several generations of a key's shares during a reshare.
 //!
-//! The member list says which of them is in force: so one file decides, and a crash leaves the old
-//! generation or the new one.
+//! The member list alone determines which generation is active. One file therefore decides, and a
+//! crash leaves either the old or the new generation active.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use zeroize::Zeroizing;
 
 use super::record;
-use super::{HeldShare, Keystore, KeystoreError, SHARES, cluster_key, former_name, not_in_cluster};
+use super::{
+    HeldShare, Keystore, KeystoreError, SHARES, cluster_key, not_in_cluster, previous_key_name,
+};
 use crate::key_share::KeyShare;
 use crate::store::Batch;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId, Reader, SetupHash};
 
-/// By chain and hash of the setup.
+/// The namespace of the generations, by chain and setup hash.
 const GENERATIONS: &str = "generation";
 
-/// Chains of which this member may not know all that was signed with shares that other members had, with the numbers of those
-/// members (2 bytes each, big-endian).
+/// The namespace of the chains for which this cosigner may not yet know everything that the
+/// previous holders' shares have signed. Each value lists those holders' member IDs (2 bytes each,
+/// big-endian).
 pub(super) const UNSETTLED: &str = "unsettled";
 
-/// A share, and what all members know of its generation.
+/// A share, with the public data of its generation.
 pub struct HeldGeneration {
-    /// The key as a member list has it.
+    /// The key's entry for the member list.
     pub key: ClusterKey,
     pub setup: SetupHash,
     pub share: KeyShare,
 }
 
 impl Keystore {
-    /// Stores a share of the generation in `next` beside that in force, which is the one in `cluster`.
-    /// Fails if the share is not this member's, or the disk refuses.
+    /// Stores a share of the generation in `next`, alongside the active generation in `cluster`.
+    ///
+    /// Fails if the share does not belong to this cosigner, or on a disk error.
     pub fn hold(
         &self,
         cluster: &Cluster,
@@ -41,15 +45,16 @@ impl Keystore {
         self.compare_members(next)?;
         let key_in = |list: &Cluster| list.keys().get(chain).map(|key| key.public_key.clone());
         if key_in(cluster).is_some_and(|listed| Some(listed) != key_in(next)) {
-            return Err(KeystoreError::Unfit(format!(
+            return Err(KeystoreError::Invalid(format!(
                 "chain {chain} has a different key, and a reshare cannot change the key"
             )));
         }
+
         let mut batch = self.put(Batch::new(), next, chain, share)?;
-        // Of the present one, too: its public part leaves the member list with the next edition.
-        // A member that has none gets its first one now.
-        if let Ok(present) = self.held(cluster, chain) {
-            batch = self.put(batch, cluster, chain, &present.share)?;
+        // Also store the current generation, because the next version of the member list drops its
+        // public data. A cosigner that is getting its first share has none.
+        if let Ok(current) = self.checked_share(cluster, chain) {
+            batch = self.put(batch, cluster, chain, &current.share)?;
         }
         self.records.commit(batch)
     }
@@ -63,7 +68,8 @@ impl Keystore {
     ) -> Result<Batch, KeystoreError> {
         let key = cluster_key(cluster, chain)?;
         let setup = cluster.key_hash(chain).ok_or_else(|| not_in_cluster(chain))?;
-        let sealed = super::sealed(self.me(), cluster, chain, share)?;
+        let sealed = super::seal_checked(self.me(), cluster, chain, share)?;
+
         let mut value = Zeroizing::new(Vec::with_capacity(
             sealed
                 .len()
@@ -77,8 +83,8 @@ impl Keystore {
         self.records.put(batch, GENERATIONS, &name(chain, setup), &value)
     }
 
-    /// All generations of the chain's key in this list that were stored beside others; of any key if the list has none.
-    /// Empty if it was never renewed, or if that is finished.
+    /// The stored generations of the key that `cluster` lists for the chain, or of any key if it
+    /// lists none. Empty if no reshare is in progress.
     pub fn generations(
         &self,
         cluster: &Cluster,
@@ -90,29 +96,32 @@ impl Keystore {
         Ok(all)
     }
 
-    /// The same, of all keys that the chain has had.
+    /// The stored generations of all keys that the chain has had.
     pub(super) fn all_generations(
         &self,
         chain: &ChainId,
     ) -> Result<Vec<HeldGeneration>, KeystoreError> {
         let prefix = [chain.as_str().as_bytes(), &[0]].concat();
         let values = self.records.scan(GENERATIONS, &prefix)?;
-        let damaged = || super::lost(&self.path, "a share", "damaged");
+        let damaged = || super::corruption_error(&self.path, "a share", "damaged");
         let decode = |value: &Zeroizing<Vec<u8>>| decode(chain, value).ok_or_else(damaged);
         values.iter().map(decode).collect()
     }
 
-    /// The members that had shares before a change of which this one does not know yet all that was signed; `None` if it
-    /// knows. A release before has stored that there are some, not who.
+    /// The holders before an unsettled change, or `None` if this cosigner knows everything that
+    /// their shares have signed. An older release stored only that a change is unsettled, which
+    /// gives an empty set.
     pub fn unsettled(&self, chain: &ChainId) -> Result<Option<BTreeSet<MemberId>>, KeystoreError> {
         let stored = self.records.get(UNSETTLED, chain.as_str().as_bytes())?;
         let members = |bytes: Zeroizing<Vec<u8>>| {
             let (numbers, rest) = bytes.as_chunks();
             let members =
-                numbers.iter().map(|it| MemberId::new(u16::from_be_bytes(*it).into()).ok());
+                numbers.iter().map(|number| MemberId::new(u16::from_be_bytes(*number).into()).ok());
             members.collect::<Option<_>>().filter(|_| rest.is_empty())
         };
-        let damaged = || super::lost(&self.path, "the list of previous share holders", "damaged");
+
+        let damaged =
+            || super::corruption_error(&self.path, "the list of previous share holders", "damaged");
         stored.map(|bytes| members(bytes).ok_or_else(damaged)).transpose()
     }
 
@@ -126,18 +135,18 @@ impl Keystore {
             None => Batch::new().delete(UNSETTLED, name),
             Some(members) => {
                 let numbers: Vec<u8> =
-                    members.iter().flat_map(|it| it.get().to_be_bytes()).collect();
+                    members.iter().flat_map(|member| member.get().to_be_bytes()).collect();
                 self.records.put(Batch::new(), UNSETTLED, name, &numbers)?
             }
         })
     }
 
-    /// Checks that no key of this list is being renewed, and that no change of its holders is open.
-    /// The error names the chain where it is.
+    /// Checks that no key of this list has an unfinished reshare or change of holders. The error
+    /// names the chain.
     pub fn check_finished(&self, cluster: &Cluster) -> Result<(), KeystoreError> {
         for chain in cluster.keys().keys() {
             if self.unsettled(chain)?.is_some() || !self.all_generations(chain)?.is_empty() {
-                return Err(KeystoreError::Unfit(format!(
+                return Err(KeystoreError::Invalid(format!(
                     "the reshare of chain {chain} has not finished. Start this cosigner, repeat \
                      the same `cosigner reshare` command, and then try again"
                 )));
@@ -146,7 +155,7 @@ impl Keystore {
         Ok(())
     }
 
-    /// Only members without this one have the key now: removes all shares of it.
+    /// Removes this cosigner's shares of the chain's key, once only other members hold the key.
     pub fn forget_all(&self, chain: &ChainId) -> Result<(), KeystoreError> {
         let name_of_chain = chain.as_str().as_bytes();
         let mut batch = Batch::new().delete(SHARES, name_of_chain).delete(UNSETTLED, name_of_chain);
@@ -156,8 +165,8 @@ impl Keystore {
         self.records.commit(batch)
     }
 
-    /// The share of the generation in `cluster`, if it was stored beside others.
-    pub(super) fn of_generation(
+    /// The share of the generation in `cluster`, if a reshare has stored it.
+    pub(super) fn generation_share(
         &self,
         cluster: &Cluster,
         chain: &ChainId,
@@ -166,23 +175,25 @@ impl Keystore {
         let Some(value) = self.records.get(GENERATIONS, &name(chain, setup))? else {
             return Ok(None);
         };
-        let sealed = value.get(..record::key_bytes(&value)).unwrap_or(&value);
-        self.decoded(sealed).map(Some)
+        let sealed = value.get(..record::share_record_len(&value)).unwrap_or(&value);
+        self.decode_share(sealed).map(Some)
     }
 
-    /// Only the share of the generation in `cluster` remains, and later ones of the same key.
+    /// Keeps only the share of the generation in `cluster`, and later generations of the same key.
     pub fn forget_earlier(&self, cluster: &Cluster, chain: &ChainId) -> Result<(), KeystoreError> {
-        let present = self.held(cluster, chain)?;
-        let mut batch = self.put_present(cluster, chain, &present.share)?;
+        let current = self.checked_share(cluster, chain)?;
+        let mut batch = self.put_current(cluster, chain, &current.share)?;
+
         for held in self.all_generations(chain)? {
-            let is_former =
-                (held.key.generation, held.setup) <= (present.generation, present.key_hash);
-            if is_former || held.key.public_key != present.public_key {
+            let is_superseded =
+                (held.key.generation, held.setup) <= (current.generation, current.key_hash);
+            if is_superseded || held.key.public_key != current.public_key {
                 batch = batch.delete(GENERATIONS, &name(chain, held.setup));
             }
         }
-        // A share of this key that was put away when the chain had another one.
-        batch = batch.delete(super::FORMER, &former_name(chain, &present.public_key));
+
+        // Also delete a share of this key that was archived while the chain had another key.
+        batch = batch.delete(super::PREVIOUS_KEYS, &previous_key_name(chain, &current.public_key));
         self.records.commit(batch)
     }
 }
@@ -193,22 +204,24 @@ impl std::fmt::Debug for HeldGeneration {
     }
 }
 
-/// No chain id has a zero byte.
+/// The zero byte is an unambiguous separator, because no chain ID contains one.
 fn name(chain: &ChainId, setup: SetupHash) -> Vec<u8> {
     [chain.as_str().as_bytes(), &[0], &setup.0].concat()
 }
 
-/// The record of a share, then each member's public share: its number (2 bytes, big-endian) and the point.
+/// Decodes a share record, followed by each member's ID (2 bytes, big-endian) and verifying share.
 fn decode(chain: &ChainId, value: &[u8]) -> Option<HeldGeneration> {
-    let (sealed, public) = value.split_at_checked(record::key_bytes(value))?;
+    let (sealed, public) = value.split_at_checked(record::share_record_len(value))?;
     let HeldShare { share, threshold, generation, public_key, key_hash } =
         HeldShare::decode(sealed)?;
+
     let mut verifying_shares = BTreeMap::new();
     for entry in public.chunks(2 + share.public().len()) {
         let mut rest = Reader(entry);
         let member = rest.member().filter(|_| rest.0.len() == share.public().len())?;
         verifying_shares.insert(member, rest.0.to_vec());
     }
+
     let key = ClusterKey {
         chain: chain.clone(),
         public_key,

@@ -1,4 +1,5 @@
-//! The records of `keys/`. Fixed widths, big-endian, first byte the format.
+//! The encoding of the records in `keys/`. Fields are fixed-width and big-endian, and the first
+//! byte is the format.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -13,15 +14,18 @@ use crate::types::{
 };
 
 const FORMAT: u8 = 1;
-/// Of the share of a BLS12-381 key. Releases without those take it for damage, and use no other share in its place.
+/// The format of a BLS12-381 share. Releases without BLS treat it as damaged, and do not use
+/// another share instead.
 const BLS_FORMAT: u8 = 2;
 
-/// The length of the record that these bytes begin with: format, t, n, generation, hash, public key, share.
-pub(super) fn key_bytes(record: &[u8]) -> usize {
+/// The length of the share record at the start of `record`: format, t, n, generation, hash, public
+/// key and share.
+pub(super) fn share_record_len(record: &[u8]) -> usize {
     1 + 2 + 2 + 4 + 32 + if record.first() == Some(&BLS_FORMAT) { 96 } else { 32 } + 32
 }
 
-/// Who the members were, and which of them this is. The pins are there to name what changed.
+/// The sealed members and this cosigner's ID. The fingerprints allow an error to name what has
+/// changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SealedMembers {
     pub(super) me: MemberId,
@@ -30,7 +34,7 @@ pub(super) struct SealedMembers {
 }
 
 impl SealedMembers {
-    pub(super) fn of(me: MemberId, cluster: &Cluster) -> Self {
+    pub(super) fn new(me: MemberId, cluster: &Cluster) -> Self {
         let pins = cluster.members().iter().map(|(id, member)| (*id, member.certificate)).collect();
         Self { me, hash: cluster.members_hash(), pins }
     }
@@ -51,6 +55,7 @@ impl SealedMembers {
         rest.take().filter(|format| *format == [FORMAT])?;
         let me = rest.member()?;
         let hash = SetupHash(rest.take()?);
+
         let mut pins = BTreeMap::new();
         while !rest.0.is_empty() {
             pins.insert(rest.member()?, CertificatePin(rest.take()?));
@@ -60,12 +65,15 @@ impl SealedMembers {
 
     /// Names the first difference between the list and the seal.
     pub(super) fn compare(&self, cluster: &Cluster) -> Result<(), String> {
-        let (found, sealed) = (cluster.members().len(), self.pins.len());
+        let found = cluster.members().len();
+        let sealed = self.pins.len();
         if found != sealed {
             return Err(format!("it lists {found} cosigners, expected {sealed}"));
         }
+
         for (listed, (known, sealed)) in cluster.members().values().zip(&self.pins) {
-            let (member, found) = (listed.id, listed.certificate);
+            let member = listed.id;
+            let found = listed.certificate;
             if member != *known {
                 return Err(format!("it lists cosigner {member}, expected cosigner {known}"));
             }
@@ -75,6 +83,7 @@ impl SealedMembers {
                 ));
             }
         }
+
         if self.hash != cluster.members_hash() {
             return Err("the hash of the members differs".to_owned());
         }
@@ -82,7 +91,8 @@ impl SealedMembers {
     }
 }
 
-/// The record of a share, with the setup that it was dealt in. `None` if the list has no such key with a threshold.
+/// Encodes a share with the setup in which it was dealt. Returns `None` unless the list has this
+/// key with a threshold.
 pub(super) fn seal(
     cluster: &Cluster,
     key: &ClusterKey,
@@ -93,8 +103,9 @@ pub(super) fn seal(
         Algorithm::Bls12381 => BLS_FORMAT,
         _ => return None,
     };
-    // With its capacity from the start: growing would leave copies of the share behind.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(key_bytes(&[format])));
+
+    // Preallocate: reallocation would leave unwiped copies of the share.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(share_record_len(&[format])));
     bytes.push(format);
     bytes.extend(key.threshold?.t().to_be_bytes());
     bytes.extend(key.threshold?.n().to_be_bytes());
@@ -110,7 +121,7 @@ impl HeldShare {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
         let [format] = rest.take()?;
-        // I6 holds for what was sealed, too.
+        // `Threshold::new` enforces I6 for sealed values too.
         let threshold = Threshold::new(rest.u16()?, rest.u16()?).ok()?;
         let generation = u32::from_be_bytes(rest.take()?);
         let key_hash = SetupHash(rest.take()?);
@@ -119,6 +130,7 @@ impl HeldShare {
             BLS_FORMAT => PublicKey::bls12381(rest.take()?),
             _ => return None,
         };
+
         let share =
             KeyShare::from_bytes(public_key.algorithm(), &Zeroizing::new(rest.take()?)).ok()?;
         rest.0.is_empty().then_some(Self { share, threshold, generation, public_key, key_hash })
@@ -129,12 +141,14 @@ impl HeldShare {
         let differs = |what: &str, found: &dyn Display, sealed: &dyn Display| {
             Err(format!("chain {}: the {what} is {found}, expected {sealed}", key.chain))
         };
+
         if key.threshold != Some(self.threshold) {
             let found = key.threshold.map_or_else(|| "none".to_owned(), |t| t.to_string());
             return differs("threshold", &found, &self.threshold);
         }
         if key.public_key != self.public_key {
-            let (found, sealed) = (key.public_key.base64(), self.public_key.base64());
+            let found = key.public_key.base64();
+            let sealed = self.public_key.base64();
             return differs("public key", &found, &sealed);
         }
         if key.generation != self.generation {

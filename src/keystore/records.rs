@@ -1,22 +1,22 @@
-//! The one way to the values of `keys/`, which may be encrypted.
+//! Reads and writes the values of `keys/`, and encrypts them if the keystore is encrypted.
 
 use std::path::Path;
 
 use zeroize::Zeroizing;
 
 use super::cipher::{RecordCipher, SecretKind};
-use super::{KeystoreError, lost};
+use super::{KeystoreError, corruption_error};
 use crate::store::{Batch, Store};
 
-/// Has the head of an encrypted database, in clear, and nothing else.
+/// The namespace that holds only the plaintext head of an encrypted database.
 const ENCRYPTION: &str = "encryption";
 const HEAD: &[u8] = b"head";
 
-/// The database of `keys/`. Everything in it is read and written here, since it may be secret.
+/// The database of `keys/`. Values may be secret, so they are read and written through this type.
 #[derive(Debug)]
 pub(super) struct Records {
     store: Store,
-    /// `None` if all values are in clear.
+    /// `None` if all values are plaintext.
     cipher: Option<RecordCipher>,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Record {
     pub(super) value: Zeroizing<Vec<u8>>,
 }
 
-/// What an encrypted database says about its key.
+/// The head of an encrypted database, which says how its key is derived.
 pub(super) fn read_head(store: &Store) -> Result<Option<Vec<u8>>, KeystoreError> {
     Ok(store.get(ENCRYPTION, HEAD)?)
 }
@@ -37,15 +37,18 @@ impl Records {
         Self { store, cipher }
     }
 
-    /// Makes an empty database, encrypted if there is a secret.
+    /// Creates an empty database, encrypted if there is a secret.
     pub(super) fn create(
         path: &Path,
         secret: Option<(&[u8], SecretKind)>,
     ) -> Result<Self, KeystoreError> {
-        Self::create_with(path, secret.map(|it| RecordCipher::create(it.0, it.1)).transpose()?)
+        Self::create_with(
+            path,
+            secret.map(|pair| RecordCipher::create(pair.0, pair.1)).transpose()?,
+        )
     }
 
-    /// The same with a key and its head.
+    /// Creates an empty database with an existing cipher and its head.
     pub(super) fn create_with(
         path: &Path,
         encryption: Option<(RecordCipher, Vec<u8>)>,
@@ -56,7 +59,7 @@ impl Records {
         Ok(Self::new(store, Some(cipher)))
     }
 
-    /// The key of the values, and its head.
+    /// The cipher and its head, if the database is encrypted.
     pub(super) fn encryption(&self) -> Result<Option<(RecordCipher, Vec<u8>)>, KeystoreError> {
         Ok(self.cipher.clone().zip(read_head(&self.store)?))
     }
@@ -65,25 +68,25 @@ impl Records {
         self.cipher.clone()
     }
 
-    /// The value of a key, wiped when dropped.
+    /// Returns a decrypted value, which is wiped on drop.
     pub(super) fn get(
         &self,
         namespace: &str,
         name: &[u8],
     ) -> Result<Option<Zeroizing<Vec<u8>>>, KeystoreError> {
         let stored = self.store.get(namespace, name)?;
-        stored.map(|stored| self.opened(namespace, name, stored)).transpose()
+        stored.map(|stored| self.decrypt(namespace, name, stored)).transpose()
     }
 
-    /// The values of all keys that begin so.
+    /// The values of all records whose names start with `prefix`.
     pub(super) fn scan(
         &self,
         namespace: &str,
         prefix: &[u8],
     ) -> Result<Vec<Zeroizing<Vec<u8>>>, KeystoreError> {
         let all = self.store.scan(namespace, prefix..)?.into_iter();
-        let alike = all.take_while(|(name, _)| name.starts_with(prefix));
-        alike.map(|(name, stored)| self.opened(namespace, &name, stored)).collect()
+        let matching = all.take_while(|(name, _)| name.starts_with(prefix));
+        matching.map(|(name, stored)| self.decrypt(namespace, &name, stored)).collect()
     }
 
     pub(super) fn put(
@@ -94,38 +97,39 @@ impl Records {
         value: &[u8],
     ) -> Result<Batch, KeystoreError> {
         let Some(cipher) = &self.cipher else { return Ok(batch.put(namespace, name, value)) };
-        Ok(batch.put(namespace, name, &cipher.encrypt(&place(namespace, name), value)?))
+        Ok(batch.put(namespace, name, &cipher.encrypt(&location(namespace, name), value)?))
     }
 
-    /// Makes a batch durable, all of it or nothing.
+    /// Commits a batch atomically and durably.
     pub(super) fn commit(&self, batch: Batch) -> Result<(), KeystoreError> {
         Ok(self.store.commit_blocking(batch)?)
     }
 
     pub(super) fn everything(&self) -> Result<Vec<Record>, KeystoreError> {
         let mut all = Vec::new();
-        for (namespace, (name, stored)) in self.store.everything()? {
+        for (namespace, (name, stored)) in self.store.all_entries()? {
             if namespace != ENCRYPTION {
-                let value = self.opened(&namespace, &name, stored)?;
+                let value = self.decrypt(&namespace, &name, stored)?;
                 all.push(Record { namespace, name, value });
             }
         }
         Ok(all)
     }
 
-    fn opened(
+    fn decrypt(
         &self,
         namespace: &str,
         name: &[u8],
         stored: Vec<u8>,
     ) -> Result<Zeroizing<Vec<u8>>, KeystoreError> {
         let Some(cipher) = &self.cipher else { return Ok(Zeroizing::new(stored)) };
-        let value = cipher.decrypt(&place(namespace, name), &stored);
-        value.ok_or_else(|| lost(Path::new("keys/"), "an encrypted record", "damaged"))
+        let value = cipher.decrypt(&location(namespace, name), &stored);
+        value.ok_or_else(|| corruption_error(Path::new("keys/"), "an encrypted record", "damaged"))
     }
 }
 
-/// A value is only accepted where it was written. No namespace has a zero byte.
-fn place(namespace: &str, name: &[u8]) -> Vec<u8> {
+/// The associated data that binds a value to the location where it was written. No namespace
+/// contains a zero byte.
+fn location(namespace: &str, name: &[u8]) -> Vec<u8> {
     [namespace.as_bytes(), &[0], name].concat()
 }

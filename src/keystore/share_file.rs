@@ -1,21 +1,22 @@
-//! A share on its way to a member's machine: a file under a passphrase.
+//! The passphrase-protected file that carries a share to a cosigner's machine.
 //!
 //! | what | bytes |
 //! |---|---|
 //! | `cosigner share 1`, newline | 17 |
 //! | member | 2 |
 //! | hash of the members | 32 |
-//! | edition of the member list | 8 |
+//! | version of the member list | 8 |
 //! | length of the chain id, chain id | 1 + up to 50 |
 //! | salt | 16 |
 //! | nonce | 12 |
-//! | content, sealed, and its tag | the rest but 32 |
-//! | SHA-256 of all before | 32 |
+//! | encrypted content and its tag | all but the last 32 |
+//! | SHA-256 of everything before | 32 |
 //!
-//! Numbers are big-endian. The key is Argon2id of the passphrase (RFC 9106, second recommended
-//! parameters: 64 MiB, three passes, four lanes), the seal ChaCha20-Poly1305 with everything before the
-//! content as associated data. Who the file is for can so be read before the passphrase is asked for,
-//! and is authentic once it opens. The hash tells a damaged file from a wrong passphrase, no more.
+//! Numbers are big-endian. The key is derived from the passphrase with Argon2id (RFC 9106, second
+//! recommended parameters: 64 MiB, three passes, four lanes). The cipher is ChaCha20-Poly1305, with
+//! everything before the content as associated data. The recipient can therefore be read before the
+//! passphrase is entered, and is authenticated once the file is decrypted. The hash only
+//! distinguishes a damaged file from a wrong passphrase.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
@@ -23,7 +24,7 @@ use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use crate::types::{ChainId, MemberId, Reader, SetupHash, without_mark};
+use crate::types::{ChainId, MemberId, Reader, SetupHash, strip_bom};
 
 const MAGIC: &[u8] = b"cosigner share ";
 const VERSION: &[u8] = b"1\n";
@@ -31,47 +32,46 @@ const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 const SUM_BYTES: usize = 32;
-/// Of Argon2id, in KiB: 64 MiB.
-const MEMORY: u32 = 64 << 10;
+/// The memory cost of Argon2id: 64 MiB.
+const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
 
-/// Whoever has the file can try passphrases without end.
-pub const SHORTEST_PASSPHRASE: usize = 8;
+/// An attacker who has the file can guess passphrases offline, without limit.
+pub const MIN_PASSPHRASE_CHARS: usize = 8;
 
-/// Longer files are none of these, in bytes.
-pub const LONGEST_SHARE_FILE: usize = 1 << 20;
+pub const MAX_SHARE_FILE_BYTES: usize = 1 << 20;
 
-/// Whom a share is for: open to read, and authentic once the file is opened.
+/// The recipient of a share. It is plaintext, and is authenticated once the file is decrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareHead {
     pub member: MemberId,
-    /// Hash of the members that it belongs to.
+    /// The hash of the members for which the share was dealt.
     pub members: SetupHash,
-    /// Edition of the member list inside.
+    /// The version of the member list in the file.
     pub serial: u64,
     pub chain: ChainId,
 }
 
-/// What a member needs to serve one more chain. The share is wiped when this is dropped.
+/// What a cosigner needs to serve an additional chain. The share is wiped on drop.
 pub struct ShareContent {
     pub share: Zeroizing<[u8; 32]>,
-    /// The watermark to begin with, as `watermark` writes it; empty if the file brings none.
+    /// The initial watermark, in the encoding of `watermark`. Empty if the file has none.
     pub floor: Vec<u8>,
     /// The member list, the text of `cluster.toml`.
     pub list: String,
-    /// What `cosigner.toml` is to say about the chain.
+    /// The chain's settings for `cosigner.toml`.
     pub settings: String,
 }
 
-/// Why a share file was not written, or not opened.
+/// Why a share file could not be written or opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ShareFileError {
     #[error("this is not a cosigner share file")]
-    NotOne,
+    NotAShareFile,
     #[error("this share file has an unsupported format; use the release that wrote it")]
     Version,
-    /// With other line ends, or a byte-order mark.
+    /// The file has converted line endings or a byte-order mark.
     #[error(
         "this share file was damaged by being copied as text; copy the original again in binary \
          mode"
@@ -81,8 +81,8 @@ pub enum ShareFileError {
     Damaged,
     #[error("wrong passphrase for this file")]
     Passphrase,
-    /// Whoever has the file can try passphrases without end.
-    #[error("the passphrase must have at least {SHORTEST_PASSPHRASE} characters, but has {0}")]
+    /// An attacker who has the file can guess passphrases offline, without limit.
+    #[error("the passphrase must have at least {MIN_PASSPHRASE_CHARS} characters, but has {0}")]
     Short(usize),
     #[error("the member list is too long for a share file")]
     TooLong,
@@ -93,10 +93,10 @@ pub enum ShareFileError {
     Derive(argon2::Error),
 }
 
-/// Refuses a passphrase that could be found by trying.
+/// Rejects a passphrase that is too short to resist guessing.
 pub fn check_passphrase(passphrase: &str) -> Result<(), ShareFileError> {
     match passphrase.chars().count() {
-        count if count < SHORTEST_PASSPHRASE => Err(ShareFileError::Short(count)),
+        count if count < MIN_PASSPHRASE_CHARS => Err(ShareFileError::Short(count)),
         _ => Ok(()),
     }
 }
@@ -107,39 +107,46 @@ pub fn seal_share(
     passphrase: &str,
 ) -> Result<Vec<u8>, ShareFileError> {
     check_passphrase(passphrase)?;
-    let (mut salt, mut nonce) = ([0; SALT_BYTES], [0; NONCE_BYTES]);
+
+    let mut salt = [0; SALT_BYTES];
+    let mut nonce = [0; NONCE_BYTES];
     getrandom::fill(&mut salt).map_err(ShareFileError::Randomness)?;
     getrandom::fill(&mut nonce).map_err(ShareFileError::Randomness)?;
-    let mut file = open_part(head, &salt, &nonce)?;
+
+    let mut file = encode_header(head, &salt, &nonce)?;
     let mut sealed = content.encode()?;
     let cipher = cipher(passphrase, &salt)?;
     cipher
         .encrypt_in_place(&Nonce::from(nonce), &file, &mut *sealed)
         .map_err(|_| ShareFileError::TooLong)?;
+
     file.extend_from_slice(&sealed);
     let sum = Sha256::digest(&file);
     file.extend_from_slice(&sum);
-    if file.len() > LONGEST_SHARE_FILE { Err(ShareFileError::TooLong) } else { Ok(file) }
+    if file.len() > MAX_SHARE_FILE_BYTES { Err(ShareFileError::TooLong) } else { Ok(file) }
 }
 
-/// Whom a share file is for. Not authentic before [`open_share`] has opened it.
-/// Fails if it is none, of another version, or damaged.
+/// Reads the recipient of a share file, which is not authenticated until [`open_share`] succeeds.
+///
+/// Fails if the file is not a share file, has another version, or is damaged.
 pub fn read_head(file: &[u8]) -> Result<ShareHead, ShareFileError> {
-    take_apart(file).map(|parts| parts.head)
+    parse(file).map(|parts| parts.head)
 }
 
 pub fn open_share(
     file: &[u8],
     passphrase: &str,
 ) -> Result<(ShareHead, ShareContent), ShareFileError> {
-    let parts = take_apart(file)?;
+    let parts = parse(file)?;
     let content = match unseal(&parts, passphrase) {
-        // Some are sealed with the byte-order mark of a passphrase file as a part of it.
+        // Some files were encrypted with a passphrase that included the byte-order mark of the
+        // passphrase file.
         Err(ShareFileError::Passphrase) => {
             unseal(&parts, &Zeroizing::new(format!("\u{feff}{passphrase}")))
         }
         unsealed => unsealed,
     }?;
+
     let content = ShareContent::decode(&content).ok_or(ShareFileError::Damaged)?;
     Ok((parts.head, content))
 }
@@ -148,7 +155,7 @@ fn unseal(parts: &Parts<'_>, passphrase: &str) -> Result<Zeroizing<Vec<u8>>, Sha
     let mut content = Zeroizing::new(parts.sealed.to_vec());
     let cipher = cipher(passphrase, &parts.salt)?;
     cipher
-        .decrypt_in_place(&Nonce::from(parts.nonce), parts.open, &mut *content)
+        .decrypt_in_place(&Nonce::from(parts.nonce), parts.header, &mut *content)
         .map_err(|_| ShareFileError::Passphrase)?;
     Ok(content)
 }
@@ -158,65 +165,70 @@ struct Parts<'f> {
     salt: [u8; SALT_BYTES],
     nonce: [u8; NONCE_BYTES],
     /// Everything before the content.
-    open: &'f [u8],
+    header: &'f [u8],
     sealed: &'f [u8],
 }
 
-fn open_part(
+fn encode_header(
     head: &ShareHead,
     salt: &[u8; SALT_BYTES],
     nonce: &[u8; NONCE_BYTES],
 ) -> Result<Vec<u8>, ShareFileError> {
     let chain = head.chain.as_str().as_bytes();
-    let mut open = [MAGIC, VERSION].concat();
-    open.extend(head.member.get().to_be_bytes());
-    open.extend(head.members.0);
-    open.extend(head.serial.to_be_bytes());
-    open.push(u8::try_from(chain.len()).map_err(|_| ShareFileError::TooLong)?);
-    open.extend(chain);
-    open.extend(salt);
-    open.extend(nonce);
-    Ok(open)
+    let mut header = [MAGIC, VERSION].concat();
+    header.extend(head.member.get().to_be_bytes());
+    header.extend(head.members.0);
+    header.extend(head.serial.to_be_bytes());
+    header.push(u8::try_from(chain.len()).map_err(|_| ShareFileError::TooLong)?);
+    header.extend(chain);
+    header.extend(salt);
+    header.extend(nonce);
+    Ok(header)
 }
 
-fn take_apart(file: &[u8]) -> Result<Parts<'_>, ShareFileError> {
-    let rest = without_mark(file).strip_prefix(MAGIC).ok_or(ShareFileError::NotOne)?;
-    if without_mark(file).len() < file.len() || rest.starts_with(b"1\r") {
+fn parse(file: &[u8]) -> Result<Parts<'_>, ShareFileError> {
+    let rest = strip_bom(file).strip_prefix(MAGIC).ok_or(ShareFileError::NotAShareFile)?;
+    if strip_bom(file).len() < file.len() || rest.starts_with(b"1\r") {
         return Err(ShareFileError::AsText);
     }
-    // Before the checksum, which is this version's business.
+
+    // Check the version first, because another version may have a different checksum.
     rest.strip_prefix(VERSION).ok_or(ShareFileError::Version)?;
-    let (whole, sum) = file.split_last_chunk::<SUM_BYTES>().ok_or(ShareFileError::Damaged)?;
-    if Sha256::digest(whole).as_slice() != sum {
+
+    let (body, sum) = file.split_last_chunk::<SUM_BYTES>().ok_or(ShareFileError::Damaged)?;
+    if Sha256::digest(body).as_slice() != sum {
         return Err(ShareFileError::Damaged);
     }
-    parts(whole).ok_or(ShareFileError::Damaged)
+    split_body(body).ok_or(ShareFileError::Damaged)
 }
 
-fn parts(whole: &[u8]) -> Option<Parts<'_>> {
-    let mut rest = Reader(whole.strip_prefix(MAGIC)?.strip_prefix(VERSION)?);
+fn split_body(body: &[u8]) -> Option<Parts<'_>> {
+    let mut rest = Reader(body.strip_prefix(MAGIC)?.strip_prefix(VERSION)?);
     let member = rest.member()?;
     let members = SetupHash(rest.take()?);
     let serial = u64::from_be_bytes(rest.take()?);
     let [length] = rest.take()?;
     let chain = std::str::from_utf8(rest.slice(length.into())?).ok()?;
     let chain = ChainId::new(chain).ok()?;
-    let (salt, nonce) = (rest.take()?, rest.take()?);
-    let open = whole.get(..whole.len().checked_sub(rest.0.len())?)?;
+    let salt = rest.take()?;
+    let nonce = rest.take()?;
+
+    let open = body.get(..body.len().checked_sub(rest.0.len())?)?;
     let head = ShareHead { member, members, serial, chain };
-    (rest.0.len() > TAG_BYTES).then_some(Parts { head, salt, nonce, open, sealed: rest.0 })
+    (rest.0.len() > TAG_BYTES).then_some(Parts { head, salt, nonce, header: open, sealed: rest.0 })
 }
 
 pub(super) fn cipher(passphrase: &str, salt: &[u8]) -> Result<ChaCha20Poly1305, ShareFileError> {
-    Ok(ChaCha20Poly1305::new(&Key::from(*stretched(passphrase, salt)?)))
+    Ok(ChaCha20Poly1305::new(&Key::from(*stretch_passphrase(passphrase, salt)?)))
 }
 
-/// A key that takes time and memory to make, so that passphrases cannot be tried quickly.
-pub(super) fn stretched(
+/// Derives a key with a memory-hard function, so that passphrases cannot be guessed quickly.
+pub(super) fn stretch_passphrase(
     passphrase: &str,
     salt: &[u8],
 ) -> Result<Zeroizing<[u8; 32]>, ShareFileError> {
-    let params = Params::new(MEMORY, PASSES, LANES, Some(32)).map_err(ShareFileError::Derive)?;
+    let params =
+        Params::new(MEMORY_KIB, PASSES, LANES, Some(32)).map_err(ShareFileError::Derive)?;
     let mut key = Zeroizing::new([0; 32]);
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
         .hash_password_into(passphrase.as_bytes(), salt, key.as_mut_slice())
@@ -228,7 +240,8 @@ impl ShareContent {
     fn encode(&self) -> Result<Zeroizing<Vec<u8>>, ShareFileError> {
         let parts = [self.floor.as_slice(), self.list.as_bytes(), self.settings.as_bytes()];
         let length: usize = parts.iter().map(|part| part.len().saturating_add(4)).sum();
-        // With its capacity, the tag's too, from the start: growing would leave copies of the share behind.
+
+        // Preallocate, including the tag: reallocation would leave unwiped copies of the share.
         let mut bytes = Zeroizing::new(Vec::with_capacity(32 + length + TAG_BYTES));
         bytes.extend(self.share.iter());
         for part in parts {
@@ -246,6 +259,7 @@ impl ShareContent {
             let length = u32::from_be_bytes(rest.take()?);
             rest.slice(usize::try_from(length).ok()?).map(<[u8]>::to_vec)
         };
+
         let floor = part()?;
         let list = String::from_utf8(part()?).ok()?;
         let settings = String::from_utf8(part()?).ok()?;
@@ -253,7 +267,8 @@ impl ShareContent {
     }
 }
 
-/// A door for tests/fuzz: what the seal hides. What is accepted is written as the same.
+/// The entry point through which tests/fuzz reaches the decrypted content. Any accepted input must
+/// encode to the same bytes.
 #[cfg(fuzzing)]
 #[allow(clippy::unwrap_used)]
 pub fn fuzz_share_content(bytes: &[u8]) {
@@ -286,7 +301,7 @@ mod tests {
         }
     }
 
-    fn resummed(mut file: Vec<u8>) -> Vec<u8> {
+    fn with_new_checksum(mut file: Vec<u8>) -> Vec<u8> {
         file.truncate(file.len() - SUM_BYTES);
         let sum = Sha256::digest(&file);
         file.extend_from_slice(&sum);
@@ -294,58 +309,63 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_as_the_same() {
+    fn share_file_round_trips() {
         let file = seal_share(&head(), &content(), PASSPHRASE).unwrap();
         assert_eq!(read_head(&file).unwrap(), head());
         assert!(
             !file.windows(32).any(|window| window == [9; 32]),
             "the share stands there in clear"
         );
+
         let (opened, found) = open_share(&file, PASSPHRASE).unwrap();
         assert_eq!(opened, head());
         let ShareContent { share, floor, list, settings } = found;
         let expected = content();
         assert_eq!((share, floor), (expected.share, expected.floor));
         assert_eq!((list, settings), (expected.list, expected.settings));
+
         let again = seal_share(&head(), &content(), PASSPHRASE).unwrap();
         assert_ne!(file, again, "salt and nonce are drawn anew");
     }
 
     #[test]
-    fn a_file_that_was_sealed_with_the_mark_of_its_passphrase_file_opens_without() {
+    fn share_file_sealed_with_a_bom_in_the_passphrase_opens_without_it() {
         let file = seal_share(&head(), &content(), &format!("\u{feff}{PASSPHRASE}")).unwrap();
         assert_eq!(open_share(&file, PASSPHRASE).unwrap().0, head());
     }
 
     #[test]
-    fn tells_a_wrong_passphrase_from_a_damaged_file_and_from_another_kind_of_file() {
+    fn share_file_errors_distinguish_passphrase_damage_and_format() {
         let file = seal_share(&head(), &content(), PASSPHRASE).unwrap();
         let refused = open_share(&file, "correct house").err();
         assert!(matches!(refused, Some(ShareFileError::Passphrase)), "{refused:?}");
+
         for at in [20, 60, file.len() - 40, file.len() - 1] {
             let mut damaged = file.clone();
             damaged[at] ^= 1;
             let refused = open_share(&damaged, PASSPHRASE).err();
             assert!(matches!(refused, Some(ShareFileError::Damaged)), "byte {at}: {refused:?}");
         }
+
         for length in [17, 40, 120, file.len() - 1] {
             let refused = read_head(&file[..length]).err();
             assert!(matches!(refused, Some(ShareFileError::Damaged)), "{length}: {refused:?}");
         }
-        assert!(matches!(read_head(b"{}"), Err(ShareFileError::NotOne)));
+
+        assert!(matches!(read_head(b"{}"), Err(ShareFileError::NotAShareFile)));
         let mut later = file;
         later[15] = b'2';
         assert!(matches!(read_head(&later), Err(ShareFileError::Version)));
     }
 
-    /// Whoever changes it can make the sum fit, but not the seal.
+    /// An attacker can fix the checksum, but not the authentication tag.
     #[test]
-    fn whom_it_is_for_cannot_be_changed() {
+    fn share_file_header_is_authenticated() {
         let file = seal_share(&head(), &content(), PASSPHRASE).unwrap();
         for at in [18, 30, 58, 62] {
             let mut changed = file.clone();
             changed[at] ^= 1;
-            let changed = resummed(changed);
+            let changed = with_new_checksum(changed);
             assert_ne!(read_head(&changed).unwrap(), head(), "byte {at}");
             let refused = open_share(&changed, PASSPHRASE).err();
             assert!(matches!(refused, Some(ShareFileError::Passphrase)), "byte {at}: {refused:?}");
@@ -353,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_passphrase_that_is_soon_found_is_refused() {
+    fn share_file_refuses_a_short_passphrase() {
         let refused = seal_share(&head(), &content(), "seven77").err();
         assert!(matches!(refused, Some(ShareFileError::Short(7))), "{refused:?}");
     }

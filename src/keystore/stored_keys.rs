@@ -1,4 +1,4 @@
-//! `keys/` on the disk, which may be encrypted.
+//! Opens, backs up and restores `keys/` in its stored form, which may be encrypted.
 
 use std::path::{Path, PathBuf};
 
@@ -12,16 +12,16 @@ use super::{Keystore, KeystoreError};
 use crate::store::{Batch, Entry, Store};
 use crate::types::ChainId;
 
-/// Opens `keys/` again in the process that has read it, without its secret.
+/// Lets a process that has already read `keys/` open it again without the secret.
 #[derive(Clone, Debug, Default)]
 pub struct KeysCipher(Option<RecordCipher>);
 
-/// `keys/`, open, but not read yet.
+/// `keys/`, opened but not yet decrypted or read.
 #[derive(Debug)]
 pub struct StoredKeys {
     path: PathBuf,
     store: Store,
-    /// If it is encrypted, what it says about its key.
+    /// The head that says how the key is derived, if the database is encrypted.
     head: Option<Vec<u8>>,
 }
 
@@ -37,14 +37,14 @@ impl StoredKeys {
         self.head.is_some()
     }
 
-    /// All records as they are stored. Encrypted ones stay so, and no secret is needed.
+    /// All records as stored. Encrypted records stay encrypted, so no secret is needed.
     pub fn backup_entries(&self) -> Result<Vec<BackupEntry>, KeystoreError> {
         let entry = |(namespace, (key, value)): (String, Entry)| BackupEntry {
             kind: EntryKind::KeyRecord,
             name: [namespace.as_bytes(), &[0], &key].concat(),
             value: Zeroizing::new(value),
         };
-        Ok(self.store.everything()?.into_iter().map(entry).collect())
+        Ok(self.store.all_entries()?.into_iter().map(entry).collect())
     }
 
     /// Creates `keys/` from the records among these entries.
@@ -54,27 +54,31 @@ impl StoredKeys {
             let mut parts = entry.name.splitn(2, |byte| *byte == 0);
             let namespace = parts.next().and_then(|namespace| str::from_utf8(namespace).ok());
             let (namespace, key) = namespace.zip(parts.next()).ok_or_else(|| {
-                KeystoreError::Unfit("the backup has a malformed record of keys/".to_owned())
+                KeystoreError::Invalid("the backup has a malformed record of keys/".to_owned())
             })?;
             batch = batch.put(namespace, key, &entry.value);
         }
+
         Ok(Store::create(path)?.commit_blocking(batch)?)
     }
 
-    /// Whether this member does not know yet all that was signed before the holders of a key changed. Needs no secret.
+    /// Whether this cosigner does not yet know everything that was signed before the key's holders
+    /// changed. This needs no secret.
     pub fn is_unsettled(&self, chain: &ChainId) -> Result<bool, KeystoreError> {
         Ok(self.store.get(UNSETTLED, chain.as_str().as_bytes())?.is_some())
     }
 
-    /// Reads it once more.
-    /// Fails with [`KeystoreError::Unfit`] if it is not encrypted as it was, or something is damaged.
+    /// Reads the keystore with the cipher from an earlier read.
+    ///
+    /// Fails with [`KeystoreError::Invalid`] if the encryption has changed or a record is damaged.
     pub fn read_again(&self, cipher: &KeysCipher) -> Result<Keystore, KeystoreError> {
         Keystore::read(&self.path, Records::new(self.store.clone(), cipher.0.clone()))
     }
 
-    /// Reads it, with its secret if it is encrypted.
-    /// Fails with [`KeystoreError::WrongSecret`], or [`KeystoreError::Unfit`] if a secret is missing or not needed, or
-    /// something is damaged.
+    /// Reads the keystore, with its secret if it is encrypted.
+    ///
+    /// Fails with [`KeystoreError::WrongSecret`], or with [`KeystoreError::Invalid`] if the secret
+    /// is missing or unnecessary, or a record is damaged.
     pub fn read(&self, secret: Option<&[u8]>) -> Result<Keystore, KeystoreError> {
         let cipher = match (&self.head, secret) {
             (None, None) => None,
@@ -83,11 +87,12 @@ impl StoredKeys {
                 Some(cipher.ok_or_else(|| KeystoreError::WrongSecret(self.path.clone()))?)
             }
             (Some(_), None) | (None, Some(_)) => {
-                let how = if self.is_encrypted() { "" } else { "not " };
+                let negation = if self.is_encrypted() { "" } else { "not " };
                 let path = self.path.display();
-                return Err(KeystoreError::Unfit(format!("{path} is {how}encrypted")));
+                return Err(KeystoreError::Invalid(format!("{path} is {negation}encrypted")));
             }
         };
+
         Keystore::read(&self.path, Records::new(self.store.clone(), cipher))
     }
 }

@@ -1,3 +1,5 @@
+//! Tests of storing shares and of comparing the member list with the seal.
+
 use std::collections::BTreeSet;
 
 use super::*;
@@ -40,30 +42,31 @@ pub(super) fn cluster() -> Cluster {
     Cluster::new(1, members(), vec![key()]).unwrap()
 }
 
-struct Kept {
+struct KeystoreFixture {
     _directory: tempfile::TempDir,
     store: Keystore,
 }
 
-fn keystore() -> Kept {
+fn keystore() -> KeystoreFixture {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("keys");
     Keystore::create(&path, id(2), b"secret", &cluster(), &[(&chain(), &share(2))]).unwrap();
-    Kept { store: Keystore::open(&path).unwrap(), _directory: directory }
+    KeystoreFixture { store: Keystore::open(&path).unwrap(), _directory: directory }
 }
 
 #[track_caller]
-fn assert_names(kept: &Kept, cluster: &Cluster, difference: &str) {
-    let said = kept.store.keys(cluster, [&chain()]).unwrap_err().to_string();
-    assert!(said.contains(&format!("keys: {difference}. Compare ")), "{said}");
+fn assert_names(fixture: &KeystoreFixture, cluster: &Cluster, difference: &str) {
+    let message = fixture.store.keys(cluster, [&chain()]).unwrap_err().to_string();
+    assert!(message.contains(&format!("keys: {difference}. Compare ")), "{message}");
 }
 
 #[test]
-fn gives_back_what_was_kept() {
-    let kept = keystore();
-    assert_eq!(kept.store.me(), id(2));
-    assert_eq!(kept.store.identity().unwrap().as_slice(), b"secret");
-    let keys = kept.store.keys(&cluster(), [&chain()]).unwrap();
+fn keystore_returns_the_stored_identity_and_share() {
+    let fixture = keystore();
+    assert_eq!(fixture.store.me(), id(2));
+    assert_eq!(fixture.store.identity().unwrap().as_slice(), b"secret");
+
+    let keys = fixture.store.keys(&cluster(), [&chain()]).unwrap();
     let held = &keys[&chain()];
     assert_eq!(held.share.to_bytes(), share(2).to_bytes());
     assert_eq!(Some(held.threshold), key().threshold);
@@ -73,36 +76,40 @@ fn gives_back_what_was_kept() {
 }
 
 #[test]
-fn a_member_may_move_and_another_chain_may_join() {
+fn shares_stay_valid_after_an_address_change_or_a_new_chain() {
     let mut moved = members();
     moved[0].address = "10.9.9.9:1".into();
     let mut other = key();
     other.chain = ChainId::new("osmosis-1").unwrap();
     let cluster = Cluster::new(2, moved, vec![key(), other.clone()]).unwrap();
-    let kept = keystore();
-    kept.store.keys(&cluster, [&chain()]).unwrap();
-    let refused = kept.store.keys(&cluster, [&chain(), &other.chain]).unwrap_err().to_string();
+
+    let fixture = keystore();
+    fixture.store.keys(&cluster, [&chain()]).unwrap();
+    let refused = fixture.store.keys(&cluster, [&chain(), &other.chain]).unwrap_err().to_string();
     assert!(refused.contains("no share of the key of chain osmosis-1"), "{refused}");
 }
 
 #[test]
-fn while_the_list_is_replaced_the_shares_fit_both_and_then_only_the_new_one() {
-    let kept = keystore();
-    let path = kept.store.path.clone();
+fn shares_match_both_member_lists_until_the_new_one_is_sealed() {
+    let fixture = keystore();
+    let path = fixture.store.path.clone();
     let new =
         Member { id: id(5), address: "10.0.0.5:2222".into(), certificate: CertificatePin([5; 32]) };
     let grown = cluster().with_members(members().into_iter().chain([new]).collect()).unwrap();
-    kept.store.accept_next(&cluster(), &grown).unwrap();
-    let Kept { store, _directory } = kept;
+    fixture.store.accept_next(&cluster(), &grown).unwrap();
+
+    let KeystoreFixture { store, _directory } = fixture;
     drop(store);
     let store = Keystore::open(&path).unwrap();
     store.keys(&cluster(), [&chain()]).unwrap();
     store.keys(&grown, [&chain()]).unwrap();
-    // The process has died with the new list in its place, and the list changes once more.
+
+    // The process crashed with the new list in place, and the list changes again.
     store.accept_next(&grown, &cluster()).unwrap();
     drop(store);
     let store = Keystore::open(&path).unwrap();
     store.keys(&grown, [&chain()]).unwrap();
+
     store.seal_to(&grown).unwrap();
     drop(store);
     let store = Keystore::open(&path).unwrap();
@@ -111,42 +118,45 @@ fn while_the_list_is_replaced_the_shares_fit_both_and_then_only_the_new_one() {
 }
 
 #[test]
-fn the_share_of_a_key_that_was_replaced_serves_again_with_the_list_that_names_it() {
-    let kept = keystore();
+fn share_of_a_replaced_key_still_loads_with_its_member_list() {
+    let fixture = keystore();
     let rotated = ClusterKey { public_key: PublicKey::ed25519([8; 32]), ..key() };
     let next = Cluster::new(2, members(), vec![rotated.clone()]).unwrap();
-    assert!(!kept.store.knows(&chain(), &rotated.public_key).unwrap());
-    kept.store.add(&next, &chain(), &share(2)).unwrap();
+    assert!(!fixture.store.knows(&chain(), &rotated.public_key).unwrap());
+    fixture.store.add(&next, &chain(), &share(2)).unwrap();
+
     for (list, key) in [(&next, &rotated), (&cluster(), &key())] {
-        let held = kept.store.keys(list, [&chain()]).unwrap();
+        let held = fixture.store.keys(list, [&chain()]).unwrap();
         assert_eq!(held[&chain()].public_key, key.public_key);
-        assert!(kept.store.knows(&chain(), &key.public_key).unwrap());
+        assert!(fixture.store.knows(&chain(), &key.public_key).unwrap());
     }
-    // Shares of the same key take each other's place.
-    let renewed = ClusterKey { generation: 2, ..rotated };
-    let renewed = Cluster::new(3, members(), vec![renewed]).unwrap();
-    kept.store.add(&renewed, &chain(), &share(2)).unwrap();
-    assert_eq!(kept.store.keys(&renewed, [&chain()]).unwrap()[&chain()].generation, 2);
+
+    // A share replaces an earlier share of the same key.
+    let reshared = ClusterKey { generation: 2, ..rotated };
+    let reshared = Cluster::new(3, members(), vec![reshared]).unwrap();
+    fixture.store.add(&reshared, &chain(), &share(2)).unwrap();
+    assert_eq!(fixture.store.keys(&reshared, [&chain()]).unwrap()[&chain()].generation, 2);
     let difference = "chain cosmoshub-4: the share generation is 1, expected 2";
-    assert_names(&kept, &next, difference);
-    kept.store.keys(&cluster(), [&chain()]).unwrap();
+    assert_names(&fixture, &next, difference);
+    fixture.store.keys(&cluster(), [&chain()]).unwrap();
 }
 
 #[test]
-fn a_key_that_enters_while_the_node_runs_keeps_the_share_of_the_one_before() {
-    let kept = keystore();
+fn adding_a_key_at_runtime_keeps_the_previous_keys_share() {
+    let fixture = keystore();
     let rotated = ClusterKey { public_key: PublicKey::ed25519([8; 32]), ..key() };
-    let (without, next) =
-        (cluster().without_key(&chain()), Cluster::new(2, members(), vec![rotated]).unwrap());
-    kept.store.hold(&without, &next, &chain(), &share(2)).unwrap();
-    kept.store.forget_earlier(&next, &chain()).unwrap();
-    kept.store.keys(&next, [&chain()]).unwrap();
-    assert_eq!(kept.store.last_in_force(&chain(), &key().public_key).unwrap(), Some(1));
+    let without = cluster().without_key(&chain());
+    let next = Cluster::new(2, members(), vec![rotated]).unwrap();
+
+    fixture.store.hold(&without, &next, &chain(), &share(2)).unwrap();
+    fixture.store.forget_earlier(&next, &chain()).unwrap();
+    fixture.store.keys(&next, [&chain()]).unwrap();
+    assert_eq!(fixture.store.last_active_generation(&chain(), &key().public_key).unwrap(), Some(1));
 }
 
 #[test]
-fn shares_of_another_key_are_never_held() {
-    let kept = keystore();
+fn keystore_refuses_a_reshare_that_changes_the_key() {
+    let fixture = keystore();
     let other = |chain: ChainId| ClusterKey {
         chain,
         public_key: PublicKey::ed25519([8; 32]),
@@ -154,49 +164,55 @@ fn shares_of_another_key_are_never_held() {
         ..key()
     };
     let next = Cluster::new(2, members(), vec![other(chain())]).unwrap();
-    let refused = kept.store.hold(&cluster(), &next, &chain(), &share(2)).unwrap_err().to_string();
+
+    let refused =
+        fixture.store.hold(&cluster(), &next, &chain(), &share(2)).unwrap_err().to_string();
     assert!(refused.contains("a reshare cannot change the key"), "{refused}");
-    assert!(kept.store.generations(&cluster(), &chain()).unwrap().is_empty());
-    // A chain without a key takes any.
+    assert!(fixture.store.generations(&cluster(), &chain()).unwrap().is_empty());
+
+    // A chain without a key accepts any key.
     let osmosis = ChainId::new("osmosis-1").unwrap();
     let next = cluster().with_key(other(osmosis.clone())).unwrap();
-    kept.store.hold(&cluster(), &next, &osmosis, &share(2)).unwrap();
-    assert_eq!(kept.store.generations(&cluster(), &osmosis).unwrap().len(), 1);
+    fixture.store.hold(&cluster(), &next, &osmosis, &share(2)).unwrap();
+    assert_eq!(fixture.store.generations(&cluster(), &osmosis).unwrap().len(), 1);
 }
 
 #[test]
-fn says_where_new_shares_are_not_finished() {
-    let kept = keystore();
+fn keystore_reports_an_unfinished_reshare() {
+    let fixture = keystore();
     let list = cluster();
-    kept.store.check_finished(&list).unwrap();
-    let refused = |kept: &Kept| {
-        let why = kept.store.check_finished(&cluster()).unwrap_err().to_string();
-        assert!(why.contains("chain cosmoshub-4 has not finished"), "{why}");
+    fixture.store.check_finished(&list).unwrap();
+    let refused = |fixture: &KeystoreFixture| {
+        let message = fixture.store.check_finished(&cluster()).unwrap_err().to_string();
+        assert!(message.contains("chain cosmoshub-4 has not finished"), "{message}");
     };
+
     let next = list.with_key(ClusterKey { generation: 2, ..key() }).unwrap();
-    kept.store.hold(&list, &next, &chain(), &share(2)).unwrap();
-    refused(&kept);
-    kept.store.forget_earlier(&next, &chain()).unwrap();
-    kept.store.check_finished(&next).unwrap();
-    // Nor where this member has still to learn what others signed.
-    for former in [BTreeSet::new(), [1, 3].map(id).into()] {
-        kept.store.set_unsettled(&chain(), Some(&former)).unwrap();
-        assert_eq!(kept.store.unsettled(&chain()).unwrap(), Some(former));
-        refused(&kept);
+    fixture.store.hold(&list, &next, &chain(), &share(2)).unwrap();
+    refused(&fixture);
+    fixture.store.forget_earlier(&next, &chain()).unwrap();
+    fixture.store.check_finished(&next).unwrap();
+
+    // The check also fails while this cosigner has yet to learn what its peers signed.
+    for previous in [BTreeSet::new(), [1, 3].map(id).into()] {
+        fixture.store.set_unsettled(&chain(), Some(&previous)).unwrap();
+        assert_eq!(fixture.store.unsettled(&chain()).unwrap(), Some(previous));
+        refused(&fixture);
     }
-    kept.store.forget_all(&chain()).unwrap();
-    kept.store.check_finished(&next).unwrap();
+
+    fixture.store.forget_all(&chain()).unwrap();
+    fixture.store.check_finished(&next).unwrap();
 }
 
 #[test]
-fn names_what_was_edited_in_the_member_list() {
-    let kept = keystore();
+fn keystore_names_the_edited_field_of_the_member_list() {
+    let fixture = keystore();
     let mut pinned = members();
     pinned[2].certificate = CertificatePin([7; 32]);
     let list = Cluster::new(1, pinned, vec![key()]).unwrap();
     let [found, sealed] = [7, 3].map(|byte| CertificatePin([byte; 32]));
     let difference = format!("the certificate of cosigner 3 is {found}, expected {sealed}");
-    assert_names(&kept, &list, &difference);
+    assert_names(&fixture, &list, &difference);
 
     let with = |edit: fn(&mut ClusterKey)| {
         let mut key = key();
@@ -205,28 +221,32 @@ fn names_what_was_edited_in_the_member_list() {
     };
     let lower = with(|key| key.threshold = Some(Threshold::new(3, 4).unwrap()));
     let of_key = |list: &Cluster, difference: &str| {
-        assert_names(&kept, list, &format!("chain cosmoshub-4: the {difference}"));
+        assert_names(&fixture, list, &format!("chain cosmoshub-4: the {difference}"));
     };
     of_key(&lower, "threshold is 3-of-4, expected 4-of-4");
+
     let other = with(|key| key.public_key = PublicKey::ed25519([8; 32]));
     let [found, sealed] = [8, 9].map(|byte| PublicKey::ed25519([byte; 32]).base64());
     of_key(&other, &format!("public key is {found}, expected {sealed}"));
+
     let later = with(|key| key.generation = 2);
-    let refused = kept.store.keys(&later, [&chain()]).unwrap_err().to_string();
+    let refused = fixture.store.keys(&later, [&chain()]).unwrap_err().to_string();
     assert!(refused.contains("(share generation 1, but cluster.toml has 2)"), "{refused}");
+
     let shares = with(|key| {
         key.verifying_shares.insert(id(1), vec![1; 32]);
     });
     of_key(&shares, "verifying shares differ");
+
     let mut fewer = key();
     fewer.verifying_shares.remove(&id(4));
     fewer.threshold = Some(Threshold::new(3, 3).unwrap());
     let list = Cluster::new(1, members().into_iter().take(3).collect(), vec![fewer]).unwrap();
-    assert_names(&kept, &list, "it lists 3 cosigners, expected 4");
+    assert_names(&fixture, &list, "it lists 3 cosigners, expected 4");
 }
 
 #[test]
-fn refuses_to_keep_the_share_of_another_member() {
+fn keystore_refuses_the_share_of_another_cosigner() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("keys");
     let refused = Keystore::create(&path, id(2), b"x", &cluster(), &[(&chain(), &share(3))]);
@@ -236,17 +256,20 @@ fn refuses_to_keep_the_share_of_another_member() {
 }
 
 #[test]
-fn refuses_records_that_are_cut_or_of_a_later_format() {
+fn truncated_newer_or_unsafe_share_records_are_refused() {
     let sealed = record::seal(&cluster(), &key(), &share(1)).unwrap();
     assert!(HeldShare::decode(&sealed).is_some());
     assert!(HeldShare::decode(&sealed[..sealed.len() - 1]).is_none());
+
     let mut later = sealed.to_vec();
     later[0] = 2;
     assert!(HeldShare::decode(&later).is_none());
-    // I6: 2 of 4 cannot even be read.
+
+    // I6: a 2-of-4 record cannot even be decoded.
     let mut unsafe_threshold = sealed.to_vec();
     unsafe_threshold[2] = 2;
     assert!(HeldShare::decode(&unsafe_threshold).is_none());
-    let members = SealedMembers::of(id(1), &cluster());
+
+    let members = SealedMembers::new(id(1), &cluster());
     assert_eq!(SealedMembers::decode(&members.encode()), Some(members));
 }

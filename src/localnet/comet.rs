@@ -10,15 +10,17 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::process::{complete, ended, failed, last_lines, start, temporary, wait_for};
+use super::process::{
+    describe_exit, last_lines, run_to_completion, spawn_logged, temp_dir_in, wait_for, with_context,
+};
 use super::throwaway::free_address;
-use super::{CHAIN, PATIENCE, Row};
+use super::{BLOCK_TIMEOUT, CHAIN, Row};
 use crate::rpc::get_local;
 
 /// `BlockIDFlag` of a validator that signed the block.
 const COMMITTED: i64 = 2;
 
-/// Ends with its files when it is dropped.
+/// A CometBFT process. Dropping this kills it and removes its files.
 pub(super) struct Comet {
     program: PathBuf,
     home: TempDir,
@@ -28,17 +30,23 @@ pub(super) struct Comet {
 }
 
 impl Comet {
-    /// `cometbft init`, with the chain id, addresses and pace of a localnet.
+    /// Runs `cometbft init`, and sets the demo's chain ID, addresses and block interval.
     pub(super) fn init(program: PathBuf, interval: Duration) -> io::Result<Self> {
-        let home = temporary(&std::env::temp_dir())?;
+        let home = temp_dir_in(&std::env::temp_dir())?;
         let mut init = Command::new(&program);
-        let what = format!("{} init", program.display());
-        complete(init.arg("init").arg("--home").arg(home.path()), &what)?;
-        let (rpc, p2p, signer) = (free_address()?, free_address()?, free_address()?);
+        let name = format!("{} init", program.display());
+        run_to_completion(init.arg("init").arg("--home").arg(home.path()), &name)?;
+
+        let rpc = free_address()?;
+        let p2p = free_address()?;
+        let signer = free_address()?;
+
         let config = home.path().join("config");
-        let set = edit_genesis(&config.join("genesis.json"));
-        let set = set.and_then(|()| edit_config(&config.join("config.toml"), rpc, p2p, interval));
-        set.map_err(failed("cannot edit the node's configuration"))?;
+        let edited = edit_genesis(&config.join("genesis.json"));
+        let edited =
+            edited.and_then(|()| edit_config(&config.join("config.toml"), rpc, p2p, interval));
+        edited.map_err(with_context("cannot edit the node's configuration"))?;
+
         Ok(Self { program, home, rpc, signer_address: format!("tcp://{signer}"), process: None })
     }
 
@@ -55,33 +63,36 @@ impl Comet {
         self.home.path().join("node.log")
     }
 
-    /// The cosigners must be dialling already: a node waits 3 s for its signer.
+    /// Starts the node. The cosigners must already be dialling, because a node waits only 3 s for
+    /// its signer.
     pub(super) fn start(&mut self) -> io::Result<()> {
         let mut command = Command::new(&self.program);
         command.arg("start").arg("--home").arg(self.home.path()).args(["--proxy_app", "kvstore"]);
         command.args(["--priv_validator_laddr", &self.signer_address]);
-        let started = start(&mut command, &self.log());
-        self.process = Some(started.map_err(failed("cannot start the node"))?);
+        let started = spawn_logged(&mut command, &self.log());
+        self.process = Some(started.map_err(with_context("cannot start the node"))?);
         Ok(())
     }
 
-    pub(super) async fn committed(&mut self, height: i64) -> io::Result<Row> {
-        let late = format!("no block at height {height}");
-        let look = || self.commit(height).map(Ok).or_else(|| self.trouble().map(Err));
-        wait_for(PATIENCE, &late, look).await.map_err(|what| {
-            let said = last_lines(&self.log(), 15).join("\n");
-            io::Error::other(format!("{what}\n{said}"))
+    /// Waits until the block at `height` is committed.
+    pub(super) async fn wait_for_commit(&mut self, height: i64) -> io::Result<Row> {
+        let timeout_message = format!("no block at height {height}");
+        let poll = || self.fetch_commit(height).map(Ok).or_else(|| self.failure().map(Err));
+        wait_for(BLOCK_TIMEOUT, &timeout_message, poll).await.map_err(|reason| {
+            let log_tail = last_lines(&self.log(), 15).join("\n");
+            io::Error::other(format!("{reason}\n{log_tail}"))
         })
     }
 
-    fn trouble(&mut self) -> Option<String> {
+    /// Describes why the node has stopped, if it has.
+    fn failure(&mut self) -> Option<String> {
         let log = fs::read(self.log()).unwrap_or_default();
         let stopped = String::from_utf8_lossy(&log).contains("CONSENSUS FAILURE");
         let stopped = || stopped.then(|| "the node reported a consensus failure".to_owned());
-        ended(self.process.as_mut(), "the node").or_else(stopped)
+        describe_exit(self.process.as_mut(), "the node").or_else(stopped)
     }
 
-    fn commit(&self, height: i64) -> Option<Row> {
+    fn fetch_commit(&self, height: i64) -> Option<Row> {
         let answer = get_local(self.rpc, &format!("/commit?height={height}")).ok()?;
         let answer: Value = serde_json::from_str(&answer).ok()?;
         let commit = answer.pointer("/result/signed_header/commit")?;
@@ -95,7 +106,8 @@ impl Comet {
 impl Drop for Comet {
     fn drop(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // Both fail only if it has ended already. A node that misses its signer takes minutes to end by itself.
+            // Both calls fail only if the process has already exited. Kill it, because a node that
+            // has lost its signer takes minutes to exit by itself.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -117,16 +129,18 @@ fn edit_config(
     interval: Duration,
 ) -> io::Result<()> {
     let mut config: toml::Table = fs::read_to_string(path)?.parse().map_err(io::Error::other)?;
-    let pace = format!("{}ms", interval.as_millis());
+    let timeout_commit = format!("{}ms", interval.as_millis());
+
     for (section, name, value) in [
         ("rpc", "laddr", format!("tcp://{rpc}")),
         ("p2p", "laddr", format!("tcp://{p2p}")),
-        ("consensus", "timeout_commit", pace),
+        ("consensus", "timeout_commit", timeout_commit),
     ] {
         let section = config.get_mut(section).and_then(toml::Value::as_table_mut);
         if let Some(section) = section {
             section.insert(name.to_owned(), value.into());
         }
     }
+
     fs::write(path, config.to_string())
 }

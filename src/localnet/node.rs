@@ -1,8 +1,8 @@
-//! The CometBFT node's side of privval: it listens, serves one signer at a time, and asks.
+//! A simulated CometBFT node: it listens for signers, and sends privval requests to one at a time.
 //!
-//! Behaves as `privval/signer_listener_endpoint.go` and `retry_signer_client.go` do: further signers
-//! wait in the kernel's backlog, a handshake is part of accepting, an end of stream alone does not
-//! drop a connection, and everything but an error reply is tried again after 100 ms.
+//! It behaves like `privval/signer_listener_endpoint.go` and `retry_signer_client.go`. Further
+//! signers wait in the kernel's backlog, and the handshake is part of accepting. An end of stream
+//! alone does not drop a connection. Every failure except an error reply is retried after 100 ms.
 
 pub mod content;
 pub mod drive;
@@ -16,46 +16,46 @@ use crate::privval::proto::message::Sum;
 use crate::privval::{Fields, FramingError, proto};
 use crate::types::PublicKey;
 
-use wire::Bound;
+use wire::Listener;
 pub use wire::Wire;
 
 /// How long a request waits for a signer to connect.
-pub const ACCEPT: Duration = Duration::from_secs(3);
-/// For each read, each write, and the handshake.
-pub const READ_WRITE: Duration = Duration::from_secs(5);
-/// Silence after which the node pings.
-pub const PING: Duration = Duration::from_millis(3333);
-/// Between two tries of one request.
-pub const RETRY: Duration = Duration::from_millis(100);
-pub const TRIES: u32 = 50;
+pub const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The limit for each read, each write and the handshake.
+pub const READ_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection may be idle before the node sends a ping.
+pub const PING_INTERVAL: Duration = Duration::from_millis(3333);
+/// The delay between two attempts at one request.
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub const MAX_ATTEMPTS: u32 = 50;
 
-/// A node that has, or will have, one signer.
+/// A simulated node with at most one connected signer.
 #[derive(Debug)]
 pub struct Node {
     chain: String,
-    bound: Bound,
+    listener: Listener,
     wire: Option<Wire>,
     accepted: u32,
     last_exchange: Instant,
 }
 
-/// Why a single exchange brought no message.
+/// Why an exchange produced no usable reply.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    /// Nobody waits in the backlog.
-    #[error("no signer has connected within {} s", ACCEPT.as_secs())]
+    /// No connection is waiting in the backlog.
+    #[error("no signer has connected within {} s", ACCEPT_TIMEOUT.as_secs())]
     NoSigner,
-    /// The first in the backlog is no signer, or is dead.
+    /// The first connection in the backlog is dead or does not come from a signer.
     #[error("handshake failed: {0}")]
     Handshake(String),
-    #[error("no reply within {} s", READ_WRITE.as_secs())]
+    #[error("no reply within {} s", READ_WRITE_TIMEOUT.as_secs())]
     Timeout,
-    /// The signer closed the connection; a node notices at its next write.
+    /// The signer closed the connection. A node notices that at its next write.
     #[error("the signer closed the connection")]
     EndOfStream,
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// The stream is out of step.
+    /// The stream has lost its message framing.
     #[error(transparent)]
     Framing(#[from] FramingError),
     #[error("cannot decode the reply: {0}")]
@@ -64,49 +64,56 @@ pub enum Fault {
     Unexpected(String),
 }
 
-/// What came back for a request to sign.
+/// The outcome of a signing request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Signatures, not yet verified.
     Signed(content::Signed),
-    /// A RemoteSignerError: the vote is lost.
+    /// A `RemoteSignerError`. The vote is lost.
     Refused {
-        /// CometBFT does not look at it.
+        /// CometBFT ignores the code.
         code: i32,
-        /// Goes to the node's log.
+        /// CometBFT logs the description.
         description: String,
     },
-    /// All tries failed.
+    /// All attempts failed.
     Unanswered(String),
 }
 
+/// The outcome of a signing request, with its retry count and duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct RequestResult {
     pub outcome: Outcome,
-    /// Tries after the first.
+    /// The number of attempts after the first.
     pub retries: u32,
-    /// From the first try to the end.
+    /// The time that all attempts took together.
     pub took: Duration,
 }
 
 impl Node {
-    /// Listens on `tcp://host:port` (port 0: any), `unix://path` (a stale socket file is removed) or
-    /// `noise://signer@ip:port`.
+    /// Listens on `tcp://host:port`, `unix://path` or `noise://signer@ip:port`. Port 0 picks a free
+    /// port. A stale socket file is removed.
     pub async fn listen(address: &str, chain: &str) -> std::io::Result<Self> {
-        let bound = Bound::bind(address).await?;
+        let bound = Listener::bind(address).await?;
         let last_exchange = Instant::now();
-        Ok(Self { chain: chain.to_owned(), bound, wire: None, accepted: 0, last_exchange })
+        Ok(Self {
+            chain: chain.to_owned(),
+            listener: bound,
+            wire: None,
+            accepted: 0,
+            last_exchange,
+        })
     }
 
     pub fn address(&self) -> String {
-        self.bound.address()
+        self.listener.address()
     }
 
     pub fn chain(&self) -> &str {
         &self.chain
     }
 
-    /// Signers accepted so far.
+    /// The number of connections accepted so far.
     pub const fn accepted(&self) -> u32 {
         self.accepted
     }
@@ -115,34 +122,36 @@ impl Node {
         self.wire.as_mut()
     }
 
-    /// Closes the present connection; the next request accepts another signer.
+    /// Closes the current connection. The next request accepts another signer.
     pub fn hang_up(&mut self) {
         self.wire = None;
     }
 
-    /// Takes the first signer of the backlog, if there is no connection.
+    /// Returns the current connection, or accepts the first signer in the backlog.
     pub async fn accept(&mut self) -> Result<&mut Wire, Fault> {
         let wire = match self.wire.take() {
             Some(wire) => wire,
             None => {
-                let accepted = timeout(ACCEPT, self.bound.accept()).await;
+                let accepted = timeout(ACCEPT_TIMEOUT, self.listener.accept()).await;
                 let socket = accepted.map_err(|_| Fault::NoSigner)??;
-                let handshake = timeout(READ_WRITE, self.bound.handshake(socket)).await;
+                let handshake = timeout(READ_WRITE_TIMEOUT, self.listener.handshake(socket)).await;
                 self.last_exchange = Instant::now();
                 let wire = handshake.map_err(|_| Fault::Handshake("timed out".to_owned()))??;
                 self.accepted += 1;
                 wire
             }
         };
+
         Ok(self.wire.insert(wire))
     }
 
-    /// The same, and the connection is the caller's.
+    /// Like `accept`, but hands the connection over to the caller.
     pub async fn take_signer(&mut self) -> Result<Wire, Fault> {
         self.accept().await?;
         self.wire.take().ok_or(Fault::NoSigner)
     }
 
+    /// Sends one request without retries. A timeout or I/O error closes the connection.
     pub async fn exchange(&mut self, request: Sum) -> Result<Option<Sum>, Fault> {
         let wire = self.accept().await?;
         let reply = wire.exchange(request).await;
@@ -151,13 +160,14 @@ impl Node {
             Err(Fault::Timeout | Fault::Io(_) | Fault::Framing(FramingError::Io(_))) => {
                 self.hang_up();
             }
-            // As in Go, where io.EOF is no net.Error.
+            // Keep the connection, as CometBFT does: Go's `io.EOF` is not a `net.Error`.
             Err(_) => {}
         }
+
         reply
     }
 
-    /// The signer's key, once; both forms of the reply have to agree.
+    /// Requests the signer's public key, without retries. Both key formats in the reply must match.
     pub async fn public_key(&mut self) -> Result<PublicKey, Fault> {
         let request = proto::PubKeyRequest { chain_id: self.chain.clone() };
         content::public_key(self.exchange(Sum::PubKeyRequest(request)).await?)
@@ -170,42 +180,49 @@ impl Node {
         }
     }
 
-    /// Asks for a signature, with all the tries of a node. `extension`: `None` asks to skip it, as v1
-    /// and v2 do where extensions are off; `Some`, perhaps empty, as every v0.38 to v0.40 does.
-    pub async fn ask(&mut self, fields: &Fields, extension: Option<&[u8]>) -> Asked {
+    /// Requests a signature, and retries as a node does.
+    ///
+    /// An `extension` of `None` asks the signer to skip the vote extension, as v1 and v2 do when
+    /// extensions are off. v0.38 to v0.40 always send `Some`, which may be empty.
+    pub async fn ask(&mut self, fields: &Fields, extension: Option<&[u8]>) -> RequestResult {
         self.ask_for(content::request(&self.chain, fields, extension)).await
     }
 
-    /// The same for any request to sign.
-    pub async fn ask_for(&mut self, request: Sum) -> Asked {
-        let began = Instant::now();
+    /// Like `ask`, for any signing request.
+    pub async fn ask_for(&mut self, request: Sum) -> RequestResult {
+        let started_at = Instant::now();
         let mut reason = String::new();
-        for retries in 0..TRIES {
+        for retries in 0..MAX_ATTEMPTS {
             if retries > 0 {
-                sleep(RETRY).await;
+                sleep(RETRY_INTERVAL).await;
             }
             match self.exchange(request.clone()).await.and_then(content::outcome) {
-                Ok(outcome) => return Asked { outcome, retries, took: began.elapsed() },
+                Ok(outcome) => {
+                    return RequestResult { outcome, retries, took: started_at.elapsed() };
+                }
                 Err(fault) => reason = fault.to_string(),
             }
         }
+
         let outcome = Outcome::Unanswered(reason);
-        Asked { outcome, retries: TRIES, took: began.elapsed() }
+        RequestResult { outcome, retries: MAX_ATTEMPTS, took: started_at.elapsed() }
     }
 
-    /// Lets time pass as a node does between heights: pings a silent signer, takes a new one.
+    /// Waits as a node does between heights: pings an idle signer, and accepts a new one if needed.
     pub async fn idle(&mut self, duration: Duration) {
         let end = Instant::now() + duration;
         loop {
             if self.wire.is_none() {
                 let _ = timeout(end.saturating_duration_since(Instant::now()), self.accept()).await;
             }
-            let ping = self.last_exchange + PING;
-            if self.wire.is_none() || ping >= end {
+
+            let next_ping = self.last_exchange + PING_INTERVAL;
+            if self.wire.is_none() || next_ping >= end {
                 sleep_until(end).await;
                 return;
             }
-            sleep_until(ping).await;
+
+            sleep_until(next_ping).await;
             if self.ping().await.is_err() {
                 self.last_exchange = Instant::now();
             }

@@ -1,4 +1,4 @@
-//! The processes of a localnet: run, awaited, and asked why they ended.
+//! Helpers to run and monitor the demo's child processes.
 
 use std::fmt::Display;
 use std::fs::{self, OpenOptions};
@@ -10,63 +10,66 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-/// Between two looks at something that is awaited.
-pub(super) const LOOK: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) fn failed(what: impl Display) -> impl FnOnce(io::Error) -> io::Error {
-    move |why| io::Error::new(why.kind(), format!("{what}: {why}"))
+/// Returns a `map_err` adapter that prefixes an I/O error with `context`.
+pub(super) fn with_context(context: impl Display) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{context}: {error}"))
 }
 
-/// A directory that goes away with its value.
-pub(super) fn temporary(parent: &Path) -> io::Result<TempDir> {
-    let made = tempfile::Builder::new().prefix("cosigner-localnet.").tempdir_in(parent);
-    made.map_err(failed("cannot create a temporary directory"))
+/// Creates a directory that is removed on drop.
+pub(super) fn temp_dir_in(parent: &Path) -> io::Result<TempDir> {
+    let created = tempfile::Builder::new().prefix("cosigner-localnet.").tempdir_in(parent);
+    created.map_err(with_context("cannot create a temporary directory"))
 }
 
-pub(super) fn complete(command: &mut Command, what: &str) -> io::Result<()> {
-    let done = command.output().map_err(failed(format!("cannot run {what}")))?;
-    if done.status.success() {
+/// Runs a command to completion. If it fails, the error includes its stderr.
+pub(super) fn run_to_completion(command: &mut Command, name: &str) -> io::Result<()> {
+    let output = command.output().map_err(with_context(format!("cannot run {name}")))?;
+    if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&done.stderr);
-    Err(io::Error::other(format!("{what} failed\n{said}")))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(io::Error::other(format!("{name} failed\n{stderr}")))
 }
 
-/// Starts a process that goes on, and writes what it says to the end of a file.
-pub(super) fn start(command: &mut Command, log: &Path) -> io::Result<Child> {
+/// Starts a long-running process, and appends its output to `log`.
+pub(super) fn spawn_logged(command: &mut Command, log: &Path) -> io::Result<Child> {
     let log = OpenOptions::new().create(true).append(true).open(log)?;
-    // In a group of its own: Ctrl-C is for this process alone, which then ends the others.
+    // Use a separate process group, so that Ctrl-C reaches only this process, which then stops its
+    // children.
     command.stdin(Stdio::null()).process_group(0);
     command.stdout(log.try_clone()?).stderr(log).spawn()
 }
 
-/// Looks until something is there. The error says what went wrong: what `look` found, or `late`.
+/// Calls `poll` until it returns a result. On timeout, the error starts with `timeout_message`.
 pub(super) async fn wait_for<T>(
-    most: Duration,
-    late: &str,
-    mut look: impl FnMut() -> Option<Result<T, String>>,
+    timeout: Duration,
+    timeout_message: &str,
+    mut poll: impl FnMut() -> Option<Result<T, String>>,
 ) -> Result<T, String> {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
-        match look() {
-            Some(found) => return found,
-            None if begun.elapsed() > most => {
-                return Err(format!("{late} within {} s", most.as_secs()));
+        match poll() {
+            Some(result) => return result,
+            None if started_at.elapsed() > timeout => {
+                return Err(format!("{timeout_message} within {} s", timeout.as_secs()));
             }
-            None => tokio::time::sleep(LOOK).await,
+            None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
-pub(super) fn ended(process: Option<&mut Child>, whose: &str) -> Option<String> {
+/// Describes the exit of a process that should still be running, if it has exited.
+pub(super) fn describe_exit(process: Option<&mut Child>, name: &str) -> Option<String> {
     let status = process?.try_wait().ok()??;
-    Some(format!("{whose} exited unexpectedly: {status}"))
+    Some(format!("{name} exited unexpectedly: {status}"))
 }
 
-/// The end of a log.
-pub(super) fn last_lines(path: &Path, most: usize) -> Vec<String> {
+/// The last lines of a log file. An unreadable file has none.
+pub(super) fn last_lines(path: &Path, max_lines: usize) -> Vec<String> {
     let text = fs::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
-    lines.iter().skip(lines.len().saturating_sub(most)).map(|&line| line.to_owned()).collect()
+    lines.iter().skip(lines.len().saturating_sub(max_lines)).map(|&line| line.to_owned()).collect()
 }

@@ -1,5 +1,5 @@
-//! What a local cluster needs and nobody keeps: a consensus key in the form of CometBFT's `priv_validator_key.json`, and loopback ports
-//! that stay free while a member is dead.
+//! Disposable resources for a local cluster: a consensus key in the format of CometBFT's
+//! `priv_validator_key.json`, and loopback ports that stay free while a cosigner is down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,13 +18,14 @@ use serde_json::json;
 use crate::fs::write_new;
 use crate::types::{Algorithm, PublicKey};
 
-/// Writes a fresh Ed25519 key file (0600), which must not be there yet.
+/// Writes a new Ed25519 key file with permissions 0600. The file must not exist yet.
 pub fn write_throwaway_key(path: &Path) -> io::Result<PublicKey> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(io::Error::other)?;
     let key = SigningKey::from_bytes(&seed);
     let public = key.verifying_key().to_bytes();
     let public = PublicKey::new(Algorithm::Ed25519, public.to_vec()).map_err(io::Error::other)?;
+
     let file = json!({
         "address": hex::encode_upper(public.address()),
         "pub_key": { "type": "tendermint/PubKeyEd25519", "value": STANDARD.encode(public.as_bytes()) },
@@ -34,19 +35,19 @@ pub fn write_throwaway_key(path: &Path) -> io::Result<PublicKey> {
     Ok(public)
 }
 
-/// Below the ports that Linux gives to outgoing connections (32768 and up), so that nobody takes the
-/// port of a member between its death and its restart.
-const FIRST: u16 = 12_000;
-const COUNT: u16 = 20_000;
+/// The range lies below Linux's ephemeral ports (32768 and up), so that no outgoing connection
+/// takes a cosigner's port while it is down.
+const FIRST_PORT: u16 = 12_000;
+const PORT_COUNT: u16 = 20_000;
 
 /// Ports are reserved in blocks, because each reservation takes a file descriptor.
 const PORTS_PER_BLOCK: u16 = 100;
 
-static NEXT: AtomicU16 = AtomicU16::new(0);
+static NEXT_OFFSET: AtomicU16 = AtomicU16::new(0);
 static RESERVED: Mutex<Reservations> = Mutex::new(Reservations(BTreeMap::new()));
 
-/// The blocks of ports that this process uses. An unused port looks free to other processes, so each
-/// block is locked by an abstract socket, which ends with the process and leaves no file.
+/// The blocks of ports that this process uses. An unused port looks free to other processes, so
+/// each block is locked by an abstract socket, which closes with the process and leaves no file.
 struct Reservations(BTreeMap<u16, UnixDatagram>);
 
 impl Reservations {
@@ -68,23 +69,26 @@ impl Reservations {
     }
 }
 
-/// A port that nobody listens on now, and that no running process has received from this function.
+/// Returns a port that is currently unbound, and that no running process has received from this
+/// function.
 pub fn free_port() -> io::Result<u16> {
-    // Processes that run side by side begin at different places.
+    // Concurrent processes start at different offsets.
     let base = (std::process::id() % 400) as u16 * 50;
     let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
-    for _ in 0..COUNT {
-        let offset = base.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
+
+    for _ in 0..PORT_COUNT {
+        let offset = base.wrapping_add(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
         if reserved.reserve(offset / PORTS_PER_BLOCK)?
-            && TcpListener::bind(("0.0.0.0", FIRST + offset)).is_ok()
+            && TcpListener::bind(("0.0.0.0", FIRST_PORT + offset)).is_ok()
         {
-            return Ok(FIRST + offset);
+            return Ok(FIRST_PORT + offset);
         }
     }
-    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("no free port at or above {FIRST}")))
+
+    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("no free port at or above {FIRST_PORT}")))
 }
 
-/// The same, where only this machine reaches it.
+/// A loopback address with a port from `free_port`.
 pub(super) fn free_address() -> io::Result<SocketAddr> {
     Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)))
 }
@@ -94,8 +98,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_that_was_given_out_is_not_available_to_another_process() {
-        let block = (free_port().unwrap() - FIRST) / PORTS_PER_BLOCK;
+    fn reserved_port_is_unavailable_to_another_process() {
+        let block = (free_port().unwrap() - FIRST_PORT) / PORTS_PER_BLOCK;
 
         let mut another_process = Reservations(BTreeMap::new());
         assert!(!another_process.reserve(block).unwrap());

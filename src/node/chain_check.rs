@@ -1,12 +1,14 @@
-//! The chain check: stops a key if the chain shows that another signer uses it, or that this state is
-//! stale.
+//! The chain check: suspends a key if the chain shows that another signer is using it, or that the
+//! cosigners' state is stale.
 //!
-//! Each cosigner looks at the chain before it passes on the first request (`first_look`), and one
-//! cosigner at a time follows the new blocks (`follow`). A vote of this validator that they find is
-//! put to all holders (`inquiry`), and [`cosigner_core::provenance`] decides. All of this runs on the
-//! background runtime. After the first look, a request only reads the `gate`.
+//! Each cosigner runs an initial check before it passes on the first request (`first_look`), and
+//! one cosigner at a time follows the new blocks (`follow`). When they find a vote from this
+//! validator, they ask all holders about it (`inquiry`), and [`cosigner_core::provenance`] decides
+//! who signed it. All of this runs on the background runtime. After the initial check, a request
+//! only reads the `gate`.
 //!
-//! An RPC can hide a vote, and a running check is a race against the other signer.
+//! The check has limits. An RPC can hide a vote, and the other signer can cause a double sign
+//! before its vote is found.
 
 mod first_look;
 mod follow;
@@ -22,10 +24,10 @@ use cosigner_core::provenance::SignedVote;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
-use super::event::Event;
-use super::share_calls::{self, OtherMembers};
 use crate::config::{ChainCheck, ChainSettings};
 use crate::history::{History, InBlock};
+use crate::node::runtime::event::Event;
+use crate::node::runtime::peer_calls::{self, PeerCaller};
 use crate::ops::{ChainCheckStatus, RpcStatus};
 use crate::privval::VoteEncoding;
 use crate::rpc::{ChainReader, UnverifiedVote};
@@ -34,8 +36,7 @@ use crate::types::{Algorithm, ChainId, Height, MemberId, PublicKey, Signature, V
 use follow::Turn;
 use gate::Gate;
 
-pub(super) use inquiry::CheckCall;
-pub use resume::{KeyReport, KeyReports, ResumeRequest};
+pub(in crate::node) use inquiry::CheckCall;
 
 /// How long one call may wait for an RPC that limits its rate.
 const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,37 +44,41 @@ const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a foreign vote that has not suspended the key is reported.
 const FOREIGN_REPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// One chain: its RPC, and what was found there.
-pub(super) struct WatchedChain {
+/// The RPC of one chain, and the results of its check.
+pub(in crate::node) struct WatchedChain {
     id: ChainId,
     mode: ChainCheck,
     algorithm: Algorithm,
     verifier: Verifier,
     encoding: VoteEncoding,
-    /// `None` without `rpc`. Such a cosigner still testifies, and is suspended by the proof of another.
+    /// `None` without `rpc`. The cosigner then still testifies, and suspends its key when a peer
+    /// reports a vote that proves to be foreign.
     reader: Option<ChainReader>,
     /// The URLs without their secrets.
     urls: String,
     gate: Gate,
     /// `Some` while it is this cosigner's turn to follow the blocks.
     turn: watch::Sender<Option<Turn>>,
-    found: Mutex<Found>,
+    observations: Mutex<ChainObservations>,
 }
 
 #[derive(Default)]
-struct Found {
+struct ChainObservations {
     rpc: RpcStatus,
     counts: BTreeMap<InBlock, u64>,
-    /// Why the first look has not succeeded.
+    /// Why the initial check has not succeeded.
     unchecked: Option<String>,
     /// The last foreign vote, and when it was found.
     foreign: Option<(Height, Instant)>,
-    /// The height of votes that are in a block as evidence.
+    /// The height of the last double sign that a block has shown as evidence.
     evidence: Option<Height>,
 }
 
 impl WatchedChain {
-    pub(super) fn new(settings: &ChainSettings, key: &PublicKey) -> Result<Arc<Self>, String> {
+    pub(in crate::node) fn new(
+        settings: &ChainSettings,
+        key: &PublicKey,
+    ) -> Result<Arc<Self>, String> {
         let reader = |urls| ChainReader::new(urls, RPC_RETRY_TIMEOUT, &settings.id, key);
         let reader = settings.rpc.as_ref().map(reader).transpose()?;
         Ok(Arc::new(Self {
@@ -86,30 +91,33 @@ impl WatchedChain {
             reader,
             urls: settings.rpc.as_ref().map(ToString::to_string).unwrap_or_default(),
             turn: watch::Sender::new(None),
-            found: Mutex::default(),
+            observations: Mutex::default(),
         }))
     }
 
     /// `None` without `rpc`.
-    pub(super) fn rpc_status(&self) -> Option<RpcStatus> {
-        Some(RpcStatus { url: self.reader.as_ref()?.client.url(), ..self.found().rpc.clone() })
+    pub(in crate::node) fn rpc_status(&self) -> Option<RpcStatus> {
+        Some(RpcStatus {
+            url: self.reader.as_ref()?.client.url(),
+            ..self.observations().rpc.clone()
+        })
     }
 
-    /// The blocks that this cosigner has compared; `None` without `rpc`.
-    pub(super) fn counts(&self) -> Option<BTreeMap<InBlock, u64>> {
-        self.reader.as_ref().map(|_| self.found().counts.clone())
+    /// Counts the blocks that this cosigner has compared, by outcome. `None` without `rpc`.
+    pub(in crate::node) fn counts(&self) -> Option<BTreeMap<InBlock, u64>> {
+        self.reader.as_ref().map(|_| self.observations().counts.clone())
     }
 
-    pub(super) fn status(&self) -> ChainCheckStatus {
-        let found = self.found();
-        let foreign = found.foreign.filter(|(_, at)| at.elapsed() < FOREIGN_REPORT_TIMEOUT);
+    pub(in crate::node) fn status(&self) -> ChainCheckStatus {
+        let observations = self.observations();
+        let foreign = observations.foreign.filter(|(_, at)| at.elapsed() < FOREIGN_REPORT_TIMEOUT);
         ChainCheckStatus {
             is_checked: self.gate.is_checked(),
             is_waiting: self.gate.is_waiting(),
-            unchecked: found.unchecked.clone().filter(|_| !self.gate.is_checked()),
+            unchecked: observations.unchecked.clone().filter(|_| !self.gate.is_checked()),
             held_height: self.gate.held().map(Height::get),
             foreign_height: foreign.map(|(height, _)| height.get()),
-            evidence_height: found.evidence.map(Height::get),
+            evidence_height: observations.evidence.map(Height::get),
         }
     }
 
@@ -118,38 +126,39 @@ impl WatchedChain {
         SignedVote::verify(&self.id, &self.verifier, self.encoding, &vote.fields, &signature)
     }
 
-    fn found(&self) -> MutexGuard<'_, Found> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    fn observations(&self) -> MutexGuard<'_, ChainObservations> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Checks all chains of this cosigner.
-pub(super) struct ChainChecker {
+pub(in crate::node) struct ChainChecker {
     me: MemberId,
     chains: BTreeMap<ChainId, Arc<WatchedChain>>,
     events: UnboundedSender<Event>,
     /// `None` for a standalone signer.
-    others: Option<OtherMembers>,
+    others: Option<PeerCaller>,
 }
 
 impl ChainChecker {
-    pub(super) fn start(
+    pub(in crate::node) fn start(
         me: MemberId,
         chains: impl Iterator<Item = Arc<WatchedChain>>,
         events: &UnboundedSender<Event>,
         history: &History,
-        others: Option<OtherMembers>,
+        others: Option<PeerCaller>,
     ) -> Arc<Self> {
         let chains = chains.map(|chain| (chain.id.clone(), chain)).collect();
         let checker = Arc::new(Self { me, chains, events: events.clone(), others });
 
         for chain in checker.chains.values() {
-            let (checker, chain, history) =
-                (Arc::clone(&checker), Arc::clone(chain), history.clone());
+            let checker = Arc::clone(&checker);
+            let chain = Arc::clone(chain);
+            let history = history.clone();
             tokio::spawn(async move {
                 let Some(reader) = &chain.reader else { return };
                 tokio::join!(
-                    checker.first_look(&chain, reader),
+                    checker.run_initial_check(&chain, reader),
                     checker.follow(&chain, reader, &history)
                 );
             });
@@ -157,9 +166,9 @@ impl ChainChecker {
         checker
     }
 
-    /// The engine's state, and that of one chain. `None` if this process is stopping.
+    /// Returns snapshots of the engine and of one chain. `None` if this process is stopping.
     async fn snapshot(&self, chain: &ChainId) -> Option<(Snapshot, ChainSnapshot)> {
-        let mut snapshot = share_calls::status(&self.events).await.ok()?.snapshot;
+        let mut snapshot = peer_calls::status(&self.events).await.ok()?.snapshot;
         let own = snapshot.chains.remove(chain)?;
         Some((snapshot, own))
     }

@@ -6,69 +6,70 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::chain_check::WatchedChain;
-use super::clock::now;
-use super::error::NodeError;
-use super::event;
-use super::key_threads::KeyThread;
-use super::writers::{Writer, WriterHandle};
 use crate::config::{Bech32Prefix, GiveUp, KeySource};
 use crate::history::{Event, History};
 use crate::home::{LoadedChain, LoadedKey};
+use crate::node::chain_check::WatchedChain;
+use crate::node::clock::now;
+use crate::node::error::NodeError;
+use crate::node::runtime::event;
+use crate::node::runtime::key_threads::KeyThread;
+use crate::node::runtime::writers::{Writer, WriterHandle};
 use crate::ops::SharedDurations;
 use crate::privval::{Dialect, VoteEncoding};
 use crate::rollback::Watermarks;
-use crate::signing::{ChainKey, ChainKeyError, Snapshot, Starting, WholeKeyInfo};
+use crate::signing::{ChainKey, ChainKeyError, InitialChainState, Snapshot, WholeKeyInfo};
 use crate::types::{ChainId, Cluster, Hrs, MemberId, PublicKey, Threshold};
 use crate::watermark::file_name;
 
-/// What `/status` and the validators' connections need to know about a chain's key.
+/// What `/status` and the node connections need to know about a chain's key.
 #[derive(Clone)]
-pub(super) struct KeyFacts {
-    pub(super) public_key: PublicKey,
-    /// How many shares or approvals a signature needed at the start, and of how many members.
-    pub(super) first_threshold: Threshold,
+pub(in crate::node) struct KeyFacts {
+    pub(in crate::node) public_key: PublicKey,
+    /// The threshold when this process started. A reshare may have changed it since.
+    pub(in crate::node) initial_threshold: Threshold,
     /// The backend, as named in `cosigner.toml`.
-    pub(super) backend: &'static str,
-    pub(super) is_whole: bool,
-    pub(super) dialect: Dialect,
-    pub(super) vote_encoding: VoteEncoding,
+    pub(in crate::node) backend: &'static str,
+    pub(in crate::node) is_whole: bool,
+    pub(in crate::node) dialect: Dialect,
+    pub(in crate::node) vote_encoding: VoteEncoding,
     /// The prefix of its bech32 addresses.
-    pub(super) prefix: Bech32Prefix,
+    pub(in crate::node) prefix: Bech32Prefix,
     /// How long its watermark writes took.
-    pub(super) writes: SharedDurations,
-    /// The settings that all members should have alike.
-    pub(super) settings: BTreeMap<String, String>,
-    pub(super) watched: Arc<WatchedChain>,
+    pub(in crate::node) writes: SharedDurations,
+    /// The settings that should match on all cosigners.
+    pub(in crate::node) settings: BTreeMap<String, String>,
+    pub(in crate::node) watched: Arc<WatchedChain>,
 }
 
 impl KeyFacts {
-    /// How many shares or approvals a signature needs now, and of how many members.
-    pub(super) fn threshold(&self, chain: &ChainId, snapshot: &Snapshot) -> Threshold {
-        let now = snapshot.chains.get(chain).and_then(|chain| chain.threshold);
-        now.unwrap_or(self.first_threshold)
+    /// The current threshold.
+    pub(in crate::node) fn threshold(&self, chain: &ChainId, snapshot: &Snapshot) -> Threshold {
+        let current = snapshot.chains.get(chain).and_then(|chain| chain.threshold);
+        current.unwrap_or(self.initial_threshold)
     }
 }
 
 /// The parts of all chains, grouped by the thread that takes them.
 #[derive(Default)]
-pub(super) struct ChainParts {
-    pub(super) facts: BTreeMap<ChainId, KeyFacts>,
-    pub(super) writers: BTreeMap<ChainId, Writer>,
-    pub(super) keys: BTreeMap<ChainId, KeyThread>,
-    pub(super) starting: Vec<(Starting, Option<Duration>)>,
-    pub(super) history: History,
+pub(in crate::node) struct ChainParts {
+    pub(in crate::node) facts: BTreeMap<ChainId, KeyFacts>,
+    pub(in crate::node) writers: BTreeMap<ChainId, Writer>,
+    pub(in crate::node) keys: BTreeMap<ChainId, KeyThread>,
+    pub(in crate::node) starting: Vec<(InitialChainState, Option<Duration>)>,
+    pub(in crate::node) history: History,
     /// A second handle to each writer, by the name of its file.
-    pub(super) handles: BTreeMap<String, WriterHandle>,
+    pub(in crate::node) handles: BTreeMap<String, WriterHandle>,
 }
 
 impl ChainParts {
-    pub(super) fn new(history: History) -> Self {
+    pub(in crate::node) fn new(history: History) -> Self {
         Self { history, ..Self::default() }
     }
 
-    /// Starts the threads of a chain's watermark and whole key. `cluster` is `None` for a node alone.
-    pub(super) fn add(
+    /// Starts the threads of a chain's watermark and whole key. `cluster` is `None` for a
+    /// standalone signer.
+    pub(in crate::node) fn add(
         &mut self,
         me: MemberId,
         cluster: Option<&Cluster>,
@@ -80,6 +81,7 @@ impl ChainParts {
         let LoadedChain { settings, public_key, key, watermark } = loaded;
         let name = file_name(&chain, &public_key.id());
         let (file, record, receipt) = watermarks.open(&chain, public_key.id(), watermark)?;
+
         // A share stays with the engine. A whole key gets a thread, because its calls can block.
         let key = match key {
             LoadedKey::Share(share) => {
@@ -92,7 +94,8 @@ impl ChainParts {
                     Some(cluster) => cluster.members().keys().copied().collect(),
                     None => BTreeSet::from([me]),
                 };
-                let (chain, message_limit) = (chain.clone(), key.message_limit());
+                let chain = chain.clone();
+                let message_limit = key.message_limit();
                 let info = WholeKeyInfo {
                     chain: chain.clone(),
                     public_key: public_key.clone(),
@@ -107,18 +110,18 @@ impl ChainParts {
             }
         };
         let key = key.with_dialect(settings.dialect).with_vote_encoding(settings.vote_encoding);
+
         let backend = match &settings.key {
             KeySource::Threshold => "threshold",
             KeySource::Whole(source) => source.name(),
         };
-        // What is shown in `/status`.
         let writes = SharedDurations::default();
         let facts = KeyFacts {
-            settings: settings.alike_on_all(),
+            settings: settings.cluster_wide_settings(),
             watched: WatchedChain::new(&settings, &public_key)
-                .map_err(|why| NodeError::System(std::io::Error::other(why)))?,
+                .map_err(|reason| NodeError::System(std::io::Error::other(reason)))?,
             public_key,
-            first_threshold: key.threshold,
+            initial_threshold: key.threshold,
             backend,
             is_whole: key.is_whole(),
             dialect: key.dialect,
@@ -127,16 +130,17 @@ impl ChainParts {
             writes: writes.clone(),
         };
         self.facts.insert(chain.clone(), facts);
-        // What the engine starts with.
+
         let give_up_after = match settings.give_up_after {
             GiveUp::After(limit) => Some(limit),
             GiveUp::Never => None,
         };
         let height_jump = settings.height_jump;
-        let starting = Starting { key: Arc::new(key), record, receipt, height_jump };
+        let starting = InitialChainState { key: Arc::new(key), record, receipt, height_jump };
         self.starting.push((starting, give_up_after));
+
         // Start the writer. The engine hands it each record before a share may leave (I3).
-        let observe = observe(self.history.clone(), chain.clone(), writes);
+        let observe = write_observer(self.history.clone(), chain.clone(), writes);
         let writer = Writer::start(chain.clone(), file, events.clone(), observe);
         let writer = writer.map_err(NodeError::System)?;
         self.handles.insert(name, writer.handle());
@@ -145,16 +149,16 @@ impl ChainParts {
     }
 }
 
-/// Counts and remembers the writes of a chain's watermark.
-fn observe(
+/// Returns a callback that records each watermark write in the metrics and the history.
+fn write_observer(
     history: History,
     chain: ChainId,
     writes: SharedDurations,
 ) -> impl Fn(Option<Hrs>, Duration) {
-    move |hrs, took| {
-        writes.observe(took);
+    move |hrs, duration| {
+        writes.observe(duration);
         if let Some(hrs) = hrs {
-            history.add(&chain, &Event::of_write(hrs, took, now()));
+            history.add(&chain, &Event::from_write(hrs, duration, now()));
         }
     }
 }

@@ -1,15 +1,15 @@
-//! The clocks of a node. The engine reads none itself.
+//! The cosigner's clocks. The engine reads no clock itself.
 
 use std::time::{Instant, SystemTime};
 
-use crate::history::Now;
+use crate::history::ClockReading;
 use crate::types::UnixMillis;
 
-/// The wall clock, for the height-jump rule and for what is shown.
-pub(super) fn wall() -> UnixMillis {
+/// The wall clock, for the height-jump rule and for display.
+pub(in crate::node) fn wall() -> UnixMillis {
     SystemTime::now().into()
 }
 
-pub(super) fn now() -> Now {
-    Now { instant: Instant::now(), wall: wall() }
+pub(in crate::node) fn now() -> ClockReading {
+    ClockReading { instant: Instant::now(), wall: wall() }
 }

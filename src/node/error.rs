@@ -1,4 +1,4 @@
-//! Why a node does not start, or stops by itself.
+//! The errors that keep a cosigner from starting, or make it stop.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use crate::frost::FrostError;
 use crate::peer::SetupError;
 use crate::raft::RaftError;
-use crate::rollback::{KeepError, RollbackError};
+use crate::rollback::{PersistError, RollbackError};
 use crate::signing::ChainKeyError;
 use crate::types::Incarnation;
 use crate::watermark::FileError;
 
-/// Why a node did not start, or stopped by itself.
+/// Why a cosigner did not start, or stopped on its own.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     #[error("cannot bind {what} = \"{address}\": {source}")]
@@ -29,7 +29,7 @@ pub enum NodeError {
     #[error(transparent)]
     Watermarks(#[from] FileError),
     #[error("cannot record that this disk is current: {0}")]
-    Keep(#[from] KeepError),
+    Keep(#[from] PersistError),
     #[error(
         "another process of this cosigner has started as incarnation {begun}, superseding \
          incarnation {own}. Either a copy of this home was started somewhere, or this state was \
@@ -51,14 +51,14 @@ pub enum NodeError {
     #[error("cannot set up a thread, signal handler or runtime: {0}")]
     System(io::Error),
     #[error("the cosigner stopped for a reload but could not restart itself: {0}")]
-    NotStartedAnew(io::Error),
+    ReexecFailed(io::Error),
     #[error("{0} stopped unexpectedly. See the preceding log lines")]
     Ended(&'static str),
 }
 
 impl NodeError {
-    /// Whether the node refused for safety, for instance because of an old disk or another
-    /// cluster's share.
+    /// Whether the cosigner refused for safety, for instance because of a rolled-back disk or
+    /// another cluster's share.
     pub const fn is_refusal(&self) -> bool {
         match self {
             Self::Rollback(error) => error.is_refusal(),

@@ -1,4 +1,4 @@
-//! What ends a running node.
+//! Handles signals, and waits for whatever stops or reloads a running cosigner.
 
 use std::convert::Infallible;
 use std::io;
@@ -12,33 +12,36 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::info;
 
-use super::control_socket::{ControlHandler, DrainCalls};
-use super::error::NodeError;
-use super::event::Ending;
-use super::reload::{Reload, Reloader, SettingsText};
+use crate::node::control::Reload;
+use crate::node::error::NodeError;
+use crate::node::lifecycle::reload::{Reloader, SettingsText};
+use crate::node::runtime::event::StopReason;
+use crate::node::server::control_socket::{ControlHandler, DrainCalls};
 
-/// How long a signal may take from its handler to whoever waits for it.
-const DELIVERY: Duration = Duration::from_millis(2);
+/// How long a signal may take from its handler to the task that waits for it.
+const SIGNAL_DELIVERY_TIMEOUT: Duration = Duration::from_millis(2);
 
-/// The least time between two reloads, or two log lines, that signals cause.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The minimum time between two reloads, or two log lines, that signals cause.
+const MIN_SIGNAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// SIGHUP does not end this process from now on, also while it opens its home: systemd would not start it again after that.
+/// Keeps SIGHUP from killing this process, even while it is still opening its home directory.
+/// systemd would not restart it after that signal.
 pub fn survive_hangup() {
-    // The handler outlives its runtime. If the system refuses, the start says so a moment later.
+    // The handler outlives its runtime. If this fails, startup reports the error a moment later.
     if let Ok(runtime) = Builder::new_current_thread().enable_io().build() {
         let _entered = runtime.enter();
         let _ = signal(SignalKind::hangup());
     }
 }
 
-/// The signals of a node. Registered before everything else, so that a signal never ends the
-/// process in the middle of its start.
-pub(super) struct Signals {
+/// The signals that a cosigner handles. They are registered first, so that a signal never kills the
+/// process in the middle of startup.
+pub(in crate::node) struct Signals {
     stop: StopSignals,
     hangup: Signal,
-    /// What programs send that rotate logs, timers, and limits of a service: each would end the process at once.
-    others: Vec<(&'static str, Signal)>,
+    /// Signals from log rotation, timers and resource limits. By default, each would kill the
+    /// process.
+    ignored: Vec<(&'static str, Signal)>,
 }
 
 struct StopSignals {
@@ -47,7 +50,7 @@ struct StopSignals {
 }
 
 impl Signals {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(in crate::node) fn new() -> io::Result<Self> {
         let others = [
             ("SIGUSR1", Number::USR1),
             ("SIGUSR2", Number::USR2),
@@ -61,51 +64,58 @@ impl Signals {
         ];
         let kind = |number: Number| SignalKind::from_raw(number.as_raw());
         let others = others.into_iter().map(|(name, number)| Ok((name, signal(kind(number))?)));
-        let (terminate, interrupt) =
-            (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+
+        let terminate = signal(SignalKind::terminate())?;
+        let interrupt = signal(SignalKind::interrupt())?;
         Ok(Self {
             stop: StopSignals { terminate, interrupt },
             hangup: signal(SignalKind::hangup())?,
-            others: others.collect::<io::Result<_>>()?,
+            ignored: others.collect::<io::Result<_>>()?,
         })
     }
 
-    /// Waits for a signal, for `cosigner drain`, or for a reload, whose settings it returns. Returns an error if the signing engine
-    /// ends by itself or Raft does not start.
-    pub(super) async fn until_told(
+    /// Waits for a stop signal, `cosigner drain` or a reload. For a reload, returns the new
+    /// settings. Returns an error if the signing engine stops by itself or Raft does not start.
+    pub(in crate::node) async fn wait_for_exit(
         &mut self,
-        engine: oneshot::Receiver<Option<Ending>>,
+        engine: oneshot::Receiver<Option<StopReason>>,
         raft: JoinHandle<Result<Infallible, NodeError>>,
         drain_calls: &mut DrainCalls,
         commands: &ControlHandler,
     ) -> Result<Option<SettingsText>, NodeError> {
-        let (reloader, node) = (&commands.keepers.reloader, &commands.node);
+        let reloader = &commands.keepers.reloader;
+        let source = &commands.node;
+
         tokio::select! {
-            () = drain_calls.begun() => info!("drained: stopping"),
+            () = drain_calls.wait_for_first() => info!("drained: stopping"),
             () = self.stop.next() => {}
-            next = reloader.until_due(node) => return Ok(Some(next)),
-            never = reload_at_each(&mut self.hangup, reloader) => match never {},
-            never = survive(&mut self.others) => match never {},
+            next = reloader.until_due(source) => return Ok(Some(next)),
+            never = reload_on_hangup(&mut self.hangup, reloader) => match never {},
+            never = ignore_signals(&mut self.ignored) => match never {},
             why = engine => return Err(match why {
-                Ok(Some(Ending::Superseded { own, begun })) => NodeError::Superseded { own, begun },
-                Ok(Some(Ending::NotStarted)) => NodeError::NotStarted,
+                Ok(Some(StopReason::Superseded { own, begun })) => NodeError::Superseded { own, begun },
+                Ok(Some(StopReason::NotStarted)) => NodeError::NotStarted,
                 _ => NodeError::Ended("the signing engine"),
             }),
             ended = raft => return Err(match ended {
-                Ok(Err(why)) => why,
+                Ok(Err(error)) => error,
                 _ => NodeError::Ended("Raft startup"),
             }),
         }
         Ok(None)
     }
 
-    /// Whether the node was told to stop since [`Self::until_told`] has returned. A process that starts anew would forget that.
-    pub(super) async fn is_told_to_stop(&mut self, drain_calls: &mut DrainCalls) -> bool {
+    /// Whether a stop was requested since [`Self::wait_for_exit`] returned. Re-executing the
+    /// process would lose that request.
+    pub(in crate::node) async fn is_stop_requested(
+        &mut self,
+        drain_calls: &mut DrainCalls,
+    ) -> bool {
         tokio::select! {
             biased;
-            () = drain_calls.begun() => true,
+            () = drain_calls.wait_for_first() => true,
             () = self.stop.next() => true,
-            () = tokio::time::sleep(DELIVERY) => false,
+            () = tokio::time::sleep(SIGNAL_DELIVERY_TIMEOUT) => false,
         }
     }
 }
@@ -119,17 +129,17 @@ impl StopSignals {
     }
 }
 
-async fn reload_at_each(hangup: &mut Signal, reloader: &Reloader) -> Infallible {
+async fn reload_on_hangup(hangup: &mut Signal, reloader: &Reloader) -> Infallible {
     loop {
         hangup.recv().await;
         info!("SIGHUP: reloading the configuration");
         reloader.request(Reload::Asked).await;
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(MIN_SIGNAL_INTERVAL).await;
     }
 }
 
-/// Says that these signals change nothing.
-async fn survive(signals: &mut [(&'static str, Signal)]) -> Infallible {
+/// Logs these signals, and otherwise ignores them.
+async fn ignore_signals(signals: &mut [(&'static str, Signal)]) -> Infallible {
     loop {
         let next = signals.iter_mut().map(|(name, signal)| {
             Box::pin(async {
@@ -138,7 +148,8 @@ async fn survive(signals: &mut [(&'static str, Signal)]) -> Infallible {
             })
         });
         let (name, ..) = select_all(next).await;
+
         info!("{name}: ignored");
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(MIN_SIGNAL_INTERVAL).await;
     }
 }

@@ -45,7 +45,7 @@ impl SharedDurations {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).observe(took);
     }
 
-    pub fn now(&self) -> Durations {
+    pub fn snapshot(&self) -> Durations {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -55,11 +55,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_in_the_first_bucket_that_holds_it() {
+    fn duration_is_counted_in_the_smallest_matching_bucket() {
         let mut durations = Durations::default();
         for micros in [1, 500, 501, 5_000_000, 5_000_001] {
             durations.observe(Duration::from_micros(micros));
         }
+
         let buckets = durations.buckets();
         assert_eq!(buckets[0], (0.0005, 2));
         assert_eq!(buckets[1], (0.001, 1));

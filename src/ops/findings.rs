@@ -1,7 +1,9 @@
-//! The one judgement of what is wrong: pure functions from what a node knows to findings. `/readyz`, the page, `status`, `doctor`,
-//! the log, the metrics and the alerts only show them.
+//! Derives findings from the cluster's status, using pure functions. This is the only place that
+//! decides what is wrong. `/readyz`, the status page, `status`, `doctor`, the log, the metrics and
+//! the alerts only display the result.
 //!
-//! Each member [assesses](super::assess) its own facts, and tells the others the result. [`judge`] puts together what all of them say.
+//! Each cosigner [assesses](super::assess) its own status and reports it to its peers. [`evaluate`]
+//! combines those reports.
 
 mod backups;
 mod chain_check;
@@ -21,8 +23,8 @@ use super::view::View;
 pub use members::refusal_status;
 pub use timeline::Timeline;
 
-/// Most findings, whatever other members say.
-const MOST_FINDINGS: usize = 500;
+/// Limits the number of findings, regardless of what peers report.
+const MAX_FINDINGS: usize = 500;
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,19 +32,21 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Gives a view its findings, and counts no member as able to sign whose watermark is above the chain. [`Timeline`] adds since when.
-pub fn judge(view: &mut View) {
-    let ahead = |it: &ChainStatus| chains::members_ahead(view, &it.id).unwrap_or_default().1;
+/// Fills in the view's findings. Also removes members whose watermark is ahead of a chain from that
+/// chain's `able` list. [`Timeline`] adds the start times afterwards.
+pub fn evaluate(view: &mut View) {
+    let ahead = |chain: &ChainStatus| chains::members_ahead(view, &chain.id).unwrap_or_default().1;
     let ahead: Vec<Vec<u16>> = view.own().iter().flat_map(|own| &own.chains).map(ahead).collect();
     if let Some(Ok(own)) = view.members.get_mut(&view.me) {
         for (chain, ahead) in own.chains.iter_mut().zip(ahead) {
             chain.able.retain(|member| !ahead.contains(member));
         }
     }
+
     view.findings = all_findings(view);
 }
 
-/// The worst first.
+/// Returns all findings, most severe first.
 fn all_findings(view: &View) -> Vec<Finding> {
     let Some(own) = view.own() else {
         let text = "this cosigner's signing engine is not responding (not_alive)";
@@ -50,13 +54,15 @@ fn all_findings(view: &View) -> Vec<Finding> {
             Finding::warning("not_alive", text, "check its log, then restart it").problem_if(true),
         ];
     };
-    // Everything else follows from this, and its remedies would be wrong.
+
+    // Any other finding would be a consequence of the removal, and its remedy would be wrong.
     if own.removed {
         let text = "this cosigner was removed from the cluster";
         let remedy = "run `systemctl disable --now cosigner`, then delete its home directory and its \
              backups";
         return vec![Finding::warning("removed", text, remedy)];
     }
+
     let mut findings = Vec::from_iter(backups::restored(view, own));
     findings.extend(reasons::findings(view, own));
     findings.extend(members::findings(view, own));
@@ -65,10 +71,12 @@ fn all_findings(view: &View) -> Vec<Finding> {
         findings.extend(chains::findings(view, own, chain));
     }
     findings.extend(view.statuses().filter_map(backups::obsolete));
-    // Members that join or leave have no share for a while, and need nothing but the change itself.
+
+    // Joining and leaving members have no share for a while. Finishing the change fixes that.
     if view.statuses().any(|status| status.change.is_some()) {
-        let lacks_share =
-            |it: &&mut Finding| ["no_key", "former_share", "member_unable"].contains(&&*it.word);
+        let lacks_share = |finding: &&mut Finding| {
+            ["no_key", "former_share", "member_unable"].contains(&&*finding.word)
+        };
         for finding in findings.iter_mut().filter(lacks_share) {
             finding.remedy.insert_str(
                 0,
@@ -76,7 +84,8 @@ fn all_findings(view: &View) -> Vec<Finding> {
             );
         }
     }
+
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
-    findings.truncate(MOST_FINDINGS);
+    findings.truncate(MAX_FINDINGS);
     findings
 }

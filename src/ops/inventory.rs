@@ -1,4 +1,4 @@
-//! What a home holds, without its secrets: enough to tell whether a backup of it is obsolete.
+//! A summary of a home directory without its secrets. It shows whether a backup is obsolete.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
-    /// The fingerprint of each member's present certificate. Empty for a standalone signer.
+    /// The fingerprint of each member's current certificate. Empty for a standalone signer.
     pub members: BTreeMap<u16, String>,
-    /// By chain.
+    /// The keys, by chain ID.
     pub keys: BTreeMap<String, KeyVersion>,
 }
 
@@ -21,11 +21,11 @@ pub struct KeyVersion {
     pub generation: u32,
 }
 
-/// How a home has changed.
+/// The differences between two inventories.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InventoryChanges {
     pub members: bool,
-    /// Members with another certificate, after a rotation or on another machine.
+    /// Whether a member has a new certificate, after a rotation or a move to another machine.
     pub certificates: bool,
     pub added: Vec<String>,
     pub removed: Vec<String>,
@@ -33,7 +33,7 @@ pub struct InventoryChanges {
 }
 
 impl Inventory {
-    /// What has happened since `earlier`; `None` if nothing has.
+    /// Returns the changes since `earlier`, or `None` if there are none.
     pub fn changes_since(&self, earlier: &Self) -> Option<InventoryChanges> {
         let mut changes = InventoryChanges {
             members: !self.members.keys().eq(earlier.members.keys()),
@@ -49,6 +49,7 @@ impl Inventory {
                 .collect(),
             ..InventoryChanges::default()
         };
+
         for (chain, now) in &self.keys {
             match earlier.keys.get(chain).filter(|then| then.key_id == now.key_id) {
                 None => changes.added.push(chain.clone()),
@@ -58,18 +59,20 @@ impl Inventory {
                 Some(_) => {}
             }
         }
+
         (changes != InventoryChanges::default()).then_some(changes)
     }
 }
 
 impl InventoryChanges {
-    /// What brings a member that was restored from before these changes up to date.
-    pub fn way_forward(&self, member: u16) -> String {
+    /// Explains how to update a cosigner that was restored from a backup older than these changes.
+    pub fn remedy(&self, member: u16) -> String {
         if !self.members && !self.certificates && self.added.is_empty() {
             return format!(
                 "run `cosigner reshare` on another cosigner while cosigner {member} is running"
             );
         }
+
         format!(
             "empty the home directory of cosigner {member} while it is stopped, and restore a newer \
              backup. If you \
@@ -89,15 +92,17 @@ impl fmt::Display for InventoryChanges {
         if self.certificates {
             parts.push("a cosigner was replaced or has a new certificate".to_owned());
         }
-        for (chains, what) in
+
+        for (chains, verb) in
             [(&self.added, "added"), (&self.removed, "removed"), (&self.reshared, "reshared")]
         {
             match chains.as_slice() {
                 [] => {}
-                [chain] => parts.push(format!("chain {chain} was {what}")),
-                several => parts.push(format!("{} chains were {what}", several.len())),
+                [chain] => parts.push(format!("chain {chain} was {verb}")),
+                several => parts.push(format!("{} chains were {verb}", several.len())),
             }
         }
+
         f.write_str(&parts.join(", and "))
     }
 }
@@ -117,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn each_change_is_named_and_only_a_reshare_is_repaired_by_another() {
+    fn changes_since_a_backup_are_reported_with_the_right_remedy() {
         let backup = inventory("abc", &[("x", "k", 2)]);
         assert_eq!(backup.changes_since(&backup), None);
         assert_eq!(inventory("abc", &[("x", "k", 1)]).changes_since(&backup), None);
 
-        for (now, says, way) in [
+        for (now, description, remedy) in [
             (inventory("abc", &[("x", "k", 3)]), "chain x was reshared", "cosigner reshare"),
             (
                 inventory("abcd", &[("x", "k", 3)]),
@@ -137,8 +142,8 @@ mod tests {
             (inventory("abc", &[("x", "l", 1), ("y", "m", 1)]), "2 chains were added", "--replace"),
         ] {
             let changes = now.changes_since(&backup).unwrap();
-            assert_eq!(changes.to_string(), says);
-            assert!(changes.way_forward(1).contains(way), "{says}");
+            assert_eq!(changes.to_string(), description);
+            assert!(changes.remedy(1).contains(remedy), "{description}");
         }
     }
 }

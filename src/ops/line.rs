@@ -6,28 +6,35 @@ use tracing::{info, warn};
 
 use crate::signing::{Conclusion, RawReply, RawVerdict, Verdict};
 
-/// Writes the line of one request: its outcome (`signed`, `repeated`, `denied` or `failed`), its
-/// height, round and step, and the time of each phase. It never contains a key, a share, a nonce or
-/// an extension.
+/// Logs one request: its outcome (`signed`, `repeated`, `denied` or `failed`), its height, round
+/// and step, and the duration of each phase. The line never contains a key, a share, a nonce or a
+/// vote extension.
 pub fn write_line(reply: &Conclusion, answered: Instant) {
     let Conclusion { verdict, trace, coordinator, deputy, .. } = reply;
-    // Leave the field out unless a deputy coordinated the request.
+    // Omit the field unless a deputy coordinated the request.
     let deputy = deputy.then_some(true);
     let total_ms = ms(trace.received, answered);
-    // Only the coordinator knows the phases and signers. Other members leave these fields out.
+
+    // Only the coordinator knows the phases and signers. Other cosigners omit these fields.
     let order_ms = trace.ordered.map(|at| ms(trace.received, at));
     let shares_ms = trace.ordered.zip(trace.settled).map(|(from, to)| ms(from, to));
     let signers: Vec<String> = trace.signers.iter().map(ToString::to_string).collect();
     let signers = (!signers.is_empty()).then(|| signers.join(","));
-    let (signers, sets) = (signers.as_deref(), (trace.sets > 0).then_some(trace.sets));
-    let (chain, kind, hrs, block) = (&trace.chain, trace.kind, trace.hrs, trace.block.as_str());
+    let signers = signers.as_deref();
+    let sets = (trace.sets > 0).then_some(trace.sets);
+
+    let chain = &trace.chain;
+    let kind = trace.kind;
+    let hrs = trace.hrs;
+    let block = trace.block.as_str();
+
     match verdict {
         Verdict::Signed(_) | Verdict::Repeated(_) => info!(
             %chain, %kind, %hrs, block, total_ms, order_ms, shares_ms, signers, sets,
-            %coordinator, deputy, "{}", verdict.word()
+            %coordinator, deputy, "{}", verdict.name()
         ),
-        // Common denials are normal after a restart of a validator, or with a second one, so they
-        // are no warning.
+        // Common denials are normal after a node restarts, or with a second node, so they are not
+        // logged as warnings.
         Verdict::Denied(denial) if denial.is_common() => info!(
             %chain, %kind, %hrs, block, total_ms, reason = denial.reason(), %denial, %coordinator,
             deputy, "denied"
@@ -36,27 +43,29 @@ pub fn write_line(reply: &Conclusion, answered: Instant) {
             %chain, %kind, %hrs, block, total_ms, reason = denial.reason(), %denial, %coordinator,
             deputy, "denied"
         ),
-        Verdict::NotNow(why) => warn!(
-            %chain, %kind, %hrs, block, total_ms, why, %coordinator,
+        Verdict::NotNow(reason) => warn!(
+            %chain, %kind, %hrs, block, total_ms, why = reason, %coordinator,
             "failed; the validator asks again"
         ),
-        Verdict::GivenUp(why) => warn!(
-            %chain, %kind, %hrs, block, total_ms, why, %coordinator,
+        Verdict::GivenUp(reason) => warn!(
+            %chain, %kind, %hrs, block, total_ms, why = reason, %coordinator,
             "failed; the validator goes on without"
         ),
     }
 }
 
-/// Writes the line of one signature over raw bytes: their length, the beginning of their SHA-256,
-/// and the signers. It never contains the bytes. Refusals are logged once by the validator's
-/// connection.
+/// Logs one signature over raw bytes: their length, a prefix of their SHA-256, and the signers. The
+/// line never contains the bytes. The connection to the node logs refusals, once each.
 pub fn write_raw_line(reply: &RawReply, answered: Instant) {
     let RawReply { verdict, trace, .. } = reply;
     let (RawVerdict::Signed(_), Some(digest)) = (verdict, trace.digest) else { return };
+
     let total_ms = ms(trace.received, answered);
     let signers: Vec<String> = trace.signers.iter().map(ToString::to_string).collect();
-    let (signers, sha256) = (signers.join(","), hex::encode(digest.split_at(4).0));
+    let signers = signers.join(",");
+    let sha256 = hex::encode(digest.split_at(4).0);
     let sets = (trace.sets > 0).then_some(trace.sets);
+
     info!(
         chain = %trace.chain, kind = "raw", length = trace.length, sha256, total_ms, signers, sets,
         "{}", verdict.word()

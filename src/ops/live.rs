@@ -1,6 +1,6 @@
-//! The stream behind the page: what has changed, every second.
+//! The server-sent event stream that updates the status page every second.
 //!
-//! One sampler serves all streams, and rests while there is none.
+//! One sampler serves all streams, and sleeps while there are none.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -22,28 +22,26 @@ use super::view::View;
 use crate::history::Vote;
 use crate::types::MemberId;
 
-/// Between two samples.
-const INTERVAL: Duration = Duration::from_secs(1);
-pub(super) const MOST_STREAMS: usize = 16;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const MAX_STREAMS: usize = 16;
 
-/// A sample: messages as JSON, by what they are about.
+/// The JSON messages of one sample, by topic.
 type Sample = Arc<BTreeMap<String, String>>;
 
 #[derive(Clone)]
-pub(super) struct Live {
+pub(super) struct LiveUpdates {
     samples: Arc<watch::Sender<Option<Sample>>>,
-    /// Wakes the sampler.
-    wanted: Arc<Notify>,
-    places: Arc<Semaphore>,
+    wake_sampler: Arc<Notify>,
+    stream_permits: Arc<Semaphore>,
     stopping: watch::Receiver<bool>,
 }
 
-impl Live {
+impl LiveUpdates {
     pub(super) fn new(stopping: watch::Receiver<bool>) -> Self {
         Self {
             samples: Arc::new(watch::Sender::new(None)),
-            wanted: Arc::default(),
-            places: Arc::new(Semaphore::new(MOST_STREAMS)),
+            wake_sampler: Arc::default(),
+            stream_permits: Arc::new(Semaphore::new(MAX_STREAMS)),
             stopping,
         }
     }
@@ -51,42 +49,47 @@ impl Live {
     pub(super) async fn sample(self, source: impl Source) -> Infallible {
         loop {
             if self.samples.receiver_count() == 0 {
-                // The next stream begins with the state of then.
+                // Clear the sample, so that the next stream does not start with stale data.
                 self.samples.send_replace(None);
-                self.wanted.notified().await;
+                self.wake_sampler.notified().await;
             }
+
             let view = source.view().await;
             self.samples.send_replace(Some(Arc::new(messages(&view))));
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 }
 
 pub(super) async fn events(
-    State(live): State<Live>,
+    State(live): State<LiveUpdates>,
     headers: HeaderMap,
 ) -> Result<impl IntoResponse, (StatusCode, &'static str)> {
-    // Another site could not read a stream, but take the places of all.
-    if is_for_another_site(&headers) {
+    // Another site cannot read a stream, but it could use up all the permits.
+    if is_cross_origin(&headers) {
         return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed\n"));
     }
-    let place = Arc::clone(&live.places).try_acquire_owned();
-    let place =
-        place.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many status pages are open\n"))?;
+
+    let permit = Arc::clone(&live.stream_permits).try_acquire_owned();
+    let permit = permit
+        .map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many status pages are open\n"))?;
+
     let samples = live.samples.subscribe();
-    live.wanted.notify_one();
+    live.wake_sampler.notify_one();
     let mut stopping = live.stopping;
     let stopped = async move {
         // A dropped sender also means stop.
         let _ = stopping.wait_for(|stopping| *stopping).await;
     };
-    // nginx would wait until a stream ends.
+
+    // Without this header, nginx buffers the response until the stream ends.
     let unbuffered = [("x-accel-buffering", "no")];
-    Ok((unbuffered, Sse::new(changes(samples, place).take_until(stopped))))
+    Ok((unbuffered, Sse::new(changes(samples, permit).take_until(stopped))))
 }
 
-/// Whether a page of another address asks. Browsers name that address, and whether it is another one only to loopback and HTTPS.
-fn is_for_another_site(headers: &HeaderMap) -> bool {
+/// Whether a page from another origin sent the request. Browsers send `Sec-Fetch-Site` only to
+/// loopback and HTTPS addresses, so `Origin` is checked too.
+fn is_cross_origin(headers: &HeaderMap) -> bool {
     let header = |name: &str| headers.get(name).map(|value| value.as_bytes());
     let site = header("sec-fetch-site");
     let origin = header("origin").and_then(|origin| {
@@ -96,43 +99,48 @@ fn is_for_another_site(headers: &HeaderMap) -> bool {
         || (header("origin").is_some() && (origin.is_none() || origin != header("host")))
 }
 
-/// The present state, then each message that differs from the last one about the same.
+/// Streams the current state, then each message that differs from the previous one on its topic.
 fn changes(
     samples: watch::Receiver<Option<Sample>>,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Event, Infallible>> {
-    let start = (samples, Sample::default(), place);
-    let changed = stream::unfold(start, |(mut samples, seen, place)| async move {
-        let is_new = |it: &Option<Sample>| it.as_ref().is_some_and(|it| !Arc::ptr_eq(it, &seen));
+    let start = (samples, Sample::default(), permit);
+    let changed = stream::unfold(start, |(mut samples, seen, permit)| async move {
+        let is_new = |latest: &Option<Sample>| {
+            latest.as_ref().is_some_and(|latest| !Arc::ptr_eq(latest, &seen))
+        };
         let sample = samples.wait_for(is_new).await.ok()?.clone()?;
-        let news = sample.iter().filter(|(about, message)| seen.get(*about) != Some(*message));
-        let news: Vec<_> = news.map(|(_, message)| Ok(Event::default().data(message))).collect();
-        Some((stream::iter(news), (samples, sample, place)))
+        let updates = sample.iter().filter(|(topic, message)| seen.get(*topic) != Some(*message));
+        let updates: Vec<_> =
+            updates.map(|(_, message)| Ok(Event::default().data(message))).collect();
+        Some((stream::iter(updates), (samples, sample, permit)))
     });
     changed.flatten()
 }
 
-/// One message about the cluster, which has the time and so is sent with every sample, and one about each chain.
+/// Builds one message for each chain and one for the cluster. The cluster message contains the
+/// time, so it is sent with every sample.
 fn messages(view: &View) -> BTreeMap<String, String> {
-    let concerns = &view.findings;
+    let findings = &view.findings;
     let member = |(id, status): (&MemberId, &Result<_, String>)| match status {
         Ok(status) => json!({ "id": id.get(), "status": status }),
-        Err(why) => json!({ "id": id.get(), "silent": why }),
+        Err(error) => json!({ "id": id.get(), "silent": error }),
     };
     let cluster = json!({
         "me": view.me.get(),
         "now": view.now.0,
-        "level": concerns.first().map_or(Level::Well, |worst| worst.level),
-        "concerns": concerns,
+        "level": findings.first().map_or(Level::Well, |worst| worst.level),
+        "concerns": findings,
         "overview": overview(view),
         "margin": view.own().and_then(Status::margin),
         "members": view.members.iter().map(member).collect::<Vec<_>>(),
     });
-    let of_chain = |(chain, votes): (&String, &Vec<Vote>)| {
+
+    let chain_message = |(chain, votes): (&String, &Vec<Vote>)| {
         (format!("chain {chain}"), json!({ "chain": chain, "votes": votes }).to_string())
     };
     let cluster = [("cluster".to_owned(), cluster.to_string())];
-    cluster.into_iter().chain(view.votes.iter().map(of_chain)).collect()
+    cluster.into_iter().chain(view.votes.iter().map(chain_message)).collect()
 }
 
 #[cfg(test)]
@@ -142,13 +150,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_of_another_address_gets_no_stream() {
-        let asks = |headers: &[(&'static str, &'static str)]| {
+    fn cross_origin_event_stream_requests_are_detected() {
+        let is_rejected = |headers: &[(&'static str, &'static str)]| {
             let headers = headers
                 .iter()
                 .map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_static(value)));
-            is_for_another_site(&headers.collect())
+            is_cross_origin(&headers.collect())
         };
+
         let here = ("host", "10.0.0.11:2223");
         for own in [
             None,
@@ -156,14 +165,15 @@ mod tests {
             Some(("origin", "http://10.0.0.11:2223")),
         ] {
             let own: Vec<_> = [here].into_iter().chain(own).collect();
-            assert!(!asks(&own), "{own:?}");
+            assert!(!is_rejected(&own), "{own:?}");
         }
+
         for (name, other) in [
             ("sec-fetch-site", "cross-site"),
             ("origin", "http://site.example"),
             ("origin", "null"),
         ] {
-            assert!(asks(&[here, (name, other)]), "{name}: {other}");
+            assert!(is_rejected(&[here, (name, other)]), "{name}: {other}");
         }
     }
 }

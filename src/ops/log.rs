@@ -4,6 +4,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::ParseError;
 
 use super::log_queue::log_queue;
+use super::log_targets::with_current_paths;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogStyle {
@@ -13,11 +14,11 @@ pub enum LogStyle {
     Json,
 }
 
-/// The log levels of libraries. Lower ones do not help an operator, but directives can turn them
-/// on. openraft reports an absent member as an error, while our own lines already tell which
-/// members are away, which one leads, and whether Raft has stopped. At `trace` the AWS crates log
-/// whole requests, with session tokens and vote extensions.
-const LIBRARIES: &str =
+/// The default log levels of libraries. More verbose levels do not help an operator, but directives
+/// can enable them. openraft logs an offline peer as an error, while our own log already reports
+/// offline peers, the leader and whether Raft has stopped. At `trace`, the AWS crates log entire
+/// requests, including session tokens and vote extensions.
+const LIBRARY_LOG_LEVELS: &str =
     "openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,rustls=warn,aws=error";
 
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +31,8 @@ pub enum LogError {
 
 /// Starts logging. `directives` is a level, or levels per module (`info,cosigner::peer=debug`).
 pub fn init_log(directives: &str, style: LogStyle) -> Result<(), LogError> {
-    let filter = EnvFilter::builder().parse(format!("{LIBRARIES},{directives}"))?;
+    let directives = with_current_paths(directives);
+    let filter = EnvFilter::builder().parse(format!("{LIBRARY_LOG_LEVELS},{directives}"))?;
     let log = log_queue()?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
@@ -38,6 +40,7 @@ pub fn init_log(directives: &str, style: LogStyle) -> Result<(), LogError> {
         .log_internal_errors(false)
         .with_ansi(false)
         .with_target(true);
+
     match style {
         LogStyle::Text => builder.init(),
         LogStyle::Json => builder.json().flatten_event(true).init(),
@@ -52,26 +55,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_aws_crates_say_about_requests_is_not_logged_at_any_level() {
-        let filter = EnvFilter::builder().parse(format!("{LIBRARIES},trace")).unwrap();
+    fn aws_request_traces_are_never_logged() {
+        let filter = EnvFilter::builder().parse(format!("{LIBRARY_LOG_LEVELS},trace")).unwrap();
         let seen = Arc::new(Mutex::new(Vec::new()));
         let writer = Arc::clone(&seen);
         let subscriber = tracing_subscriber::fmt()
             .with_env_filter(filter)
-            .with_writer(move || Collected(Arc::clone(&writer)))
+            .with_writer(move || CapturedOutput(Arc::clone(&writer)))
             .finish();
+
         tracing::subscriber::with_default(subscriber, || {
             tracing::trace!(target: "aws_smithy_runtime::client::orchestrator", "whole request");
             tracing::trace!(target: "aws_sigv4::http_request::sign", "whole request");
             tracing::trace!(target: "cosigner::peer", "ours");
         });
+
         let text = String::from_utf8(seen.lock().unwrap().clone()).unwrap();
         assert!(text.contains("ours") && !text.contains("whole request"), "{text}");
     }
 
-    struct Collected(Arc<Mutex<Vec<u8>>>);
+    struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-    impl std::io::Write for Collected {
+    impl std::io::Write for CapturedOutput {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())

@@ -1,4 +1,4 @@
-//! Writes log lines apart from all work: nothing that is done waits for whoever reads them.
+//! Writes log lines on a dedicated thread, so that a slow log reader never blocks the cosigner.
 
 use std::io::{self, Write};
 use std::sync::OnceLock;
@@ -9,42 +9,42 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-/// Most lines that wait. Longer ones take a kilobyte.
-const WAITING: usize = 4096;
-/// How often the end of the process looks whether its last lines are written.
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+/// The capacity of the queue. A long line takes about a kilobyte.
+const MAX_QUEUED_LINES: usize = 4096;
+/// How often an exiting process checks whether its last lines have been written.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The lines of this process on their way to its log.
+/// The process-wide log queue.
 static LOG: OnceLock<LogQueue> = OnceLock::new();
 
-/// Lines that wait for one thread, which writes them.
+/// A bounded queue of log lines for the writer thread.
 pub(super) struct LogQueue {
     lines: SyncSender<Vec<u8>>,
-    /// Lines that are not written yet.
+    /// How many lines have not been written yet.
     waiting: AtomicUsize,
-    /// Lines that nobody will read: there was no room for them, or they could not be written.
+    /// How many lines were dropped because the queue was full or the write failed.
     lost: AtomicU64,
 }
 
 impl LogQueue {
     fn new() -> (Self, Receiver<Vec<u8>>) {
-        let (lines, queue) = sync_channel(WAITING);
+        let (lines, queue) = sync_channel(MAX_QUEUED_LINES);
         (Self { lines, waiting: AtomicUsize::new(0), lost: AtomicU64::new(0) }, queue)
     }
 
-    /// Writes until the process ends. The reader may hang, and nothing but this thread waits for it.
-    fn carry_out(&self, queue: Receiver<Vec<u8>>, mut to: impl Write) {
-        let mut told = 0;
+    /// Writes queued lines until the process exits. If the output blocks, only this thread waits.
+    fn run_writer(&self, queue: Receiver<Vec<u8>>, mut output: impl Write) {
+        let mut reported = 0;
         for line in queue {
-            match to.write_all(&line) {
+            match output.write_all(&line) {
                 Ok(()) => {
                     let lost = self.lost.load(Ordering::Relaxed);
-                    if lost > told {
+                    if lost > reported {
                         warn!(
-                            lines = lost - told,
+                            lines = lost - reported,
                             "log lines were lost because the log output was blocked or full"
                         );
-                        told = lost;
+                        reported = lost;
                     }
                 }
                 Err(_) => drop(self.lost.fetch_add(1, Ordering::Relaxed)),
@@ -53,11 +53,11 @@ impl LogQueue {
         }
     }
 
-    /// Waits until all lines are written, for so long at most.
-    fn finish(&self, limit: Duration) {
-        let end = Instant::now() + limit;
-        while self.waiting.load(Ordering::Acquire) > 0 && Instant::now() < end {
-            thread::sleep(LOOK_EVERY);
+    /// Waits up to `timeout` for all queued lines to be written.
+    fn drain(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        while self.waiting.load(Ordering::Acquire) > 0 && Instant::now() < deadline {
+            thread::sleep(DRAIN_POLL_INTERVAL);
         }
     }
 }
@@ -71,7 +71,8 @@ impl Write for &LogQueue {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
-        // An error would be reported by one more line.
+
+        // Always report success, because an error would only cause another log line.
         Ok(line.len())
     }
 
@@ -80,11 +81,11 @@ impl Write for &LogQueue {
     }
 }
 
-/// The log of this process, on standard error.
+/// Returns the process-wide queue to standard error. The first call starts the writer thread.
 pub(super) fn log_queue() -> io::Result<&'static LogQueue> {
     let (new, queue) = LogQueue::new();
     if LOG.set(new).is_ok() {
-        let writer = move || LOG.get().map(|log| log.carry_out(queue, io::stderr()));
+        let writer = move || LOG.get().map(|log| log.run_writer(queue, io::stderr()));
         thread::Builder::new().name("log".to_owned()).spawn(writer)?;
     }
     LOG.get().ok_or_else(|| io::Error::other("logging is not initialized"))
@@ -94,13 +95,14 @@ pub(super) fn lost_log_lines() -> u64 {
     LOG.get().map_or(0, |log| log.lost.load(Ordering::Relaxed))
 }
 
-/// Says why this process ends, after all that it has logged. Whoever reads that may hang: this waits for so long at most.
-pub fn write_last(text: &str, limit: Duration) {
+/// Writes the exit message after all queued log lines. Waits at most `timeout`, because the log
+/// output may be blocked.
+pub fn write_exit_message(text: &str, timeout: Duration) {
     // A process that has not logged anything has no queue yet.
     let Ok(mut log) = log_queue() else { return };
-    // It never fails.
+    // Writing to the queue never fails.
     let _ = log.write_all(text.as_bytes());
-    log.finish(limit);
+    log.drain(timeout);
 }
 
 #[cfg(test)]
@@ -110,10 +112,10 @@ mod tests {
 
     use super::*;
 
-    /// Takes lines only when it is told to, and then fails as often as it is told to.
-    struct Reader(Receiver<io::Result<()>>, Read);
+    /// An output whose writes block until the test sends the result that each should return.
+    struct GatedOutput(Receiver<io::Result<()>>, SharedBuffer);
 
-    impl Write for Reader {
+    impl Write for GatedOutput {
         fn write(&mut self, line: &[u8]) -> io::Result<usize> {
             self.0.recv().unwrap()?;
             self.1.lock().unwrap().extend(line);
@@ -125,36 +127,41 @@ mod tests {
         }
     }
 
-    type Read = Arc<Mutex<Vec<u8>>>;
+    type SharedBuffer = Arc<Mutex<Vec<u8>>>;
 
-    fn started() -> (Arc<LogQueue>, Sender<io::Result<()>>, Read) {
+    fn start_queue() -> (Arc<LogQueue>, Sender<io::Result<()>>, SharedBuffer) {
         let (log, queue) = LogQueue::new();
-        let (log, (turns, turn)) = (Arc::new(log), channel());
+        let log = Arc::new(log);
+        let (turns, turn) = channel();
         let read = Arc::new(Mutex::new(Vec::new()));
-        let (writer, reader) = (Arc::clone(&log), Reader(turn, Arc::clone(&read)));
-        thread::spawn(move || writer.carry_out(queue, reader));
+
+        let writer = Arc::clone(&log);
+        let reader = GatedOutput(turn, Arc::clone(&read));
+        thread::spawn(move || writer.run_writer(queue, reader));
         (log, turns, read)
     }
 
     #[test]
-    fn nobody_waits_for_a_reader_that_hangs_and_what_is_lost_is_counted() {
-        let (log, turns, read) = started();
-        for _ in 0..=WAITING + 10 {
+    fn blocked_log_reader_does_not_block_writers_and_losses_are_counted() {
+        let (log, turns, read) = start_queue();
+        for _ in 0..=MAX_QUEUED_LINES + 10 {
             (&*log).write_all(b"line\n").unwrap();
         }
-        // One may have left the queue already.
+
+        // The writer thread may already have taken one line from the queue.
         let lost = log.lost.load(Ordering::Relaxed);
         assert!((9..=11).contains(&lost), "{lost}");
-        log.finish(Duration::from_millis(20));
+        log.drain(Duration::from_millis(20));
         assert!(read.lock().unwrap().is_empty(), "it was not waited for");
 
-        let written = WAITING + 11 - usize::try_from(lost).unwrap();
+        let written = MAX_QUEUED_LINES + 11 - usize::try_from(lost).unwrap();
         (0..written).for_each(|_| turns.send(Ok(())).unwrap());
-        log.finish(Duration::from_secs(20));
+        log.drain(Duration::from_secs(20));
         assert_eq!(read.lock().unwrap().len(), 5 * written);
+
         turns.send(Err(io::ErrorKind::BrokenPipe.into())).unwrap();
         (&*log).write_all(b"line\n").unwrap();
-        log.finish(Duration::from_secs(20));
+        log.drain(Duration::from_secs(20));
         assert_eq!(log.lost.load(Ordering::Relaxed), lost + 1);
     }
 }

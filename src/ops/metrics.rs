@@ -1,8 +1,8 @@
-//! `/metrics`, from a table with one entry for each metric.
+//! Renders `/metrics` from a table with one entry for each metric.
 //!
-//! Counters are updated after each reply, gauges are read at each scrape. Labels contain only names
-//! from the settings and the member list, and a few fixed words. They never contain a height, a
-//! hash or anything else that a validator or a member can choose.
+//! Counters are updated after each reply, and gauges are read at each scrape. Labels contain only
+//! names from the settings and the member list, and a few fixed codes. They never contain a height,
+//! a hash or anything else that a node or a peer can choose.
 
 mod table;
 
@@ -32,7 +32,7 @@ pub struct Sample {
     pub faults: BTreeMap<(MemberId, Misbehaviour), u64>,
     pub started: UnixMillis,
     pub writes: BTreeMap<ChainId, Durations>,
-    /// For each chain with `rpc`, how many blocks this node has compared, by what they have.
+    /// For each chain with `rpc`, how many blocks this cosigner has compared, by outcome.
     pub compared: BTreeMap<ChainId, BTreeMap<InBlock, u64>>,
 }
 

@@ -14,16 +14,17 @@ pub(super) fn overview(view: &View) -> Vec<ChainRow> {
 }
 
 fn row(view: &View, chain: &ChainStatus) -> ChainRow {
-    // A problem of the whole cluster stops every chain. Its warnings would only repeat in each row.
-    let concerns_it = |finding: &&Finding| match &finding.chain_id {
+    // A cluster-wide problem stops every chain. Cluster-wide warnings are omitted, because they
+    // would only repeat in every row.
+    let affects_chain = |finding: &&Finding| match &finding.chain_id {
         Some(id) => *id == chain.id,
         None => finding.level == Level::Problem,
     };
-    let findings = view.findings.iter().filter(concerns_it);
-    let mut words: Vec<String> = findings.clone().map(|finding| finding.word.clone()).collect();
-    words.dedup();
+    let findings = view.findings.iter().filter(affects_chain);
+    let mut codes: Vec<String> = findings.clone().map(|finding| finding.word.clone()).collect();
+    codes.dedup();
 
-    let has_signed = view.of_chain(&chain.id).filter(|(_, status)| !status.awaits_begin());
+    let has_signed = view.chain_statuses(&chain.id).filter(|(_, status)| !status.is_staged());
     let heights = has_signed.filter_map(|(_, status)| Some(status.watermark?.height));
     let mut nodes = view.statuses().flat_map(|status| &status.validators);
     let votes = view.votes.get(&chain.id).into_iter().flatten().filter(|vote| vote.is_known());
@@ -31,7 +32,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
     ChainRow {
         chain_id: chain.id.clone(),
         level: findings.map(|finding| finding.level).max().unwrap_or_default(),
-        findings: words,
+        findings: codes,
         state: chain.state().to_string(),
         height: heights.max(),
         able: chain.able.len(),

@@ -1,4 +1,4 @@
-//! The page at `/`: one file, without a request to anywhere else.
+//! The status page at `/`. It is a single file that loads no external resources.
 
 use std::fmt::Write as _;
 use std::sync::LazyLock;
@@ -26,7 +26,8 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
     page.replace("{style}", STYLE).replace("{script}", SCRIPT)
 });
 
-/// Allows this style, this script and requests to the same address, and nothing else.
+/// The content security policy. It allows only the inline style and script, `data:` images and
+/// same-origin requests.
 static POLICY: LazyLock<String> = LazyLock::new(|| {
     let hash = |text: &str| format!("'sha256-{}'", STANDARD.encode(Sha256::digest(text)));
     format!(
@@ -37,13 +38,14 @@ static POLICY: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The page for a browser; for `curl`, what it begins with as text.
+/// Serves the HTML page to browsers, and a plain-text summary to clients such as `curl`.
 pub(super) async fn page<S: Source>(State(source): State<S>, headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
     let common = [(VARY, "accept"), (CACHE_CONTROL, "no-cache")];
     if !accepted.contains("text/html") {
         return (common, text(&source.view().await)).into_response();
     }
+
     let headers = [
         (CONTENT_TYPE, "text/html; charset=utf-8"),
         (CONTENT_SECURITY_POLICY, POLICY.as_str()),
@@ -58,6 +60,7 @@ fn text(view: &View) -> String {
         Some(own) => format!("cosigner {}, member {} ({})\n\n", own.version, own.node_id, own.role),
         None => "cosigner\n\n".to_owned(),
     };
+
     if view.findings.is_empty() {
         text.push_str("all is well\n");
         text.extend(view.own().and_then(Status::margin).map(|margin| margin + "\n"));
@@ -66,6 +69,7 @@ fn text(view: &View) -> String {
         let age = finding.age(view.now.0 / 1000);
         let _ = writeln!(text, "{} ({age})\n  {}", finding.text, finding.remedy);
     }
+
     text.push_str(
         "\nOpen this address in a browser for the status page. For scripts: /readyz, \
                    /status, /metrics\n",

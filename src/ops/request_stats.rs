@@ -1,30 +1,31 @@
-//! Counts the answered requests.
+//! Statistics about signing requests, for `/status` and `/metrics`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::durations::Durations;
 use super::status::{Counts, LastDenied, LastFailed, LastSigned, RawCounts, RawRefusal};
-use crate::history::explain::TOO_LATE_MS;
+use crate::history::explain::VOTE_DEADLINE_MS;
 use crate::signing::{Cause, Conclusion, RawReply, RawVerdict, RequestTrace, Verdict};
 use crate::types::{ChainId, Hrs, MemberId, Step, UnixMillis};
 
-/// The kinds of request. Each begins at 0, so that its first request shows as a change.
+/// The request kinds. Their counters start at 0, so that the first request shows as an increase.
 const KINDS: [&str; 3] = ["proposal", "prevote", "precommit"];
 
-/// A vote that comes later after its first request is in no block: the others have gone on.
-const TOO_LATE: Duration = Duration::from_millis(TOO_LATE_MS);
+/// A vote signed this long after it was first requested misses the block.
+const VOTE_DEADLINE: Duration = Duration::from_millis(VOTE_DEADLINE_MS);
 
-/// The answers since the start, by chain. Its size does not depend on what validators send, because
-/// it is grouped by configured chains and a few fixed words.
+/// Request statistics since startup, by chain. Memory use does not depend on what nodes send,
+/// because the only keys are configured chains, member IDs and a few fixed codes.
 #[derive(Clone, Debug, Default)]
 pub struct RequestStats {
     pub(super) chains: BTreeMap<ChainId, ChainStats>,
     bad_shares: BTreeMap<MemberId, u64>,
 }
 
+/// The request counts and the most recent outcomes of one chain.
 #[derive(Clone, Debug, Default)]
-pub struct Answered {
+pub struct RequestSummary {
     pub counts: Counts,
     pub last_signed: Option<LastSigned>,
     pub last_denied: Option<LastDenied>,
@@ -34,17 +35,17 @@ pub struct Answered {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ChainStats {
     pub(super) kinds: BTreeMap<&'static str, KindStats>,
-    /// By the rule's reason.
+    /// Denials by reason code.
     pub(super) denied: BTreeMap<&'static str, u64>,
     pub(super) failed: BTreeMap<&'static str, u64>,
-    /// Signing sets beyond the first of each request that this member coordinated.
+    /// Signing sets beyond the first, for requests that this cosigner coordinated.
     pub(super) hedged_sets: u64,
     /// Requests that were coordinated by a member other than the leader.
     pub(super) by_deputies: u64,
-    last: Option<LastSigned>,
+    last_signed: Option<LastSigned>,
     last_denied: Option<LastDenied>,
     last_failed: Option<LastFailed>,
-    /// The height of the last request that failed, and when the first one for it came.
+    /// The height of the last failed request, and when the first one at that height arrived.
     failing: Option<(i64, Instant)>,
     raw: RawCounts,
     raw_refusal: Option<RawRefusal>,
@@ -53,30 +54,30 @@ pub(super) struct ChainStats {
 #[derive(Clone, Debug, Default)]
 pub(super) struct KindStats {
     pub(super) counts: Counts,
-    /// When the last one was signed, in seconds since the Unix epoch.
+    /// The time of the last new signature, in seconds since the Unix epoch.
     pub(super) last_at: Option<u64>,
     pub(super) took: Phases,
-    /// Votes for no block.
+    /// Nil votes.
     pub(super) nil: u64,
-    /// Heights without a vote between two with one.
+    /// Heights without a timely vote, between two heights that had one.
     pub(super) missed: u64,
-    /// The last height with a vote, of any member as far as is known here.
+    /// The last height at which any cosigner is known to have voted.
     voted: Option<i64>,
 }
 
 /// How long new signatures took.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Phases {
-    /// From the request to its answer.
+    /// From the request to the response.
     pub(super) total: Durations,
-    /// From the request to the first share request, if this member coordinated it.
+    /// From the request to the first share request, if this cosigner coordinated it.
     pub(super) order: Durations,
     /// From the first share request to the complete signature.
     pub(super) shares: Durations,
 }
 
 impl RequestStats {
-    /// Begins at 0 for these chains. `reasons` are the possible reasons of a denial.
+    /// Starts all counters of `chains` at 0. `reasons` lists the possible denial codes.
     pub fn new<'c>(
         chains: impl IntoIterator<Item = &'c ChainId>,
         reasons: &[&'static str],
@@ -91,8 +92,8 @@ impl RequestStats {
         Self { chains, bad_shares: BTreeMap::new() }
     }
 
-    /// Counts a reply that was given at this time. `newest` has the newest signature of a chain that any member is known
-    /// to have made.
+    /// Counts a reply that was sent at `answered`. `newest` returns the latest position that any
+    /// cosigner is known to have signed on a chain.
     pub fn count(
         &mut self,
         reply: &Conclusion,
@@ -101,14 +102,18 @@ impl RequestStats {
     ) {
         let trace = &reply.trace;
         let chain = self.chains.entry(trace.chain.clone()).or_default();
-        chain.note_height(trace.hrs, || newest(&trace.chain));
+        chain.skip_heights_served_by_peers(trace.hrs, || newest(&trace.chain));
         if matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
-            chain.note_vote(trace);
+            chain.record_vote(trace);
         }
         chain.by_deputies = chain.by_deputies.saturating_add(reply.deputy.into());
+
         let kind = chain.kinds.entry(trace.kind.name()).or_default();
-        let (height, round) = (trace.hrs.height.get(), trace.hrs.round.get());
-        let (step, at) = (trace.hrs.step.number(), now());
+        let height = trace.hrs.height.get();
+        let round = trace.hrs.round.get();
+        let step = trace.hrs.step.number();
+        let at = now();
+
         // Count the outcome, and keep what `/status` shows of the last one.
         match &reply.verdict {
             Verdict::Signed(_) => {
@@ -116,28 +121,29 @@ impl RequestStats {
                 kind.took.total.observe(answered.saturating_duration_since(trace.received));
                 kind.last_at = Some(at);
                 let kind = trace.kind.name().to_owned();
-                chain.last = Some(LastSigned { height, round, step, kind, at });
+                chain.last_signed = Some(LastSigned { height, round, step, kind, at });
             }
             Verdict::Repeated(_) => increment(&mut kind.counts.repeated),
             Verdict::Denied(denial) => {
                 increment(&mut kind.counts.denied);
                 increment(chain.denied.entry(denial.reason()).or_default());
-                let (reason, text) = (denial.reason().to_owned(), denial.to_string());
+                let reason = denial.reason().to_owned();
+                let text = denial.to_string();
                 chain.last_denied = Some(LastDenied { reason, text, height, round, step, at });
             }
-            Verdict::NotNow(why) | Verdict::GivenUp(why) => {
+            Verdict::NotNow(reason) | Verdict::GivenUp(reason) => {
                 increment(&mut kind.counts.failed);
                 increment(chain.failed.entry(reply.cause.word()).or_default());
                 if chain.failing.is_none_or(|(failed, _)| failed != height) {
                     chain.failing = Some((height, trace.received));
                 }
-                let text = why.clone();
+                let text = reason.clone();
                 chain.last_failed = Some(LastFailed { text, height, round, step, at });
             }
         }
     }
 
-    /// Counts a request that this member coordinated, for its own validators or another member's.
+    /// Counts a request that this cosigner coordinated, whether from its own node or a peer's.
     pub fn count_coordinated(&mut self, trace: &RequestTrace) {
         for culprit in &trace.culprits {
             increment(self.bad_shares.entry(*culprit).or_default());
@@ -170,12 +176,13 @@ impl RequestStats {
         self.chains.get(chain)?.raw_refusal.clone()
     }
 
-    pub fn raw_of(&self, chain: &ChainId) -> RawCounts {
+    pub fn raw_counts(&self, chain: &ChainId) -> RawCounts {
         self.chains.get(chain).map(|chain| chain.raw).unwrap_or_default()
     }
 
-    pub fn of(&self, chain: &ChainId) -> Answered {
-        let Some(chain) = self.chains.get(chain) else { return Answered::default() };
+    pub fn summary(&self, chain: &ChainId) -> RequestSummary {
+        let Some(chain) = self.chains.get(chain) else { return RequestSummary::default() };
+
         let mut counts = Counts::default();
         for kind in chain.kinds.values().map(|kind| &kind.counts) {
             counts.signed = counts.signed.saturating_add(kind.signed);
@@ -183,68 +190,77 @@ impl RequestStats {
             counts.denied = counts.denied.saturating_add(kind.denied);
             counts.failed = counts.failed.saturating_add(kind.failed);
         }
-        Answered {
+
+        RequestSummary {
             counts,
-            last_signed: chain.last.clone(),
+            last_signed: chain.last_signed.clone(),
             last_denied: chain.last_denied.clone(),
             last_failed: chain.last_failed.clone(),
         }
     }
 
-    /// How many shares of this member were invalid.
+    /// How many invalid signature shares `member` has sent.
     pub(super) fn bad_shares(&self, member: u16) -> u64 {
-        let of = |(id, count): (&MemberId, &u64)| (id.get() == member).then_some(*count);
-        self.bad_shares.iter().find_map(of).unwrap_or_default()
+        let count_for_member =
+            |(id, count): (&MemberId, &u64)| (id.get() == member).then_some(*count);
+        self.bad_shares.iter().find_map(count_for_member).unwrap_or_default()
     }
 }
 
 impl ChainStats {
-    /// A request for a height above all before. If another member has served the validator since, its votes were not
-    /// missed: ask what is replicated before the vote of this height is.
-    fn note_height(&mut self, hrs: Hrs, newest: impl FnOnce() -> Option<Hrs>) {
+    /// Skips heights that a peer served, so that they do not count as missed. If a request follows
+    /// a gap, `newest` supplies the latest replicated signature. This must be checked before the
+    /// vote for the new height is replicated.
+    fn skip_heights_served_by_peers(&mut self, hrs: Hrs, newest: impl FnOnce() -> Option<Hrs>) {
         let height = hrs.height.get();
         let is_gap =
             |kind: &KindStats| kind.voted.is_some_and(|voted| voted < height.saturating_sub(1));
         if !self.kinds.values().any(is_gap) {
             return;
         }
-        // The newest signature may be of this node, whose gaps count, or already of this height.
-        let here = self.kinds.values().filter_map(|kind| kind.voted).max();
+
+        // The newest signature may be this cosigner's own, in which case the gap counts. It may
+        // also already be at the requested height.
+        let last_local = self.kinds.values().filter_map(|kind| kind.voted).max();
         let before = height.saturating_sub(1);
         let Some(newest) = newest().map(|hrs| hrs.height.get().min(height)) else { return };
-        if Some(newest.min(before)) <= here {
+        if Some(newest.min(before)) <= last_local {
             return;
         }
+
         for (name, kind) in &mut self.kinds {
-            // Whoever asks for a precommit has had its prevote.
-            let is_over = *name == "prevote" && hrs.step == Step::Precommit;
-            let elsewhere = if is_over { newest } else { newest.min(before) };
-            kind.voted = kind.voted.map(|voted| voted.max(elsewhere));
+            // A node that requests a precommit has already received its prevote.
+            let is_done = *name == "prevote" && hrs.step == Step::Precommit;
+            let served_by_peer = if is_done { newest } else { newest.min(before) };
+            kind.voted = kind.voted.map(|voted| voted.max(served_by_peer));
         }
     }
 
-    /// A vote has left: counts the heights since the last one, and this one if it came when the chain had gone on. Proposals have
-    /// gaps by nature.
-    fn note_vote(&mut self, trace: &RequestTrace) {
+    /// Records a vote that was sent. The heights since the previous vote count as missed, and so
+    /// does this height if the chain had already moved on. Proposals are ignored, because gaps
+    /// between them are normal.
+    fn record_vote(&mut self, trace: &RequestTrace) {
         let height = trace.hrs.height.get();
         let is_late = self.failing.is_some_and(|(failed, since)| {
-            failed == height && trace.received.saturating_duration_since(since) >= TOO_LATE
+            failed == height && trace.received.saturating_duration_since(since) >= VOTE_DEADLINE
         });
-        // Whoever makes up for heights asks for no prevote.
+        // A node that is catching up requests nil precommits without a prevote.
         let prevoted = self.kinds.get("prevote").and_then(|prevotes| prevotes.voted);
-        let is_made_up = trace.hrs.step == Step::Precommit
+        let is_catch_up = trace.hrs.step == Step::Precommit
             && trace.is_nil()
             && prevoted.is_some_and(|prevoted| prevoted < height);
+
         let kind = self.kinds.entry(trace.kind.name()).or_default();
         if trace.hrs.step == Step::Propose || kind.voted >= Some(height) {
             return;
         }
+
         if trace.is_nil() {
             increment(&mut kind.nil);
         }
-        let between = kind.voted.map_or(0, |voted| height.saturating_sub(voted).saturating_sub(1));
-        let between = between.saturating_add((is_late || is_made_up).into());
-        kind.missed = kind.missed.saturating_add(u64::try_from(between).unwrap_or(0));
+        let missed = kind.voted.map_or(0, |voted| height.saturating_sub(voted).saturating_sub(1));
+        let missed = missed.saturating_add((is_late || is_catch_up).into());
+        kind.missed = kind.missed.saturating_add(u64::try_from(missed).unwrap_or(0));
         kind.voted = Some(height);
     }
 }
@@ -274,7 +290,7 @@ mod tests {
     use crate::privval::Kind;
     use crate::types::{Height, Round};
 
-    const fn place(height: i64, step: Step) -> Option<Hrs> {
+    const fn position(height: i64, step: Step) -> Option<Hrs> {
         match (Height::new(height), Round::new(0)) {
             (Ok(height), Ok(round)) => Some(Hrs { height, round, step }),
             _ => None,
@@ -283,7 +299,7 @@ mod tests {
 
     fn trace(kind: Kind, height: i64) -> RequestTrace {
         let step = if kind == Kind::Prevote { Step::Prevote } else { Step::Precommit };
-        let hrs = place(height, step).unwrap();
+        let hrs = position(height, step).unwrap();
         RequestTrace {
             chain: ChainId::new("c").unwrap(),
             kind,
@@ -299,11 +315,11 @@ mod tests {
         }
     }
 
-    /// A vote of this node, while the cluster's newest signature is another one.
+    /// Records a local vote. `newest` is the cluster's latest signature at that time.
     fn vote(stats: &mut ChainStats, kind: Kind, height: i64, newest: Option<Hrs>) {
         let trace = trace(kind, height);
-        stats.note_height(trace.hrs, || newest);
-        stats.note_vote(&trace);
+        stats.skip_heights_served_by_peers(trace.hrs, || newest);
+        stats.record_vote(&trace);
     }
 
     fn missed(stats: &ChainStats) -> [u64; 2] {
@@ -311,47 +327,52 @@ mod tests {
     }
 
     #[test]
-    fn heights_without_a_vote_are_missed_unless_another_member_has_served_the_validator() {
+    fn skipped_heights_count_as_missed_unless_a_peer_signed_them() {
         let mut stats = ChainStats::default();
         for kind in [Kind::Prevote, Kind::Precommit] {
             vote(&mut stats, kind, 5, None);
         }
-        // The precommit of 6 is missed: the newest signature is this node's own prevote.
-        vote(&mut stats, Kind::Prevote, 6, place(5, Step::Precommit));
-        vote(&mut stats, Kind::Prevote, 7, place(6, Step::Prevote));
-        vote(&mut stats, Kind::Precommit, 7, place(7, Step::Prevote));
+
+        // The precommit at 6 is missed: the newest signature is this cosigner's own prevote.
+        vote(&mut stats, Kind::Prevote, 6, position(5, Step::Precommit));
+        vote(&mut stats, Kind::Prevote, 7, position(6, Step::Prevote));
+        vote(&mut stats, Kind::Precommit, 7, position(7, Step::Prevote));
         assert_eq!(missed(&stats), [0, 1]);
-        // Another member has served it up to 20, and comes back in the middle of 21.
-        vote(&mut stats, Kind::Precommit, 21, place(21, Step::Prevote));
+
+        // A peer serves the node up to 20, and the node returns in the middle of 21.
+        vote(&mut stats, Kind::Precommit, 21, position(21, Step::Prevote));
         assert_eq!(missed(&stats), [0, 1]);
-        vote(&mut stats, Kind::Prevote, 22, place(21, Step::Precommit));
+        vote(&mut stats, Kind::Prevote, 22, position(21, Step::Precommit));
         assert_eq!(missed(&stats), [0, 1]);
-        // Nobody has signed 23 and 24.
-        vote(&mut stats, Kind::Prevote, 25, place(22, Step::Prevote));
+
+        // No cosigner signed 23 and 24.
+        vote(&mut stats, Kind::Prevote, 25, position(22, Step::Prevote));
         assert_eq!(missed(&stats), [2, 1]);
     }
 
     #[test]
-    fn votes_that_come_when_the_chain_has_gone_on_are_missed() {
+    fn late_and_catch_up_votes_count_as_missed() {
         let mut stats = ChainStats::default();
         for height in [5, 6] {
             vote(&mut stats, Kind::Prevote, height, None);
-            // For no block, after a prevote, it counts.
-            stats.note_vote(&RequestTrace {
+            // A nil precommit that follows a prevote is not missed.
+            stats.record_vote(&RequestTrace {
                 block: "nil".to_owned(),
                 ..trace(Kind::Precommit, height)
             });
         }
         assert_eq!(missed(&stats), [0, 0]);
-        // Made up for after an outage.
+
+        // The node is catching up after an outage.
         for height in [7, 8] {
-            stats.note_vote(&RequestTrace {
+            stats.record_vote(&RequestTrace {
                 block: "nil".to_owned(),
                 ..trace(Kind::Precommit, height)
             });
         }
         assert_eq!(missed(&stats), [0, 2]);
-        stats.failing = Some((9, Instant::now().checked_sub(TOO_LATE).unwrap()));
+
+        stats.failing = Some((9, Instant::now().checked_sub(VOTE_DEADLINE).unwrap()));
         vote(&mut stats, Kind::Prevote, 9, None);
         vote(&mut stats, Kind::Precommit, 9, None);
         assert_eq!(missed(&stats), [3, 3]);

@@ -1,4 +1,4 @@
-//! The page at `/`, and `/livez`, `/readyz`, `/healthz`, `/status` and `/metrics` over HTTP.
+//! The HTTP server for the status page, health checks, status, metrics and vote history.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -18,21 +18,23 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::live::{self, Live};
+use super::live::{self, LiveUpdates};
 use super::source::Source;
 use super::status::Status;
 use super::{connections, metrics, page};
-use crate::history::{Explanation, Missed};
+use crate::history::{Explanation, MissedVotes};
 use crate::types::ChainId;
 
-/// A signing engine that does not answer within this time is reported as not alive.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A signing engine that does not respond within this time is reported as not alive.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Unavailable = (StatusCode, &'static str);
 const UNAVAILABLE: Unavailable =
     (StatusCode::SERVICE_UNAVAILABLE, "the signing engine is not responding\n");
 
-/// Serves until the shutdown resolves. With `hosts`, only to callers that ask for one of these names, an address or `localhost`.
+/// Serves requests until `shutdown` resolves. If `hosts` is set, a request is refused if its `Host`
+/// header names anything but one of those hosts, an IP address or `localhost`. A missing or
+/// unparsable header counts as `localhost`, and is accepted.
 pub async fn serve<S: Source>(
     listener: TcpListener,
     hosts: Option<Vec<String>>,
@@ -40,7 +42,7 @@ pub async fn serve<S: Source>(
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
     let (stop, stopping) = watch::channel(false);
-    let live = Live::new(stopping);
+    let live = LiveUpdates::new(stopping);
     let router = Router::new()
         .route("/", get(page::page::<S>))
         .route("/livez", get(livez::<S>))
@@ -53,7 +55,8 @@ pub async fn serve<S: Source>(
         .with_state(source.clone())
         .merge(Router::new().route("/events", get(live::events)).with_state(live.clone()))
         .layer(from_fn_with_state(Arc::new(hosts), check_host));
-    // Streams have no end of their own, and the server waits for all answers.
+
+    // Graceful shutdown waits for all responses, so the endless event streams must be stopped.
     let shutdown = async move {
         shutdown.await;
         stop.send_replace(true);
@@ -64,20 +67,22 @@ pub async fn serve<S: Source>(
     }
 }
 
-/// A site whose name is pointed at this address is the same origin to a browser, and could read everything.
+/// Blocks DNS rebinding. If a website points its name at this address, a browser treats both as the
+/// same origin and lets the website read everything.
 async fn check_host(
     State(hosts): State<Arc<Option<Vec<String>>>>,
     request: Request,
     next: Next,
 ) -> Response {
-    let asked =
+    let authority =
         request.headers().get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let is_known = |hosts: &Vec<String>| {
-        let name = asked.as_ref().map_or("localhost", Authority::host);
+        let name = authority.as_ref().map_or("localhost", Authority::host);
         let mut names = hosts.iter().map(String::as_str).chain(["localhost"]);
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-            || names.any(|it| it.eq_ignore_ascii_case(name))
+            || names.any(|known| known.eq_ignore_ascii_case(name))
     };
+
     if hosts.iter().all(is_known) {
         return next.run(request).await;
     }
@@ -85,16 +90,16 @@ async fn check_host(
         .into_response()
 }
 
-async fn answer<T>(answer: impl Future<Output = Option<T>>) -> Result<T, Unavailable> {
-    timeout(ANSWER_TIMEOUT, answer).await.ok().flatten().ok_or(UNAVAILABLE)
+async fn with_timeout<T>(answer: impl Future<Output = Option<T>>) -> Result<T, Unavailable> {
+    timeout(ENGINE_TIMEOUT, answer).await.ok().flatten().ok_or(UNAVAILABLE)
 }
 
 async fn livez<S: Source>(State(source): State<S>) -> Result<&'static str, Unavailable> {
-    answer(source.status()).await.map(|_| "ok\n")
+    with_timeout(source.status()).await.map(|_| "ok\n")
 }
 
 async fn readyz<S: Source>(State(source): State<S>) -> Response {
-    match answer(source.status()).await {
+    match with_timeout(source.status()).await {
         Ok(status) if status.ready => {
             let lines = status.findings.iter().map(|finding| format!("{finding}\n"));
             format!("ready\n{}", lines.collect::<String>()).into_response()
@@ -105,12 +110,12 @@ async fn readyz<S: Source>(State(source): State<S>) -> Response {
 }
 
 async fn status<S: Source>(State(source): State<S>) -> Result<Json<Status>, Unavailable> {
-    answer(source.status()).await.map(Json)
+    with_timeout(source.status()).await.map(Json)
 }
 
-/// What to explain. The chain may be left out if there is only one.
+/// The parameters of `/explain` and `/missed`. `chain_id` is optional if there is only one chain.
 #[derive(Deserialize)]
-struct Asked {
+struct HistoryParams {
     chain_id: Option<String>,
     height: Option<i64>,
     round: Option<i32>,
@@ -120,42 +125,44 @@ type BadRequest = (StatusCode, String);
 
 async fn explain<S: Source>(
     State(source): State<S>,
-    Query(asked): Query<Asked>,
+    Query(params): Query<HistoryParams>,
 ) -> Result<Json<Explanation>, BadRequest> {
-    let chain = chain(&source.chains(), asked.chain_id.as_deref())?;
-    let height = asked.height.ok_or_else(|| bad("the height parameter is missing".to_owned()))?;
-    Ok(Json(source.explain(&chain, height, asked.round).await))
+    let chain = select_chain(&source.chains(), params.chain_id.as_deref())?;
+    let height =
+        params.height.ok_or_else(|| bad_request("the height parameter is missing".to_owned()))?;
+    Ok(Json(source.explain(&chain, height, params.round).await))
 }
 
 async fn missed<S: Source>(
     State(source): State<S>,
-    Query(asked): Query<Asked>,
-) -> Result<Json<Missed>, BadRequest> {
-    let chain = chain(&source.chains(), asked.chain_id.as_deref())?;
+    Query(params): Query<HistoryParams>,
+) -> Result<Json<MissedVotes>, BadRequest> {
+    let chain = select_chain(&source.chains(), params.chain_id.as_deref())?;
     Ok(Json(source.missed(&chain).await))
 }
 
-fn bad(why: String) -> BadRequest {
-    (StatusCode::BAD_REQUEST, why + "\n")
+fn bad_request(reason: String) -> BadRequest {
+    (StatusCode::BAD_REQUEST, reason + "\n")
 }
 
-fn chain(chains: &[ChainId], asked: Option<&str>) -> Result<ChainId, BadRequest> {
-    let found = match (asked, chains) {
+fn select_chain(chains: &[ChainId], requested: Option<&str>) -> Result<ChainId, BadRequest> {
+    let found = match (requested, chains) {
         (None, [only]) => Some(only),
         (None, _) => None,
-        (Some(asked), _) => chains.iter().find(|chain| chain.as_str() == asked),
+        (Some(requested), _) => chains.iter().find(|chain| chain.as_str() == requested),
     };
+
     found.cloned().ok_or_else(|| {
         let names: Vec<&str> = chains.iter().map(ChainId::as_str).collect();
         match names.as_slice() {
-            [] => bad("this cosigner has no chains".to_owned()),
-            _ => bad(format!("chain_id must be one of: {}", names.join(", "))),
+            [] => bad_request("this cosigner has no chains".to_owned()),
+            _ => bad_request(format!("chain_id must be one of: {}", names.join(", "))),
         }
     })
 }
 
 async fn metrics<S: Source>(State(source): State<S>) -> Result<Response, Unavailable> {
-    let text = metrics::render(answer(source.sample()).await?).map_err(|_| UNAVAILABLE)?;
+    let text = metrics::render(with_timeout(source.sample()).await?).map_err(|_| UNAVAILABLE)?;
     Ok(([(CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
 }
 
@@ -171,18 +178,18 @@ mod tests {
     use tokio::sync::oneshot;
     use tokio::task::JoinHandle;
 
-    use super::super::live::MOST_STREAMS;
+    use super::super::live::MAX_STREAMS;
     use super::super::view::tests::{status, view, vote};
     use super::*;
     use crate::ops::{Sample, View};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
-    /// Three members, all well; counts the samples.
+    /// A healthy cluster of three that counts how often it is sampled.
     #[derive(Clone, Default)]
-    struct Fake(Arc<AtomicUsize>);
+    struct FakeSource(Arc<AtomicUsize>);
 
-    impl Source for Fake {
+    impl Source for FakeSource {
         async fn status(&self) -> Option<Status> {
             Some(status(1, &[1, 2, 3], &json!({})))
         }
@@ -199,7 +206,7 @@ mod tests {
             std::future::pending().await
         }
 
-        async fn missed(&self, _: &ChainId) -> Missed {
+        async fn missed(&self, _: &ChainId) -> MissedVotes {
             std::future::pending().await
         }
 
@@ -210,21 +217,22 @@ mod tests {
         }
     }
 
-    struct Running {
+    struct TestServer {
         address: SocketAddr,
         stop: oneshot::Sender<()>,
         served: JoinHandle<()>,
         samples: Arc<AtomicUsize>,
     }
 
-    impl Running {
+    impl TestServer {
         async fn start() -> Self {
             Self::for_hosts(None).await
         }
 
         async fn for_hosts(hosts: Option<Vec<String>>) -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (address, source) = (listener.local_addr().unwrap(), Fake::default());
+            let address = listener.local_addr().unwrap();
+            let source = FakeSource::default();
             let (stop, stopped) = oneshot::channel();
             let samples = Arc::clone(&source.0);
             let served =
@@ -232,11 +240,12 @@ mod tests {
             Self { address, stop, served, samples }
         }
 
-        /// The lines of an answer, and its header in lower case.
+        /// Returns the response headers in lower case, and the lines of the body.
         async fn get(&self, path: &str, header: &str) -> (String, Lines<BufReader<TcpStream>>) {
             let mut stream = TcpStream::connect(self.address).await.unwrap();
             let request = format!("GET {path} HTTP/1.1\r\nHost: here\r\n{header}\r\n\r\n");
             stream.write_all(request.as_bytes()).await.unwrap();
+
             let mut lines = BufReader::new(stream).lines();
             let mut head = String::new();
             while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty())
@@ -249,7 +258,7 @@ mod tests {
 
     async fn message(lines: &mut Lines<BufReader<TcpStream>>) -> Value {
         loop {
-            let line = timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap().unwrap();
+            let line = timeout(TIMEOUT, lines.next_line()).await.unwrap().unwrap().unwrap();
             if let Some(data) = line.strip_prefix("data: ") {
                 return serde_json::from_str(data).unwrap();
             }
@@ -257,14 +266,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_browser_gets_the_page_with_its_policy_and_curl_gets_text() {
-        let running = Running::start().await;
+    async fn status_page_is_html_with_a_csp_for_browsers_and_text_for_curl() {
+        let running = TestServer::start().await;
         let (head, _) = running.get("/", "Accept: text/html").await;
         let policy =
             head.lines().find(|line| line.starts_with("content-security-policy: ")).unwrap();
         assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
         assert_eq!(policy.matches("'sha256-").count(), 2, "{policy}");
         assert!(head.contains("nosniff") && !head.contains("access-control"), "{head}");
+
         let (head, lines) = running.get("/", "Accept: */*\r\nConnection: close").await;
         assert!(head.contains("text/plain"), "{head}");
         let mut text = String::new();
@@ -273,8 +283,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_hosts_no_other_name_gets_an_answer() {
-        let running = Running::for_hosts(Some(vec!["signer.internal".to_owned()])).await;
+    async fn host_allowlist_rejects_other_host_names() {
+        let running = TestServer::for_hosts(Some(vec!["signer.internal".to_owned()])).await;
         let address = running.address;
         for (host, status) in [
             ("evil.example", 403),
@@ -288,6 +298,7 @@ mod tests {
                 .write_all(format!("GET /status HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())
                 .await
                 .unwrap();
+
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await.unwrap();
             assert!(answer.starts_with(&format!("HTTP/1.0 {status}")), "{host}: {answer}");
@@ -295,44 +306,51 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_begins_with_the_present_state_and_ends_at_the_shutdown() {
-        let running = Running::start().await;
+    async fn event_stream_starts_with_the_current_state_and_ends_at_shutdown() {
+        let running = TestServer::start().await;
         let (head, mut lines) = running.get("/events", "Accept: text/event-stream").await;
         assert!(head.contains("text/event-stream"), "{head}");
+
         let votes = message(&mut lines).await;
         assert_eq!((&votes["chain"], &votes["votes"][0]["height"]), (&json!("c"), &json!(7)));
         let cluster = message(&mut lines).await;
         assert_eq!((&cluster["level"], &cluster["members"][2]["id"]), (&json!("well"), &json!(3)));
+
         running.stop.send(()).unwrap();
-        timeout(PATIENCE, running.served).await.unwrap().unwrap();
+        timeout(TIMEOUT, running.served).await.unwrap().unwrap();
     }
 
     #[tokio::test]
-    async fn all_streams_share_one_sampler_that_rests_without_them() {
-        let running = Running::start().await;
+    async fn event_streams_share_one_sampler_that_idles_without_clients() {
+        let running = TestServer::start().await;
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert_eq!(running.samples.load(Ordering::Relaxed), 0);
+
         let (refused, _) = running.get("/events", "Sec-Fetch-Site: cross-site").await;
         assert!(refused.starts_with("http/1.1 403"), "{refused}");
+
         let mut streams = Vec::new();
-        for _ in 0..MOST_STREAMS {
+        for _ in 0..MAX_STREAMS {
             let (_, mut lines) = running.get("/events", "Sec-Fetch-Site: same-origin").await;
             message(&mut lines).await;
             streams.push(lines);
         }
+
         let (refused, _) = running.get("/events", "Accept: */*").await;
         assert!(refused.starts_with("http/1.1 503"), "{refused}");
-        assert!(running.samples.load(Ordering::Relaxed) < MOST_STREAMS);
+        assert!(running.samples.load(Ordering::Relaxed) < MAX_STREAMS);
+
         drop(streams);
-        // A closed connection is noticed by the next message to it.
-        let rests = async {
+        // The server notices a closed connection when it sends the next message.
+        let sampler_idle = async {
             let mut last = usize::MAX;
             while last != running.samples.load(Ordering::Relaxed) {
                 last = running.samples.load(Ordering::Relaxed);
                 tokio::time::sleep(Duration::from_millis(2500)).await;
             }
         };
-        timeout(PATIENCE, rests).await.unwrap();
+        timeout(TIMEOUT, sampler_idle).await.unwrap();
+
         let (_, mut lines) = running.get("/events", "Accept: */*").await;
         message(&mut lines).await;
     }

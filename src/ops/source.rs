@@ -1,23 +1,23 @@
-//! What the routes and the live page ask a node.
+//! The interface through which the HTTP routes and the status page query the running cosigner.
 
 use std::future::Future;
 
 use super::metrics::Sample;
 use super::status::Status;
 use super::view::View;
-use crate::history::{Explanation, Missed};
+use crate::history::{Explanation, MissedVotes};
 use crate::types::ChainId;
 
 pub trait Source: Clone + Send + Sync + 'static {
-    /// The current status; `None` if the signing engine has ended.
+    /// The current status, or `None` if the signing engine has stopped.
     fn status(&self) -> impl Future<Output = Option<Status>> + Send;
 
-    /// The current metrics; `None` if the signing engine has ended.
+    /// The current metrics, or `None` if the signing engine has stopped.
     fn sample(&self) -> impl Future<Output = Option<Sample>> + Send;
 
     fn chains(&self) -> Vec<ChainId>;
 
-    /// Why the vote of a height was signed, late or missing, as far as all members remember.
+    /// Explains why the vote at a height was signed, late or missed, from all cosigners' histories.
     fn explain(
         &self,
         chain: &ChainId,
@@ -25,9 +25,9 @@ pub trait Source: Clone + Send + Sync + 'static {
         round: Option<i32>,
     ) -> impl Future<Output = Explanation> + Send;
 
-    /// The heights without a vote, as far as all members remember.
-    fn missed(&self, chain: &ChainId) -> impl Future<Output = Missed> + Send;
+    /// The heights without a vote, according to all cosigners' histories.
+    fn missed(&self, chain: &ChainId) -> impl Future<Output = MissedVotes> + Send;
 
-    /// How all members are now, and the newest votes.
+    /// The current status of all cosigners, and the recent votes.
     fn view(&self) -> impl Future<Output = View> + Send;
 }

@@ -1,4 +1,4 @@
-//! The JSON of `/status`. Operators and scripts rely on the names of its fields.
+//! The JSON types of `/status`. Operators and scripts rely on the field names.
 
 pub(super) mod finding;
 pub(super) mod ready;
@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
 
-/// What brings a key to a member that has none.
-pub const GET_KEY: &str = "generate a new key with `cosigner keygen`, or split an existing \
+/// Instructions for a cosigner that has no key yet.
+pub const NO_KEY_REMEDY: &str = "generate a new key with `cosigner keygen`, or split an existing \
                            validator key with `cosigner split-key --members cluster.toml` and run \
                            `cosigner share import` on each cosigner";
 
-/// The complete answer of `/status`.
+/// The response body of `/status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub version: String,
-    /// This member.
+    /// The member ID of this cosigner.
     pub node_id: u16,
     /// `leader`, `follower`, `candidate` or `single`.
     pub role: String,
@@ -26,51 +26,52 @@ pub struct Status {
     pub term: u64,
     pub is_leader: bool,
     pub leader_addr: Option<String>,
-    /// Whether `/readyz` answers 200.
+    /// Whether `/readyz` returns 200.
     pub ready: bool,
+    /// The reason codes that `/readyz` reports.
     pub not_ready: Vec<String>,
-    /// The state recovery that this node waits for; absent when its disk is known to be current
-    /// (I8).
+    /// The progress of state recovery. Absent once the disk is known to be current (I8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<RecoveryStatus>,
-    /// Why too few members can sign, and what to do; absent if enough can.
+    /// Why too few cosigners can sign, and the remedy. Absent if enough can sign.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cannot_sign: Option<String>,
-    /// Everything that is wrong, here or at another member, the worst first.
+    /// The findings for the whole cluster, most severe first.
     #[serde(default)]
     pub findings: Vec<Finding>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft_failed: Option<String>,
-    /// What `noise://` validators know this signer by; absent without such a validator.
+    /// The peer ID by which `noise://` nodes identify this cosigner. Absent without such a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_id: Option<String>,
-    /// What is left for this user on the disk of the home.
+    /// The space available to this user on the disk that holds the home directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_free_bytes: Option<u64>,
-    /// What the change that is approved here waits for.
+    /// What a locally approved membership change is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeStatus>,
-    /// Other actions that an operator has started on this cosigner, and that are not finished.
+    /// Other unfinished actions that an operator has started on this cosigner.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending: Vec<PendingAction>,
-    /// The certificates and the keys in its home.
+    /// The certificates and keys in the home directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inventory: Option<Inventory>,
-    /// What has changed since the last `cosigner backup`; absent if nothing has, or there was none.
+    /// What has changed since the last `cosigner backup`. Absent if nothing has changed, or if no
+    /// backup was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_obsolete: Option<String>,
-    /// The other cosigners have removed this one from the cluster.
+    /// Whether the other cosigners have removed this cosigner from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
-    /// One row for each chain, the worst first. Earlier releases do not report it.
+    /// One row for each chain, most severe first. Older releases do not report it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overview: Vec<ChainRow>,
-    /// How a member without a key gets one.
+    /// Instructions for getting a key, if this cosigner has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub get_key: Option<String>,
-    /// The cosigners, this one included.
+    /// All members, including this cosigner. Empty for a standalone signer.
     pub members: Vec<MemberStatus>,
-    /// Edition of the member list; absent for a node alone.
+    /// The edition of the member list. Absent for a standalone signer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members_edition: Option<u64>,
     pub chains: Vec<ChainStatus>,
@@ -83,7 +84,7 @@ pub struct Status {
     /// it votes. Absent without Raft.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft_voter: Option<bool>,
-    /// The gRPC service; absent if it is turned off.
+    /// The gRPC service. Absent if it is disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceStatus>,
 }
@@ -102,15 +103,15 @@ pub struct PendingAction {
     pub remedy: String,
 }
 
-/// One chain as the whole cluster knows it.
+/// A cluster-wide summary of one chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainRow {
     pub chain_id: String,
-    /// The level of its worst finding.
+    /// The level of the chain's most severe finding.
     pub level: Level,
-    /// The words of its findings, the worst first.
+    /// The codes of the chain's findings, most severe first.
     pub findings: Vec<String>,
-    /// The state of its key on this cosigner, in words.
+    /// The state of the key on this cosigner, as display text.
     pub state: String,
     /// The height of the highest watermark.
     pub height: Option<i64>,
@@ -119,27 +120,27 @@ pub struct ChainRow {
     pub threshold: u16,
     /// Whether any cosigner is connected to a node of the chain.
     pub node_connected: bool,
-    /// Of the last 100 heights, those whose outcome is known.
+    /// How many of the last 100 heights have a known outcome.
     pub votes: usize,
     pub missed_votes: usize,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoveryStatus {
-    /// How many answers of other members are needed.
+    /// How many peers must respond.
     pub needed: usize,
-    /// Members whose answers count.
+    /// The peers whose responses count.
     pub answered: Vec<u16>,
     pub missing: Vec<MissingStatus>,
     /// A write failed, so this process cannot finish its state recovery.
     pub failed: bool,
 }
 
-/// A member whose answer is still missing.
+/// A peer from which state recovery still needs a valid response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MissingStatus {
     pub id: u16,
-    /// Why its answer does not count; absent if it has not answered.
+    /// Why the peer's response does not count. Absent if the peer has not responded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
@@ -148,35 +149,36 @@ pub struct MissingStatus {
 pub struct MemberStatus {
     pub id: u16,
     pub address: String,
-    /// Whether a link to it is up; true for this node.
+    /// Whether the member is connected. Always true for this cosigner.
     pub connected: bool,
-    /// Round trip of the last ping, in milliseconds.
+    /// The round-trip time of the last ping, in milliseconds.
     pub rtt_ms: Option<f64>,
-    /// Whether it reports that its disk is current (I8); absent while no link to it is up.
+    /// Whether the member reports that its disk is current (I8). Absent while it is disconnected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proven: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<String>,
-    /// The version of the program that it runs; absent while no link to it is up.
+    /// The version that the member is running. Absent while it is disconnected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
-    /// Heights that its watermark is behind this node's; negative if ahead.
+    /// How many heights the member's watermark is behind the local one. Negative if it is ahead.
     pub watermark_lag: Option<i64>,
-    /// How far its clock is ahead of this node's, in milliseconds; negative if behind.
+    /// How far the member's clock is ahead of the local clock. Negative if it is behind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_ahead_ms: Option<i64>,
-    /// The chains for which it takes part in no signature though it is up, with the reason and what to do.
+    /// The chains that the member cannot sign for although it is online, each with the reason and
+    /// the remedy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unable: BTreeMap<String, String>,
-    /// Which of the two refuses the other, if it runs and cannot be called.
+    /// Which side is rejecting the connection, if the member is running but cannot be called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<RefusalStatus>,
-    /// What it has done in the last minutes that no honest member does.
+    /// A protocol violation by the member within the last few minutes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub misbehaved: Option<String>,
 }
 
-/// Why a member that runs cannot be called.
+/// Why a running member cannot be called.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RefusalStatus {
     /// `wrong_address` or `link_refused`.
@@ -188,12 +190,13 @@ pub struct RefusalStatus {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RpcStatus {
     pub url: String,
-    /// The member with the lowest turn asks. One that gets no answer goes to the end of the line.
+    /// The cosigner with the lowest turn polls the RPC. If it gets no response, it moves to the
+    /// back of the queue.
     pub turn: u64,
-    /// Why it did not tell, when this member asked last.
+    /// Why this cosigner's last request to the RPC failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent: Option<String>,
-    /// How many blocks were still to be compared then.
+    /// How many blocks were still to be compared after that request.
     #[serde(default)]
     pub backlog: u64,
 }
@@ -202,11 +205,11 @@ pub struct RpcStatus {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ChainCheckStatus {
-    /// The look before the first signature has succeeded.
+    /// Whether the check before the first signature has succeeded.
     pub is_checked: bool,
-    /// Requests for votes wait for that look.
+    /// Whether vote requests are waiting for that check.
     pub is_waiting: bool,
-    /// Why it has not succeeded.
+    /// Why that check has not succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unchecked: Option<String>,
     /// The height at which nothing is signed, because the key had already voted there.
@@ -231,68 +234,67 @@ pub struct ChainStatus {
     pub address: String,
     /// The same address in the chain's form: `cosmosvalcons1…`.
     pub valcons: String,
-    /// Shares or approvals that a signature needs.
+    /// How many shares or approvals a signature needs.
     pub threshold: u16,
-    /// Members that give them.
+    /// How many members provide shares or approvals.
     pub members: u16,
-    /// Their numbers.
+    /// The IDs of those members.
     #[serde(default)]
     pub holders: Vec<u16>,
-    /// Those of them that can sign now, as far as is known here.
+    /// The holders that can sign now, as far as this cosigner knows.
     #[serde(default)]
     pub able: Vec<u16>,
     /// A watermark could not be written.
     #[serde(default)]
     pub state_failed: bool,
-    /// The settings that all members should have alike.
+    /// The settings that should be identical on all cosigners.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
     /// Absent without the setting `rpc`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpc: Option<RpcStatus>,
-    /// The last height whose block a member has compared with what was signed.
+    /// The last height whose block any cosigner has compared with the signed votes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared_height: Option<i64>,
     #[serde(default)]
     pub chain_check: ChainCheckStatus,
-    /// The height of the vote because of which the key is suspended.
+    /// The height of the foreign vote that caused the key to be suspended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_height: Option<i64>,
     pub watermark: Option<WatermarkStatus>,
-    /// `staged`, `active`, `handed_over` or `suspended`. Earlier releases do not report it.
+    /// `staged`, `active`, `handed_over` or `suspended`. Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_state: Option<String>,
-    /// Height above which nothing is signed; 1 if the key is not active.
+    /// The height above which nothing is signed. It is 1 if the key is not active.
     pub ceiling: Option<i64>,
-    /// The last signature for a validator of this node.
+    /// The last signature for one of this cosigner's nodes.
     pub last_signed: Option<LastSigned>,
-    /// The last request of a validator of this node that the rule denied.
+    /// The last request from this cosigner's nodes that the double-sign rule denied.
     pub last_denied: Option<LastDenied>,
-    /// The last request of a validator of this node that was not signed, or too late.
+    /// The last request from this cosigner's nodes that failed or could not be signed in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failed: Option<LastFailed>,
-    /// Why this member takes part in no signature of the chain, and what to do.
+    /// Why this cosigner cannot sign for the chain, and the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unable: Option<String>,
-    /// How a validator's request contradicts the settings, and what to do.
+    /// How a node's request conflicts with the settings, and the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub misfit: Option<String>,
-    /// Requests of this node's validators by outcome, since the start.
+    /// Requests from this cosigner's nodes since startup, by outcome.
     pub counts: Counts,
-    /// Requests for signatures over raw bytes, which are counted separately because they are no
-    /// votes.
+    /// Requests to sign raw bytes. They are counted separately because they are not votes.
     #[serde(default)]
     pub raw: RawCounts,
-    /// The last refusal of raw bytes; absent if raw bytes were signed since.
+    /// The last refusal to sign raw bytes. Absent if raw bytes have been signed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raw_refusal: Option<RawRefusal>,
-    /// Available nonce commitments of the member with the fewest; absent for a whole key.
+    /// The nonce commitments available from the member with the fewest. Absent for a whole key.
     pub nonces_ready: Option<usize>,
-    /// Why this node cannot use the chain's whole key now, if so.
+    /// Why this cosigner currently cannot use the chain's whole key.
     pub key_fault: Option<KeyFaultStatus>,
 }
 
-/// The gRPC service. It does not affect whether the node is ready, which is only about validators.
+/// The gRPC service. It does not affect readiness, which only covers signing for nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServiceStatus {
     pub listen: String,
@@ -307,9 +309,9 @@ pub struct ServiceKeyStatus {
     pub backend: String,
     /// `ed25519`, `secp256k1` or `secp256k1eth`.
     pub scheme: String,
-    /// Its public key, base64; absent until its backend has been reached, and for a refused key.
+    /// The public key in base64. Absent until the backend has been reached, and for a refused key.
     pub public_key: Option<String>,
-    /// Permitted requests by outcome, since the start.
+    /// Permitted requests since startup, by outcome.
     pub counts: ServiceCounts,
     pub key_fault: Option<KeyFaultStatus>,
 }
@@ -325,7 +327,7 @@ pub struct ServiceCounts {
 /// Why a whole key cannot be used.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KeyFaultStatus {
-    /// One word: `unreachable`, `throttled`, `credentials`, `pin` …
+    /// A reason code, such as `unreachable`, `throttled`, `credentials` or `pin`.
     pub cause: String,
     pub text: String,
 }
@@ -347,55 +349,55 @@ pub struct LastSigned {
     pub step: u8,
     /// `proposal`, `prevote` or `precommit`.
     pub kind: String,
-    /// When, in seconds since the Unix epoch.
+    /// The time in seconds since the Unix epoch.
     pub at: u64,
 }
 
-/// The last denial for a validator of this node.
+/// The last denied request from one of this cosigner's nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastDenied {
-    /// One word: `height_jump`, `conflicting_data`, `height_regression` …
+    /// A reason code, such as `height_jump`, `conflicting_data` or `height_regression`.
     pub reason: String,
-    /// The explanation, with what to do if an action is needed.
+    /// The explanation, including a remedy if one is needed.
     pub text: String,
     pub height: i64,
     pub round: i32,
     /// 1 propose, 2 prevote, 3 precommit.
     pub step: u8,
-    /// When, in seconds since the Unix epoch.
+    /// The time in seconds since the Unix epoch.
     pub at: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastFailed {
-    /// The reason, with what to do if an action is needed.
+    /// The reason, including a remedy if one is needed.
     pub text: String,
     pub height: i64,
     pub round: i32,
     /// 1 propose, 2 prevote, 3 precommit.
     pub step: u8,
-    /// When, in seconds since the Unix epoch.
+    /// The time in seconds since the Unix epoch.
     pub at: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Counts {
-    /// Signed now.
+    /// New signatures.
     pub signed: u64,
-    /// Signed before, and sent again.
+    /// Earlier signatures that were sent again.
     pub repeated: u64,
     /// Denied by the double-sign rule.
     pub denied: u64,
-    /// Not signed because a leader, a quorum or time was missing.
+    /// Not signed because there was no leader, no quorum or no time left.
     pub failed: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct RawCounts {
     pub signed: u64,
-    /// Turned off for this chain, or possibly a vote.
+    /// Refused because raw signing is disabled for the chain, or the bytes could be a vote.
     pub refused: u64,
-    /// Not signed because a quorum, a key or time was missing.
+    /// Not signed because there was no quorum, no usable key or no time left.
     pub failed: u64,
 }
 
@@ -406,21 +408,22 @@ pub struct RawRefusal {
     pub text: String,
 }
 
+/// The connection to one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ValidatorStatus {
     pub chain_id: String,
     pub address: String,
     /// Whether the handshake is complete.
     pub connected: bool,
-    /// `dialling`, `waiting` (in the validator's backlog) or `connected`.
+    /// `dialling`, `waiting` (in the node's listen backlog) or `connected`.
     pub state: String,
-    /// Since when connected, in seconds since the Unix epoch.
+    /// When the connection was established, in seconds since the Unix epoch.
     pub since: Option<u64>,
-    /// How often it has accepted a connection since the start.
+    /// How many connections the node has accepted since this cosigner started.
     pub connects: u64,
-    /// How often such a connection was lost.
+    /// How many of those connections were lost.
     pub losses: u64,
-    /// Log lines about it that were suppressed because there were too many.
+    /// How many log lines about the node were suppressed by rate limiting.
     pub lines_left_out: u64,
 }
 
@@ -430,30 +433,31 @@ pub type LastSignState = WatermarkStatus;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// Nothing is to be done.
+    /// No action is needed.
     #[default]
     Well,
-    /// Votes are signed, but somebody should look.
+    /// Votes are being signed, but an operator should investigate.
     Warning,
-    /// Votes are not signed.
+    /// Votes are not being signed.
     Problem,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finding {
+    /// The finding's code, such as `member_away`.
     pub word: String,
     pub level: Level,
-    /// The chain that it concerns; absent if it concerns all.
+    /// The affected chain. Absent if all chains are affected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chain_id: Option<String>,
-    /// The member that it concerns; absent if it concerns all.
+    /// The affected member. Absent if all members are affected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<u16>,
     pub text: String,
     pub remedy: String,
-    /// When this process first saw it, in seconds since the Unix epoch.
+    /// When this process first saw the finding, in seconds since the Unix epoch.
     pub since: u64,
-    /// How many votes of its chain, or of all chains, are known to be missed since.
+    /// How many votes are known to have been missed since then, on the affected chains.
     pub missed_votes: u64,
 }

@@ -1,4 +1,4 @@
-//! The whole cluster as one member knows it.
+//! One cosigner's view of the whole cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,59 +8,67 @@ use super::status::{ChainStatus, Finding, Status};
 use crate::history::Vote;
 use crate::types::{MemberId, UnixMillis};
 
-/// What all members that can be reached say.
+/// The combined reports of all reachable cosigners.
 #[derive(Debug)]
 pub struct View {
-    /// The member that has asked.
+    /// The cosigner that collected the reports.
     pub me: MemberId,
-    /// By the clock of this member.
+    /// The time on the local clock.
     pub now: UnixMillis,
-    /// What each member says of itself, or why it gave no answer.
+    /// Each member's status, or the reason why it did not respond.
     pub members: BTreeMap<MemberId, Result<Status, String>>,
+    /// The recent votes, by chain ID.
     pub votes: Arc<BTreeMap<String, Vec<Vote>>>,
-    /// What [`super::judge`] has found in all that.
+    /// Filled in by [`super::evaluate`].
     pub findings: Vec<Finding>,
 }
 
 impl View {
-    /// What this member says of itself; `None` if its signing engine does not answer.
+    /// This cosigner's status, or `None` if its signing engine is not responding.
     pub fn own(&self) -> Option<&Status> {
         self.members.get(&self.me)?.as_ref().ok()
     }
 
-    /// The status of this member, with the findings.
+    /// Returns this cosigner's status, with the findings and the overview filled in.
     pub fn into_status(mut self) -> Option<Status> {
         let overview = overview(&self);
         Some(Status { findings: self.findings, overview, ..self.members.remove(&self.me)?.ok()? })
     }
 
-    /// What the members have said, this one included.
+    /// The statuses of all cosigners that responded, including the local one.
     pub fn statuses(&self) -> impl Iterator<Item = &Status> + Clone {
         self.members.values().flatten()
     }
 
-    /// What each member that serves a chain has said of it.
-    pub fn of_chain<'v>(
+    /// The status of a chain on each cosigner that serves it, with that cosigner's member ID.
+    pub fn chain_statuses<'v>(
         &'v self,
         id: &'v str,
     ) -> impl Iterator<Item = (u16, &'v ChainStatus)> + Clone {
-        self.statuses()
-            .filter_map(move |it| Some((it.node_id, it.chains.iter().find(|it| it.id == id)?)))
+        self.statuses().filter_map(move |entry| {
+            Some((entry.node_id, entry.chains.iter().find(|entry| entry.id == id)?))
+        })
     }
 
-    /// The member that asks the RPC of a chain now. All members find the same one.
+    /// The cosigner whose turn it is to poll a chain's RPC. All cosigners compute the same result.
     pub fn rpc_caller(&self, chain: &str) -> Option<u16> {
-        let turns = self.of_chain(chain).filter_map(|(id, it)| Some((it.rpc.as_ref()?.turn, id)));
+        let turns = self
+            .chain_statuses(chain)
+            .filter_map(|(id, status)| Some((status.rpc.as_ref()?.turn, id)));
         turns.min().map(|(_, id)| id)
     }
 
-    /// The member that checks the blocks for foreign votes. That is the caller, unless it has the check
-    /// switched off or runs an earlier release.
+    /// The cosigner that checks the blocks for foreign votes. This is the RPC caller, unless that
+    /// cosigner has the check disabled or runs an older release.
     pub fn chain_checker(&self, chain: &str) -> Option<u16> {
-        let checks =
-            |it: &ChainStatus| it.settings.get("chain_check").is_some_and(|mode| mode != "\"off\"");
-        let able = self.of_chain(chain).filter(|(_, it)| checks(it));
-        able.filter_map(|(id, it)| Some((it.rpc.as_ref()?.turn, id))).min().map(|(_, id)| id)
+        let is_enabled = |status: &ChainStatus| {
+            status.settings.get("chain_check").is_some_and(|mode| mode != "\"off\"")
+        };
+        let candidates = self.chain_statuses(chain).filter(|(_, status)| is_enabled(status));
+        candidates
+            .filter_map(|(id, status)| Some((status.rpc.as_ref()?.turn, id)))
+            .min()
+            .map(|(_, id)| id)
     }
 }
 
@@ -68,11 +76,11 @@ impl View {
 pub(super) mod tests {
     use serde_json::{Value, json};
 
-    use super::super::{assess, judge};
+    use super::super::{assess, evaluate};
     use super::*;
 
-    /// The status of a member of three, in which these are connected.
-    pub(in crate::ops) fn status(id: u16, connected: &[u16], change: &Value) -> Status {
+    /// The status of member `id` in a cluster of three. `overrides` replaces top-level fields.
+    pub(in crate::ops) fn status(id: u16, connected: &[u16], overrides: &Value) -> Status {
         let member = |id: u16| {
             json!({ "id": id, "address": format!("10.0.0.1{id}:2222"), "rtt_ms": 0.4,
                     "connected": connected.contains(&id), "watermark_lag": 0 })
@@ -83,25 +91,28 @@ pub(super) mod tests {
             "last_denied": null, "counts": { "signed": 0, "repeated": 0, "denied": 0, "failed": 0 },
             "nonces_ready": 64, "key_fault": null,
         });
+
         let mut status = json!({
             "version": "1.0.0", "node_id": id, "role": "follower", "leader_id": 1, "term": 1,
             "is_leader": false, "leader_addr": null, "ready": true, "not_ready": [],
             "members": [member(1), member(2), member(3)], "chains": [chain], "validators": [],
             "last_sign_state": null, "raft_applied": 1,
         });
-        let change = change.as_object().unwrap().clone();
-        status.as_object_mut().unwrap().extend(change);
+
+        let overrides = overrides.as_object().unwrap().clone();
+        status.as_object_mut().unwrap().extend(overrides);
         serde_json::from_value(status).unwrap()
     }
 
-    /// As member 1 has judged it.
+    /// Builds the view of member 1, including its findings.
     pub(in crate::ops) fn view(statuses: Vec<Status>, votes: Vec<Vote>) -> View {
-        let gone = |id| (MemberId::new(id).unwrap(), Err("no route".to_owned()));
-        let mut members: BTreeMap<_, _> = (1..=3).map(gone).collect();
+        let offline = |id| (MemberId::new(id).unwrap(), Err("no route".to_owned()));
+        let mut members: BTreeMap<_, _> = (1..=3).map(offline).collect();
         for mut status in statuses {
             assess(&mut status);
             members.insert(MemberId::new(status.node_id.into()).unwrap(), Ok(status));
         }
+
         let votes = Arc::new(BTreeMap::from([("c".to_owned(), votes)]));
         let mut view = View {
             me: MemberId::FIRST,
@@ -110,7 +121,7 @@ pub(super) mod tests {
             votes,
             findings: vec![],
         };
-        judge(&mut view);
+        evaluate(&mut view);
         view
     }
 
@@ -121,7 +132,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn one_member_asks_the_rpc_and_the_next_one_when_it_gets_no_answer() {
+    fn cosigner_with_the_lowest_turn_calls_the_rpc() {
         let caller = |turns: [Option<u64>; 3]| {
             let with_turn = |(id, turn): (u16, Option<u64>)| {
                 let mut status = status(id, &[1, 2, 3], &json!({}));
@@ -131,6 +142,7 @@ pub(super) mod tests {
             };
             view((1..).zip(turns).map(with_turn).collect(), vec![]).rpc_caller("c")
         };
+
         assert_eq!(caller([None; 3]), None);
         assert_eq!(caller([None, Some(0), Some(0)]), Some(2));
         assert_eq!(caller([Some(4), Some(5), Some(3)]), Some(3));

@@ -1,4 +1,4 @@
-//! Accepts connections. Their handshakes run beside each other, so that no caller waits for another.
+//! Accepts connections. Their handshakes run concurrently, so a slow caller does not delay others.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -16,23 +16,23 @@ use tracing::warn;
 use super::setup::CONNECT_TIMEOUT;
 use crate::types::{Line, LineLimit};
 
-/// Most handshakes at the same time; further callers wait in the kernel's queue.
-const HANDSHAKES: usize = 128;
-/// Refused callers are logged at most once in this time, because anyone can connect.
-const LOG_EVERY: Duration = Duration::from_secs(5);
+/// Further callers wait in the kernel's queue.
+const MAX_CONCURRENT_HANDSHAKES: usize = 128;
+/// Refusals are logged at most once per interval, because anyone can connect.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Logs refused callers, at most one line per [`LOG_EVERY`].
-pub(crate) struct Refused(Mutex<LineLimit>);
+/// Logs refused callers, at most one line per [`LOG_INTERVAL`].
+pub(crate) struct RefusalLog(Mutex<LineLimit>);
 
-impl Refused {
+impl RefusalLog {
     pub(crate) const fn new() -> Self {
-        Self(Mutex::new(LineLimit::new(1, LOG_EVERY)))
+        Self(Mutex::new(LineLimit::new(1, LOG_INTERVAL)))
     }
 
     pub(crate) fn log(&self, address: &dyn Display, reason: &str) {
         let mut limit = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let unlogged = limit.told(now).unwrap_or_default();
+        let unlogged = limit.take_suppressed(now).unwrap_or_default();
         if limit.line(now) == Line::Write {
             warn!(%address, reason, also_refused_since_last = unlogged,
                 "refused an incoming connection or request");
@@ -40,15 +40,15 @@ impl Refused {
     }
 }
 
-/// Accepts connections, and hands them on when their handshake is complete. `begin` returns the
-/// handshake, or `None` if it has refused the caller. `on_error` is the log line if the system
-/// gives no connection.
+/// Accepts connections, and sends each to `accepted` when its handshake is complete.
+/// `start_handshake` returns the handshake's future, or `None` if it has refused the caller.
+/// `on_error` is the message that is logged if the listener fails to accept a connection.
 pub(crate) async fn accept<S, H>(
     listener: TcpListener,
     on_error: &str,
-    refused: Arc<Refused>,
+    refusal_log: Arc<RefusalLog>,
     accepted: mpsc::Sender<io::Result<S>>,
-    begin: impl Fn(TcpStream, SocketAddr) -> Option<H>,
+    start_handshake: impl Fn(TcpStream, SocketAddr) -> Option<H>,
 ) where
     S: Send + 'static,
     H: Future<Output = Result<S, String>> + Send + 'static,
@@ -56,27 +56,30 @@ pub(crate) async fn accept<S, H>(
     let mut handshakes = JoinSet::new();
     loop {
         while handshakes.try_join_next().is_some() {}
-        if handshakes.len() >= HANDSHAKES {
+        if handshakes.len() >= MAX_CONCURRENT_HANDSHAKES {
             handshakes.join_next().await;
         }
+
         let (stream, address) = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
-                // The caller has left, or file descriptors have run out: an immediate retry would
-                // not help.
+                // The caller has disconnected, or file descriptors have run out. An immediate retry
+                // would not help.
                 warn!(%error, "{on_error}");
                 sleep(Duration::from_millis(100)).await;
                 continue;
             }
         };
-        let Some(handshake) = begin(stream, address) else { continue };
-        let (accepted, refused) = (accepted.clone(), refused.clone());
+
+        let Some(handshake) = start_handshake(stream, address) else { continue };
+        let accepted = accepted.clone();
+        let refusal_log = refusal_log.clone();
         handshakes.spawn(async move {
             match timeout(CONNECT_TIMEOUT, handshake).await {
                 // The receiver is gone only if the service is stopping.
                 Ok(Ok(stream)) => drop(accepted.send(Ok(stream)).await),
-                Ok(Err(reason)) => refused.log(&address, &reason),
-                Err(_) => refused.log(&address, "the handshake timed out"),
+                Ok(Err(reason)) => refusal_log.log(&address, &reason),
+                Err(_) => refusal_log.log(&address, "the handshake timed out"),
             }
         });
     }

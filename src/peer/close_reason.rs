@@ -1,4 +1,4 @@
-//! Why a link ended, for the logs of both sides and for the status that the other side receives.
+//! Why a link ended. The reason is logged, and sent to the peer as a gRPC status.
 
 use tonic::{Code, Status};
 
@@ -7,7 +7,7 @@ use super::wire::WireError;
 use crate::protocol::Misbehaviour;
 use crate::types::printable;
 
-/// Longest reason that is accepted from the other side, in bytes.
+/// A longer reason from the peer is truncated.
 const MAX_REASON_BYTES: usize = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,21 +35,22 @@ pub(super) enum CloseReason {
 }
 
 impl CloseReason {
-    /// Why a stream broke. The status code tells if a message was too long or could not be decoded.
-    /// The other side can send these codes too, but only harms itself.
-    pub(super) fn of(status: &Status) -> Self {
+    /// Classifies the error of an established stream. The status code shows whether a message was
+    /// too long or could not be decoded. A peer can send these codes too, but only incriminates
+    /// itself.
+    pub(super) fn from_status(status: &Status) -> Self {
         match status.code() {
             Code::OutOfRange | Code::DataLoss => Self::Garbled(describe(status)),
             _ => Self::broken(status),
         }
     }
 
-    /// The same for a stream that was never up: whatever the code is.
+    /// Wraps the error of a stream that never came up. The status code is ignored.
     pub(super) fn broken(status: &Status) -> Self {
         Self::Broken(describe(status))
     }
 
-    /// The misbehaviour of the other side, if there was any.
+    /// The peer's misbehaviour, if there was any.
     pub(super) const fn fault(&self) -> Option<Misbehaviour> {
         match self {
             Self::MalformedMessage(
@@ -63,7 +64,7 @@ impl CloseReason {
         }
     }
 
-    /// The status that the other side receives.
+    /// The status that the peer receives.
     pub(super) fn status(&self) -> Status {
         let code = match self {
             Self::MalformedMessage(_) | Self::Garbled(_) => Code::InvalidArgument,
@@ -79,7 +80,7 @@ impl CloseReason {
     }
 }
 
-/// A status as text: the root cause if there is one, else the other side's message.
+/// Describes a status by its root cause if it has one, and otherwise by the peer's message.
 pub(super) fn describe(status: &Status) -> String {
     let text = match std::error::Error::source(status) {
         Some(source) => root_cause(source),
@@ -97,7 +98,7 @@ pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
         }
         match innermost.source() {
             Some(source) => innermost = source,
-            None => return tls::in_words(innermost.to_string()),
+            None => return tls::simplify_message(innermost.to_string()),
         }
     }
 }

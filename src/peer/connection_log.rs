@@ -1,4 +1,4 @@
-//! Logs each change of a connection once, although members redial several times a second.
+//! Logs each change of a connection's state once, although cosigners redial several times a second.
 
 use std::time::{Duration, Instant};
 
@@ -8,10 +8,10 @@ use super::setup::Setup;
 use crate::protocol::Hello;
 use crate::types::{Edition, MemberId, Outdated};
 
-/// The end of a link that lasted this long is logged even if its reason is an old one.
-const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// The end of a link that lasted this long is logged even if the same reason was logged before.
+const MIN_STABLE_DURATION: Duration = Duration::from_secs(10);
 
-/// What was last logged about one member.
+/// What was last logged about one peer.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionLog {
     reason: Option<String>,
@@ -20,16 +20,20 @@ pub(super) struct ConnectionLog {
 }
 
 impl ConnectionLog {
+    /// Records that a link came up. Also warns if either side has an outdated member list.
     pub(super) fn up(&mut self, setup: &Setup, peer: MemberId, hello: &Hello) {
         self.up_since = Some(Instant::now());
+
         if !self.up_logged {
             self.up_logged = true;
             info!(
                 %peer, software = hello.software, serial = hello.serial,
                 incarnation = %hello.incarnation, "cosigner connected"
             );
-            let (mine, theirs) = (Edition::of(&setup.cluster.borrow()), hello.edition());
-            let outdated = mine.outdated(setup.me, &theirs).map(|it| (setup.me, it));
+
+            let mine = Edition::from_cluster(&setup.cluster.borrow());
+            let theirs = hello.edition();
+            let outdated = mine.outdated(setup.me, &theirs).map(|lag| (setup.me, lag));
             let outdated = outdated.or_else(|| Some((peer, theirs.outdated(peer, &mine)?)));
             if let Some((member, Outdated { since, remedy })) = outdated {
                 warn!(
@@ -40,14 +44,15 @@ impl ConnectionLog {
         }
     }
 
-    /// A link ended, or did not come up. Returns whether this was logged.
+    /// Records that a link ended or did not come up. Returns whether this was logged.
     pub(super) fn failed(&mut self, peer: MemberId, reason: &str) -> bool {
-        if self.up_since.take().is_some_and(|since| since.elapsed() >= STABLE_AFTER) {
+        if self.up_since.take().is_some_and(|since| since.elapsed() >= MIN_STABLE_DURATION) {
             self.reason = None;
         }
         if self.reason.as_deref() == Some(reason) {
             return false;
         }
+
         self.reason = Some(reason.to_owned());
         self.up_logged = false;
         warn!(%peer, reason, "cosigner not connected");

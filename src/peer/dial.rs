@@ -1,4 +1,4 @@
-//! The dialling side: one endless loop for each member with a higher id.
+//! The dialling side: one endless reconnect loop for each peer with a higher ID.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -33,12 +33,13 @@ use super::{handshake, tls};
 use crate::protocol::{Certificates, Misbehaviour};
 use crate::types::{Member, MemberId};
 
-/// Shortest wait before the next attempt, in milliseconds. It does not grow, so that a member that
-/// returns is connected at once.
-const BACKOFF_MS: u64 = 100;
-/// Up to this is added at random, so that members that restart together do not dial together.
-const JITTER_MS: u64 = 400;
+/// The minimum delay before the next attempt. It does not grow, so a peer that comes back online is
+/// reconnected promptly.
+const MIN_REDIAL_DELAY_MS: u64 = 100;
+/// A random delay of up to this is added, so cosigners that restart together do not dial together.
+const MAX_JITTER_MS: u64 = 400;
 
+/// Opens TLS connections to one peer.
 #[derive(Clone)]
 pub(super) struct Dialer {
     peer: MemberId,
@@ -47,7 +48,7 @@ pub(super) struct Dialer {
     certificates: watch::Receiver<Certificates>,
 }
 
-/// Why a member could not be reached.
+/// Why a peer could not be reached.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
     #[error("{address} cannot be reached: {error}")]
@@ -58,30 +59,35 @@ pub(super) enum DialError {
     Timeout { address: String },
 }
 
-/// A connection that ends before the handshake says nothing about who is there.
+/// Formats the part of the message after the address. Only a TLS error is reported as a failed
+/// handshake, because a connection that merely closes reveals nothing about the server.
 fn not_the_member(error: &io::Error) -> String {
-    let is_answer = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
+    let is_tls_error = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     let text = tls::explain(error);
-    if is_answer { format!(" failed the TLS handshake: {text}") } else { format!(": {text}") }
+    if is_tls_error { format!(" failed the TLS handshake: {text}") } else { format!(": {text}") }
 }
 
-/// Keeps a stream to every member with a higher id until the shutdown resolves, also to those that join later. Members
-/// with a lower id dial this one, so that each pair has one stream.
-/// Fails with [`SetupError`] at once if the setup does not fit together; never later.
+/// Maintains a stream to every peer with a higher ID until `shutdown` resolves, including peers
+/// that join later. Peers with a lower ID dial this cosigner, so each pair has one stream.
+///
+/// Fails with [`SetupError`] immediately if the setup is inconsistent, and never later.
 pub async fn dial_all(
     setup: Arc<Setup>,
     events: EventSink,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), SetupError> {
     setup.check()?;
+
     let mut list = setup.cluster.subscribe();
     // Dropping the set ends the loops, and each loop ends its link.
     let mut loops = JoinSet::new();
     let mut dialled: BTreeMap<MemberId, (Member, AbortHandle)> = BTreeMap::new();
     tokio::pin!(shutdown);
+
     loop {
         let cluster = list.borrow_and_update().clone();
-        // One that has left is dialled no more, nor is the address of one whose number another one has.
+
+        // Stop dialling a peer that has left, or whose entry in the member list has changed.
         dialled.retain(|peer, (member, dialling)| {
             let stays = cluster.members().get(peer) == Some(member);
             if !stays {
@@ -89,6 +95,7 @@ pub async fn dial_all(
             }
             stays
         });
+
         for (&peer, member) in cluster.members().range(setup.me..).skip(1) {
             if let Entry::Vacant(new) = dialled.entry(peer) {
                 let dialer = Dialer::new(&setup, member)?;
@@ -96,38 +103,42 @@ pub async fn dial_all(
                 new.insert((member.clone(), dialling));
             }
         }
+
         tokio::select! {
             () = &mut shutdown => return Ok(()),
-            // The setup has the sender, so this does not fail.
+            // `setup` owns the sender, so this cannot fail.
             _ = list.changed() => {}
         }
     }
 }
 
 async fn dial(dialer: Dialer, setup: Arc<Setup>, events: EventSink) {
-    let (mut connection_log, mut reconnect_backoff) =
-        (ConnectionLog::default(), ReconnectBackoff::default());
+    let mut connection_log = ConnectionLog::default();
+    let mut reconnect_backoff = ReconnectBackoff::default();
+
     loop {
         let reason = match connect_once(&dialer, &setup, &events, &mut connection_log).await {
-            Ok(ending) => {
-                if ending.fault().is_some_and(Misbehaviour::is_malformed) {
+            Ok(close_reason) => {
+                if close_reason.fault().is_some_and(Misbehaviour::is_malformed) {
                     reconnect_backoff.sent_malformed(Instant::now());
                 }
-                ending.to_string()
+                close_reason.to_string()
             }
             Err(error) => error.to_string(),
         };
+
         connection_log.failed(dialer.peer, &reason);
-        sleep(backoff() + reconnect_backoff.wait(Instant::now())).await;
+        sleep(redial_delay() + reconnect_backoff.wait(Instant::now())).await;
     }
 }
 
-fn backoff() -> Duration {
-    // Without random bytes the members only dial together.
-    let jitter = getrandom::u64().unwrap_or_default() % (JITTER_MS + 1);
-    Duration::from_millis(BACKOFF_MS + jitter)
+fn redial_delay() -> Duration {
+    // If the system has no random bytes, only the jitter is lost.
+    let jitter = getrandom::u64().unwrap_or_default() % (MAX_JITTER_MS + 1);
+    Duration::from_millis(MIN_REDIAL_DELAY_MS + jitter)
 }
 
+/// Connects to the peer, runs one link until it ends, and returns why it ended.
 pub(super) async fn connect_once(
     dialer: &Dialer,
     setup: &Setup,
@@ -136,17 +147,21 @@ pub(super) async fn connect_once(
 ) -> Result<CloseReason, DialError> {
     let stream = dialer.connect().await?;
     let (link, outgoing, stopped) = link::new(dialer.peer, events.clone());
-    let (abort_handle, ended) = (stream.abort_handle.clone(), link.clone());
+    let abort_handle = stream.abort_handle.clone();
+    let ended = link.clone();
     let certificate = stream.caller.certificate;
+
     let _end = OnDrop(move || {
         ended.end(&CloseReason::Stopping);
         abort_handle.abort();
     });
-    if link.send_hello(&setup.present_hello()).is_err() {
+
+    if link.send_hello(&setup.current_hello()).is_err() {
         return Ok(CloseReason::Closed);
     }
     let outgoing = outgoing.map_while(Result::ok);
-    // Open the stream and wait for the other side's hello.
+
+    // Open the stream and wait for the peer's hello.
     let opened = timeout(HANDSHAKE_TIMEOUT, async {
         let client = client(stream).await;
         let mut client = client.map_err(|error| CloseReason::Broken(root_cause(&error)))?;
@@ -157,26 +172,28 @@ pub(super) async fn connect_once(
     });
     let (_client, mut inbound, first) = match opened.await {
         Ok(Ok(opened)) => opened,
-        Ok(Err(ending)) => return Ok(ending),
+        Ok(Err(reason)) => return Ok(reason),
         Err(_) => return Ok(CloseReason::HandshakeTimeout),
     };
-    // Both sides compare their hellos. Only then may other messages travel.
-    match handshake::compare(setup.me, &setup.present_hello(), dialer.peer, first) {
+
+    // Both sides compare the hellos before any other message is sent.
+    match handshake::compare(setup.me, &setup.current_hello(), dialer.peer, first) {
         Ok(hello) => {
-            setup.greeted(dialer.peer, certificate);
+            setup.record_hello(dialer.peer, certificate);
             connection_log.up(setup, dialer.peer, &hello);
             link.up(hello);
         }
         Err(error) => {
-            // Keep the stream open until the other side has found the same error.
+            // Keep the stream open until the peer has found the same error.
             let _ = timeout(HANDSHAKE_TIMEOUT, drain(&mut inbound)).await;
             return Ok(CloseReason::Handshake(error.to_string()));
         }
     }
+
     // Deliver messages until the stream or the link ends.
-    let ending = link.read(&mut inbound, stopped, &setup.certificates).await;
-    link.end(&ending);
-    Ok(ending)
+    let reason = link.read(&mut inbound, stopped, &setup.certificates).await;
+    link.end(&reason);
+    Ok(reason)
 }
 
 async fn drain(inbound: &mut Streaming<Envelope>) {
@@ -191,7 +208,7 @@ impl Dialer {
         Ok(Self { peer, address, tls, certificates: setup.certificates.subscribe() })
     }
 
-    /// TCP and TLS, within [`CONNECT_TIMEOUT`].
+    /// Completes the TCP and TLS handshakes within [`CONNECT_TIMEOUT`].
     pub(super) async fn connect(&self) -> Result<MemberStream, DialError> {
         let address = || self.address.clone();
         let connected = timeout(CONNECT_TIMEOUT, async {
@@ -199,6 +216,7 @@ impl Dialer {
                 .await
                 .and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp))
                 .map_err(|error| DialError::Tcp { address: address(), error })?;
+
             // Certificates are pinned. This name is neither sent nor checked.
             let name = ServerName::DnsName(DnsName::try_from("cosigner").map_err(|error| {
                 DialError::Tls { address: address(), error: io::Error::other(error) }
@@ -207,18 +225,20 @@ impl Dialer {
             tls.and_then(|tls| MemberStream::new(tls, self.certificates.clone()))
                 .map_err(|error| DialError::Tls { address: address(), error })
         });
+
         match connected.await {
             Ok(stream) => stream,
             Err(_) => Err(DialError::Timeout { address: address() }),
         }
     }
 
-    /// [`Self::connect`], for a future that may rest: once the call that began it has ended, nothing continues it until
-    /// the next call. By then the other side may have closed the connection, so an old attempt is replaced.
-    async fn connect_afresh(&self) -> Result<MemberStream, DialError> {
-        let begun = tokio::time::Instant::now();
+    /// Like [`Self::connect`], but retries once if the attempt is stale. After the call that
+    /// started this future has ended, nothing polls it until the next call. The peer may have
+    /// closed the connection by then.
+    async fn connect_retrying_stale(&self) -> Result<MemberStream, DialError> {
+        let started = tokio::time::Instant::now();
         let connected = self.connect().await;
-        if begun.elapsed() < CONNECT_TIMEOUT {
+        if started.elapsed() < CONNECT_TIMEOUT {
             return connected;
         }
         self.connect().await
@@ -229,9 +249,9 @@ impl Dialer {
         let dialer = self.clone();
         let connector = service_fn(move |_| {
             let dialer = dialer.clone();
-            async move { dialer.connect_afresh().await.map(TokioIo::new) }
+            async move { dialer.connect_retrying_stale().await.map(TokioIo::new) }
         });
-        limited(endpoint().connect_with_connector_lazy(connector))
+        size_limited_client(endpoint().connect_with_connector_lazy(connector))
     }
 }
 
@@ -245,10 +265,10 @@ pub(super) async fn client(
         let stream = stream.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected));
         std::future::ready(stream.map(TokioIo::new))
     });
-    Ok(limited(endpoint().connect_with_connector(connector).await?))
+    Ok(size_limited_client(endpoint().connect_with_connector(connector).await?))
 }
 
-fn limited(channel: Channel) -> PeerClient<Channel> {
+fn size_limited_client(channel: Channel) -> PeerClient<Channel> {
     PeerClient::new(channel)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)

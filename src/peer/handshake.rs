@@ -1,10 +1,11 @@
-//! The first message of a stream: checks that both members have the same member list and protocol.
+//! Checks the first message of a stream: both cosigners must have the same protocol version and
+//! member list hash.
 
 use super::wire::{self, Envelope, WireError};
 use crate::protocol::Hello;
 use crate::types::{MemberId, SetupHash};
 
-/// Why two members cannot work together. Both sides produce the same text, so their logs agree.
+/// Why two cosigners cannot work together. Both sides produce the same text, so their logs agree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error(
@@ -28,8 +29,9 @@ pub(super) enum HandshakeError {
     Malformed { peer: MemberId, error: WireError },
 }
 
-/// Compares the hellos of both members. Member lists that differ only in their edition are
-/// compatible: a chain is added member by member, and each message names the hash of its own key.
+/// Compares the hellos of both cosigners, and returns the peer's. Member lists that differ only in
+/// their edition are compatible, because a chain is added on one cosigner at a time, and each
+/// message carries the hash of its own key.
 pub(super) fn compare(
     me: MemberId,
     mine: &Hello,
@@ -39,22 +41,26 @@ pub(super) fn compare(
     let malformed = |error| HandshakeError::Malformed { peer, error };
     let protocol = wire::hello_protocol(&first).map_err(malformed)?;
     if protocol != mine.protocol {
-        let (ours, theirs) = ((mine.protocol, me), (protocol, peer));
+        let ours = (mine.protocol, me);
+        let theirs = (protocol, peer);
         let ((old_protocol, old), (new_protocol, new)) = ordered(ours, theirs);
         return Err(HandshakeError::Protocol { old, old_protocol, new, new_protocol });
     }
+
     let theirs = wire::decode_hello(first).map_err(malformed)?;
-    if theirs.members == mine.members {
+    if theirs.members_hash == mine.members_hash {
         return Ok(theirs);
     }
+
     if theirs.serial == mine.serial {
         let ((low, low_hash), (high, high_hash)) = if me < peer {
-            ((me, mine.members), (peer, theirs.members))
+            ((me, mine.members_hash), (peer, theirs.members_hash))
         } else {
-            ((peer, theirs.members), (me, mine.members))
+            ((peer, theirs.members_hash), (me, mine.members_hash))
         };
         return Err(HandshakeError::Splits { serial: mine.serial, low, low_hash, high, high_hash });
     }
+
     let ((old_serial, old), (new_serial, new)) = ordered((mine.serial, me), (theirs.serial, peer));
     Err(HandshakeError::Members { old, old_serial, new, new_serial })
 }
@@ -79,13 +85,13 @@ mod tests {
             protocol,
             software: "0.1.0".into(),
             serial,
-            present: BTreeSet::new(),
-            members: SetupHash([hash; 32]),
+            member_ids: BTreeSet::new(),
+            members_hash: SetupHash([hash; 32]),
             incarnation: Incarnation { number: 1, id: [2; 16] },
         }
     }
 
-    /// What members 1 and 2 say about each other's greeting.
+    /// Compares the hellos as cosigner 1 and as cosigner 2.
     fn both(one: &Hello, two: &Hello) -> [Result<Hello, HandshakeError>; 2] {
         [
             compare(id(1), one, id(2), wire::encode_hello(two)),
@@ -94,8 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn members_with_the_same_list_get_on_whatever_its_edition() {
-        let (one, two) = (hello(1, 3, 7), hello(1, 4, 7));
+    fn handshake_accepts_the_same_members_at_different_versions() {
+        let one = hello(1, 3, 7);
+        let two = hello(1, 4, 7);
         assert_eq!(both(&one, &two), [Ok(two.clone()), Ok(one.clone())]);
     }
 
@@ -104,22 +111,25 @@ mod tests {
         let [one, two] = both(&hello(1, 3, 7), &hello(2, 3, 7)).map(Result::unwrap_err);
         assert_eq!(one, two);
         assert!(one.to_string().starts_with("cosigner 1 is out of date: it speaks protocol 1"));
+
         let [one, two] = both(&hello(1, 4, 7), &hello(1, 3, 8)).map(Result::unwrap_err);
         assert_eq!(one, two);
         assert!(
             one.to_string().starts_with("cosigner 2 is out of date: it has membership version 3")
         );
+
         let [one, two] = both(&hello(1, 3, 7), &hello(1, 3, 8)).map(Result::unwrap_err);
         assert_eq!(one, two);
         assert!(one.to_string().contains("come from different key splits"));
     }
 
     #[test]
-    fn reads_nothing_but_the_version_of_another_protocol() {
+    fn hello_of_another_protocol_is_checked_only_for_its_version() {
         let mut theirs = hello(9, 3, 7);
         theirs.software = "x".repeat(64);
         let refused = compare(id(1), &hello(1, 3, 7), id(2), wire::encode_hello(&theirs));
         assert!(matches!(refused, Err(HandshakeError::Protocol { new_protocol: 9, .. })));
+
         let none = compare(id(1), &hello(1, 3, 7), id(2), Envelope::default());
         let malformed = HandshakeError::Malformed { peer: id(2), error: WireError::Hello };
         assert_eq!(none, Err(malformed));

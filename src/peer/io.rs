@@ -1,7 +1,8 @@
 //! A TLS connection that can be aborted from outside.
 //!
-//! An orderly end of HTTP/2 needs the peer. One that grants no window, or never closes its side,
-//! would keep a connection open without limit. To end a link for certain, abort its socket.
+//! A graceful HTTP/2 shutdown needs the peer's cooperation. A peer that grants no flow-control
+//! window, or never closes its side, could keep a connection open indefinitely. Aborting the socket
+//! always ends a link.
 
 use std::io;
 use std::net::IpAddr;
@@ -21,27 +22,29 @@ use tonic::transport::server::Connected;
 use crate::protocol::{Certificates, pin_of};
 use crate::types::{CertificatePin, MemberId};
 
-/// A connection that can be aborted, with what the gRPC service reads from its requests.
+/// A connection that can be aborted. The gRPC service can read `caller` from each request.
 pub(crate) struct Abortable<S, C> {
     pub(crate) io: S,
     pub(crate) abort_handle: Arc<AbortHandle>,
     pub(crate) caller: C,
 }
 
-/// A connection to a member, known by its certificate.
+/// A connection to a peer that is authenticated by its certificate.
 pub(super) type MemberStream = Abortable<TlsStream<TcpStream>, Caller>;
 
-/// The member at the other end. It is taken from the certificate after the TLS handshake, and the
-/// gRPC service reads it from the request: no message can change it.
+/// The peer at the other end. It is identified by its certificate after the TLS handshake, and the
+/// gRPC service reads it from the request's extensions, so no message can change it.
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     pub(super) member: MemberId,
     pub(super) certificate: CertificatePin,
     pub(super) abort_handle: Arc<AbortHandle>,
-    /// Waits for the certificate to be refused, as long as the connection is open.
-    _waiting: Arc<JoinSet<()>>,
+    /// The task that aborts the connection when its certificate is no longer accepted. It is
+    /// cancelled when the last clone is dropped.
+    _certificate_watcher: Arc<JoinSet<()>>,
 }
 
+/// Aborts a connection from another task.
 #[derive(Debug, Default)]
 pub(crate) struct AbortHandle {
     done: AtomicBool,
@@ -49,43 +52,47 @@ pub(crate) struct AbortHandle {
     writer: AtomicWaker,
 }
 
-/// Calls this when it is dropped, so also when its task is.
+/// Calls the closure when it is dropped, which includes the cancellation of its task.
 pub(super) struct OnDrop<F: FnMut()>(pub(super) F);
 
 impl Abortable<TlsStream<TcpStream>, Caller> {
-    /// A connection to the member whose certificate the other end has shown. It is aborted as soon as
-    /// that certificate is not accepted any more.
+    /// Identifies the peer by the certificate that it presented. The connection is aborted as soon
+    /// as that certificate is no longer accepted.
     pub(super) fn new(
         tls: impl Into<TlsStream<TcpStream>>,
         mut certificates: watch::Receiver<Certificates>,
     ) -> io::Result<Self> {
         let io = tls.into();
-        // The TLS verifier has already refused other certificates. Check again: the other end is
-        // always a member.
-        let shown = io.get_ref().1.peer_certificates().and_then(<[_]>::first).map(pin_of);
-        let member = |shown| Some((certificates.borrow().member_by_pin(shown)?, shown));
-        let (member, certificate) = shown
+
+        // The TLS verifier has already refused unknown certificates. Check again, so that a
+        // connection can never exist without a member.
+        let presented = io.get_ref().1.peer_certificates().and_then(<[_]>::first).map(pin_of);
+        let member = |presented| Some((certificates.borrow().member_by_pin(presented)?, presented));
+        let (member, certificate) = presented
             .and_then(member)
             .ok_or_else(|| io::Error::from(io::ErrorKind::PermissionDenied))?;
+
         let abort_handle = Arc::<AbortHandle>::default();
-        let (refused, mut waiting) = (abort_handle.clone(), JoinSet::new());
-        waiting.spawn(async move {
+        let refused = abort_handle.clone();
+        let mut watcher = JoinSet::new();
+        watcher.spawn(async move {
             let refusal = certificates.wait_for(|known| !known.accepts(member, certificate)).await;
             if refusal.is_ok() {
                 refused.abort();
             }
         });
+
         let caller = Caller {
             member,
             certificate,
             abort_handle: abort_handle.clone(),
-            _waiting: Arc::new(waiting),
+            _certificate_watcher: Arc::new(watcher),
         };
         Ok(Self { io, abort_handle, caller })
     }
 
     /// The address of the machine at the other end.
-    pub(super) fn from(&self) -> Option<IpAddr> {
+    pub(super) fn remote_ip(&self) -> Option<IpAddr> {
         self.io.get_ref().0.peer_addr().ok().map(|address| address.ip())
     }
 }

@@ -1,4 +1,5 @@
-//! One stream to one member: the messages that are sent and received on it, and its end.
+//! A link is one stream to one peer. This module sends and receives its messages, bounds both
+//! queues, and reports the link's events in order.
 
 use std::fmt;
 use std::pin::Pin;
@@ -17,46 +18,47 @@ use super::wire::{self, Envelope, WireError};
 use crate::protocol::{Certificates, Hello, LinkId, Message, Misbehaviour};
 use crate::types::MemberId;
 
-/// Messages that may wait to be written to one member.
-const QUEUE_MESSAGES: usize = 1024;
-/// Bytes that may wait to be written to one member; one message may exceed what is left.
-const QUEUE_BYTES: usize = 16 << 20;
-/// Received messages of one link that may wait to be handled.
-const UNREAD_MESSAGES: usize = 256;
-/// Bytes that one of those may have; a longer message counts several times. Together 16 MiB.
-const UNREAD_BYTES_EACH: usize = 64 << 10;
-/// A member that sends too much is reported at most once in this time.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Limits the messages that are waiting to be written to one peer.
+const MAX_QUEUED_MESSAGES: usize = 1024;
+/// Limits the bytes that are waiting to be written to one peer. The last message may exceed it.
+const MAX_QUEUED_BYTES: usize = 16 << 20;
+/// Limits the received messages of one link that are waiting to be handled.
+const MAX_UNREAD_MESSAGES: usize = 256;
+/// A longer message takes several permits. All permits of a link together cover 16 MiB.
+const BYTES_PER_PERMIT: usize = 64 << 10;
+/// A peer that floods its link is reported at most once per interval.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A handle to send on. The link lives until either side ends it, not as long as its handles.
+/// A handle for sending on a link. Dropping the handles does not close the link, which lasts until
+/// either side ends it.
 #[derive(Clone)]
 pub struct Link {
-    /// The member at the other end, known by its certificate.
+    /// The peer at the other end, as identified by its certificate.
     pub peer: MemberId,
     pub id: LinkId,
     shared: Arc<Shared>,
 }
 
 /// An event on a link. Each link reports `Up` once, then any number of `Message`s, then `Down`
-/// once. A `Fault` belongs to the member, not to one link.
+/// once. A `Fault` belongs to the peer, not to one link.
 #[derive(Debug)]
 pub enum Event {
-    /// The handshake is complete. An earlier link of the same member was reported as down before.
+    /// The handshake is complete. Any earlier link to this peer has already been reported as down.
     Up {
         link: Link,
         hello: Hello,
     },
     Message {
-        /// The sender, known by its certificate.
+        /// The sender, as identified by its certificate.
         peer: MemberId,
         link: LinkId,
         message: Box<Message>,
         /// Drop this when the message has been handled.
         permit: Permit,
     },
-    /// A member has misbehaved. Its link may go down next.
+    /// A peer has misbehaved. Its link may go down next.
     Fault {
-        /// The member, known by its certificate.
+        /// The peer, as identified by its certificate.
         peer: MemberId,
         kind: Misbehaviour,
     },
@@ -67,8 +69,8 @@ pub enum Event {
     },
 }
 
-/// Permits one unread message. A member that sends faster than its messages are handled runs out of
-/// permits, and flow control slows down that member alone.
+/// Permits one unread message. A peer that sends faster than its messages are handled runs out of
+/// permits, and flow control then slows down only that peer.
 #[derive(Debug)]
 pub struct Permit {
     _permit: OwnedSemaphorePermit,
@@ -82,7 +84,7 @@ pub enum LinkError {
     /// The link has ended; its `Down` was sent.
     #[error("the connection to cosigner {0} is closed")]
     Closed(MemberId),
-    /// The member does not read, so its link was closed.
+    /// The peer is not reading, so its link was closed.
     #[error("cosigner {0} is not reading its messages, so the connection was closed")]
     Full(MemberId),
     /// The message exceeds a limit. The link stays up.
@@ -100,18 +102,18 @@ struct Shared {
 
 /// Keeps the order of events: a link reports nothing before `Up` or after `Down`.
 enum Phase {
-    Handshake(Stops),
-    Up(Stops),
+    Handshake(StopSenders),
+    Up(StopSenders),
     Down,
 }
 
-/// Ends both directions.
-struct Stops {
+/// The signals that end both directions of a link.
+struct StopSenders {
     outgoing: oneshot::Sender<Status>,
     reader: oneshot::Sender<CloseReason>,
 }
 
-/// The messages on their way out, as tonic pulls them.
+/// The stream of outgoing messages that tonic polls.
 pub(super) struct Outgoing {
     queue: mpsc::Receiver<(Envelope, usize)>,
     queued_bytes: Arc<AtomicUsize>,
@@ -125,31 +127,34 @@ pub(super) fn new(
 ) -> (Link, Outgoing, oneshot::Receiver<CloseReason>) {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     let id = LinkId(NEXT.fetch_add(1, Ordering::Relaxed));
-    let (queue, queued) = mpsc::channel(QUEUE_MESSAGES);
+
+    let (queue, queued) = mpsc::channel(MAX_QUEUED_MESSAGES);
     let (stop_outgoing, outgoing_stopped) = oneshot::channel();
     let (stop_reader, reader_stopped) = oneshot::channel();
     let queued_bytes = Arc::new(AtomicUsize::new(0));
-    let stops = Stops { outgoing: stop_outgoing, reader: stop_reader };
+    let stops = StopSenders { outgoing: stop_outgoing, reader: stop_reader };
     let outgoing = Outgoing {
         queue: queued,
         queued_bytes: queued_bytes.clone(),
         stop: Some(outgoing_stopped),
     };
-    let unread = Arc::new(Semaphore::new(UNREAD_MESSAGES));
+
+    let unread = Arc::new(Semaphore::new(MAX_UNREAD_MESSAGES));
     let phase = Mutex::new(Phase::Handshake(stops));
     let shared = Arc::new(Shared { events, queue, queued_bytes, unread, phase });
     (Link { peer, id, shared }, outgoing, reader_stopped)
 }
 
 impl Link {
-    /// Queues a message; never waits.
-    /// Fails with [`LinkError`]; after `Closed` and `Full` the link has ended.
+    /// Queues a message without blocking. After [`LinkError::Closed`] or [`LinkError::Full`], the
+    /// link has ended.
     pub fn send(&self, message: Message) -> Result<(), LinkError> {
         let (envelope, bytes) = wire::encode(message)
             .map_err(|error| LinkError::Unsendable { peer: self.peer, error })?;
         if !matches!(*self.shared.phase(), Phase::Up(_)) {
             return Err(LinkError::Closed(self.peer));
         }
+
         self.enqueue(envelope, bytes).inspect_err(|error| {
             if matches!(error, LinkError::Full(_)) {
                 self.end(&CloseReason::NotReading);
@@ -157,7 +162,7 @@ impl Link {
         })
     }
 
-    /// Ends the link. Its `Down` follows at once.
+    /// Ends the link. Its `Down` follows immediately.
     #[cfg(test)]
     pub fn close(&self) {
         self.end(&CloseReason::Closed);
@@ -171,7 +176,7 @@ impl Link {
     }
 
     fn enqueue(&self, envelope: Envelope, bytes: usize) -> Result<(), LinkError> {
-        if self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES {
+        if self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > MAX_QUEUED_BYTES {
             return Err(LinkError::Full(self.peer));
         }
         self.shared.queue.try_send((envelope, bytes)).map_err(|error| match error {
@@ -186,21 +191,23 @@ impl Link {
         match std::mem::replace(&mut *phase, Phase::Down) {
             Phase::Handshake(stops) => {
                 *phase = Phase::Up(stops);
-                // The reader notices a dropped receiver.
+                // If the event receiver is gone, `read` detects that and ends the link.
                 let _ = self.shared.events.send(Event::Up { link: self.clone(), hello });
             }
             other => *phase = other,
         }
     }
 
-    /// Ends the link and reports it, once.
-    pub(super) fn end(&self, ending: &CloseReason) {
+    /// Ends the link, and reports it as down if it was up. Later calls do nothing.
+    pub(super) fn end(&self, close_reason: &CloseReason) {
         let mut phase = self.shared.phase();
         let stops = match std::mem::replace(&mut *phase, Phase::Down) {
             Phase::Handshake(stops) => stops,
             Phase::Up(stops) => {
-                let (peer, link, reason) = (self.peer, self.id, ending.to_string());
-                if let Some(kind) = ending.fault() {
+                let peer = self.peer;
+                let link = self.id;
+                let reason = close_reason.to_string();
+                if let Some(kind) = close_reason.fault() {
                     let _ = self.shared.events.send(Event::Fault { peer, kind });
                 }
                 let _ = self.shared.events.send(Event::Down { peer, link, reason });
@@ -208,11 +215,13 @@ impl Link {
             }
             Phase::Down => return,
         };
+
         // Either receiver may be gone already.
-        let _ = stops.outgoing.send(ending.status());
-        let _ = stops.reader.send(ending.clone());
+        let _ = stops.outgoing.send(close_reason.status());
+        let _ = stops.reader.send(close_reason.clone());
     }
 
+    /// Validates and delivers the incoming messages until the link ends, and returns why it ended.
     pub(super) async fn read(
         &self,
         inbound: &mut Streaming<Envelope>,
@@ -224,58 +233,65 @@ impl Link {
             // Wait for a message, or for the end of the link.
             let received = tokio::select! {
                 biased;
-                ending = &mut stopped => return ending.unwrap_or(CloseReason::Closed),
+                reason = &mut stopped => return reason.unwrap_or(CloseReason::Closed),
                 received = inbound.message() => received,
             };
             let envelope = match received {
                 Ok(Some(envelope)) => envelope,
                 Ok(None) => return CloseReason::Ended,
-                Err(status) => return CloseReason::of(&status),
+                Err(status) => return CloseReason::from_status(&status),
             };
-            // Check the message before anything else sees it.
-            let weight = 1 + envelope.encoded_len() / UNREAD_BYTES_EACH;
+
+            // Validate the message before any other module sees it.
+            let weight = 1 + envelope.encoded_len() / BYTES_PER_PERMIT;
             let message = match wire::decode(envelope, &certificates.borrow(), self.peer) {
                 Ok(message) => message,
                 Err(error) => return CloseReason::MalformedMessage(error),
             };
+
             if matches!(message, Message::RecoveryAnswer(_)) {
-                // Up to 15 signatures were verified for this answer. Let votes on this thread go
-                // before the next.
+                // Decoding this answer verified up to 15 signatures. Yield, so that a series of
+                // answers does not delay the votes on this thread.
                 tokio::task::yield_now().await;
             }
-            // Take a permit for it. If none is free, read nothing more, so that flow control stops
-            // the sender.
-            let permits = u32::try_from(weight.min(UNREAD_MESSAGES)).unwrap_or(1);
+
+            // Acquire permits for the message. If too few are free, stop reading, so that flow
+            // control blocks the sender.
+            let permits = u32::try_from(weight.min(MAX_UNREAD_MESSAGES)).unwrap_or(1);
             let unread = &self.shared.unread;
             let permit = match unread.clone().try_acquire_many_owned(permits) {
                 Ok(permit) => permit,
                 Err(TryAcquireError::Closed) => return CloseReason::Closed,
                 Err(TryAcquireError::NoPermits) => {
-                    if last_report.is_none_or(|last_report| last_report.elapsed() >= REPORT_EVERY) {
+                    if last_report
+                        .is_none_or(|last_report| last_report.elapsed() >= REPORT_INTERVAL)
+                    {
                         last_report = Some(Instant::now());
                         self.report_flood();
                     }
                     let permit = tokio::select! {
                         biased;
-                        ending = &mut stopped => return ending.unwrap_or(CloseReason::Closed),
+                        reason = &mut stopped => return reason.unwrap_or(CloseReason::Closed),
                         permit = unread.clone().acquire_many_owned(permits) => permit,
                     };
                     let Ok(permit) = permit else { return CloseReason::Closed };
                     permit
                 }
             };
+
             if !self.deliver(message, Permit { _permit: permit }) {
                 return CloseReason::Stopping;
             }
         }
     }
 
-    /// Reports that the member sends faster than its messages are handled.
+    /// Reports that the peer is sending faster than its messages are handled.
     fn report_flood(&self) {
         let phase = self.shared.phase();
         if matches!(*phase, Phase::Up(_)) {
-            let (peer, kind) = (self.peer, Misbehaviour::TooMuch);
-            // The reader notices a dropped receiver.
+            let peer = self.peer;
+            let kind = Misbehaviour::TooManyRequests;
+            // If the event receiver is gone, `read` detects that and ends the link.
             let _ = self.shared.events.send(Event::Fault { peer, kind });
         }
     }
@@ -283,7 +299,8 @@ impl Link {
     /// Reports a message. Returns `false` if the link has ended or the receiver is gone.
     fn deliver(&self, message: Message, permit: Permit) -> bool {
         let phase = self.shared.phase();
-        let (peer, link) = (self.peer, self.id);
+        let peer = self.peer;
+        let link = self.id;
         let message = Box::new(message);
         matches!(*phase, Phase::Up(_))
             && self.shared.events.send(Event::Message { peer, link, message, permit }).is_ok()
@@ -306,6 +323,7 @@ impl Stream for Outgoing {
             self.stop = None;
             return Poll::Ready(stopped.ok().map(Err));
         }
+
         let next = ready!(self.queue.poll_recv(context));
         Poll::Ready(next.map(|(envelope, bytes)| {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);

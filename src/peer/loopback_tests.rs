@@ -1,4 +1,4 @@
-//! Members on real sockets.
+//! Tests of the peer transport on real loopback sockets, and their shared helpers.
 
 mod black_hole;
 mod faults;
@@ -25,21 +25,21 @@ use super::*;
 use crate::protocol::*;
 use crate::types::{Cluster, Incarnation, Member, MemberId};
 
-/// Far more than anything here takes: only a failure waits so long.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Far longer than any operation here takes, so only a failing test waits this long.
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn id(number: usize) -> MemberId {
     MemberId::new(number as u64).unwrap()
 }
 
-/// Identities and ports of the members to be.
-struct World {
+/// The identities and listeners of the cosigners that a test can start.
+struct TestNetwork {
     identities: Vec<Identity>,
     listeners: Vec<Option<TcpListener>>,
     addresses: Vec<String>,
 }
 
-impl World {
+impl TestNetwork {
     async fn new(members: usize) -> Self {
         let mut world = Self { identities: vec![], listeners: vec![], addresses: vec![] };
         for _ in 0..members {
@@ -51,7 +51,7 @@ impl World {
         world
     }
 
-    /// The first so many as a cluster.
+    /// A cluster of the first `members` cosigners.
     fn cluster(&self, serial: u64, members: usize) -> Cluster {
         let members = (1..=members).map(|number| Member {
             id: id(number),
@@ -61,52 +61,53 @@ impl World {
         Cluster::new(serial, members.collect(), vec![]).unwrap()
     }
 
-    /// What member `me` needs, as it stands in a list.
+    /// The setup of cosigner `me` with this member list.
     fn setup(&self, me: usize, cluster: Cluster) -> Setup {
         let hello = Hello {
             protocol: PROTOCOL,
             software: "0.1.0".into(),
             serial: cluster.serial(),
-            present: cluster.members().keys().copied().collect(),
-            members: cluster.members_hash(),
+            member_ids: cluster.members().keys().copied().collect(),
+            members_hash: cluster.members_hash(),
             incarnation: Incarnation { number: me as u64, id: [me as u8; 16] },
         };
+
         let identity = Identity::from_bytes(&self.identities[me - 1].to_bytes()).unwrap();
-        let certificates = watch::Sender::new(Certificates::first(&cluster));
+        let certificates = watch::Sender::new(Certificates::from_cluster(&cluster));
         let cluster = watch::Sender::new(Arc::new(cluster));
-        Setup { me: id(me), identity, renewed: None, certificates, cluster, hello }
+        Setup { me: id(me), identity, rotated: None, certificates, cluster, hello }
     }
 
-    fn usual(&self, me: usize) -> Setup {
+    fn default_setup(&self, me: usize) -> Setup {
         self.setup(me, self.cluster(1, self.identities.len()))
     }
 
-    /// Starts a member as it is listed.
-    fn start(&mut self, me: usize) -> Node {
-        let setup = self.usual(me);
+    /// Starts a cosigner with the default setup.
+    fn start(&mut self, me: usize) -> TestCosigner {
+        let setup = self.default_setup(me);
         self.start_with(setup)
     }
 
-    fn start_with(&mut self, setup: Setup) -> Node {
+    fn start_with(&mut self, setup: Setup) -> TestCosigner {
         let listener = self.listeners[usize::from(setup.me.get()) - 1].take().unwrap();
-        Node::start(listener, setup)
+        TestCosigner::start(listener, setup)
     }
 }
 
-/// Where a member looks for others from now on.
-fn look_at(setup: &Setup, addresses: &[(usize, &str)]) {
+/// Changes the addresses at which a cosigner dials its peers.
+fn set_addresses(setup: &Setup, addresses: &[(usize, &str)]) {
     let addresses = addresses.iter().map(|&(peer, address)| (id(peer), address.to_owned()));
     let addresses = addresses.collect();
     setup.cluster.send_modify(|list| *list = Arc::new(list.moved(&addresses).unwrap()));
 }
 
-/// What dials another member, as the list of this one has it.
+/// A dialer for `peer`, at the address in this setup's member list.
 fn dialer(setup: &Setup, peer: usize) -> Dialer {
     Dialer::new(setup, &setup.listed(id(peer)).unwrap()).unwrap()
 }
 
-/// A running member.
-struct Node {
+/// A running cosigner, reduced to its peer transport.
+struct TestCosigner {
     events: mpsc::UnboundedReceiver<Event>,
     stop: oneshot::Sender<()>,
     served: JoinHandle<()>,
@@ -114,7 +115,7 @@ struct Node {
     faults: Vec<(MemberId, Misbehaviour)>,
 }
 
-impl Node {
+impl TestCosigner {
     fn start(listener: TcpListener, setup: Setup) -> Self {
         let (sink, events) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel::<()>();
@@ -128,6 +129,7 @@ impl Node {
                 _ = stopped => {}
             }
         });
+
         Self { events, stop, served, faults: vec![] }
     }
 
@@ -138,7 +140,7 @@ impl Node {
 
     async fn next(&mut self) -> Event {
         loop {
-            let event = timeout(PATIENCE, self.events.recv()).await.expect("an event in time");
+            let event = timeout(TEST_TIMEOUT, self.events.recv()).await.expect("an event in time");
             match event.unwrap() {
                 Event::Fault { peer, kind } => self.faults.push((peer, kind)),
                 event => return event,
@@ -169,19 +171,20 @@ impl Node {
 }
 
 /// One end of a stream, driven by hand.
-struct Puppet {
+struct MockPeer {
     send: mpsc::Sender<Envelope>,
     inbound: Streaming<Envelope>,
     _client: PeerClient<Channel>,
 }
 
-impl Puppet {
-    /// Connects as `setup` says to `peer`, and sends these first.
+impl MockPeer {
+    /// Connects to `peer` with this setup, and sends the `first` envelopes.
     async fn connect(setup: &Setup, peer: usize, first: Vec<Envelope>) -> Result<Self, Status> {
         let dialer = dialer(setup, peer);
         let stream = dialer.connect().await.unwrap();
         let client = dial::client(stream).await.unwrap();
         let mut client = client.max_encoding_message_size(usize::MAX);
+
         let (send, queue) = mpsc::channel(4096);
         for envelope in first {
             send.try_send(envelope).unwrap();
@@ -190,7 +193,7 @@ impl Puppet {
         Ok(Self { send, inbound, _client: client })
     }
 
-    /// The same, with a proper greeting on both sides.
+    /// Connects to `peer`, and exchanges valid hellos.
     async fn greet(setup: &Setup, peer: usize) -> Self {
         let first = vec![wire::encode_hello(&setup.hello)];
         let mut puppet = Self::connect(setup, peer, first).await.unwrap();
@@ -202,10 +205,10 @@ impl Puppet {
         self.send.send(wire::encode(message).unwrap().0).await.unwrap();
     }
 
-    /// How the other side ends the stream, whatever it says before.
+    /// Discards messages until the peer ends the stream, and returns its status.
     async fn end(&mut self) -> Status {
         loop {
-            let next = timeout(PATIENCE, self.inbound.message()).await.expect("an end in time");
+            let next = timeout(TEST_TIMEOUT, self.inbound.message()).await.expect("an end in time");
             match next {
                 Ok(Some(_)) => {}
                 Ok(None) => panic!("an end with a status"),

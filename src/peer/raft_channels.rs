@@ -1,5 +1,5 @@
-//! Carries Raft's messages as opaque bytes on connections of their own, so that a signature never
-//! waits behind a long log entry or snapshot.
+//! Carries Raft messages as opaque bytes on separate connections, so that a signature never waits
+//! behind a long log entry or snapshot. History queries and custody calls use the same connections.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,34 +17,35 @@ use super::setup::{Setup, SetupError};
 use super::wire::{MAX_MESSAGE_BYTES, PeerClient, RaftCall, RaftReply};
 use crate::types::{Member, MemberId, Refusal};
 
-/// Longest payload, in bytes; the rest of a message is its frame.
+/// The maximum payload size. The remaining bytes of a message are reserved for its framing.
 pub const MAX_RAFT_BYTES: usize = MAX_MESSAGE_BYTES - 256;
 
-/// Answers the Raft messages of other members. It is called on the signing runtime, so it hands
-/// each message over to Raft's own runtime.
+/// Answers the Raft messages of peers. It is called on the signing runtime, so it passes each
+/// message on to Raft's own runtime.
 pub trait RaftHandler: Clone + Send + Sync + 'static {
-    /// Answers one message of `from`, known by its certificate. The future is dropped if the
+    /// Answers one message. `from` is identified by its certificate. The future is dropped if the
     /// caller's deadline passes.
     fn handle(&self, from: MemberId, payload: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
 
-    /// Answers a question about the history of votes.
+    /// Answers a query about the history of votes.
     fn remembered(&self, question: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
 
-    /// Does one step of making shares, for `from`. The reply may be secret, so nothing here copies it.
+    /// Performs one step of creating shares for `from`. The reply may be secret, so this module
+    /// never copies it.
     fn make_shares(&self, from: MemberId, call: Vec<u8>) -> impl Future<Output = Bytes> + Send;
 }
 
-/// Calls Raft at the other members. Cheap to clone.
+/// Makes Raft calls to the peers. Cheap to clone.
 ///
-/// The first call to a member opens the connection. It belongs to the runtime of that call and ends
-/// with it.
+/// The first call to a peer opens the connection. The connection belongs to the runtime of that
+/// call, and ends with that runtime.
 #[derive(Clone)]
 pub struct RaftChannels {
     setup: Arc<Setup>,
     clients: Arc<Mutex<Clients>>,
 }
 
-/// The client of each member, and what the list had of it then.
+/// The client for each peer, with the member list entry that it was created from.
 type Clients = BTreeMap<MemberId, (Member, PeerClient<Channel>)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,10 +58,10 @@ pub enum RaftCallError {
     TooLong { bytes: usize },
     #[error("cosigner {to} is running an older release that does not support this request")]
     UnknownCall { to: MemberId },
-    /// The member refused the call because of its limits.
+    /// The peer refused the call because it exceeds a limit.
     #[error("cosigner {to} refused the request: {reason}")]
     Refused { to: MemberId, reason: String },
-    /// The member has another member list or protocol.
+    /// The peer has a different member list or protocol version.
     #[error("cosigner {to} refused the request: {reason}")]
     OtherList { to: MemberId, reason: String },
     #[error("cosigner {to} cannot be reached: {reason}")]
@@ -68,17 +69,19 @@ pub enum RaftCallError {
 }
 
 impl RaftChannels {
-    /// Prepares the channels. The first call to a member connects to it.
+    /// Creates the channels without connecting. The first call to a peer connects to it.
     pub fn new(setup: Arc<Setup>) -> Result<Self, SetupError> {
         setup.check()?;
         Ok(Self { setup, clients: Arc::default() })
     }
 
+    /// The IDs of all members except this cosigner.
     pub fn others(&self) -> Vec<MemberId> {
         let cluster = self.setup.cluster.borrow();
         cluster.members().keys().copied().filter(|member| *member != self.setup.me).collect()
     }
 
+    /// Sends a Raft message, which the peer answers with [`RaftHandler::handle`].
     pub async fn call(
         &self,
         to: MemberId,
@@ -86,9 +89,10 @@ impl RaftChannels {
         deadline: Duration,
     ) -> Result<Vec<u8>, RaftCallError> {
         let (mut client, request) = self.request(to, payload, deadline)?;
-        answer(to, deadline, client.raft(request)).await.map(Vec::from)
+        await_reply(to, deadline, client.raft(request)).await.map(Vec::from)
     }
 
+    /// Sends a history query, which the peer answers with [`RaftHandler::remembered`].
     pub async fn remembered(
         &self,
         to: MemberId,
@@ -96,9 +100,10 @@ impl RaftChannels {
         deadline: Duration,
     ) -> Result<Vec<u8>, RaftCallError> {
         let (mut client, request) = self.request(to, question, deadline)?;
-        answer(to, deadline, client.history(request)).await.map(Vec::from)
+        await_reply(to, deadline, client.history(request)).await.map(Vec::from)
     }
 
+    /// Sends a custody call, which the peer answers with [`RaftHandler::make_shares`].
     pub async fn make_shares(
         &self,
         to: MemberId,
@@ -106,10 +111,10 @@ impl RaftChannels {
         deadline: Duration,
     ) -> Result<Bytes, RaftCallError> {
         let (mut client, request) = self.request(to, call, deadline)?;
-        answer(to, deadline, client.custody(request)).await
+        await_reply(to, deadline, client.custody(request)).await
     }
 
-    /// Why a call to a member has failed, if one of the two refuses the other's certificate.
+    /// Explains a failed call to a peer, if either side refuses the other's certificate.
     pub async fn refusal(&self, to: MemberId) -> Option<Refusal> {
         refusal::find(&self.setup, to).await
     }
@@ -123,14 +128,17 @@ impl RaftChannels {
         if payload.len() > MAX_RAFT_BYTES {
             return Err(RaftCallError::TooLong { bytes: payload.len() });
         }
+
         let hello = &self.setup.hello;
-        let (protocol, members) = (hello.protocol, hello.members.0.to_vec());
+        let protocol = hello.protocol;
+        let members = hello.members_hash.0.to_vec();
         let mut request = Request::new(RaftCall { protocol, members, payload });
-        // The other side gives up at the same time.
+        // The peer enforces the same deadline.
         request.set_timeout(deadline);
         Ok((self.client(to)?, request))
     }
 
+    /// Returns the cached client, or creates one if the peer is new or its list entry has changed.
     fn client(&self, to: MemberId) -> Result<PeerClient<Channel>, RaftCallError> {
         let member = self.setup.listed(to).ok_or(RaftCallError::UnknownMember(to))?;
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
@@ -139,15 +147,16 @@ impl RaftChannels {
         {
             return Ok(client.clone());
         }
+
         let dialer = Dialer::new(&self.setup, &member)
-            .map_err(|why| RaftCallError::Unreachable { to, reason: why.to_string() })?;
+            .map_err(|error| RaftCallError::Unreachable { to, reason: error.to_string() })?;
         let client = dialer.lazy_client();
         clients.insert(to, (member, client.clone()));
         Ok(client)
     }
 }
 
-async fn answer(
+async fn await_reply(
     to: MemberId,
     deadline: Duration,
     call: impl Future<Output = Result<Response<RaftReply>, Status>>,
@@ -155,7 +164,7 @@ async fn answer(
     match tokio::time::timeout(deadline, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner().payload),
         Ok(Err(status)) => Err(match status.code() {
-            // tonic has a timer of its own, which ends as a cancellation.
+            // tonic has its own timer, which reports a timeout as a cancellation.
             Code::DeadlineExceeded | Code::Cancelled => RaftCallError::Deadline { to, deadline },
             Code::Unimplemented => RaftCallError::UnknownCall { to },
             Code::FailedPrecondition => RaftCallError::OtherList { to, reason: describe(&status) },

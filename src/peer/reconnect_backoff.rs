@@ -1,36 +1,37 @@
-//! Limits how often a member may open a stream.
+//! Limits how often a peer may open a stream.
 //!
-//! For each new stream this member sends its hello, asks for watermarks and prepares nonces. A
-//! member that reconnects as fast as it can would keep it from signing.
+//! For each new stream, a cosigner sends its hello, asks for watermarks and prepares nonces. A peer
+//! that reconnects as fast as it can would keep the cosigner from signing.
 
 use std::time::{Duration, Instant};
 
-use crate::backoff::{Backoff, Pauses};
+use crate::backoff::{Backoff, BackoffPolicy};
 
-/// Least time between two streams of one member. An honest member never redials sooner: see `dial`.
-const EVERY: Duration = Duration::from_millis(100);
-/// The wait after a stream that ended with a malformed message.
-const AFTER_MALFORMED: Pauses = Pauses {
-    first: Duration::from_millis(100),
-    longest: Duration::from_millis(25_600),
-    forgiven_after: Duration::from_secs(600),
+/// The minimum time between two streams of one peer. An honest peer never redials sooner: see
+/// `dial`.
+const MIN_STREAM_INTERVAL: Duration = Duration::from_millis(100);
+/// The backoff after a stream that ended with a malformed message.
+const MALFORMED_BACKOFF: BackoffPolicy = BackoffPolicy {
+    initial_delay: Duration::from_millis(100),
+    max_delay: Duration::from_millis(25_600),
+    reset_after: Duration::from_secs(600),
 };
 /// A stream that would have to wait longer is refused.
-const LONGEST_WAIT: Duration = Duration::from_secs(2);
+const MAX_ADMISSION_DELAY: Duration = Duration::from_secs(2);
 
-/// Refusals of a member are reported at most once in this time.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// A peer's refused streams are reported at most once per interval.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// It may begin after this time.
+    /// The stream may start after this delay.
     After(Duration),
     Refused {
         report: bool,
     },
 }
 
-/// Decides when the next stream of one member may begin.
+/// Decides when the next stream of one peer may start.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReconnectBackoff {
     next: Option<Instant>,
@@ -39,26 +40,27 @@ pub(super) struct ReconnectBackoff {
 }
 
 impl ReconnectBackoff {
-    /// Admits or refuses a stream that a member opens now.
+    /// Admits or refuses a stream that the peer is opening.
     pub(super) fn admit(&mut self, now: Instant) -> Admission {
         let wait = self.wait(now);
-        if wait > LONGEST_WAIT {
+        if wait > MAX_ADMISSION_DELAY {
             let last_report =
                 self.last_report.map(|last_report| now.saturating_duration_since(last_report));
-            let report = last_report.is_none_or(|since| since >= REPORT_EVERY);
+            let report = last_report.is_none_or(|since| since >= REPORT_INTERVAL);
             self.last_report = if report { Some(now) } else { self.last_report };
             return Admission::Refused { report };
         }
-        self.next = Some(now + wait + EVERY);
+
+        self.next = Some(now + wait + MIN_STREAM_INTERVAL);
         Admission::After(wait)
     }
 
-    /// A stream of this member has ended with a malformed message.
+    /// Records that a stream of this peer ended with a malformed message.
     pub(super) fn sent_malformed(&mut self, now: Instant) {
-        self.next = self.next.max(Some(self.malformed.pause(AFTER_MALFORMED, now)));
+        self.next = self.next.max(Some(self.malformed.record_failure(MALFORMED_BACKOFF, now)));
     }
 
-    /// How long until a stream may begin.
+    /// The time until the next stream may start.
     pub(super) fn wait(&self, now: Instant) -> Duration {
         self.next.map(|next| next.saturating_duration_since(now)).unwrap_or_default()
     }
@@ -69,10 +71,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_begin_ten_times_a_second_at_most_and_a_crowd_is_turned_away() {
-        let (start, mut reconnect_backoff) = (Instant::now(), ReconnectBackoff::default());
+    fn new_streams_are_rate_limited_and_the_excess_is_refused() {
+        let start = Instant::now();
+        let mut reconnect_backoff = ReconnectBackoff::default();
         assert_eq!(reconnect_backoff.admit(start), Admission::After(Duration::ZERO));
-        assert_eq!(reconnect_backoff.admit(start), Admission::After(EVERY));
+        assert_eq!(reconnect_backoff.admit(start), Admission::After(MIN_STREAM_INTERVAL));
+
         let admissions: Vec<Admission> =
             (0..1000).map(|_| reconnect_backoff.admit(start)).collect();
         let admitted =
@@ -83,16 +87,19 @@ mod tests {
             .count();
         assert!(admitted < 25, "{admitted}");
         assert_eq!(reported, 1);
+
         assert_eq!(
-            reconnect_backoff.admit(start + LONGEST_WAIT * 2),
+            reconnect_backoff.admit(start + MAX_ADMISSION_DELAY * 2),
             Admission::After(Duration::ZERO)
         );
     }
 
     #[test]
-    fn who_sends_nonsense_again_and_again_waits_for_longer_until_it_is_forgiven() {
-        let (mut now, mut reconnect_backoff) = (Instant::now(), ReconnectBackoff::default());
+    fn malformed_message_backoff_grows_to_a_cap_and_resets() {
+        let mut now = Instant::now();
+        let mut reconnect_backoff = ReconnectBackoff::default();
         let mut last = Duration::ZERO;
+
         for _ in 0..=8 {
             reconnect_backoff.sent_malformed(now);
             let wait = reconnect_backoff.wait(now);
@@ -101,11 +108,13 @@ mod tests {
             now += wait;
             assert_eq!(reconnect_backoff.wait(now), Duration::ZERO);
         }
+
         reconnect_backoff.sent_malformed(now);
         assert_eq!(reconnect_backoff.wait(now), last, "not for ever longer");
         assert_eq!(reconnect_backoff.admit(now), Admission::Refused { report: true });
-        now += last + AFTER_MALFORMED.forgiven_after;
+
+        now += last + MALFORMED_BACKOFF.reset_after;
         reconnect_backoff.sent_malformed(now);
-        assert_eq!(reconnect_backoff.wait(now), AFTER_MALFORMED.first);
+        assert_eq!(reconnect_backoff.wait(now), MALFORMED_BACKOFF.initial_delay);
     }
 }

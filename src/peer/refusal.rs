@@ -1,5 +1,7 @@
-//! Why there is no link to a member that runs: one side refuses the other. Found by a connection that is used for nothing else,
-//! so that the member that is refused knows it, too, whichever of the two dials their link.
+//! Finds out whether a link is down because one side refuses the other's certificate.
+//!
+//! The check uses a separate probe connection, so the refused cosigner learns the reason too,
+//! regardless of which side dials the link.
 
 use std::time::Duration;
 
@@ -8,21 +10,23 @@ use tokio::time::timeout;
 
 use super::dial::{DialError, Dialer};
 use super::setup::Setup;
-use super::tls::{self, FORMER_CERTIFICATE, PinError};
+use super::tls::{self, PinError, REPLACED_CERTIFICATE_ALERT};
 use crate::types::{MemberId, Refusal};
 
-/// A member that refuses does so within two round trips.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// A peer that refuses the connection does so within two round trips.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `None` if the member accepts this node, or cannot be reached.
+/// Returns `None` if both sides accept each other, or if the peer cannot be reached.
 pub(super) async fn find(setup: &Setup, peer: MemberId) -> Option<Refusal> {
     let dialer = Dialer::new(setup, &setup.listed(peer)?).ok()?;
-    let found = async {
+
+    let probe = async {
         match dialer.connect().await {
-            // In TLS 1.3 a server checks its caller last. It begins HTTP/2 then, or sends an alert.
+            // In TLS 1.3, the server checks the client's certificate after the client has finished
+            // its handshake. It then either starts HTTP/2 or sends an alert.
             Ok(mut stream) => Some(match tls::alert(&stream.read_u8().await.err()?)? {
-                FORMER_CERTIFICATE => Refusal::FormerThere,
-                _ => Refusal::UnknownThere(setup.shown().pin()),
+                REPLACED_CERTIFICATE_ALERT => Refusal::FormerThere,
+                _ => Refusal::UnknownThere(setup.presented_identity().pin()),
             }),
             Err(DialError::Tls { error, .. }) => match tls::pin_error(&error)? {
                 PinError::OtherServer { owner: Some(owner), .. } => {
@@ -35,5 +39,6 @@ pub(super) async fn find(setup: &Setup, peer: MemberId) -> Option<Refusal> {
             Err(DialError::Tcp { .. } | DialError::Timeout { .. }) => None,
         }
     };
-    timeout(PATIENCE, found).await.ok().flatten()
+
+    timeout(PROBE_TIMEOUT, probe).await.ok().flatten()
 }

@@ -1,4 +1,4 @@
-//! The members that are connected to this one. Each has one stream: its newest.
+//! Tracks the peers that have dialled this cosigner. Only the newest stream of each peer is kept.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,13 +16,14 @@ use super::setup::Setup;
 use crate::protocol::{Hello, Misbehaviour};
 use crate::types::{CertificatePin, MemberId};
 
-/// Most connections with one certificate at the same time: signing, Raft, and lost ones that are still
-/// open. While a member renews its certificate it has two, and whoever has the former one's key must not
-/// hold up the renewal.
-const CONNECTIONS: usize = 8;
+/// Limits the concurrent connections for signing and Raft, including dead ones that are still open.
+/// The limit applies per certificate, because a peer has two during a rotation, and an attacker
+/// with the old key must not be able to block the rotation.
+const MAX_CONNECTIONS_PER_CERTIFICATE: usize = 8;
 
-/// Two machines with one home may push each other out several times a second.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+/// Two machines that run copies of one home directory can displace each other several times a
+/// second, so address changes are logged at most once per interval.
+const ADDRESS_CHANGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct Registry {
@@ -32,18 +33,18 @@ pub(super) struct Registry {
 #[derive(Default)]
 struct State {
     stopped: bool,
-    callers: BTreeMap<MemberId, Caller>,
+    callers: BTreeMap<MemberId, CallerState>,
 }
 
 #[derive(Default)]
-struct Caller {
+struct CallerState {
     link: Option<Link>,
     connection_log: ConnectionLog,
     by_certificate: BTreeMap<CertificatePin, Connections>,
-    /// From where it connected last, and with which certificate.
+    /// The source address and the certificate of the peer's last connection.
     address: Option<(IpAddr, CertificatePin)>,
-    /// When it was last logged that this is another address.
-    moved: Option<Instant>,
+    /// When an address change was last logged.
+    address_change_logged_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -53,38 +54,42 @@ struct Connections {
 }
 
 impl Registry {
-    /// Registers a connection, so that it can be aborted. If there are too many with this certificate, the oldest
-    /// one is.
+    /// Registers a connection, so that it can be aborted later. If its certificate now has too many
+    /// connections, the oldest is aborted.
     pub(super) fn connected(&self, stream: &MemberStream) {
         let mut state = self.lock();
         if state.stopped {
             stream.abort_handle.abort();
             return;
         }
+
         let member = stream.caller.member;
         let caller = state.callers.entry(member).or_default();
-        if let Some(from) = stream.from()
+        if let Some(from) = stream.remote_ip()
             && let Some((before, certificate)) =
                 caller.address.replace((from, stream.caller.certificate))
             && (before != from && certificate == stream.caller.certificate)
-            && caller.moved.is_none_or(|at| at.elapsed() >= LOG_EVERY)
+            && caller
+                .address_change_logged_at
+                .is_none_or(|at| at.elapsed() >= ADDRESS_CHANGE_LOG_INTERVAL)
         {
-            caller.moved = Some(Instant::now());
+            caller.address_change_logged_at = Some(Instant::now());
             warn!(
                 "cosigner {member} is now connecting from {from}, previously from {before}. If you \
                  did not move it, a copy of its home directory is running at one of these \
                  addresses. Stop that copy permanently"
             );
         }
+
         let open = &mut caller.by_certificate.entry(stream.caller.certificate).or_default().open;
         open.retain(|handle| handle.strong_count() > 0);
         open.push(Arc::downgrade(&stream.abort_handle));
-        if open.len() > CONNECTIONS {
+        if open.len() > MAX_CONNECTIONS_PER_CERTIFICATE {
             abort(&open.remove(0));
         }
     }
 
-    /// Admits or refuses a member's new stream.
+    /// Admits or refuses a peer's new stream.
     pub(super) fn admit(&self, member: MemberId, certificate: CertificatePin) -> Admission {
         let mut state = self.lock();
         let caller = state.callers.entry(member).or_default();
@@ -92,32 +97,36 @@ impl Registry {
         connections.reconnect_backoff.admit(Instant::now())
     }
 
-    /// Reports a link as up, after the member's earlier link was reported as down.
+    /// Reports a link as up, after it has reported the peer's earlier link as down.
     pub(super) fn up(&self, setup: &Setup, link: &Link, hello: Hello) {
         let mut state = self.lock();
         if state.stopped {
             return link.end(&CloseReason::Stopping);
         }
+
         let caller = state.callers.entry(link.peer).or_default();
         if let Some(earlier) = caller.link.replace(link.clone()) {
             earlier.end(&CloseReason::Replaced);
         }
+
         caller.connection_log.up(setup, link.peer, &hello);
         link.up(hello);
     }
 
     /// Ends a link and reports it as down, if it was up.
-    pub(super) fn down(&self, link: &Link, certificate: CertificatePin, ending: &CloseReason) {
+    pub(super) fn down(&self, link: &Link, certificate: CertificatePin, reason: &CloseReason) {
         let mut state = self.lock();
-        link.end(ending);
+        link.end(reason);
         let caller = state.callers.entry(link.peer).or_default();
-        if ending.fault().is_some_and(Misbehaviour::is_malformed) {
+
+        if reason.fault().is_some_and(Misbehaviour::is_malformed) {
             let connections = caller.by_certificate.entry(certificate).or_default();
             connections.reconnect_backoff.sent_malformed(Instant::now());
         }
+
         if caller.link.as_ref().is_none_or(|current| current.id == link.id) {
             caller.link = None;
-            caller.connection_log.failed(link.peer, &ending.to_string());
+            caller.connection_log.failed(link.peer, &reason.to_string());
         }
     }
 
@@ -129,7 +138,11 @@ impl Registry {
             if let Some(link) = caller.link.take() {
                 link.end(&CloseReason::Stopping);
             }
-            caller.by_certificate.values().flat_map(|it| &it.open).for_each(abort);
+            caller
+                .by_certificate
+                .values()
+                .flat_map(|connections| &connections.open)
+                .for_each(abort);
         }
     }
 

@@ -1,4 +1,4 @@
-//! The accepting side: accepts members, and answers their streams and Raft calls.
+//! The accepting side: accepts connections from peers, and serves their streams and Raft calls.
 
 use std::future::Future;
 use std::io;
@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::accept::{Refused, accept};
+use super::accept::{RefusalLog, accept};
 use super::close_reason::CloseReason;
 use super::io::{Caller, MemberStream, OnDrop};
 use super::link::{self, Event, EventSink, Link, Outgoing};
@@ -28,10 +28,10 @@ use super::{handshake, tls};
 use crate::protocol::Misbehaviour;
 use crate::types::MemberId;
 
-/// Most calls and streams of one connection at the same time.
-const CONCURRENT_CALLS: u32 = 64;
-/// How long the status of an ended stream may take to arrive.
-const LAST_STATUS: Duration = Duration::from_secs(1);
+/// Limits the calls and streams of one connection.
+const MAX_CONCURRENT_CALLS: u32 = 64;
+/// How long the final status of a stream has to reach the peer before the connection is aborted.
+const FINAL_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -41,8 +41,8 @@ pub enum ServeError {
     Transport(#[from] tonic::transport::Error),
 }
 
-/// Serves the other members until the shutdown resolves. Then every link is reported as down and
-/// every connection aborted.
+/// Serves the peers until `shutdown` resolves. Then reports every link as down, and aborts every
+/// connection.
 pub async fn serve<H: RaftHandler>(
     listener: TcpListener,
     setup: Arc<Setup>,
@@ -53,19 +53,27 @@ pub async fn serve<H: RaftHandler>(
     setup.check()?;
     let acceptor = TlsAcceptor::from(setup.server_tls()?);
     let registry = Arc::new(Registry::default());
-    // End all links and connections, also if this future is dropped.
+
+    // End all links and connections on return, and also if this future is dropped.
     let stopping = registry.clone();
     let _stop = OnDrop(move || stopping.stop());
+
     let (accepted, incoming) = mpsc::channel(16);
-    let begin = |stream, _| {
-        let (acceptor, setup, registry) = (acceptor.clone(), setup.clone(), registry.clone());
+    let start_handshake = |stream, _| {
+        let acceptor = acceptor.clone();
+        let setup = setup.clone();
+        let registry = registry.clone();
         Some(async move {
             let stream = handshake(stream, &acceptor, &setup).await;
-            stream.inspect(|it| registry.connected(it)).map_err(|error| tls::explain(&error))
+            stream
+                .inspect(|connection| registry.connected(connection))
+                .map_err(|error| tls::explain(&error))
         })
     };
     let on_error = "cannot accept a connection from another cosigner";
-    let accepting = accept(listener, on_error, Arc::new(Refused::new()), accepted, begin);
+    let accepting =
+        accept(listener, on_error, Arc::new(RefusalLog::new()), accepted, start_handshake);
+
     let service = PeerService { setup: setup.clone(), events, raft, registry: registry.clone() };
     let service = PeerServer::new(service)
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -75,9 +83,10 @@ pub async fn serve<H: RaftHandler>(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
-        .max_concurrent_streams(CONCURRENT_CALLS)
+        .max_concurrent_streams(MAX_CONCURRENT_CALLS)
         .add_service(service)
         .serve_with_incoming(ReceiverStream::new(incoming));
+
     tokio::select! {
         ended = server => Ok(ended?),
         () = accepting => Ok(()),
@@ -96,7 +105,7 @@ pub(super) async fn handshake(
     MemberStream::new(tls, setup.certificates.subscribe())
 }
 
-/// The gRPC service. The caller is always known by its certificate.
+/// The gRPC service. Every caller is identified by its certificate.
 struct PeerService<H> {
     setup: Arc<Setup>,
     events: EventSink,
@@ -121,22 +130,27 @@ impl<H: RaftHandler> Peer for PeerService<H> {
             );
             return Err(Status::failed_precondition(text));
         }
+
         let wait = match self.registry.admit(caller.member, caller.certificate) {
             Admission::After(wait) => wait,
             Admission::Refused { report } => {
-                let (peer, kind) = (caller.member, Misbehaviour::Reconnects);
+                let peer = caller.member;
+                let kind = Misbehaviour::Reconnects;
                 if report {
-                    // The next link notices a dropped receiver.
+                    // If the event receiver is gone, the next link detects that.
                     let _ = self.events.send(Event::Fault { peer, kind });
                 }
                 return Err(Status::resource_exhausted("too many reconnections in a short time"));
             }
         };
+
         let (link, outgoing, stopped) = link::new(caller.member, self.events.clone());
-        if link.send_hello(&self.setup.present_hello()).is_err() {
+        if link.send_hello(&self.setup.current_hello()).is_err() {
             return Err(Status::internal("cannot send the handshake"));
         }
-        let (setup, registry) = (self.setup.clone(), self.registry.clone());
+
+        let setup = self.setup.clone();
+        let registry = self.registry.clone();
         let inbound = request.into_inner();
         tokio::spawn(async move {
             sleep(wait).await;
@@ -146,33 +160,37 @@ impl<H: RaftHandler> Peer for PeerService<H> {
     }
 
     async fn raft(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
-        let (from, call) = self.same_cluster(request)?;
+        let (from, call) = self.check_same_cluster(request)?;
         let payload = self.raft.handle(from, call).await.into();
         Ok(Response::new(RaftReply { payload }))
     }
 
     async fn history(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
-        let (_, question) = self.same_cluster(request)?;
+        let (_, question) = self.check_same_cluster(request)?;
         let payload = self.raft.remembered(question).await.into();
         Ok(Response::new(RaftReply { payload }))
     }
 
     async fn custody(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
-        let (from, call) = self.same_cluster(request)?;
+        let (from, call) = self.check_same_cluster(request)?;
         let payload = self.raft.make_shares(from, call).await;
         Ok(Response::new(RaftReply { payload }))
     }
 }
 
 impl<H> PeerService<H> {
-    /// The caller and what it sent, if it has the same member list and protocol.
-    fn same_cluster(&self, request: Request<RaftCall>) -> Result<(MemberId, Vec<u8>), Status> {
+    /// Returns the caller and its payload, if the caller has the same member list and protocol.
+    fn check_same_cluster(
+        &self,
+        request: Request<RaftCall>,
+    ) -> Result<(MemberId, Vec<u8>), Status> {
         let caller = caller(&request)?;
         let call = request.into_inner();
         let hello = &self.setup.hello;
-        if (call.protocol, call.members.as_slice()) == (hello.protocol, &hello.members.0) {
+        if (call.protocol, call.members.as_slice()) == (hello.protocol, &hello.members_hash.0) {
             return Ok((caller.member, call.payload));
         }
+
         let text = format!(
             "cosigners {} and {} have different member lists or protocol versions. Check either \
              cosigner's log to see which is out of date",
@@ -189,7 +207,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     })
 }
 
-/// Runs one stream of one member, from the handshake to its end.
+/// Runs one stream of one peer, from the handshake to its end.
 async fn run(
     setup: Arc<Setup>,
     registry: Arc<Registry>,
@@ -198,16 +216,17 @@ async fn run(
     mut inbound: Streaming<Envelope>,
     stopped: oneshot::Receiver<CloseReason>,
 ) {
-    let ending = match receive_hello(&setup, &link, &mut inbound).await {
+    let reason = match receive_hello(&setup, &link, &mut inbound).await {
         Ok(hello) => {
-            setup.greeted(caller.member, caller.certificate);
+            setup.record_hello(caller.member, caller.certificate);
             registry.up(&setup, &link, hello);
             link.read(&mut inbound, stopped, &setup.certificates).await
         }
-        Err(ending) => ending,
+        Err(reason) => reason,
     };
-    registry.down(&link, caller.certificate, &ending);
-    sleep(LAST_STATUS).await;
+
+    registry.down(&link, caller.certificate, &reason);
+    sleep(FINAL_STATUS_TIMEOUT).await;
     caller.abort_handle.abort();
 }
 
@@ -219,6 +238,6 @@ async fn receive_hello(
     let first = timeout(HANDSHAKE_TIMEOUT, inbound.message()).await;
     let first = first.map_err(|_| CloseReason::HandshakeTimeout)?;
     let first = first.map_err(|status| CloseReason::broken(&status))?.ok_or(CloseReason::Ended)?;
-    handshake::compare(setup.me, &setup.present_hello(), link.peer, first)
+    handshake::compare(setup.me, &setup.current_hello(), link.peer, first)
         .map_err(|error| CloseReason::Handshake(error.to_string()))
 }

@@ -1,4 +1,4 @@
-//! This member's identity and member list, and the limits of all connections.
+//! This cosigner's identity and member list, and the limits that apply to all peer connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use rustls::version::TLS13;
 use tokio::sync::watch;
 use tracing::info;
 
-use super::tls::{self, Expected, Pinned};
+use super::tls::{self, ExpectedPeer, PinnedCertificates};
 use crate::protocol::{Certificates, Hello, Identity};
 use crate::types::{CertificatePin, Cluster, Edition, Member, MemberId};
 
@@ -18,27 +18,29 @@ pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the TCP and TLS handshakes together, on either side.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Flow-control window, in bytes. A precommit with two extensions of the greatest length fits into
-/// it, so it needs no extra round trip.
+/// The flow-control window. A precommit with two extensions of the maximum length fits into it, and
+/// so needs no extra round trip.
 pub(super) const WINDOW_BYTES: u32 = 3 << 20;
 
+/// Everything that a cosigner needs to connect to its peers.
 #[derive(Debug)]
 pub struct Setup {
     pub me: MemberId,
-    /// The certificate and key that sign its incarnations: those of the member list, or what this machine began with
-    /// when it took the place of a lost one.
+    /// The certificate and key that sign this cosigner's incarnations. This is the identity in the
+    /// member list, or the machine's own first identity if it replaced a lost machine.
     pub identity: Identity,
-    /// What it shows the others instead, if it was renewed.
-    pub renewed: Option<Identity>,
-    /// The certificates that the others show now.
+    /// The identity that is presented to peers instead, after a certificate rotation.
+    pub rotated: Option<Identity>,
+    /// The known certificates of all members.
     pub certificates: watch::Sender<Certificates>,
-    /// The member list, with the addresses that this one uses. Members join and leave while this one runs.
+    /// The member list, with the addresses that this cosigner dials. Members can join and leave
+    /// while it is running.
     pub cluster: watch::Sender<Arc<Cluster>>,
-    /// This member's hello, when it began.
+    /// This cosigner's hello, as of its startup.
     pub hello: Hello,
 }
 
-/// Why this member cannot connect to the others at all.
+/// Why this cosigner cannot connect to any peer.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
     #[error("cosigner {0} is not in the member list")]
@@ -55,42 +57,49 @@ pub enum SetupError {
 }
 
 impl Setup {
-    /// Refuses a setup that the other members would refuse.
+    /// Refuses a setup that the peers would refuse.
     pub fn check(&self) -> Result<(), SetupError> {
         let me = self.me;
         let cluster = self.cluster.borrow();
         let listed = cluster.members().get(&me).ok_or(SetupError::NoSuchMember(me))?;
-        let (expected, found) = (listed.certificate, self.identity.pin());
-        // A machine that has replaced a lost one has an identity of its own.
-        let is_own = |it: &Certificates| it.of(me).is_some_and(|own| own.has_had(found));
+        let expected = listed.certificate;
+        let found = self.identity.pin();
+
+        // A machine that has replaced a lost one has its own identity, which is not in the list.
+        let is_own = |known: &Certificates| known.get(me).is_some_and(|own| own.has_had(found));
         if expected != found && !is_own(&self.certificates.borrow()) {
             return Err(SetupError::OtherIdentity { me, expected, found });
         }
-        let hello = (self.hello.members, self.hello.serial);
+
+        let hello = (self.hello.members_hash, self.hello.serial);
         if hello != (cluster.members_hash(), cluster.serial()) {
             return Err(SetupError::OtherHandshake);
         }
         Ok(())
     }
 
+    /// The member list entry of a peer. Returns `None` for this cosigner's own ID.
     pub(super) fn listed(&self, peer: MemberId) -> Option<Member> {
         self.cluster.borrow().members().get(&peer).filter(|_| peer != self.me).cloned()
     }
 
-    /// What it says first on a new stream. Members may have joined or left since this process began.
-    pub(super) fn present_hello(&self) -> Hello {
-        let Edition { serial, members: present } = Edition::of(&self.cluster.borrow());
-        Hello { serial, present, ..self.hello.clone() }
+    /// The hello for a new stream. It is rebuilt because members may have joined or left since
+    /// startup.
+    pub(super) fn current_hello(&self) -> Hello {
+        let Edition { serial, members: present } = Edition::from_cluster(&self.cluster.borrow());
+        Hello { serial, member_ids: present, ..self.hello.clone() }
     }
 
-    pub(super) fn shown(&self) -> &Identity {
-        self.renewed.as_ref().unwrap_or(&self.identity)
+    /// The identity that this cosigner presents in TLS handshakes.
+    pub(super) fn presented_identity(&self) -> &Identity {
+        self.rotated.as_ref().unwrap_or(&self.identity)
     }
 
-    /// A member has greeted on a connection with this certificate, so its process uses it: one that
-    /// it had before the renewal is refused from now on.
-    pub(super) fn greeted(&self, member: MemberId, certificate: CertificatePin) {
-        if self.certificates.send_if_modified(|known| known.used(member, certificate)) {
+    /// Records that a peer has sent its hello on a connection with this certificate, which proves
+    /// that its running process uses the certificate. If that completes a rotation, the previous
+    /// certificate is refused from now on.
+    pub(super) fn record_hello(&self, member: MemberId, certificate: CertificatePin) {
+        if self.certificates.send_if_modified(|known| known.record_use(member, certificate)) {
             info!(%member, %certificate,
                 "peer is using its new certificate. Its previous certificate is no longer \
                  accepted");
@@ -99,14 +108,15 @@ impl Setup {
 
     pub(super) fn server_tls(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
         let certificates = self.certificates.subscribe();
-        let pinned = Pinned { expected: Expected::OtherThan(self.me), certificates };
-        Ok(tls::server_config(self.shown().certified_key(), &[&TLS13], pinned)?)
+        let pinned =
+            PinnedCertificates { expected: ExpectedPeer::OtherThan(self.me), certificates };
+        Ok(tls::server_config(self.presented_identity().certified_key(), &[&TLS13], pinned)?)
     }
 
     pub(super) fn client_tls(
         &self,
         peer: MemberId,
     ) -> Result<Arc<rustls::ClientConfig>, SetupError> {
-        Ok(tls::client_config(self.shown(), peer, self.certificates.subscribe())?)
+        Ok(tls::client_config(self.presented_identity(), peer, self.certificates.subscribe())?)
     }
 }

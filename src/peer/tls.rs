@@ -1,7 +1,9 @@
-//! TLS 1.3 between members: both sides show a certificate, and only pinned ones are accepted.
+//! Mutual TLS 1.3 between cosigners. Both sides present a certificate, and only pinned certificates
+//! are accepted.
 //!
-//! Issuers, names and dates are not checked: a certificate is valid if its hash is that of a member
-//! at the time of the connection. Sessions are never resumed, so that every connection is checked.
+//! Issuers, names and dates are not checked. A certificate is valid if its fingerprint is accepted
+//! for a member at the time of the connection, and the peer proves that it has the private key.
+//! Sessions are never resumed, so every connection is checked.
 
 use std::fmt::Debug;
 use std::io;
@@ -28,9 +30,10 @@ use crate::types::{CertificatePin, MemberId};
 
 const HTTP2: &[u8] = b"h2";
 
-/// The alert for a former certificate. Others that are refused get `certificate_unknown`.
-pub(super) const FORMER_CERTIFICATE: AlertDescription = AlertDescription::HandshakeFailure;
+/// The alert for a replaced certificate. Other refused certificates get `certificate_unknown`.
+pub(super) const REPLACED_CERTIFICATE_ALERT: AlertDescription = AlertDescription::HandshakeFailure;
 
+/// Why a peer's certificate was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PinError {
     #[error(
@@ -49,14 +52,14 @@ pub(super) enum PinError {
          For a rotation without a pending proposal, use `cosigner certificate accept`"
     )]
     UnknownPeer(CertificatePin),
-    /// A renewed member has another certificate now.
+    /// The member has rotated this certificate, or has left the cluster.
     #[error(
-        "{found} is the former certificate of member {member} and has been rotated. Either the \
-         peer is running from an old copy of that home directory, or someone else has the old \
+        "{found} is the former certificate of member {member} and was rotated or removed. Either \
+         the peer is running from an old copy of that home directory, or someone else has the old \
          certificate's key"
     )]
     Former { member: MemberId, found: CertificatePin },
-    /// More than one certificate was sent. A pinned one needs no issuers.
+    /// More than one certificate was sent. A pinned certificate needs no issuers.
     #[error("the peer sent a certificate chain instead of a single certificate")]
     Chain,
 }
@@ -75,21 +78,22 @@ fn remedy(member: MemberId, owner: Option<MemberId>, found: CertificatePin) -> S
 }
 
 /// Decides which certificates a server accepts from its callers.
-pub(crate) trait Callers: Debug + Send + Sync + 'static {
+pub(crate) trait CallerPolicy: Debug + Send + Sync + 'static {
     type Refused: Into<Error>;
 
-    /// Checks the certificate of a caller, and those that it sent as its issuers.
+    /// Checks a caller's certificate, and the issuer certificates that it sent.
     fn check(
         &self,
         certificate: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
     ) -> Result<(), Self::Refused>;
 
-    /// Whether callers may speak TLS 1.2.
+    /// Whether callers may use TLS 1.2.
     fn may_use_tls12(&self) -> bool {
         false
     }
 
+    /// Whether callers are asked for a certificate.
     fn are_asked(&self) -> bool {
         true
     }
@@ -100,38 +104,39 @@ pub(crate) trait Callers: Debug + Send + Sync + 'static {
     }
 }
 
-/// Accepts the certificates that members have now, from servers and clients.
+/// Accepts the certificates that are currently valid for members, from both servers and clients.
 #[derive(Debug)]
-pub(super) struct Pinned {
-    pub(super) expected: Expected,
+pub(super) struct PinnedCertificates {
+    pub(super) expected: ExpectedPeer,
     pub(super) certificates: watch::Receiver<Certificates>,
 }
 
-/// Who may be at the other end.
+/// Which member may be at the other end.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Expected {
+pub(super) enum ExpectedPeer {
     Member(MemberId),
-    /// Every member but this one, which listens.
+    /// Any member except this ID, which is the listening cosigner's own.
     OtherThan(MemberId),
 }
 
-/// Checks that the other side has the private key of an accepted certificate.
+/// Checks that the peer's certificate is accepted, and that the peer has its private key.
 #[derive(Debug)]
 struct Verifier<C> {
-    accepts: C,
+    policy: C,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// The settings of a server that knows its callers by their certificates.
+/// Configures a server that authenticates its callers by their certificates.
 pub(crate) fn server_config(
     key: CertifiedKey,
     versions: &[&'static SupportedProtocolVersion],
-    callers: impl Callers,
+    callers: impl CallerPolicy,
 ) -> Result<Arc<ServerConfig>, Error> {
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(versions)?
         .with_client_cert_verifier(Arc::new(Verifier::new(callers)))
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
@@ -139,18 +144,21 @@ pub(crate) fn server_config(
     Ok(Arc::new(config))
 }
 
+/// Configures a client that accepts only the certificates of the member `server`.
 pub(crate) fn client_config(
     identity: &Identity,
     server: MemberId,
     certificates: watch::Receiver<Certificates>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let key = SingleCertAndKey::from(identity.certified_key());
-    let pinned = Pinned { expected: Expected::Member(server), certificates };
+    let pinned = PinnedCertificates { expected: ExpectedPeer::Member(server), certificates };
+
     let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier::new(pinned)))
         .with_client_cert_resolver(Arc::new(key));
+
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     config.enable_sni = false;
@@ -158,7 +166,7 @@ pub(crate) fn client_config(
     Ok(Arc::new(config))
 }
 
-impl Callers for Pinned {
+impl CallerPolicy for PinnedCertificates {
     type Refused = PinError;
 
     fn check(
@@ -170,20 +178,22 @@ impl Callers for Pinned {
         if !issuers.is_empty() {
             return Err(PinError::Chain);
         }
+
         let certificates = self.certificates.borrow();
-        if let Some(member) = certificates.former_member(found) {
+        if let Some(member) = certificates.previous_owner(found) {
             return Err(PinError::Former { member, found });
         }
+
         match self.expected {
-            Expected::Member(member) if certificates.accepts(member, found) => Ok(()),
-            Expected::Member(member) => Err(match certificates.present(member) {
+            ExpectedPeer::Member(member) if certificates.accepts(member, found) => Ok(()),
+            ExpectedPeer::Member(member) => Err(match certificates.current(member) {
                 Some(expected) => {
                     let owner = certificates.member_by_pin(found);
                     PinError::OtherServer { member, expected, found, owner }
                 }
                 None => PinError::UnknownPeer(found),
             }),
-            Expected::OtherThan(me) => match certificates.member_by_pin(found) {
+            ExpectedPeer::OtherThan(me) => match certificates.member_by_pin(found) {
                 Some(caller) if caller != me => Ok(()),
                 _ => Err(PinError::UnknownPeer(found)),
             },
@@ -192,14 +202,15 @@ impl Callers for Pinned {
 }
 
 impl<C> Verifier<C> {
-    fn new(accepts: C) -> Self {
+    fn new(policy: C) -> Self {
         let algorithms = ring::default_provider().signature_verification_algorithms;
-        Self { accepts, algorithms }
+        Self { policy, algorithms }
     }
 }
 
 impl From<PinError> for Error {
-    /// The kind of error chooses the alert, which is all that the refused side gets: see [`FORMER_CERTIFICATE`].
+    /// The error variant selects the TLS alert, which is all that the refused side receives. See
+    /// [`REPLACED_CERTIFICATE_ALERT`].
     fn from(error: PinError) -> Self {
         let other = OtherError(Arc::new(error));
         match error {
@@ -209,7 +220,7 @@ impl From<PinError> for Error {
     }
 }
 
-impl ServerCertVerifier for Verifier<Pinned> {
+impl ServerCertVerifier for Verifier<PinnedCertificates> {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -218,7 +229,7 @@ impl ServerCertVerifier for Verifier<Pinned> {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.accepts.check(certificate, issuers)?;
+        self.policy.check(certificate, issuers)?;
         Ok(ServerCertVerified::assertion())
     }
 
@@ -245,13 +256,13 @@ impl ServerCertVerifier for Verifier<Pinned> {
     }
 }
 
-impl<C: Callers> ClientCertVerifier for Verifier<C> {
+impl<C: CallerPolicy> ClientCertVerifier for Verifier<C> {
     fn offer_client_auth(&self) -> bool {
-        self.accepts.are_asked()
+        self.policy.are_asked()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.accepts.need_one()
+        self.policy.need_one()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -264,7 +275,7 @@ impl<C: Callers> ClientCertVerifier for Verifier<C> {
         issuers: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.accepts.check(certificate, issuers).map_err(Into::into)?;
+        self.policy.check(certificate, issuers).map_err(Into::into)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -274,7 +285,7 @@ impl<C: Callers> ClientCertVerifier for Verifier<C> {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        if !self.accepts.may_use_tls12() {
+        if !self.policy.may_use_tls12() {
             return Err(PeerIncompatible::Tls12NotOffered.into());
         }
         verify_tls12_signature(message, certificate, signed, &self.algorithms)
@@ -294,30 +305,31 @@ impl<C: Callers> ClientCertVerifier for Verifier<C> {
     }
 }
 
-/// Parts of the texts with which the libraries report that the other process is gone.
-const GONE: [&str; 4] =
+/// Fragments of the library errors that mean that the peer's process is gone.
+const CONNECTION_LOST_MARKERS: [&str; 4] =
     ["close_notify", "connection reset", "broken pipe", "unexpected end of file"];
 
-/// Replaces such a text by a plain one.
-pub(super) fn in_words(text: String) -> String {
-    let small = text.to_ascii_lowercase();
-    match GONE.iter().any(|gone| small.contains(gone)) {
-        true => "connection lost (the peer stopped, was killed or became unreachable)".to_owned(),
-        false => text,
+/// Replaces a library's message about a lost connection with a clearer one.
+pub(super) fn simplify_message(text: String) -> String {
+    let lowercase = text.to_ascii_lowercase();
+    if CONNECTION_LOST_MARKERS.iter().any(|marker| lowercase.contains(marker)) {
+        "connection lost (the peer stopped, was killed or became unreachable)".to_owned()
+    } else {
+        text
     }
 }
 
-/// Why this side has refused a certificate, if a handshake failed for that.
+/// Why this cosigner refused a certificate, if that is why the handshake failed.
 pub(super) fn pin_error(error: &io::Error) -> Option<PinError> {
     match error.get_ref()?.downcast_ref()? {
-        Error::InvalidCertificate(CertificateError::Other(why)) | Error::Other(why) => {
-            why.0.downcast_ref().copied()
+        Error::InvalidCertificate(CertificateError::Other(cause)) | Error::Other(cause) => {
+            cause.0.downcast_ref().copied()
         }
         _ => None,
     }
 }
 
-/// The alert with which the other side has ended a connection.
+/// The alert with which the peer ended a connection.
 pub(super) fn alert(error: &io::Error) -> Option<AlertDescription> {
     match error.get_ref()?.downcast_ref()? {
         Error::AlertReceived(alert) => Some(*alert),
@@ -325,7 +337,8 @@ pub(super) fn alert(error: &io::Error) -> Option<AlertDescription> {
     }
 }
 
-/// The certificate that a dialled address has shown instead of the pinned one, if the handshake failed for that.
+/// The certificate that a dialled server presented instead of the pinned one, if that is why the
+/// handshake failed.
 pub(crate) fn other_certificate(error: &io::Error) -> Option<CertificatePin> {
     match pin_error(error)? {
         PinError::OtherServer { found, .. } | PinError::Former { found, .. } => Some(found),
@@ -333,12 +346,12 @@ pub(crate) fn other_certificate(error: &io::Error) -> Option<CertificatePin> {
     }
 }
 
-/// Why a TLS handshake failed. A refused certificate is named with its hash.
+/// Explains why a TLS handshake failed. The text includes the fingerprint of a refused certificate.
 pub(super) fn explain(error: &io::Error) -> String {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match tls {
-        Some(Error::InvalidCertificate(CertificateError::Other(why)) | Error::Other(why)) => {
-            why.0.to_string()
+        Some(Error::InvalidCertificate(CertificateError::Other(cause)) | Error::Other(cause)) => {
+            cause.0.to_string()
         }
         Some(Error::AlertReceived(alert)) => format!(
             "the peer rejected this cosigner's certificate or handshake (fatal alert {alert:?}). \
@@ -346,6 +359,6 @@ pub(super) fn explain(error: &io::Error) -> String {
              a certificate rotation, run `cosigner certificate accept` on the peer"
         ),
         Some(other) => other.to_string(),
-        None => in_words(error.to_string()),
+        None => simplify_message(error.to_string()),
     }
 }

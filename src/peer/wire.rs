@@ -1,9 +1,10 @@
-//! Converts checked values to protobuf and back. A message that is refused here never reaches
+//! Converts validated values to protobuf and back. A message that is refused here never reaches
 //! another module.
 //!
-//! Both directions apply the same limits, so that an honest member cannot send what another
-//! refuses. Blocks, heights and rounds are not judged here: whatever [`crate::privval`] accepts
-//! must travel, or one odd request of a validator would end a link.
+//! Both directions apply the same limits, so an honest cosigner cannot send what its peer would
+//! refuse. Blocks, heights and rounds get no further validation here. Everything that
+//! [`crate::privval`] accepts must be transmittable, or one unusual request from a node would end a
+//! link.
 
 mod codec;
 mod decode;
@@ -22,7 +23,7 @@ use crate::protocol::{Certificates, Hello, Message, SignedIncarnationError};
 use crate::types::Cluster;
 use crate::types::{ChainIdError, HrsError, MemberId, MemberIdError, TimestampError};
 
-pub(crate) use codec::fields;
+pub(crate) use codec::count_fields;
 pub(super) use pb::peer_client::PeerClient;
 pub(super) use pb::peer_server::{Peer, PeerServer};
 pub(super) use pb::{Envelope, RaftCall, RaftReply};
@@ -33,20 +34,20 @@ mod pb {
     include!("../../proto/peer.rs");
 }
 
-/// Longest message between members, in encoded bytes. Two vote extensions of the greatest length
-/// fit, and far more than everything else in a share request.
+/// The maximum size of an encoded message. It fits two vote extensions of the maximum length, and
+/// leaves ample room for the rest of a share request.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
-/// Most signing sets of one kind in one share request.
+/// The maximum number of signing sets of one kind in one share request.
 pub const MAX_SETS: usize = 16;
 pub const MAX_COMMITMENTS: usize = 256;
-/// Most signers in one set: a cluster has no more members.
+/// The maximum number of signers in one set, which is the maximum size of a cluster.
 const MAX_SIGNERS: usize = 15;
-/// Most watermarks in one answer to a state recovery: a member reports each chain and key that it
-/// ever had.
+/// The maximum number of watermarks in one state recovery answer. A cosigner reports every chain
+/// and key that it has ever had.
 pub const MAX_KNOWN_WATERMARKS: usize = 4096;
-/// Longest signature of an incarnation, in bytes: Ed25519.
+/// Incarnations are signed with Ed25519.
 const MAX_INCARNATION_SIGNATURE_BYTES: usize = 64;
-/// Longest signature, in bytes. The longest that a validator accepts is far shorter.
+/// The longest signature that a node accepts is far shorter.
 const MAX_SIGNATURE_BYTES: usize = 4096;
 const MAX_SOFTWARE_BYTES: usize = 64;
 const MAX_REASON_BYTES: usize = 1024;
@@ -63,7 +64,7 @@ pub enum WireError {
         expected: usize,
         found: usize,
     },
-    /// A list or text is longer than an honest member sends.
+    /// A list or text is longer than any that an honest peer sends.
     #[error("{field} has {found} entries or bytes, but the limit is {limit}")]
     TooMany { field: &'static str, limit: usize, found: usize },
     #[error("{0} is empty")]
@@ -75,7 +76,7 @@ pub enum WireError {
     /// A text with control characters would garble logs.
     #[error("{0} contains a control character")]
     ControlCharacter(&'static str),
-    /// The first message is no hello, or a later one is.
+    /// The first message is not a hello, or a later message is.
     #[error("the handshake must be sent exactly once, as the first message of a stream")]
     Hello,
     #[error("the message is not valid protobuf")]
@@ -97,7 +98,7 @@ pub enum WireError {
     SignedIncarnation(#[from] SignedIncarnationError),
     #[error("cosigner {peer} requested state recovery for cosigner {found} instead of itself")]
     OtherMember {
-        /// The member that asks, known by its certificate.
+        /// The requesting peer, as identified by its certificate.
         peer: MemberId,
         found: MemberId,
     },
@@ -105,6 +106,7 @@ pub enum WireError {
     Timestamp(#[from] TimestampError),
 }
 
+/// Encodes a message, and returns it with its encoded length.
 pub(super) fn encode(message: Message) -> Result<(Envelope, usize), WireError> {
     let envelope = Envelope { body: Some(encode::body(message)?) };
     let found = envelope.encoded_len();
@@ -118,7 +120,8 @@ pub(super) fn encode_hello(hello: &Hello) -> Envelope {
     Envelope { body: Some(pb::envelope::Body::Hello(encode::hello(hello))) }
 }
 
-/// Decodes any message but the first, from this member.
+/// Decodes a message from `peer`, other than the hello. A peer may request state recovery only for
+/// itself (I8).
 pub(super) fn decode(
     envelope: Envelope,
     certificates: &Certificates,
@@ -150,7 +153,7 @@ pub(super) fn decode_hello(envelope: Envelope) -> Result<Hello, WireError> {
     }
 }
 
-fn at_most(field: &'static str, limit: usize, found: usize) -> Result<(), WireError> {
+fn check_limit(field: &'static str, limit: usize, found: usize) -> Result<(), WireError> {
     if found > limit { Err(WireError::TooMany { field, limit, found }) } else { Ok(()) }
 }
 
@@ -158,26 +161,26 @@ fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], W
     bytes.try_into().map_err(|_| WireError::Length { field, expected: N, found: bytes.len() })
 }
 
-/// A message of many bytes, as no honest member sends it.
+/// An oversized commitments message, which no honest peer sends.
 #[cfg(test)]
 pub(super) fn commitments_of(bytes: usize) -> Envelope {
     let pairs = vec![0; bytes];
     Envelope { body: Some(pb::envelope::Body::Commitments(pb::Commitments { pairs })) }
 }
 
-/// A share request with many empty signers, as no honest member sends it.
+/// A share request with many empty signers, which no honest peer sends.
 #[cfg(test)]
 pub(super) fn empty_signers(count: usize) -> Envelope {
     let set = pb::SigningSet { id: 0, signers: vec![pb::Signer::default(); count] };
-    let order = pb::ShareRequest { sets: vec![set], ..pb::ShareRequest::default() };
-    Envelope { body: Some(pb::envelope::Body::ShareRequest(order)) }
+    let request = pb::ShareRequest { sets: vec![set], ..pb::ShareRequest::default() };
+    Envelope { body: Some(pb::envelope::Body::ShareRequest(request)) }
 }
 
-/// For tests/fuzz: decodes a message from this member of the list as a link does.
+/// For tests/fuzz: decodes a message from `peer` as a link does.
 #[cfg(fuzzing)]
 pub fn fuzz_decode(bytes: &[u8], members: &Cluster, peer: MemberId) -> Option<Message> {
     <Envelope as codec::Outlined>::check(bytes).ok()?;
-    decode(Envelope::decode(bytes).ok()?, &Certificates::first(members), peer).ok()
+    decode(Envelope::decode(bytes).ok()?, &Certificates::from_cluster(members), peer).ok()
 }
 
 /// For tests/fuzz: encodes a message as a link does.
@@ -186,7 +189,7 @@ pub fn fuzz_encode(message: Message) -> Option<Vec<u8>> {
     Some(encode(message).ok()?.0.encode_to_vec())
 }
 
-/// For tests/fuzz: a message that is accepted can be sent, and then reads the same.
+/// For tests/fuzz: checks that every accepted message survives a round trip.
 #[cfg(fuzzing)]
 #[allow(clippy::unwrap_used)]
 pub fn fuzz_wire(bytes: &[u8]) {
@@ -196,18 +199,21 @@ pub fn fuzz_wire(bytes: &[u8]) {
         return;
     }
     let Ok(envelope) = Envelope::decode(bytes) else { return };
-    // No certificate has these hashes, so an incarnation of these members is refused or left out.
+
+    // No certificate has these fingerprints, so every incarnation is refused or ignored.
     let member = |number| Member {
         id: MemberId::new(number).unwrap(),
         address: format!("{number}:1"),
         certificate: CertificatePin([u8::try_from(number).unwrap(); 32]),
     };
     let members = Cluster::new(1, (1..=15).map(member).collect(), vec![]).unwrap();
-    let members = Certificates::first(&members);
+    let members = Certificates::from_cluster(&members);
     let peer = MemberId::new(1).unwrap();
+
     if let Ok(hello) = decode_hello(envelope.clone()) {
         assert_eq!(decode_hello(encode_hello(&hello)), Ok(hello));
     }
+
     if let Ok(message) = decode(envelope, &members, peer) {
         let (again, length) = encode(message.clone()).unwrap();
         assert!(length <= MAX_MESSAGE_BYTES);

@@ -1,23 +1,23 @@
-//! Messages on a byte stream: a uvarint length, then so many bytes (`libs/protoio` of CometBFT).
+//! Length-delimited messages on a byte stream, with a uvarint prefix (CometBFT's `libs/protoio`).
 //!
-//! Nothing is assumed about how a transport cuts the stream: a length may be spread over several
-//! SecretConnection frames, and one read may bring several messages.
+//! The transport may split the stream anywhere. A length prefix may span several SecretConnection
+//! frames, and one read may return several messages.
 
 use std::io;
 
 use prost::encoding::decode_varint;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// Longest request that is read, in bytes: two extensions of 1 MiB (CometBFT v2), and the vote.
+/// The maximum size of a request, which allows for a vote with two 1 MiB extensions (CometBFT v2).
 pub const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024 + 64 * 1024;
 
-/// How much is asked of the transport at once, in bytes.
-const READ_BYTES: usize = 64 * 1024;
+/// The most buffer space that is reserved for one read from the transport.
+const MAX_READ_RESERVE_BYTES: usize = 64 * 1024;
 
-/// A length prefix has at most this many bytes.
+/// The length of the longest 64-bit uvarint.
 const MAX_PREFIX_BYTES: usize = 10;
 
-/// Why no message could be read. The stream is of no further use.
+/// The reason why a message could not be read. The stream is unusable afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum FramingError {
     /// The transport failed.
@@ -26,7 +26,7 @@ pub enum FramingError {
     /// The stream ended within a message.
     #[error("the node closed the connection {received} bytes into a message")]
     Truncated {
-        /// Bytes of the message that had come, prefix included.
+        /// The number of bytes received, including the prefix.
         received: usize,
     },
     /// The announced length is above the limit.
@@ -37,30 +37,30 @@ pub enum FramingError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The length does not fit 64 bits.
+    /// The length does not fit into 64 bits.
     #[error("the length prefix of a message exceeds 64 bits")]
     Length,
 }
 
-/// Reads length-delimited messages. Memory grows with what has come, not with what was announced.
+/// Reads length-delimited messages. The buffer grows with the bytes received, not with the
+/// announced length.
 #[derive(Debug)]
 pub struct MessageReader<R> {
     io: R,
     limit: usize,
-    /// What has come, its beginning perhaps given out already.
+    /// The bytes received. The first `consumed` of them have already been returned.
     buffer: Vec<u8>,
-    /// How much of it was given out.
-    given: usize,
+    consumed: usize,
 }
 
 impl<R: AsyncRead + Unpin> MessageReader<R> {
-    /// Reads messages of at most `limit` bytes from `io`. Requests: [`MAX_REQUEST_BYTES`].
+    /// Reads messages of at most `limit` bytes from `io`. Use [`MAX_REQUEST_BYTES`] for requests.
     pub const fn new(io: R, limit: usize) -> Self {
-        Self { io, limit, buffer: Vec::new(), given: 0 }
+        Self { io, limit, buffer: Vec::new(), consumed: 0 }
     }
 
-    /// The next message without its length, or `None` if the stream ended between messages.
-    /// A call that is dropped loses nothing: what has come stays here.
+    /// Returns the next message without its prefix, or `None` if the stream ended between messages.
+    /// This is cancel safe: bytes that were already received stay in the buffer.
     pub async fn read(&mut self) -> Result<Option<Vec<u8>>, FramingError> {
         loop {
             if let Some(message) = self.take()? {
@@ -75,46 +75,49 @@ impl<R: AsyncRead + Unpin> MessageReader<R> {
         }
     }
 
-    /// Waits for the first byte of the next message; `false` if the stream ended before it. A call
-    /// that is dropped loses nothing.
+    /// Waits for the first byte of the next message. Returns `false` if the stream ends first. This
+    /// is cancel safe.
     ///
     /// # Errors
     /// [`FramingError::Io`].
     pub async fn begun(&mut self) -> Result<bool, FramingError> {
-        Ok(self.given < self.buffer.len() || self.fill().await? > 0)
+        Ok(self.consumed < self.buffer.len() || self.fill().await? > 0)
     }
 
-    /// Reads more behind what was not given out; 0 at the end of the stream.
+    /// Discards the consumed bytes and reads more. Returns 0 at the end of the stream.
     async fn fill(&mut self) -> Result<usize, FramingError> {
-        if self.given == self.buffer.len() && self.buffer.capacity() > 2 * READ_BYTES {
-            // A long message does not keep its room for ever.
+        if self.consumed == self.buffer.len() && self.buffer.capacity() > 2 * MAX_READ_RESERVE_BYTES
+        {
+            // Free the large allocation that a long message left behind.
             self.buffer = Vec::new();
         } else {
-            self.buffer.drain(..self.given);
+            self.buffer.drain(..self.consumed);
         }
-        self.given = 0;
-        self.buffer.reserve(READ_BYTES.min(self.buffer.len().max(1024)));
+        self.consumed = 0;
+
+        self.buffer.reserve(MAX_READ_RESERVE_BYTES.min(self.buffer.len().max(1024)));
         Ok(self.io.read_buf(&mut self.buffer).await?)
     }
 
-    /// A whole message out of the buffer, if there is one.
+    /// Takes the next message from the buffer, if it is complete.
     fn take(&mut self) -> Result<Option<Vec<u8>>, FramingError> {
-        let rest = self.buffer.get(self.given..).unwrap_or_default();
-        let Some((announced, prefix)) = read_length(rest)? else { return Ok(None) };
+        let rest = self.buffer.get(self.consumed..).unwrap_or_default();
+        let Some((announced, prefix_length)) = read_length(rest)? else { return Ok(None) };
         let length = usize::try_from(announced)
             .ok()
             .filter(|length| *length <= self.limit)
             .ok_or(FramingError::TooLong { announced, limit: self.limit })?;
-        let end = prefix.saturating_add(length);
-        let message = rest.get(prefix..end).map(<[u8]>::to_vec);
+
+        let end = prefix_length.saturating_add(length);
+        let message = rest.get(prefix_length..end).map(<[u8]>::to_vec);
         if message.is_some() {
-            self.given = self.given.saturating_add(end);
+            self.consumed = self.consumed.saturating_add(end);
         }
         Ok(message)
     }
 }
 
-/// A uvarint and its own length in bytes, or `None` if it is not complete.
+/// Returns the value of a uvarint and its size in bytes, or `None` if it is incomplete.
 fn read_length(bytes: &[u8]) -> Result<Option<(u64, usize)>, FramingError> {
     let prefix = bytes.get(..MAX_PREFIX_BYTES).unwrap_or(bytes);
     match prefix.iter().position(|byte| byte & 0x80 == 0) {
@@ -127,10 +130,10 @@ fn read_length(bytes: &[u8]) -> Result<Option<(u64, usize)>, FramingError> {
     }
 }
 
-/// Writes one length-delimited message with one write, and flushes.
+/// Writes a message that already has its length prefix in a single write, and flushes.
 ///
 /// # Errors
-/// Those of the transport. Part of the message may have left: close the connection then.
+/// Any transport error. Part of the message may have been sent, so close the connection.
 pub async fn write_message<W: AsyncWrite + Unpin>(io: &mut W, delimited: &[u8]) -> io::Result<()> {
     io.write_all(delimited).await?;
     io.flush().await

@@ -1,10 +1,14 @@
-//! libp2p's Noise, the encrypted channel of `noise://` (CometBFT from v0.40, `privval/noise_listener.go`).
+//! libp2p's Noise, the encrypted channel of `noise://` (`privval/noise_listener.go` in CometBFT
+//! v0.40 and later).
 //!
-//! `Noise_XX_25519_ChaChaPoly_SHA256` with an empty prologue; we begin. Unlike on `tcp://` both sides
-//! know whom they expect: the validator is compared with the pinned [`PeerId`] before it learns who we
-//! are, and it compares our [`Identity`] with the one that it has pinned. The primitives are snow's;
-//! identities, their comparison and the frames are here. No length from the peer reserves memory beyond
-//! what it can say (65535), and no byte of it is an index.
+//! The protocol is `Noise_XX_25519_ChaChaPoly_SHA256` with an empty prologue, and the signer is the
+//! initiator. Unlike on `tcp://`, each side pins the other's identity. The signer checks the node
+//! against the pinned [`PeerId`] before it reveals its own [`Identity`], which the node then checks
+//! in turn.
+//!
+//! snow provides the primitives. This module implements the identities, their comparison and the
+//! frames. A length from the peer reserves at most 65535 bytes, and the peer's bytes are never used
+//! as an index.
 
 mod frames;
 mod handshake;
@@ -15,7 +19,7 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader};
 
-use self::handshake::Begun;
+use self::handshake::Initiator;
 use super::sealed::{SealedReader, SealedWriter};
 use super::write_message;
 
@@ -23,116 +27,124 @@ pub use super::sealed::FrameError;
 pub use identity::{Identity, IdentityError};
 pub use peer_id::{PeerId, PeerIdError};
 
-/// Opens what the validator sealed.
+/// Decrypts the stream from the node.
 pub type NoiseReader<R> = SealedReader<R, frames::Opener>;
-/// Seals what goes to the validator.
+/// Encrypts the stream to the node.
 pub type NoiseWriter<W> = SealedWriter<W, frames::Sealer>;
 
-/// What is read from the transport at once, in bytes.
-const READ_BYTES: usize = 32 * 1024;
+const READ_BUFFER_BYTES: usize = 32 * 1024;
 
-/// Why there is no noise connection. The transport is of no further use.
+/// The reason why the Noise handshake failed. The transport is unusable afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum NoiseError {
     /// The transport failed or ended.
     #[error("noise handshake: {0}")]
     Io(#[from] io::Error),
-    /// The system gives no random bytes.
+    /// The system's random number generator failed.
     #[error("cannot get random bytes for an ephemeral key: {0}")]
     Random(getrandom::Error),
-    /// Our side of the handshake, whose inputs are constants and fresh keys: this does not happen.
+    /// The local side of the handshake failed. This cannot happen, because its inputs are constants
+    /// and fresh keys.
     #[error("the noise handshake failed locally: {0}")]
     Engine(snow::Error),
-    /// Not even two keys and a tag.
+    /// The message is too short to hold two keys and their tags.
     #[error("the peer's message has {0} bytes, which is too short for a noise handshake")]
     TooShort(usize),
-    /// More than any libp2p sends.
+    /// The message is longer than any that libp2p sends.
     #[error(
         "the peer announced a message of {0} bytes, which is too long for a noise handshake. Check \
          that the port is a noise:// listener (CometBFT v0.40 or later, with priv_validator_laddr \
          = \"noise://…\")"
     )]
     TooLong(usize),
-    /// The key exchange would have a result known to everyone.
+    /// The shared secret would be publicly known.
     #[error("the peer's {0} key is of low order")]
     LowOrderKey(&'static str),
-    /// Changed on the way, or made by something that speaks otherwise.
+    /// The message was altered in transit, or the peer uses a different protocol.
     #[error("the peer's handshake message failed authentication")]
     Authentication,
-    /// No protobuf.
+    /// The payload is not valid protobuf.
     #[error("cannot decode the peer's identity: {0}")]
     Payload(prost::DecodeError),
-    /// Nothing to compare with the pinned id.
+    /// The payload has no signed identity to compare with the pinned ID.
     #[error("the peer did not send a signed identity")]
     NoIdentity,
-    /// An identity that nobody can have, or of another kind.
+    /// The identity key is invalid or of an unsupported type.
     #[error("the peer's identity cannot be used: {0}")]
     IdentityKey(PeerIdError),
-    /// The peer does not hold the identity key, or somebody sits in between.
+    /// The peer does not hold the identity key, or there is a man in the middle.
     #[error("the peer's signature of its noise key is invalid")]
     Signature,
-    /// Somebody else.
+    /// The peer is not the pinned one.
     #[error(
         "the peer is {found}, but its address pins {pinned}. Check the peer ID with \
          `cometbft show-node-id --libp2p` on the node"
     )]
     OtherPeer {
-        /// In the address.
+        /// The ID in the address.
         pinned: PeerId,
-        /// Who answered, and has proven it.
+        /// The ID that the peer proved.
         found: PeerId,
     },
 }
 
-/// Somebody answers; who, is not known yet.
+/// A connection on which the peer has started to respond. The peer is not authenticated yet.
 #[derive(Debug)]
 pub struct Greeted<R, W> {
     reader: BufReader<R>,
     writer: W,
-    begun: Begun,
-    /// Length of the answer that is coming.
+    initiator: Initiator,
+    /// The announced length of the peer's handshake message.
     length: u16,
 }
 
-/// Sends an ephemeral key at once, then waits for an answer to begin, for ever: a validator serves one
-/// signer at a time and leaves others waiting in its backlog, where one that gives up costs it 5 s.
+/// Sends an ephemeral key immediately, then waits indefinitely for the response to start.
+///
+/// A node serves one signer at a time and leaves the others in its listen backlog, where each
+/// abandoned connection delays it by 5 s.
 pub async fn greet<R, W>(reader: R, mut writer: W) -> Result<Greeted<R, W>, NoiseError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut reader = BufReader::with_capacity(READ_BYTES, reader);
-    let (begun, first) = handshake::begin()?;
+    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+    let (initiator, first) = handshake::initiate()?;
+
     let mut length = [0; 2];
     let (_, ()) = tokio::try_join!(reader.read_exact(&mut length), async {
         write_message(&mut writer, &first).await
     })?;
-    Ok(Greeted { reader, writer, begun, length: u16::from_be_bytes(length) })
+    Ok(Greeted { reader, writer, initiator, length: u16::from_be_bytes(length) })
 }
 
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Greeted<R, W> {
-    /// Has the peer prove that it is `pinned`, and then proves who we are. Whether the peer wants us is
-    /// not known then: it says no by closing. A live peer has sent everything, so give this a deadline.
+    /// Verifies that the peer is `pinned`, and then proves our identity.
+    ///
+    /// Success does not mean that the peer accepts us, because it rejects a signer only by closing
+    /// the connection. A live peer has already sent its whole message, so the caller should apply a
+    /// timeout.
     ///
     /// # Errors
-    /// [`NoiseError`]; nothing of our identity has left then, unless the transport failed at the end.
+    /// [`NoiseError`]. Our identity has not been sent, unless the final write failed.
     pub async fn authenticate(
         self,
         identity: &Identity,
         pinned: &PeerId,
     ) -> Result<(NoiseReader<R>, NoiseWriter<W>), NoiseError> {
-        let Self { mut reader, mut writer, begun, length } = self;
+        let Self { mut reader, mut writer, initiator, length } = self;
         handshake::check_length(length.into())?;
         let mut second = vec![0; length.into()];
         reader.read_exact(&mut second).await?;
-        let (third, sealer, opener) = begun.second(&second, pinned)?.third(identity)?;
+
+        let (third, sealer, opener) =
+            initiator.read_second_message(&second, pinned)?.write_third_message(identity)?;
         write_message(&mut writer, &third).await?;
         Ok((NoiseReader::new(reader, opener), NoiseWriter::new(writer, sealer)))
     }
 }
 
-/// The validator's side: answers a signer that begins, and says who it is. Whether that one is wanted is for
-/// the caller to decide, by closing.
+/// Runs the node's side of the handshake and returns the signer's peer ID. The caller decides
+/// whether to accept that signer, and closes the connection if not.
 pub async fn accept<R, W>(
     reader: R,
     mut writer: W,
@@ -142,14 +154,14 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut reader = BufReader::with_capacity(READ_BYTES, reader);
-    let (answered, second) = handshake::answer(&read_message(&mut reader).await?, identity)?;
+    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+    let (responder, second) = handshake::respond(&read_message(&mut reader).await?, identity)?;
     write_message(&mut writer, &second).await?;
-    let (found, sealer, opener) = answered.finish(&read_message(&mut reader).await?)?;
+    let (found, sealer, opener) = responder.finish(&read_message(&mut reader).await?)?;
     Ok((found, NoiseReader::new(reader, opener), NoiseWriter::new(writer, sealer)))
 }
 
-/// A message of the handshake, after its length.
+/// Reads a length-prefixed handshake message.
 async fn read_message(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     let mut message = vec![0; reader.read_u16().await?.into()];
     reader.read_exact(&mut message).await?;

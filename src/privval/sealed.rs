@@ -1,4 +1,5 @@
-//! A sealed connection as two streams of bytes. What a frame is, each transport says itself.
+//! Presents an encrypted connection as two byte streams. Each transport defines its own frame
+//! format by implementing `Seal` (encrypt) and `Open` (decrypt).
 
 use std::io;
 use std::pin::Pin;
@@ -6,79 +7,80 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
-/// Frames that are opened before the other connections of this thread have their turn. What has come in
-/// costs a reader no waiting, so a peer that sends tiny frames could hold the thread for long otherwise.
-const FRAMES_A_TURN: u32 = 64;
+/// The number of frames that a reader opens before it yields to other tasks. Reading buffered data
+/// never waits, so a peer that sends tiny frames could otherwise monopolize the thread.
+const MAX_FRAMES_BEFORE_YIELD: u32 = 64;
 
-/// Why a frame was refused, or not made. The connection is of no further use.
+/// The reason why a frame could not be opened or sealed. The connection is unusable afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// Changed, lost or repeated on the way, or sealed with another key.
+    /// A frame was altered, lost or replayed in transit, or was sealed with a different key.
     #[error("a frame failed authentication (it was altered or is out of order)")]
     Authentication,
-    /// The length within a frame of SecretConnection is above 1024 bytes.
+    /// A SecretConnection frame declares more than 1024 bytes of data.
     #[error("a frame declares {0} bytes of data, but the limit is 1024")]
     ChunkLength(u32),
-    /// There is not even a tag in a frame of noise.
+    /// A Noise frame is too short to contain a tag.
     #[error("a frame declares {0} bytes, which is less than its 16-byte tag")]
     TooShort(u16),
     /// 2^64 − 1 frames were sent.
     #[error("the connection has run out of nonces")]
     NonceExhausted,
-    /// A frame was refused before; what comes after it cannot be trusted.
+    /// An earlier frame was rejected, so the rest of the stream cannot be trusted.
     #[error("the connection is unusable after an invalid frame")]
     GivenUp,
 }
 
-/// How a transport seals its frames, which go in one order only.
+/// Encrypts a transport's frames, which must be sent in the order in which they were sealed.
 pub trait Seal {
-    /// Most data that is sealed into one buffer, in bytes.
+    /// The maximum number of plaintext bytes that are sealed into one buffer.
     const MOST_BYTES: usize;
 
     /// Appends `data` to `out` as whole frames.
     ///
     /// # Errors
-    /// A frame was not made; what is in `out` then must not be sent.
+    /// A frame could not be sealed. The content of `out` must not be sent then.
     fn seal(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<(), FrameError>;
 }
 
-/// How a transport opens its frames, which come in one order only.
+/// Decrypts a transport's frames, which must arrive in the order in which they were sealed.
 pub trait Open {
-    /// How many bytes of a frame, or of what says how long it is, are still to come after these.
+    /// Returns how many more bytes `sealed` needs to complete the frame or its length prefix.
     ///
     /// # Errors
-    /// The frame is refused by its length alone.
+    /// The frame's length is invalid.
     fn missing(sealed: &[u8]) -> Result<usize, FrameError>;
 
-    /// Puts the data of a whole frame, perhaps none, in place of `data`. Leaves anything in `sealed`.
+    /// Replaces `data` with the plaintext of a complete frame, which may be empty. The content of
+    /// `sealed` is unspecified afterwards.
     ///
     /// # Errors
-    /// The frame is refused.
+    /// The frame is invalid.
     fn open_frame(&mut self, sealed: &mut Vec<u8>, data: &mut Vec<u8>) -> Result<(), FrameError>;
 }
 
-/// Counts a frame, and returns its nonce. The last one is never used: Noise reserves it.
+/// Returns the next nonce and advances the counter. `u64::MAX` is never used, because Noise
+/// reserves it.
 pub(super) fn take_nonce(next: &mut u64) -> Result<u64, FrameError> {
     let nonce = *next;
     *next = nonce.checked_add(1).ok_or(FrameError::NonceExhausted)?;
     Ok(nonce)
 }
 
-/// Opens what the peer sealed. A stream of bytes: where a frame ends means nothing.
-/// A dropped read loses nothing.
+/// Decrypts the peer's frames into a byte stream, in which frame boundaries have no meaning. Reads
+/// are cancel safe.
 #[derive(Debug)]
 pub struct SealedReader<R, F> {
     io: BufReader<R>,
-    /// Gone once a frame was refused.
+    /// `None` once a frame has been rejected.
     opener: Option<F>,
-    /// The frame that is coming in. Grows with what has come, not with what was announced.
+    /// The incoming frame. It grows with the bytes received, not with the announced length.
     sealed: Vec<u8>,
-    /// The data of the last frame.
+    /// The plaintext of the last frame.
     chunk: Vec<u8>,
-    /// How much of it was given out.
-    given: usize,
-    /// Frames opened since the last turn of others.
-    in_turn: u32,
+    /// The number of bytes of `chunk` that have been returned.
+    consumed: usize,
+    frames_since_yield: u32,
 }
 
 impl<R: AsyncRead + Unpin, F: Open> SealedReader<R, F> {
@@ -88,47 +90,51 @@ impl<R: AsyncRead + Unpin, F: Open> SealedReader<R, F> {
             opener: Some(opener),
             sealed: Vec::new(),
             chunk: Vec::new(),
-            given: 0,
-            in_turn: 0,
+            consumed: 0,
+            frames_since_yield: 0,
         }
     }
 
-    /// Opens the next frame into `chunk`; `false` if the stream ended before it.
+    /// Opens the next frame into `chunk`. Returns `false` if the stream ended between frames.
     fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let Some(opener) = &mut self.opener else {
-            return Poll::Ready(Err(refused(FrameError::GivenUp)));
+            return Poll::Ready(Err(invalid_data(FrameError::GivenUp)));
         };
+
         loop {
             let wanted = match F::missing(&self.sealed) {
                 Ok(0) => break,
                 Ok(wanted) => wanted,
-                Err(error) => return Poll::Ready(Err(self.give_up(error))),
+                Err(error) => return Poll::Ready(Err(self.poison(error))),
             };
+
             let available = ready!(Pin::new(&mut self.io).poll_fill_buf(context))?;
             if available.is_empty() {
-                let clean = self.sealed.is_empty();
-                let cut_off = io::Error::new(
+                let is_between_frames = self.sealed.is_empty();
+                let truncated = io::Error::new(
                     io::ErrorKind::UnexpectedEof,
                     "the connection ended in the middle of a frame",
                 );
-                return Poll::Ready(if clean { Ok(false) } else { Err(cut_off) });
+                return Poll::Ready(if is_between_frames { Ok(false) } else { Err(truncated) });
             }
+
             let part = available.get(..wanted).unwrap_or(available);
             let taken = part.len();
             self.sealed.extend_from_slice(part);
             Pin::new(&mut self.io).consume(taken);
         }
+
         if let Err(error) = opener.open_frame(&mut self.sealed, &mut self.chunk) {
-            return Poll::Ready(Err(self.give_up(error)));
+            return Poll::Ready(Err(self.poison(error)));
         }
         self.sealed.clear();
-        self.given = 0;
+        self.consumed = 0;
         Poll::Ready(Ok(true))
     }
 
-    fn give_up(&mut self, error: FrameError) -> io::Error {
+    fn poison(&mut self, error: FrameError) -> io::Error {
         self.opener = None;
-        refused(error)
+        invalid_data(error)
     }
 }
 
@@ -142,21 +148,24 @@ impl<R: AsyncRead + Unpin, F: Open + Unpin> AsyncRead for SealedReader<R, F> {
         if buffer.remaining() == 0 {
             return Poll::Ready(Ok(()));
         }
+
         loop {
-            let rest = this.chunk.get(this.given..).unwrap_or_default();
+            let rest = this.chunk.get(this.consumed..).unwrap_or_default();
             if !rest.is_empty() {
                 let part = rest.get(..buffer.remaining()).unwrap_or(rest);
                 buffer.put_slice(part);
-                this.given += part.len();
+                this.consumed += part.len();
                 return Poll::Ready(Ok(()));
             }
-            if this.in_turn >= FRAMES_A_TURN {
-                this.in_turn = 0;
+
+            if this.frames_since_yield >= MAX_FRAMES_BEFORE_YIELD {
+                this.frames_since_yield = 0;
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            this.in_turn = this.in_turn.saturating_add(1);
-            // Frames without data are legal and mean nothing.
+            this.frames_since_yield = this.frames_since_yield.saturating_add(1);
+
+            // Empty frames are valid, and the loop skips them.
             if !ready!(this.poll_frame(context))? {
                 return Poll::Ready(Ok(()));
             }
@@ -164,8 +173,8 @@ impl<R: AsyncRead + Unpin, F: Open + Unpin> AsyncRead for SealedReader<R, F> {
     }
 }
 
-/// Seals what goes to the peer. Takes whole messages and hands them to the transport at once; what that
-/// does not take stays here until the next write or flush.
+/// Encrypts data for the peer and passes it to the transport immediately. Bytes that the transport
+/// does not accept stay buffered until the next write or flush.
 #[derive(Debug)]
 pub struct SealedWriter<W, F> {
     io: W,
@@ -179,7 +188,7 @@ impl<W: AsyncWrite + Unpin, F: Seal> SealedWriter<W, F> {
         Self { io, sealer, sealed: Vec::new(), written: 0 }
     }
 
-    /// Hands on what is sealed.
+    /// Writes the buffered frames to the transport.
     fn poll_drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let rest = self.sealed.get(self.written..).unwrap_or_default();
@@ -191,6 +200,7 @@ impl<W: AsyncWrite + Unpin, F: Seal> SealedWriter<W, F> {
                 written => self.written += written,
             }
         }
+
         self.sealed.clear();
         self.written = 0;
         Poll::Ready(Ok(()))
@@ -204,13 +214,16 @@ impl<W: AsyncWrite + Unpin, F: Seal + Unpin> AsyncWrite for SealedWriter<W, F> {
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        // Sealing cannot be taken back, so nothing is sealed while a call may still return pending.
+        // Sealing consumes nonces and cannot be undone, so seal only once this call can no longer
+        // return `Pending`.
         ready!(this.poll_drain(context))?;
+
         let part = data.get(..F::MOST_BYTES).unwrap_or(data);
         if let Err(error) = this.sealer.seal(part, &mut this.sealed) {
             this.sealed.clear();
-            return Poll::Ready(Err(refused(error)));
+            return Poll::Ready(Err(invalid_data(error)));
         }
+
         match this.poll_drain(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Ready(Ok(part.len())),
@@ -230,6 +243,6 @@ impl<W: AsyncWrite + Unpin, F: Seal + Unpin> AsyncWrite for SealedWriter<W, F> {
     }
 }
 
-fn refused(error: FrameError) -> io::Error {
+fn invalid_data(error: FrameError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

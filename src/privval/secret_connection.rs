@@ -1,12 +1,13 @@
 //! SecretConnection, the encrypted channel of `tcp://` (CometBFT `p2p/conn/secret_connection.go`).
 //!
-//! Both sides send an X25519 key, derive a key for each direction, and inside the channel sign a
-//! challenge with their Ed25519 identity. The same on the wire from v0.34 to v0.40, in v1 and v2.
-//! A validator makes a new identity at every start, so it cannot be told who its validator should be.
+//! Both sides send an X25519 key and derive one key per direction. Inside the encrypted channel,
+//! each then signs a challenge with its Ed25519 identity. The wire format is the same from v0.34 to
+//! v0.40, and in v1 and v2. A node generates a new identity at every start, so the signer cannot
+//! pin it.
 //!
-//! It is written out here because existing crates cap messages at 1 MiB, write once per kilobyte, lose
-//! bytes when a read is cancelled, or end the process on a hostile first message. Nothing here can:
-//! all lengths are checked, and no peer's byte is an index.
+//! The protocol is implemented here because existing crates cap messages at 1 MiB, write once per
+//! kilobyte, lose bytes when a read is cancelled, or crash on a malicious first message. This
+//! implementation checks all lengths and never uses a peer's bytes as an index.
 
 mod frames;
 mod keys;
@@ -19,75 +20,78 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, 
 use tokio::time::timeout;
 
 use self::frames::FrameCipher;
-use self::keys::{Agreed, Ephemeral};
+use self::keys::{EphemeralKeyPair, SessionKeys};
 use super::sealed::{SealedReader, SealedWriter};
 use super::write_message;
 use crate::types::PublicKey;
 
 pub use super::sealed::FrameError;
 
-/// Opens what the validator sealed.
+/// Decrypts the stream from the node.
 pub type SecretReader<R> = SealedReader<R, FrameCipher>;
-/// Seals what goes to the validator.
+/// Encrypts the stream to the node.
 pub type SecretWriter<W> = SealedWriter<W, FrameCipher>;
 
-/// Length, tag and length before the 32 bytes of an ephemeral key: a delimited `BytesValue`.
+/// The bytes before a 32-byte ephemeral key: the length, tag and field length of a delimited
+/// `BytesValue`.
 const EPHEMERAL_PREFIX: [u8; 3] = [0x22, 0x0a, 0x20];
-/// Before the 32 bytes of an identity key: a delimited `AuthSigMessage` with an Ed25519 key.
+/// The bytes before a 32-byte identity key in a delimited `AuthSigMessage` with an Ed25519 key.
 const IDENTITY_PREFIX: [u8; 5] = [0x66, 0x0a, 0x22, 0x0a, 0x20];
-/// Before the 64 bytes of the signature.
+/// The bytes before the 64-byte signature.
 const SIGNATURE_PREFIX: [u8; 2] = [0x12, 0x40];
-/// What is read from the transport at once, in bytes.
-const READ_BYTES: usize = 32 * 1024;
-/// For the rest of an ephemeral key that has begun to come: CometBFT writes it at once.
-const EPHEMERAL_REST: Duration = Duration::from_secs(5);
+const READ_BUFFER_BYTES: usize = 32 * 1024;
+/// The time allowed for the rest of an ephemeral key after its first byte. CometBFT sends the key
+/// in one write.
+const EPHEMERAL_KEY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why there is no secret connection. The transport is of no further use.
+/// The reason why the handshake failed. The transport is unusable afterwards.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretConnectionError {
     /// The transport failed or ended, or a frame was refused ([`FrameError`]).
     #[error("SecretConnection handshake: {0}")]
     Io(#[from] io::Error),
-    /// The system gives no random bytes.
+    /// The system's random number generator failed.
     #[error("cannot get random bytes for an ephemeral key: {0}")]
     Random(getrandom::Error),
-    /// The first message is none: perhaps no CometBFT listens there.
+    /// The first message is not an ephemeral key. The peer may not be CometBFT.
     #[error("the peer's first message begins with {0:02x?}, which no SecretConnection does")]
     EphemeralKey([u8; 3]),
-    /// The peer has begun its first message and does not end it.
+    /// The peer started its first message but did not finish it.
     #[error(
         "the peer did not finish sending its ephemeral key within {} s",
-        EPHEMERAL_REST.as_secs()
+        EPHEMERAL_KEY_TIMEOUT.as_secs()
     )]
     EphemeralTimeout,
-    /// The key exchange would have a result known to everyone.
+    /// The shared secret would be publicly known.
     #[error("the peer's ephemeral key is of low order")]
     LowOrderKey,
-    /// Key derivation failed; its lengths are constants, so this does not happen.
+    /// Key derivation failed. This cannot happen, because all lengths are constant.
     #[error("cannot derive the connection's keys")]
     KeyDerivation,
-    /// Not an Ed25519 key with a signature.
+    /// The peer's identity message is not an Ed25519 key with a signature.
     #[error("the peer did not identify itself with an ed25519 key and signature")]
     Identity,
-    /// A key for which anybody can sign, or which is written in two ways.
+    /// Anyone can sign for the key, or its encoding is not canonical.
     #[error("the peer's identity key is not a canonical point of large order")]
     IdentityKey,
-    /// The peer does not hold the identity key, or somebody sits in between.
+    /// The peer does not hold the identity key, or there is a man in the middle.
     #[error("the peer's signature of the challenge is invalid")]
     Signature,
 }
 
-/// Both ephemeral keys are known, so somebody answers; who, is not known yet.
+/// A connection whose ephemeral keys have been exchanged. The peer is not authenticated yet.
 #[derive(Debug)]
 pub struct Exchanged<R, W> {
     reader: BufReader<R>,
     writer: W,
-    agreed: Agreed,
+    keys: SessionKeys,
 }
 
-/// Sends an ephemeral key at once, then waits for the peer's, for ever: a validator serves one signer
-/// at a time and leaves others waiting in its backlog, where one that gives up costs it 5 s. Only once
-/// the first byte has come is there a deadline.
+/// Sends an ephemeral key immediately, then waits indefinitely for the peer's key.
+///
+/// A node serves one signer at a time and leaves the others in its listen backlog, where each
+/// abandoned connection delays it by 5 s. A timeout therefore applies only after the first byte has
+/// arrived.
 pub async fn exchange_keys<R, W>(
     reader: R,
     mut writer: W,
@@ -96,50 +100,58 @@ where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let mut reader = BufReader::with_capacity(READ_BYTES, reader);
-    let ephemeral = Ephemeral::generate()?;
+    let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
+    let ephemeral = EphemeralKeyPair::generate()?;
     let mut hello = EPHEMERAL_PREFIX.to_vec();
     hello.extend_from_slice(&ephemeral.public);
+
     let send = async { Ok(write_message(&mut writer, &hello).await?) };
-    let (theirs, ()) = tokio::try_join!(read_ephemeral(&mut reader), send)?;
-    let agreed = ephemeral.agree(theirs)?;
-    Ok(Exchanged { reader, writer, agreed })
+    let (peer_key, ()) = tokio::try_join!(read_ephemeral(&mut reader), send)?;
+
+    let keys = ephemeral.agree(peer_key)?;
+    Ok(Exchanged { reader, writer, keys })
 }
 
 async fn read_ephemeral<R: AsyncRead + Unpin>(
     reader: &mut BufReader<R>,
 ) -> Result<[u8; 32], SecretConnectionError> {
     reader.fill_buf().await?;
-    let rest = async {
+    let read_key = async {
         let mut prefix = [0; 3];
         reader.read_exact(&mut prefix).await?;
         if prefix != EPHEMERAL_PREFIX {
             return Err(SecretConnectionError::EphemeralKey(prefix));
         }
+
         let mut key = [0; 32];
         reader.read_exact(&mut key).await?;
         Ok(key)
     };
-    timeout(EPHEMERAL_REST, rest).await.map_err(|_| SecretConnectionError::EphemeralTimeout)?
+
+    timeout(EPHEMERAL_KEY_TIMEOUT, read_key)
+        .await
+        .map_err(|_| SecretConnectionError::EphemeralTimeout)?
 }
 
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Exchanged<R, W> {
-    /// Proves our identity and has the peer prove its own. A live peer answers within a round trip, so
-    /// give this a deadline.
+    /// Proves our identity and verifies the peer's. A live peer responds within one round trip, so
+    /// the caller should apply a timeout.
     pub async fn authenticate(
         self,
         identity: &SigningKey,
     ) -> Result<(SecretReader<R>, SecretWriter<W>, PublicKey), SecretConnectionError> {
-        let Agreed { receive, send, challenge } = self.agreed;
+        let SessionKeys { receive, send, challenge } = self.keys;
         let mut reader = SecretReader::new(self.reader, FrameCipher::new(&receive));
         let mut writer = SecretWriter::new(self.writer, FrameCipher::new(&send));
-        let mut ours = IDENTITY_PREFIX.to_vec();
-        ours.extend_from_slice(identity.verifying_key().as_bytes());
-        ours.extend_from_slice(&SIGNATURE_PREFIX);
-        ours.extend_from_slice(&identity.sign(&challenge).to_bytes());
-        let send = async { Ok(write_message(&mut writer, &ours).await?) };
-        let (theirs, ()) = tokio::try_join!(read_identity(&mut reader, &challenge), send)?;
-        Ok((reader, writer, theirs))
+
+        let mut identity_message = IDENTITY_PREFIX.to_vec();
+        identity_message.extend_from_slice(identity.verifying_key().as_bytes());
+        identity_message.extend_from_slice(&SIGNATURE_PREFIX);
+        identity_message.extend_from_slice(&identity.sign(&challenge).to_bytes());
+
+        let send = async { Ok(write_message(&mut writer, &identity_message).await?) };
+        let (peer_identity, ()) = tokio::try_join!(read_identity(&mut reader, &challenge), send)?;
+        Ok((reader, writer, peer_identity))
     }
 }
 
@@ -152,6 +164,7 @@ async fn read_identity<R: AsyncRead + Unpin>(
     if prefix != IDENTITY_PREFIX {
         return Err(SecretConnectionError::Identity);
     }
+
     let mut key = [0; 32];
     reader.read_exact(&mut key).await?;
     let mut prefix = [0; SIGNATURE_PREFIX.len()];
@@ -159,8 +172,10 @@ async fn read_identity<R: AsyncRead + Unpin>(
     if prefix != SIGNATURE_PREFIX {
         return Err(SecretConnectionError::Identity);
     }
+
     let mut signature = [0; 64];
     reader.read_exact(&mut signature).await?;
+
     verify_identity(&key, &signature, challenge)?;
     Ok(PublicKey::ed25519(key))
 }
@@ -179,8 +194,8 @@ fn verify_identity(
         .map_err(|_| SecretConnectionError::Signature)
 }
 
-/// [`exchange_keys`] and [`Exchanged::authenticate`] in one: what is read and written from here on is
-/// encrypted, and the peer holds the key that is returned. Has no deadline.
+/// Runs [`exchange_keys`] and then [`Exchanged::authenticate`], without an overall timeout. Returns
+/// the encrypted streams and the identity key that the peer has proved it holds.
 pub async fn handshake<R, W>(
     reader: R,
     writer: W,

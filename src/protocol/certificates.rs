@@ -1,29 +1,38 @@
-//! The certificates with which members show each other who they are.
+//! Tracks which certificates authenticate which member.
 //!
-//! A member begins with the one in the member list, and can get another one. The list does not
-//! change by that: its first certificate stays the member's name in all hashes and seals, and signs
-//! its incarnations. So a renewal changes who may connect, and nothing that proves what was signed.
+//! A member starts with the certificate in the member list, and can rotate it. A rotation does not
+//! change the list: the first certificate still identifies the member in all hashes and seals, and
+//! its key still signs the member's incarnations. A rotation therefore changes who may connect, but
+//! nothing that proves what was signed.
+//!
+//! No certificate belongs to two members, and a replaced certificate is never accepted again. Each
+//! cosigner keeps its own record, so it refuses a replaced certificate only once it has learned of
+//! the rotation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{CertificatePin, Cluster, MemberId};
 
+/// The certificate fingerprints of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberCertificates {
-    /// Accepted.
-    pub present: CertificatePin,
-    /// Accepted too, until the member uses it.
+    /// The certificate that the member is using.
+    pub current: CertificatePin,
+    /// The new certificate of an unfinished rotation. It is accepted too, and becomes `current`
+    /// when the member uses it.
     pub next: Option<CertificatePin>,
-    /// Refused from now on. In no order of time: members learn them in different ones, and a machine that joins compares what they tell.
-    pub former: BTreeSet<CertificatePin>,
+    /// Replaced certificates, which are refused. The set ignores their order in time, because
+    /// cosigners learn of them in different orders and a joining cosigner compares their reports.
+    pub previous: BTreeSet<CertificatePin>,
 }
 
-/// The certificates of all members, as one of them knows them.
+/// The certificates of all members, as one cosigner knows them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificates {
     members: BTreeMap<MemberId, MemberCertificates>,
-    /// Those of members that have left. They are nobody's for ever: somebody may still have their keys.
-    left: BTreeMap<CertificatePin, MemberId>,
+    /// The certificates of members that have left. They are refused permanently, because their
+    /// private keys may still exist.
+    departed: BTreeMap<CertificatePin, MemberId>,
 }
 
 /// Why a certificate is not accepted as a member's.
@@ -31,32 +40,32 @@ pub struct Certificates {
 pub enum CertificateError {
     #[error("cosigner {0} is not in the member list")]
     NoSuchMember(MemberId),
-    /// One certificate for two members: one of them could speak for the other.
+    /// Two members with one certificate could impersonate each other.
     #[error(
         "{certificate} is or was the certificate of cosigner {owner}. If it was accepted for \
          cosigner {owner} by mistake, run `cosigner certificate cancel {owner}`"
     )]
-    OfAnother { certificate: CertificatePin, owner: MemberId },
-    /// The member had it before: somebody else may have its key.
+    OwnedByOther { certificate: CertificatePin, owner: MemberId },
+    /// The member has replaced this certificate, whose private key may be compromised.
     #[error(
         "{certificate} is a previous certificate of cosigner {member}. A replaced certificate \
          cannot be accepted again"
     )]
-    Former { member: MemberId, certificate: CertificatePin },
+    Replaced { member: MemberId, certificate: CertificatePin },
     #[error(
         "{certificate} belonged to cosigner {member}, which has left the cluster, and cannot be \
          accepted again. To rejoin, the machine needs a new identity in an empty home directory. \
          See docs/membership.md"
     )]
     HasLeft { certificate: CertificatePin, member: MemberId },
-    /// A renewal that is not finished.
+    /// The member has an unfinished rotation.
     #[error(
         "cosigner {member} has an unfinished certificate rotation to {next}. Finish the rotation, \
          or run `cosigner certificate cancel {member}` first"
     )]
     Unfinished {
         member: MemberId,
-        /// What is accepted besides its present certificate.
+        /// The certificate that is accepted in addition to the current one.
         next: CertificatePin,
     },
     #[error("cosigner {0} never had the certificate that cluster.toml lists for it")]
@@ -64,85 +73,94 @@ pub enum CertificateError {
 }
 
 impl MemberCertificates {
-    pub const fn first(certificate: CertificatePin) -> Self {
-        Self { present: certificate, next: None, former: BTreeSet::new() }
+    /// The certificates of a member that has never rotated its certificate.
+    pub const fn new(certificate: CertificatePin) -> Self {
+        Self { current: certificate, next: None, previous: BTreeSet::new() }
     }
 
     fn accepts(&self, certificate: CertificatePin) -> bool {
-        self.present == certificate || self.next == Some(certificate)
+        self.current == certificate || self.next == Some(certificate)
     }
 
-    /// Whether this is a certificate of the member, or was one. Its key signs for the member.
+    /// Whether this is the member's current, next or a previous certificate. The key of any of them
+    /// may sign the member's incarnations.
     pub fn has_had(&self, certificate: CertificatePin) -> bool {
         self.all().any(|known| known == certificate)
     }
 
-    /// All that it has, or had.
+    /// The previous, current and next certificates.
     pub fn all(&self) -> impl Iterator<Item = CertificatePin> {
-        self.former.iter().copied().chain([self.present]).chain(self.next)
+        self.previous.iter().copied().chain([self.current]).chain(self.next)
     }
 }
 
 impl Certificates {
-    /// Those of the member list.
-    pub fn first(cluster: &Cluster) -> Self {
+    /// The certificates in the member list, without any rotation.
+    pub fn from_cluster(cluster: &Cluster) -> Self {
         let members = cluster.members().values();
-        let first = members.map(|it| (it.id, MemberCertificates::first(it.certificate)));
-        Self { members: first.collect(), left: BTreeMap::new() }
+        let first = members.map(|member| (member.id, MemberCertificates::new(member.certificate)));
+        Self { members: first.collect(), departed: BTreeMap::new() }
     }
 
-    /// The same for another edition of the list.
-    /// Fails if a member joins with a certificate that another one has, or had.
-    pub fn for_list(&self, cluster: &Cluster) -> Result<Self, CertificateError> {
-        let mut next = Self { left: self.left.clone(), ..Self::first(cluster) };
+    /// Carries the known certificates over to another edition of the member list. Fails if a member
+    /// joins with a certificate that another member has or had.
+    pub fn for_cluster(&self, cluster: &Cluster) -> Result<Self, CertificateError> {
+        let mut next = Self { departed: self.departed.clone(), ..Self::from_cluster(cluster) };
+
         for (member, known) in self.iter() {
-            // Another one may have its number.
-            let stays = next.present(member).is_some_and(|first| known.has_had(first));
+            // The ID may now belong to a different member, so compare the certificates too.
+            let stays = next.current(member).is_some_and(|first| known.has_had(first));
             if stays {
                 next.restore(member, known.clone())?;
             } else {
-                next.left.extend(known.all().map(|certificate| (certificate, member)));
+                next.departed.extend(known.all().map(|certificate| (certificate, member)));
             }
         }
+
         next.iter()
-            .try_for_each(|(member, known)| next.check_owner(Some(member), known.present))?;
+            .try_for_each(|(member, known)| next.check_owner(Some(member), known.current))?;
         Ok(next)
     }
 
-    /// Refuses the certificate of a machine that joins if any member has it, or had it.
+    /// Refuses the certificate of a joining cosigner if any member has or had it.
     pub fn check_new(&self, certificate: CertificatePin) -> Result<(), CertificateError> {
         self.check_owner(None, certificate)
     }
 
-    fn check_left(&self, certificate: CertificatePin) -> Result<(), CertificateError> {
-        match self.left.get(&certificate) {
+    fn check_not_departed(&self, certificate: CertificatePin) -> Result<(), CertificateError> {
+        match self.departed.get(&certificate) {
             Some(&member) => Err(CertificateError::HasLeft { certificate, member }),
             None => Ok(()),
         }
     }
 
-    pub fn left(&self) -> impl Iterator<Item = (MemberId, CertificatePin)> + '_ {
-        self.left.iter().map(|(certificate, member)| (*member, *certificate))
+    /// The certificates of members that have left, with the IDs that those members had.
+    pub fn departed(&self) -> impl Iterator<Item = (MemberId, CertificatePin)> + '_ {
+        self.departed.iter().map(|(certificate, member)| (*member, *certificate))
     }
 
-    /// Takes over what was stored about a member that has left. What is noted before the list changes counts from then on.
-    pub fn restore_left(&mut self, member: MemberId, certificate: CertificatePin) {
-        if !self.iter().any(|(_, it)| it.has_had(certificate)) {
-            self.left.insert(certificate, member);
+    /// Restores a stored certificate of a member that has left. A departure can be stored before
+    /// the member list changes, so the entry is ignored while a listed member has or had the
+    /// certificate.
+    pub fn restore_departed(&mut self, member: MemberId, certificate: CertificatePin) {
+        if !self.iter().any(|(_, known)| known.has_had(certificate)) {
+            self.departed.insert(certificate, member);
         }
     }
 
-    /// The certificates of this member itself: the one that it shows, and all that it had.
-    /// Fails if another member has one of them, or had it.
+    /// Sets this cosigner's own certificates: the one that it presents, and all that it has had.
+    /// Fails if another member has or had one of them.
     pub fn set_own(
         &mut self,
         me: MemberId,
-        shown: CertificatePin,
+        presented: CertificatePin,
         had: impl IntoIterator<Item = CertificatePin>,
     ) -> Result<(), CertificateError> {
         let known = self.members.get(&me).ok_or(CertificateError::NoSuchMember(me))?;
-        let former = known.all().chain(had).filter(|certificate| *certificate != shown).collect();
-        let own = MemberCertificates { present: shown, next: None, former };
+        let previous =
+            known.all().chain(had).filter(|certificate| *certificate != presented).collect();
+        let own = MemberCertificates { current: presented, next: None, previous };
+
         own.all().try_for_each(|certificate| self.check_owner(Some(me), certificate))?;
         self.members.insert(me, own);
         Ok(())
@@ -152,53 +170,57 @@ impl Certificates {
         self.members.iter().map(|(member, certificates)| (*member, certificates))
     }
 
-    pub fn of(&self, member: MemberId) -> Option<&MemberCertificates> {
+    pub fn get(&self, member: MemberId) -> Option<&MemberCertificates> {
         self.members.get(&member)
     }
 
-    pub fn present(&self, member: MemberId) -> Option<CertificatePin> {
-        self.of(member).map(|it| it.present)
+    pub fn current(&self, member: MemberId) -> Option<CertificatePin> {
+        self.get(member).map(|known| known.current)
     }
 
     pub fn accepts(&self, member: MemberId, certificate: CertificatePin) -> bool {
-        self.of(member).is_some_and(|it| it.accepts(certificate))
+        self.get(member).is_some_and(|known| known.accepts(certificate))
     }
 
+    /// The member for which this certificate is currently accepted.
     pub fn member_by_pin(&self, certificate: CertificatePin) -> Option<MemberId> {
-        self.iter().find(|(_, it)| it.accepts(certificate)).map(|(member, _)| member)
+        self.iter().find(|(_, known)| known.accepts(certificate)).map(|(member, _)| member)
     }
 
-    /// The member that had this certificate, and has another one now, or has left.
-    pub fn former_member(&self, certificate: CertificatePin) -> Option<MemberId> {
-        let renewed = self.iter().find(|(_, it)| it.former.contains(&certificate));
-        renewed.map(|(member, _)| member).or_else(|| self.left.get(&certificate).copied())
+    /// The member that had this certificate before it rotated it or left the cluster.
+    pub fn previous_owner(&self, certificate: CertificatePin) -> Option<MemberId> {
+        let rotated = self.iter().find(|(_, pins)| pins.previous.contains(&certificate));
+        rotated.map(|(member, _)| member).or_else(|| self.departed.get(&certificate).copied())
     }
 
-    /// Takes over what was stored about a renewed member.
+    /// Restores the stored certificates of a member after a rotation.
     pub fn restore(
         &mut self,
         member: MemberId,
         stored: MemberCertificates,
     ) -> Result<(), CertificateError> {
-        let first = self.present(member).ok_or(CertificateError::NoSuchMember(member))?;
+        let first = self.current(member).ok_or(CertificateError::NoSuchMember(member))?;
         if !stored.has_had(first) {
             return Err(CertificateError::OtherCluster(member));
         }
         stored.all().try_for_each(|certificate| self.check_owner(Some(member), certificate))?;
+
         self.members.insert(member, stored);
         Ok(())
     }
 
-    /// Accepts one more certificate of a member. Returns whether anything has changed.
+    /// Starts a rotation by accepting the member's next certificate. Returns whether anything
+    /// changed.
     pub fn accept(
         &mut self,
         member: MemberId,
         certificate: CertificatePin,
     ) -> Result<bool, CertificateError> {
         self.check_owner(Some(member), certificate)?;
+
         let known = self.members.get_mut(&member).ok_or(CertificateError::NoSuchMember(member))?;
-        if known.former.contains(&certificate) {
-            return Err(CertificateError::Former { member, certificate });
+        if known.previous.contains(&certificate) {
+            return Err(CertificateError::Replaced { member, certificate });
         }
         if known.accepts(certificate) {
             return Ok(false);
@@ -206,37 +228,43 @@ impl Certificates {
         if let Some(next) = known.next {
             return Err(CertificateError::Unfinished { member, next });
         }
+
         known.next = Some(certificate);
         Ok(true)
     }
 
-    /// Accepts a member's next certificate no more, if it has not used it. Returns whether there was one.
+    /// Cancels a rotation whose new certificate the member has not used yet. Returns whether there
+    /// was such a rotation.
     pub fn cancel(&mut self, member: MemberId) -> Result<bool, CertificateError> {
         let known = self.members.get_mut(&member).ok_or(CertificateError::NoSuchMember(member))?;
         Ok(known.next.take().is_some())
     }
 
-    /// A member uses this certificate. If it is its next one, the one before is refused from now on.
-    /// Returns whether that is so.
-    pub fn used(&mut self, member: MemberId, certificate: CertificatePin) -> bool {
+    /// Records that a member is using this certificate. If it is the member's next certificate,
+    /// this completes the rotation, and the old one is refused from now on. Returns whether a
+    /// rotation was completed.
+    pub fn record_use(&mut self, member: MemberId, certificate: CertificatePin) -> bool {
         let Some(known) = self.members.get_mut(&member) else { return false };
         if known.next != Some(certificate) {
             return false;
         }
-        known.former.insert(known.present);
-        (known.present, known.next) = (certificate, None);
+
+        known.previous.insert(known.current);
+        (known.current, known.next) = (certificate, None);
         true
     }
 
+    /// Refuses a certificate that a member other than `member` has or had, or whose member has
+    /// left.
     fn check_owner(
         &self,
         member: Option<MemberId>,
         certificate: CertificatePin,
     ) -> Result<(), CertificateError> {
         let mut others = self.iter().filter(|(other, _)| Some(*other) != member);
-        match others.find(|(_, it)| it.has_had(certificate)) {
-            Some((owner, _)) => Err(CertificateError::OfAnother { certificate, owner }),
-            None => self.check_left(certificate),
+        match others.find(|(_, known)| known.has_had(certificate)) {
+            Some((owner, _)) => Err(CertificateError::OwnedByOther { certificate, owner }),
+            None => self.check_not_departed(certificate),
         }
     }
 }
@@ -259,13 +287,14 @@ mod tests {
             address: format!("10.0.0.{number}:2222"),
             certificate: CertificatePin([number; 32]),
         };
-        Certificates::first(&Cluster::new(1, (1..=3).map(member).collect(), vec![]).unwrap())
+        Certificates::from_cluster(&Cluster::new(1, (1..=3).map(member).collect(), vec![]).unwrap())
     }
 
     #[test]
-    fn both_certificates_of_a_renewal_are_one_member_until_the_new_one_is_used() {
+    fn rotation_accepts_both_certificates_until_the_new_one_is_used() {
         let mut certificates = three();
         assert_eq!(certificates.member_by_pin(NEW), None);
+
         assert!(certificates.accept(id(2), NEW).unwrap());
         assert!(!certificates.accept(id(2), NEW).unwrap(), "once more changes nothing");
         for certificate in [OLD, NEW] {
@@ -273,65 +302,71 @@ mod tests {
             assert!(certificates.accepts(id(2), certificate));
             assert!(!certificates.accepts(id(3), certificate));
         }
-        assert!(!certificates.used(id(2), OLD) && !certificates.used(id(3), NEW));
+
+        assert!(!certificates.record_use(id(2), OLD) && !certificates.record_use(id(3), NEW));
         assert!(certificates.accepts(id(2), OLD), "the member has not changed yet");
 
-        assert!(certificates.used(id(2), NEW));
+        assert!(certificates.record_use(id(2), NEW));
         assert!(!certificates.accepts(id(2), OLD));
         assert_eq!(certificates.member_by_pin(OLD), None);
-        assert_eq!(certificates.former_member(OLD), Some(id(2)));
-        assert_eq!(certificates.present(id(2)), Some(NEW));
-        assert!(!certificates.used(id(2), NEW), "once");
+        assert_eq!(certificates.previous_owner(OLD), Some(id(2)));
+        assert_eq!(certificates.current(id(2)), Some(NEW));
+        assert!(!certificates.record_use(id(2), NEW), "once");
     }
 
     #[test]
-    fn a_renewal_is_taken_back_until_the_new_certificate_is_used() {
+    fn rotation_can_be_cancelled_until_the_new_certificate_is_used() {
         let mut certificates = three();
         certificates.accept(id(2), NEW).unwrap();
         let another = certificates.accept(id(2), CertificatePin([21; 32]));
         assert_eq!(another, Err(CertificateError::Unfinished { member: id(2), next: NEW }));
+
         assert!(certificates.cancel(id(2)).unwrap() && !certificates.cancel(id(2)).unwrap());
         assert_eq!(certificates, three());
+
         certificates.accept(id(2), NEW).unwrap();
-        certificates.used(id(2), NEW);
+        certificates.record_use(id(2), NEW);
         assert!(!certificates.cancel(id(2)).unwrap());
         assert!(certificates.accepts(id(2), NEW));
     }
 
     #[test]
-    fn a_replaced_certificate_never_comes_back() {
+    fn replaced_certificate_cannot_be_accepted_again() {
         let mut certificates = three();
         certificates.accept(id(2), NEW).unwrap();
-        certificates.used(id(2), NEW);
-        let refused = CertificateError::Former { member: id(2), certificate: OLD };
+        certificates.record_use(id(2), NEW);
+        let refused = CertificateError::Replaced { member: id(2), certificate: OLD };
         assert_eq!(certificates.accept(id(2), OLD), Err(refused));
     }
 
     #[test]
-    fn no_certificate_speaks_for_two_members() {
+    fn certificate_cannot_belong_to_two_members() {
         let mut certificates = three();
-        let taken = |certificate| Err(CertificateError::OfAnother { certificate, owner: id(2) });
+        let taken = |certificate| Err(CertificateError::OwnedByOther { certificate, owner: id(2) });
         assert_eq!(certificates.accept(id(3), OLD), taken(OLD));
         certificates.accept(id(2), NEW).unwrap();
         assert_eq!(certificates.accept(id(3), NEW), taken(NEW));
-        certificates.used(id(2), NEW);
+        certificates.record_use(id(2), NEW);
         assert_eq!(certificates.accept(id(3), OLD), taken(OLD), "nor one that was replaced");
+
         let stored = MemberCertificates {
             next: Some(NEW),
-            ..MemberCertificates::first(CertificatePin([3; 32]))
+            ..MemberCertificates::new(CertificatePin([3; 32]))
         };
         assert_eq!(certificates.restore(id(3), stored).err(), taken(NEW).err());
-        let nobody = CertificateError::NoSuchMember(id(4));
-        assert_eq!(certificates.accept(id(4), CertificatePin([4; 32])), Err(nobody));
+
+        let unknown_member = CertificateError::NoSuchMember(id(4));
+        assert_eq!(certificates.accept(id(4), CertificatePin([4; 32])), Err(unknown_member));
     }
 
     #[test]
-    fn what_is_stored_is_of_this_cluster() {
+    fn stored_certificates_of_another_cluster_are_rejected() {
         let mut certificates = three();
-        let renewed = MemberCertificates { present: NEW, next: None, former: [OLD].into() };
-        certificates.restore(id(2), renewed.clone()).unwrap();
-        assert_eq!(certificates.present(id(2)), Some(NEW));
-        let other = MemberCertificates { former: BTreeSet::new(), ..renewed };
+        let rotated = MemberCertificates { current: NEW, next: None, previous: [OLD].into() };
+        certificates.restore(id(2), rotated.clone()).unwrap();
+        assert_eq!(certificates.current(id(2)), Some(NEW));
+
+        let other = MemberCertificates { previous: BTreeSet::new(), ..rotated };
         assert_eq!(three().restore(id(2), other), Err(CertificateError::OtherCluster(id(2))));
     }
 }

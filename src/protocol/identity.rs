@@ -1,5 +1,5 @@
-//! The certificate and the private key of a member. The other members pin the certificate, so it
-//! needs no authority.
+//! A cosigner's certificate and private key. Its peers pin the certificate's fingerprint, so no
+//! certificate authority is needed.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ED25519, date_time_ymd};
 use rustls::SignatureScheme;
@@ -14,8 +14,8 @@ use crate::types::CertificatePin;
 /// First byte of a saved identity.
 const FORMAT: u8 = 1;
 
-/// A self-signed Ed25519 certificate and its key. The certificate does not expire in practice: a
-/// member is replaced by a new member list, not by a date.
+/// A self-signed Ed25519 certificate and its key. The certificate does not expire in practice,
+/// because only a rotation or a membership change should end its validity.
 pub struct Identity {
     certificate: CertificateDer<'static>,
     /// PKCS#8.
@@ -37,11 +37,13 @@ pub enum IdentityError {
 impl Identity {
     pub fn generate() -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
+
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "cosigner");
         params.not_before = date_time_ymd(2000, 1, 1);
         params.not_after = date_time_ymd(4000, 1, 1);
+
         let certificate = params.self_signed(&key)?.der().clone();
         Self::new(certificate, Zeroizing::new(key.serialize_der()))
     }
@@ -56,6 +58,7 @@ impl Identity {
         Ok(Self { certificate, key, certified })
     }
 
+    /// The certificate's fingerprint.
     pub fn pin(&self) -> CertificatePin {
         pin_of(&self.certificate)
     }
@@ -67,6 +70,7 @@ impl Identity {
         // Allocate the exact capacity: growing would leave copies of the key in memory.
         let total = 5 + self.certificate.len() + self.key.len();
         let mut bytes = Zeroizing::new(Vec::with_capacity(total));
+
         bytes.push(FORMAT);
         bytes.extend_from_slice(&length.to_be_bytes());
         bytes.extend_from_slice(&self.certificate);
@@ -74,18 +78,19 @@ impl Identity {
         bytes
     }
 
-    /// Reads what [`Identity::to_bytes`] wrote.
-    /// Fails if the bytes are damaged, or the key does not match the certificate.
+    /// Parses the output of [`Identity::to_bytes`]. Fails if the bytes are damaged, or if the key
+    /// does not match the certificate.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, IdentityError> {
         let rest = bytes.strip_prefix(&[FORMAT]).ok_or(IdentityError::Damaged)?;
         let (length, rest) = rest.split_first_chunk::<4>().ok_or(IdentityError::Damaged)?;
         let length =
             usize::try_from(u32::from_be_bytes(*length)).map_err(|_| IdentityError::Damaged)?;
         let (certificate, key) = rest.split_at_checked(length).ok_or(IdentityError::Damaged)?;
+
         Self::new(CertificateDer::from(certificate.to_vec()), Zeroizing::new(key.to_vec()))
     }
 
-    /// The certificate that the other members have pinned.
+    /// The certificate that the peers have pinned.
     pub(super) fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
@@ -109,7 +114,7 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// SHA-256 of a certificate.
+/// The fingerprint of a certificate, which is its SHA-256 hash.
 pub(crate) fn pin_of(certificate: &CertificateDer<'_>) -> CertificatePin {
     CertificatePin(Sha256::digest(certificate).into())
 }
@@ -119,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn survives_being_saved_and_keeps_its_pin() {
+    fn identity_round_trip_preserves_the_fingerprint() {
         let identity = Identity::generate().unwrap();
         let again = Identity::from_bytes(&identity.to_bytes()).unwrap();
         assert_eq!(again.pin(), identity.pin());
@@ -127,12 +132,15 @@ mod tests {
     }
 
     #[test]
-    fn refuses_damage_and_a_key_of_another_certificate() {
-        let (one, two) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+    fn truncated_identity_or_mismatched_key_is_rejected() {
+        let one = Identity::generate().unwrap();
+        let two = Identity::generate().unwrap();
         let bytes = one.to_bytes();
+
         for length in 0..bytes.len() {
             assert!(Identity::from_bytes(&bytes[..length]).is_err(), "{length} bytes");
         }
+
         let mixed = Identity { key: two.key, ..one };
         assert!(matches!(
             Identity::from_bytes(&mixed.to_bytes()),
@@ -141,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_no_key_when_printed() {
+    fn identity_debug_output_omits_the_private_key() {
         let identity = Identity::generate().unwrap();
         let printed = format!("{identity:?}");
         assert_eq!(printed, format!("Identity {{ pin: {}, .. }}", identity.pin()));

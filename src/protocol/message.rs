@@ -1,4 +1,4 @@
-//! The messages between cosigners, as checked values. Their protobuf forms stay in `peer`.
+//! The messages between cosigners, as validated values. Their protobuf forms stay in `peer`.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,10 @@ use crate::types::{
 };
 use crate::watermark::Denial;
 use cosigner_core::protocol::{
-    Answer, ApprovalRequest, Carried, RawAnswer, RawShareRequest, ShareRequest,
+    Answer, ApprovalRequest, CarriedExtension, RawAnswer, RawShareRequest, ShareRequest,
 };
 
-/// Identifies a forwarded request to the member that forwarded it.
+/// Identifies a forwarded request to the cosigner that forwarded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -23,67 +23,71 @@ pub struct Hello {
     pub protocol: u32,
     /// `CARGO_PKG_VERSION`.
     pub software: String,
-    /// Edition of the member list.
+    /// The version of the sender's member list.
     pub serial: u64,
-    /// The members in it; empty if the sender's release does not say.
-    pub present: BTreeSet<MemberId>,
-    pub members: SetupHash,
+    /// The IDs in that list. Empty if the sender is an older release that does not report them.
+    pub member_ids: BTreeSet<MemberId>,
+    pub members_hash: SetupHash,
     /// The sender's incarnation. Nothing is recorded from it (I8).
     pub incarnation: Incarnation,
 }
 
 impl Hello {
-    /// The sender's member list, in short.
+    /// A summary of the sender's member list.
     pub fn edition(&self) -> Edition {
-        Edition { serial: self.serial, members: self.present.clone() }
+        Edition { serial: self.serial, members: self.member_ids.clone() }
     }
 }
 
+/// Any message on a link after the [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Coordinator to member: give shares of a signature over these fields.
+    /// From the coordinator: requests signature shares over these fields.
     ShareRequest(ShareRequest),
-    /// Coordinator to member: approve the use of a whole key for these fields.
+    /// From the coordinator: requests approval to use a whole key for these fields.
     ApprovalRequest(ApprovalRequest),
-    /// Member to coordinator: shares or an approval, or why not.
+    /// To the coordinator: shares, an approval, or the reason for a refusal.
     Answer(Answer),
-    /// Coordinator to member: give shares of a signature over these raw bytes.
+    /// From the coordinator: requests signature shares over these raw bytes.
     RawShareRequest(RawShareRequest),
-    /// Member to coordinator: shares over raw bytes, or why not.
+    /// To the coordinator: shares over raw bytes, or the reason for a refusal.
     RawAnswer(RawAnswer),
-    /// New nonce commitments of the sender, for the coordinator of the receiver.
+    /// The sender's new nonce commitments, which the receiver uses when it coordinates.
     Commitments(Vec<RawCommitment>),
     /// Asks for this many further nonce commitments.
     NeedCommitments(u32),
-    /// Asks the receiver to coordinate a request of a validator that is connected to the sender.
+    /// Asks the receiver to coordinate a request from a node that is connected to the sender.
     Forward(Forward),
+    /// The answer to [`Self::Forward`].
     Forwarded(Forwarded),
-    /// Asks for the watermark of this key. Members ask every second, and a new leader at once.
+    /// Asks for the watermark of this key. Cosigners ask every second, and a new leader asks
+    /// immediately.
     AskWatermark {
         chain: ChainId,
         key: KeyId,
     },
-    /// The answer to [`Self::AskWatermark`]. A member that does not lead also sends it unasked
-    /// after signing. It is a hint and never causes a denial.
+    /// The answer to [`Self::AskWatermark`]. A follower also sends it unsolicited after signing. It
+    /// is a hint and never causes a denial.
     Watermark(Report),
-    /// Announces an incarnation of the sender, which the receiver must record. Asks what the
-    /// receiver knows (I8).
+    /// Starts state recovery: announces an incarnation of the sender, which the receiver must
+    /// record, and asks for the receiver's watermarks and known incarnations (I8).
     AskRecovery(SignedIncarnation),
     RecoveryAnswer(RecoveryAnswer),
-    /// The sender's present incarnation, and whether its disk is proven to be current.
+    /// The sender's current incarnation, and whether its disk is proven to be current.
     Standing(Standing),
-    /// A member has begun this incarnation. Sent before an answer that refuses an earlier one (I8).
+    /// A cosigner has started this incarnation. Sent before an answer that refuses an earlier
+    /// incarnation (I8).
     Superseded(SignedIncarnation),
     /// Measures the round-trip time.
     Ping(u64),
-    /// Answers a ping at once, with the same number.
+    /// Answers a ping immediately, with the same number.
     Pong(u64),
 }
 
-/// A validator's request on its way to the leader.
+/// A node's request, forwarded to a coordinator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forward {
-    /// The id that the answer repeats.
+    /// The ID that the answer repeats.
     pub id: RequestId,
     pub chain: ChainId,
     pub fields: Fields,
@@ -91,7 +95,7 @@ pub struct Forward {
     pub extension: Option<Extension>,
     /// Milliseconds until the sender stops waiting for the answer.
     pub deadline_ms: u32,
-    /// The receiver coordinates this even if it does not lead.
+    /// Whether the receiver should coordinate the request even if it is not the leader.
     pub deputy: bool,
 }
 
@@ -101,23 +105,25 @@ pub struct Forwarded {
     pub outcome: Outcome,
 }
 
-/// What a coordinator makes of a request.
+/// The result of asking a cosigner to coordinate a request.
 pub type Outcome = Result<Verdict, Declined>;
 
+/// A coordinator's decision on a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Signed(Signed),
     Repeated(Signed),
     Denied(Denial),
-    /// `failed`: the validator should ask again.
+    /// Reported as `failed`. The node should retry.
     NotNow(String),
-    /// `failed` for so long that the validator should go on without this signature.
+    /// Reported as `failed`. The request has failed for so long that the node should continue
+    /// without this signature.
     GivenUp(String),
 }
 
 impl Verdict {
-    /// The word used in logs and status.
-    pub const fn word(&self) -> &'static str {
+    /// The name used in logs and status.
+    pub const fn name(&self) -> &'static str {
         match self {
             Self::Signed(_) => "signed",
             Self::Repeated(_) => "repeated",
@@ -127,10 +133,10 @@ impl Verdict {
     }
 }
 
-/// Why a member does not coordinate a request. Another one may.
+/// Why a cosigner does not coordinate a request. Another cosigner may still coordinate it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Declined {
-    /// It does not lead. This is the leader that it knows, if any.
+    /// The cosigner is not the leader. The value is the leader that it knows, if any.
     NotLeader(Option<MemberId>),
     KeyUnavailable(String),
 }
@@ -138,80 +144,85 @@ pub enum Declined {
 /// The signatures, and the timestamp that they cover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
-    /// Over the fields' sign bytes with this timestamp.
+    /// The signature over the sign bytes of the fields with this timestamp.
     pub signature: Signature,
-    /// The timestamp signed: the request's, or an earlier one of the same vote.
+    /// The signed timestamp: the request's own, or that of an earlier request for the same vote.
     pub timestamp: Timestamp,
-    /// Of the extension, exactly if one was asked for.
+    /// The signature of the vote extension. It is present exactly if one was requested.
     pub extension_signature: Option<ExtensionSignature>,
 }
 
-/// A member's watermark for one key: a hint for coordinators.
+/// A cosigner's watermark for one key. Coordinators use it only as a hint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub chain: ChainId,
     pub key: KeyId,
-    /// The fields that it last agreed to sign, if known.
+    /// The fields that the sender last agreed to sign, if known.
     pub fields: Option<Fields>,
     /// The signature over those fields, if known.
     pub signature: Option<Signature>,
-    /// Whether it could sign with a whole key now, as far as it knows. True for a split key.
+    /// Whether the sender believes that it could sign with a whole key now. True for a split key.
     pub key_ready: bool,
-    /// What one of its validators requests that the settings of this signer rule out.
-    pub misfit: Option<String>,
-    /// The generations of shares that it gives; none for a whole key, and from members of 0.2.0 and before.
+    /// What one of the sender's nodes requests that the sender's settings do not allow.
+    pub mismatch: Option<String>,
+    /// The share generations that the sender signs with. Empty for a whole key, and from releases
+    /// up to 0.2.0.
     pub setups: Vec<SetupHash>,
-    /// Why it cannot take part in a signature; `None` also from members of 0.2.0 and before.
+    /// Why the sender cannot take part in a signature. Always `None` from releases up to 0.2.0.
     pub unable: Option<String>,
-    /// Whether it does not serve the chain; `false` from members of 0.2.0 and before.
+    /// Whether the sender does not serve the chain. Always `false` from releases up to 0.2.0.
     pub unserved: bool,
-    /// The chain is neither handed over there, nor waits for its old signer; `false` from members of 0.2.0 and before.
-    pub has_begun: bool,
-    /// Its clock; 0 from members of 0.2.0 and before.
+    /// Whether the sender's key is neither handed over nor staged. Always `false` from releases up
+    /// to 0.2.0.
+    pub is_activated: bool,
+    /// The sender's clock. Always 0 from releases up to 0.2.0.
     pub now: UnixMillis,
 }
 
 #[cfg(test)]
 impl Report {
-    /// Of a member that can sign, knows of no signature, and says no more than 0.2.0 did.
-    pub const fn of(chain: ChainId, key: KeyId) -> Self {
+    /// The report of a cosigner that can sign and knows of no signature. It sets only the fields
+    /// that 0.2.0 sent.
+    pub const fn new(chain: ChainId, key: KeyId) -> Self {
         Self {
             chain,
             key,
             fields: None,
             signature: None,
             key_ready: true,
-            misfit: None,
+            mismatch: None,
             setups: Vec::new(),
             unable: None,
             unserved: false,
-            has_begun: false,
+            is_activated: false,
             now: UnixMillis(0),
         }
     }
 }
 
-/// The answer to a member whose disk may have gone back in time (I8).
+/// The answer to a cosigner whose disk may have been rolled back (I8).
 pub type RecoveryAnswer = cosigner_core::protocol::RecoveryAnswer<SignedIncarnation>;
 
 /// The content of an answer to a state recovery.
 pub type RecoveryBody = cosigner_core::protocol::RecoveryBody<SignedIncarnation>;
 
-/// The state of a member, sent when a link is up and whenever it changes. It is a hint: relying on
-/// a wrong one costs a round trip at most.
+/// A cosigner's status, sent when a link comes up and whenever the status changes. It is a hint:
+/// relying on a wrong one costs at most a round trip.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
     pub incarnation: Incarnation,
-    /// Whether it gives shares and approvals (I8).
+    /// Whether the sender's disk is proven to be current, so that it releases shares and approvals
+    /// (I8).
     pub state_current: bool,
     pub raft_generation: u64,
-    /// Its own incarnation, if its disk is current, and those of others that it has recorded, each signed by its member. Only when
-    /// a link is up.
+    /// The incarnations that the sender has recorded for its peers, and its own if its disk is
+    /// current. Each is signed by the cosigner that it belongs to. They are sent only when a link
+    /// comes up.
     pub recorded: Vec<SignedIncarnation>,
 }
 
 impl Message {
-    const fn carried(&self) -> Option<&Carried> {
+    const fn carried(&self) -> Option<&CarriedExtension> {
         match self {
             Self::ShareRequest(request) => request.extension.as_ref(),
             Self::ApprovalRequest(request) => request.extension.as_ref(),
@@ -223,14 +234,14 @@ impl Message {
     pub const fn extension(&self) -> Option<&Extension> {
         match (self, self.carried()) {
             (Self::Forward(forward), _) => forward.extension.as_ref(),
-            (_, Some(Carried::Whole(extension))) => Some(extension),
+            (_, Some(CarriedExtension::Whole(extension))) => Some(extension),
             _ => None,
         }
     }
 
-    /// Whether the message names an extension by its digest. It must not overtake the message with
-    /// the bytes.
+    /// Whether the message refers to an extension by its digest. Such a message must not overtake
+    /// the message that carries the extension's bytes.
     pub const fn names_extension(&self) -> bool {
-        matches!(self.carried(), Some(Carried::Named(_)))
+        matches!(self.carried(), Some(CarriedExtension::Named(_)))
     }
 }

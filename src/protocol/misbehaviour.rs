@@ -1,10 +1,10 @@
-//! The kinds of misbehaviour of another member. Each has one word, the same in metrics, logs and
-//! docs.
+//! The ways in which a peer can misbehave. Each has one reason code, which is the same in metrics,
+//! logs and docs.
 
 use std::fmt;
 
-/// A kind of misbehaviour. An honest member may cause some of them too, when it is slow or wrongly
-/// configured. So the only consequence is that others are asked first.
+/// A kind of misbehaviour. An honest peer can cause some of them too, if it is slow or
+/// misconfigured. The only consequence for signing is therefore that other peers are asked first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Misbehaviour {
     WrongShare,
@@ -15,30 +15,31 @@ pub enum Misbehaviour {
     UnaskedAnswer,
     /// No answer in time.
     Late,
-    /// A denial or failure where others signed.
+    /// A denial or failure for a request that other cosigners signed.
     Refusal,
     BadCommitment,
-    /// A nonce commitment that this member or another one has sent before.
+    /// A nonce commitment that any peer has sent before.
     ReplayedCommitment,
     /// More nonce commitments than were asked for.
     TooManyCommitments,
-    /// A request that names a nonce which its link does not have: used, foreign or invented.
+    /// A request for a nonce that its link does not have, because the nonce was already used,
+    /// belongs to another link or never existed.
     UnknownNonce,
     /// An invalid request: signing sets of the wrong size or with unknown members, or an extension
     /// without a precommit.
-    WrongOrder,
+    InvalidRequest,
     /// A request for a height further ahead than a height may jump.
     HeightJump,
-    /// A request for bytes that the settings of this member forbid, or that could be a vote.
+    /// A request for bytes that this cosigner's settings forbid, or that could be a vote.
     ForbiddenBytes,
     WrongRecoveryAnswer,
-    /// More requests at a time than one member may have open.
-    TooMuch,
+    /// More concurrent requests than one peer may have.
+    TooManyRequests,
     MalformedMessage,
-    /// An incarnation without a valid signature of its member.
+    /// An incarnation without a valid signature from the cosigner that it belongs to.
     ForgedIncarnation,
     NotReading,
-    /// The member keeps reconnecting.
+    /// The peer keeps reconnecting.
     Reconnects,
 }
 
@@ -54,18 +55,18 @@ impl Misbehaviour {
         Self::ReplayedCommitment,
         Self::TooManyCommitments,
         Self::UnknownNonce,
-        Self::WrongOrder,
+        Self::InvalidRequest,
         Self::HeightJump,
         Self::ForbiddenBytes,
         Self::WrongRecoveryAnswer,
-        Self::TooMuch,
+        Self::TooManyRequests,
         Self::MalformedMessage,
         Self::ForgedIncarnation,
         Self::NotReading,
         Self::Reconnects,
     ];
 
-    /// The word used in metrics, logs and docs.
+    /// The reason code used in metrics, logs and docs.
     pub const fn name(self) -> &'static str {
         match self {
             Self::WrongShare => "wrong_share",
@@ -78,11 +79,11 @@ impl Misbehaviour {
             Self::ReplayedCommitment => "replayed_commitment",
             Self::TooManyCommitments => "too_many_commitments",
             Self::UnknownNonce => "unknown_nonce",
-            Self::WrongOrder => "wrong_order",
+            Self::InvalidRequest => "wrong_order",
             Self::HeightJump => "height_jump",
             Self::ForbiddenBytes => "forbidden_bytes",
             Self::WrongRecoveryAnswer => "wrong_fence",
-            Self::TooMuch => "too_much",
+            Self::TooManyRequests => "too_much",
             Self::MalformedMessage => "nonsense",
             Self::ForgedIncarnation => "forged_incarnation",
             Self::NotReading => "not_reading",
@@ -90,15 +91,15 @@ impl Misbehaviour {
         }
     }
 
-    /// Whether no version of this program ever does this. The member must then wait before its next
-    /// stream.
+    /// Whether this is a message that no release ever sends. The peer must then wait before it
+    /// opens its next stream.
     pub const fn is_malformed(self) -> bool {
         matches!(self, Self::MalformedMessage | Self::ForgedIncarnation)
     }
 
-    /// Whether a slow or wrongly configured member does this too, without a fault in its program.
+    /// Whether a slow or misconfigured peer can cause this too, without a bug in its software.
     pub const fn is_common(self) -> bool {
-        matches!(self, Self::Late | Self::Refusal | Self::TooMuch | Self::HeightJump)
+        matches!(self, Self::Late | Self::Refusal | Self::TooManyRequests | Self::HeightJump)
     }
 }
 
@@ -117,11 +118,11 @@ impl fmt::Display for Misbehaviour {
             Self::UnknownNonce => {
                 "it requested a share with a nonce that is unknown or already used"
             }
-            Self::WrongOrder => "it sent an invalid request",
+            Self::InvalidRequest => "it sent an invalid request",
             Self::HeightJump => "it requested a signature for a height that is too far ahead",
             Self::ForbiddenBytes => "it requested a signature over bytes that are forbidden here",
             Self::WrongRecoveryAnswer => "it sent an implausible answer to a state recovery",
-            Self::TooMuch => "it exceeded the limit on concurrent requests",
+            Self::TooManyRequests => "it exceeded the limit on concurrent requests",
             Self::MalformedMessage => "it sent a malformed message",
             Self::ForgedIncarnation => "it sent an incarnation without a valid signature",
             Self::NotReading => "it is not reading the messages sent to it",
@@ -137,10 +138,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_has_a_word_and_a_sentence_of_its_own() {
+    fn every_misbehaviour_has_a_unique_name_and_description() {
         let names: BTreeSet<&str> = Misbehaviour::ALL.iter().map(|kind| kind.name()).collect();
         let sentences: BTreeSet<String> =
             Misbehaviour::ALL.iter().map(ToString::to_string).collect();
+
         assert_eq!(names.len(), Misbehaviour::ALL.len());
         assert_eq!(sentences.len(), Misbehaviour::ALL.len());
         let is_word = |name: &&str| name.chars().all(|c| c.is_ascii_lowercase() || c == '_');

@@ -1,4 +1,8 @@
-//! Incarnations signed by their own member, so that others can report them (I8).
+//! Signed incarnations, which peers can relay but cannot forge (I8).
+//!
+//! A cosigner signs each of its incarnations with its identity key, and attaches the certificate.
+//! The receiver checks that the certificate is or was that member's, and verifies the signature.
+//! This proves who created an incarnation, but not that it is the latest one.
 
 use std::fmt;
 
@@ -8,13 +12,14 @@ use super::certificates::MemberCertificates;
 use super::identity::{Identity, pin_of};
 use crate::types::{CertificatePin, Incarnation, MemberId};
 
-/// Prefix of the signed message. No message that TLS signs begins with it.
+/// The domain separator of the signed message. No message that TLS signs starts with it.
 const CONTEXT: &[u8] = b"cosigner: an incarnation of a member\0";
 
 pub const MAX_CERTIFICATE_BYTES: usize = 1024;
 
-/// An incarnation with the signature of its member. Only the key of that member creates one, or
-/// [`UncheckedIncarnation::check`]. So no other member can invent an incarnation.
+/// An incarnation with the signature of its member. It can be created only by signing with an
+/// identity key, or by [`UncheckedIncarnation::check`], so no peer can invent an incarnation for
+/// another member.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SignedIncarnation(UncheckedIncarnation);
 
@@ -39,7 +44,7 @@ pub enum SignedIncarnationError {
     )]
     OtherCertificate {
         member: MemberId,
-        /// The pin of the member's present one.
+        /// The fingerprint of the member's current certificate.
         expected: CertificatePin,
         found: CertificatePin,
     },
@@ -49,12 +54,12 @@ pub enum SignedIncarnationError {
 
 impl SignedIncarnation {
     /// Signs an incarnation with the identity of its member.
-    pub fn begin(
+    pub fn sign(
         identity: &Identity,
         member: MemberId,
         incarnation: Incarnation,
     ) -> Result<Self, rustls::Error> {
-        let signature = identity.sign(&to_sign(member, incarnation))?;
+        let signature = identity.sign(&sign_bytes(member, incarnation))?;
         let certificate = identity.certificate().to_vec();
         Ok(Self(UncheckedIncarnation { member, incarnation, certificate, signature }))
     }
@@ -67,7 +72,7 @@ impl SignedIncarnation {
         self.0.incarnation
     }
 
-    /// The form for a disk or a message.
+    /// Converts to the form that is stored or sent.
     pub fn to_unchecked(&self) -> UncheckedIncarnation {
         self.0.clone()
     }
@@ -84,8 +89,9 @@ impl SignedIncarnation {
 }
 
 impl UncheckedIncarnation {
-    /// Accepts the incarnation if its certificate is, or was, one of the member and the signature
-    /// verifies. A member signs with the first one that its machine had.
+    /// Accepts the incarnation if its certificate is or was the member's, and the signature is
+    /// valid. Previous certificates count because a cosigner always signs with its machine's first
+    /// certificate.
     pub fn check(
         self,
         known: &MemberCertificates,
@@ -94,19 +100,21 @@ impl UncheckedIncarnation {
         let der = CertificateDer::from(self.certificate.as_slice());
         let found = pin_of(&der);
         if !known.has_had(found) {
-            let expected = known.present;
+            let expected = known.current;
             return Err(SignedIncarnationError::OtherCertificate { member, expected, found });
         }
+
         let signed = webpki::EndEntityCert::try_from(&der).and_then(|certificate| {
-            let message = to_sign(member, self.incarnation);
+            let message = sign_bytes(member, self.incarnation);
             certificate.verify_signature(webpki::ring::ED25519, &message, &self.signature)
         });
         signed.map_err(|_| SignedIncarnationError::NotSigned { member })?;
+
         Ok(SignedIncarnation(self))
     }
 }
 
-fn to_sign(member: MemberId, incarnation: Incarnation) -> Vec<u8> {
+fn sign_bytes(member: MemberId, incarnation: Incarnation) -> Vec<u8> {
     let Incarnation { number, id } = incarnation;
     [CONTEXT, &member.get().to_be_bytes(), &number.to_be_bytes(), &id].concat()
 }
@@ -121,22 +129,25 @@ impl fmt::Debug for SignedIncarnation {
 mod tests {
     use super::*;
 
-    fn first_of(identity: &Identity) -> MemberCertificates {
-        MemberCertificates::first(identity.pin())
+    fn certificates_of(identity: &Identity) -> MemberCertificates {
+        MemberCertificates::new(identity.pin())
     }
 
     #[test]
-    fn only_the_members_own_key_can_say_that_it_has_begun_anew() {
-        let (one, two) = (Identity::generate().unwrap(), Identity::generate().unwrap());
+    fn incarnation_must_be_signed_by_the_members_own_key() {
+        let one = Identity::generate().unwrap();
+        let two = Identity::generate().unwrap();
         let [first, second] = [1, 2].map(|id| MemberId::new(id).unwrap());
         let incarnation = Incarnation { number: 7, id: [9; 16] };
-        let signed_incarnation = SignedIncarnation::begin(&one, first, incarnation).unwrap();
+
+        let signed_incarnation = SignedIncarnation::sign(&one, first, incarnation).unwrap();
         let unchecked = signed_incarnation.to_unchecked();
         assert!(unchecked.certificate.len() <= MAX_CERTIFICATE_BYTES);
-        assert_eq!(unchecked.clone().check(&first_of(&one)), Ok(signed_incarnation));
+        assert_eq!(unchecked.clone().check(&certificates_of(&one)), Ok(signed_incarnation));
 
-        let refused = unchecked.clone().check(&first_of(&two));
+        let refused = unchecked.clone().check(&certificates_of(&two));
         assert!(matches!(refused, Err(SignedIncarnationError::OtherCertificate { .. })));
+
         let forged = |change: fn(&mut UncheckedIncarnation)| {
             let mut forged = unchecked.clone();
             change(&mut forged);
@@ -154,18 +165,20 @@ mod tests {
         ] {
             let member = wrong.member;
             assert_eq!(
-                wrong.check(&first_of(&one)),
+                wrong.check(&certificates_of(&one)),
                 Err(SignedIncarnationError::NotSigned { member })
             );
         }
-        // Another member's signature over the same.
-        let mut forged = SignedIncarnation::begin(&two, first, incarnation).unwrap().to_unchecked();
+
+        // Another member signs the same incarnation, and attaches the first member's certificate.
+        let mut forged = SignedIncarnation::sign(&two, first, incarnation).unwrap().to_unchecked();
         forged.certificate = unchecked.certificate.clone();
         assert_eq!(
-            forged.check(&first_of(&one)),
+            forged.check(&certificates_of(&one)),
             Err(SignedIncarnationError::NotSigned { member: first })
         );
-        let theirs = SignedIncarnation::begin(&two, second, incarnation).unwrap().to_unchecked();
-        assert!(theirs.check(&first_of(&one)).is_err());
+
+        let theirs = SignedIncarnation::sign(&two, second, incarnation).unwrap().to_unchecked();
+        assert!(theirs.check(&certificates_of(&one)).is_err());
     }
 }

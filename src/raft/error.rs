@@ -1,4 +1,4 @@
-//! The errors of Raft.
+//! The errors that Raft reports to other modules.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::{RaftIdError, SettledError, Timing};
 use crate::store::StoreError;
 use crate::types::MemberId;
 
-/// Why Raft did not start, or refused a request. No signature depends on it.
+/// The reason why Raft failed to start or refused a request. No signature depends on Raft.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RaftError {
     #[error(
@@ -17,7 +17,7 @@ pub enum RaftError {
     StateExists { raft_generation: u64 },
     #[error("cosigner {me} is not in the member list")]
     NotAMember { me: MemberId },
-    /// With such settings elections would never end, or never begin.
+    /// With these settings, elections would never start or never finish.
     #[error(
         "invalid Raft timing (heartbeat {:?}, election timeout {:?} to {:?}, snapshot every {} \
          entries). Raft requires heartbeat < minimum election timeout < maximum election timeout, \
@@ -29,7 +29,7 @@ pub enum RaftError {
     Id(#[from] RaftIdError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// All members would ignore the entry.
+    /// Every cosigner would ignore the entry.
     #[error(transparent)]
     Entry(#[from] SettledError),
     #[error(
@@ -47,7 +47,7 @@ pub enum RaftError {
     OldGeneration {
         member: MemberId,
         raft_generation: u64,
-        /// The generation in which it votes.
+        /// The generation in which the member is voting.
         known: u64,
     },
     #[error("cannot change the Raft voters right now: {0}. Try again")]
@@ -69,7 +69,7 @@ pub enum RaftError {
     )]
     Behind {
         member: MemberId,
-        /// How many entries it did not receive in time.
+        /// The number of entries that the member did not receive in time.
         entries: u64,
     },
     #[error(

@@ -1,4 +1,4 @@
-//! The interface to Raft at this member for the other modules.
+//! The handle through which other modules use this cosigner's Raft instance.
 
 mod change;
 mod leader_transfer;
@@ -14,41 +14,43 @@ use tokio::sync::watch;
 use super::id::raft_generation_of;
 use super::leadership::{self, Leadership, RaftStatus};
 use super::log_store::LogStore;
-use super::network::{Caller, MAX_TERM_JUMP, Message, Network, RaftReply};
+use super::network::{MAX_TERM_JUMP, Message, Network, RaftReply, RequestSender};
 use super::request::Request;
-use super::state_machine::{StateMachine, View};
+use super::state_machine::{StateMachine, StateView};
 use super::types::{Snapshot, TypeConfig};
-use super::{RaftError, RaftId, Settled, Signatures, Timing, Transport, validate};
+use super::{RaftError, RaftId, SettledSignature, SignatureBatch, Timing, Transport, validate};
 use crate::store::Store;
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
-use change::refused;
+use change::convert_write_error;
 
-/// The Raft generation of all members of a new cluster. Only they may create the cluster. A member
-/// of a later generation must be added by the others.
+/// The Raft generation of all members of a new cluster. Only members of this generation may create
+/// the cluster. A member of a later generation must be added by its peers.
 pub const FIRST_GENERATION: u64 = 1;
 
-/// Raft at this member. Clones share the same instance.
+/// This cosigner's Raft instance. Clones share the instance.
 #[derive(Clone)]
 pub struct Raft {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedState>,
 }
 
-pub(super) struct Shared {
+pub(super) struct SharedState {
     pub(super) id: RaftId,
     pub(super) core: openraft::Raft<TypeConfig>,
-    pub(super) caller: Caller,
+    pub(super) send_request: RequestSender,
     log: LogStore,
-    view: View,
+    view: StateView,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) timing: Timing,
     pub(super) stepping_down: AtomicBool,
 }
 
 impl Raft {
-    /// Starts Raft on the runtime of the caller. With a new store, every member creates the same
-    /// cluster of all `members`; it does not matter which one is first.
-    /// Fails if the store was not prepared by [`super::create_state`] or cannot be read, this member is not one of `members`,
-    /// or the timing is impossible.
+    /// Starts Raft on the caller's runtime. With a new store, every member creates the same cluster
+    /// from `members`, so the start order does not matter.
+    ///
+    /// # Errors
+    /// Fails if the store is unreadable or was not initialized by [`super::create_state`], if `me`
+    /// is not in `members`, or if the timing is invalid.
     pub async fn start<T: Transport>(
         me: MemberId,
         members: &BTreeSet<MemberId>,
@@ -59,26 +61,30 @@ impl Raft {
         if !members.contains(&me) {
             return Err(RaftError::NotAMember { me });
         }
+
         let raft_generation = raft_generation_of(&store)?.ok_or(RaftError::NoState)?;
         let id = RaftId::new(me, raft_generation)?;
         let config = Arc::new(timing.config()?);
-        let network = Network { transport, pause: timing.heartbeat };
-        let caller = network.caller();
+        let network = Network { transport, retry_delay: timing.heartbeat };
+        let send_request = network.request_sender();
+
         let (uncovered_sender, uncovered) = watch::channel(0);
-        let machine = StateMachine::open(store.clone(), uncovered_sender).map_err(stopped)?;
-        let log = LogStore::open(store, uncovered).map_err(stopped)?;
+        let machine = StateMachine::open(store.clone(), uncovered_sender).map_err(stopped_error)?;
+        let log = LogStore::open(store, uncovered).map_err(stopped_error)?;
         let view = machine.view.clone();
+
         let core = openraft::Raft::new(id.number(), config, network, log.clone(), machine)
             .await
-            .map_err(stopped)?;
+            .map_err(stopped_error)?;
         if raft_generation == FIRST_GENERATION {
             create_cluster(&core, members).await?;
         }
-        let leadership = leadership::follow(core.metrics());
-        let shared = Shared {
+
+        let leadership = leadership::watch_leadership(core.metrics());
+        let shared = SharedState {
             id,
             core,
-            caller,
+            send_request,
             log,
             view,
             leadership,
@@ -88,51 +94,59 @@ impl Raft {
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Answers the payload of another member. `from` is the member that the connection has
-    /// authenticated. A payload that claims another sender is refused.
+    /// Handles a peer's payload and returns the response. `from` is the peer that the connection
+    /// authenticated. A payload that claims a different sender is refused.
     pub async fn handle(&self, from: MemberId, payload: Vec<u8>) -> Vec<u8> {
         let reply = match serde_json::from_slice::<Message>(&payload) {
-            Ok(message) => self.answer(from, message).await,
+            Ok(message) => self.handle_message(from, message).await,
             Err(error) => RaftReply::Refused(format!("not a Raft message: {error}")),
         };
-        // A reply of numbers and texts can always be encoded. An empty one would be refused.
+
+        // Encoding a reply of numbers and strings cannot fail. The peer would reject an empty
+        // reply.
         serde_json::to_vec(&reply).unwrap_or_default()
     }
 
-    async fn answer(&self, from: MemberId, Message { to, request }: Message) -> RaftReply {
+    async fn handle_message(&self, from: MemberId, Message { to, request }: Message) -> RaftReply {
         if request.sender() != Some(from) {
             return RaftReply::Refused(format!(
                 "cosigner {from} sent a message that claims a different sender"
             ));
         }
+
         let me = self.shared.id.number();
         if to != me {
             return RaftReply::Refused(format!(
                 "the message is for Raft ID {to:#x}, but the receiver is {me:#x}"
             ));
         }
-        let (asked, term) = (request.term(), self.status().term);
-        if asked.saturating_sub(term) > MAX_TERM_JUMP {
+
+        let request_term = request.term();
+        let term = self.status().term;
+        if request_term.saturating_sub(term) > MAX_TERM_JUMP {
             return RaftReply::Refused(format!(
-                "term {asked} is too far ahead of the current term {term}"
+                "term {request_term} is too far ahead of the current term {term}"
             ));
         }
+
         let core = &self.shared.core;
         let metrics = core.metrics().borrow().clone();
-        // Do not check the entries of a former leader: openraft answers it with the current vote.
+        // Do not compare a previous leader's entries with the applied log. openraft responds to
+        // that leader with the current vote.
         let applied = metrics.last_applied.filter(|_| *request.vote() >= metrics.vote);
-        if let Some(fault) = validate::fault(&request, applied) {
-            return RaftReply::Refused(format!("cosigner {from} sent {fault}"));
+        if let Some(violation) = validate::find_violation(&request, applied) {
+            return RaftReply::Refused(format!("cosigner {from} sent {violation}"));
         }
+
         match request {
-            Request::Append(rpc) => reply(core.append_entries(rpc).await, RaftReply::Append),
-            Request::Vote(rpc) => reply(core.vote(rpc).await, RaftReply::Vote),
+            Request::Append(rpc) => to_reply(core.append_entries(rpc).await, RaftReply::Append),
+            Request::Vote(rpc) => to_reply(core.vote(rpc).await, RaftReply::Vote),
             Request::Snapshot { vote, meta, contents } => {
                 let snapshot = Snapshot { meta, snapshot: Box::new(contents) };
-                reply(core.install_full_snapshot(vote, snapshot).await, RaftReply::Snapshot)
+                to_reply(core.install_full_snapshot(vote, snapshot).await, RaftReply::Snapshot)
             }
             Request::Stand(vote) if vote.is_committed() && vote == metrics.vote => {
-                reply(core.trigger().elect().await, |()| RaftReply::Stands)
+                to_reply(core.trigger().elect().await, |()| RaftReply::Stands)
             }
             Request::Stand(vote) => RaftReply::Refused(format!(
                 "the request is from {vote}, but the receiver's current leader is {}",
@@ -141,50 +155,61 @@ impl Raft {
         }
     }
 
-    /// Reports the leader and each change. The channel closes when Raft stops at this member; its
-    /// last value has the reason.
+    /// Reports the current leader and every change. The channel closes when Raft stops on this
+    /// cosigner, and its last value contains the reason.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.clone()
     }
 
-    /// Stores signatures in the log of a majority. The leader calls this after the replies
-    /// were sent. Dropping the future does not remove an entry.
-    /// Fails with [`RaftError::NotLeader`]; [`RaftError::SteppingDown`]; [`RaftError::Entry`] if members would ignore one, and
-    /// then only the others are stored; [`RaftError::Deadline`] if no majority stored it in time; [`RaftError::Stopped`].
-    pub async fn replicate(&self, signatures: Vec<Settled>) -> Result<(), RaftError> {
-        let mut ignored = Ok(());
-        let is_fit = |settled: &Settled| match settled.hrs() {
+    /// Stores signatures in the logs of a majority. The leader calls this after the replies have
+    /// been sent. Dropping the future does not remove an entry.
+    ///
+    /// # Errors
+    /// - [`RaftError::Entry`] if a signature is invalid. The valid ones are still stored.
+    /// - [`RaftError::Deadline`] if a majority did not store an entry in time.
+    /// - [`RaftError::NotLeader`], [`RaftError::SteppingDown`] or [`RaftError::Stopped`].
+    pub async fn replicate(&self, signatures: Vec<SettledSignature>) -> Result<(), RaftError> {
+        let mut validation_result = Ok(());
+        let is_valid = |settled: &SettledSignature| match settled.hrs() {
             Ok(_) => true,
-            Err(why) => {
-                ignored = Err(why.into());
+            Err(error) => {
+                validation_result = Err(error.into());
                 false
             }
         };
-        let fit: Vec<Settled> = signatures.into_iter().filter(is_fit).collect();
-        if !fit.is_empty() {
+        let valid: Vec<SettledSignature> = signatures.into_iter().filter(is_valid).collect();
+        if !valid.is_empty() {
             self.check_may_write()?;
         }
-        let waited = self.shared.timing.replicate_deadline();
-        for entry in Signatures::packed(fit) {
+
+        let waited = self.shared.timing.replication_timeout();
+        for entry in SignatureBatch::pack(valid) {
             tokio::time::timeout(waited, self.shared.core.client_write(entry))
                 .await
                 .map_err(|_| RaftError::Deadline { waited })?
-                .map_err(refused)?;
+                .map_err(convert_write_error)?;
         }
-        ignored
+
+        validation_result
     }
 
-    /// The newest settled signature that has been applied here, unless it is below `from`. A hint: verify it before use.
-    pub fn settled(&self, chain: &ChainId, key: &KeyId, from: Option<Hrs>) -> Option<Settled> {
+    /// Returns the newest locally applied signature, unless it is below `from`. The result is only
+    /// a hint, so verify it before use.
+    pub fn settled(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        from: Option<Hrs>,
+    ) -> Option<SettledSignature> {
         self.shared.view.settled(chain, key, from)
     }
 
     /// Term and log positions, for metrics and status.
     pub fn status(&self) -> RaftStatus {
-        RaftStatus::of(&self.shared.core.metrics().borrow())
+        RaftStatus::from_metrics(&self.shared.core.metrics().borrow())
     }
 
-    /// Stops Raft at this member. What was applied is applied again at the next start.
+    /// Stops Raft on this cosigner. The next start reapplies everything that has been applied.
     pub async fn shutdown(&self) {
         // The error means that openraft's task has panicked, which `leadership` has already
         // reported.
@@ -213,8 +238,8 @@ impl std::fmt::Debug for Raft {
     }
 }
 
-/// Writes the first membership. All members write the same content at index 0 of term 0, so they
-/// agree whichever of them is elected (openraft: "cluster formation").
+/// Writes the initial membership. All members write the same content at index 0 of term 0, so their
+/// logs agree regardless of which is elected (see "cluster formation" in openraft).
 async fn create_cluster(
     core: &openraft::Raft<TypeConfig>,
     members: &BTreeSet<MemberId>,
@@ -223,23 +248,24 @@ async fn create_cluster(
     for member in members {
         ids.insert(RaftId::new(*member, FIRST_GENERATION)?.number());
     }
+
     match core.initialize(ids).await {
-        // "Not allowed" means that there already is a vote or a log, from an earlier start or a
-        // faster member.
+        // `NotAllowed` means that a vote or a log already exists, from an earlier start or from a
+        // faster peer.
         Ok(()) | Err(openraft::error::RaftError::APIError(InitializeError::NotAllowed(_))) => {
             Ok(())
         }
-        Err(error) => Err(stopped(error)),
+        Err(error) => Err(stopped_error(error)),
     }
 }
 
-pub(super) fn stopped(error: impl Display) -> RaftError {
+pub(super) fn stopped_error(error: impl Display) -> RaftError {
     RaftError::Stopped(error.to_string())
 }
 
-fn reply<R, E: Display>(result: Result<R, E>, wrap: impl FnOnce(R) -> RaftReply) -> RaftReply {
+fn to_reply<R, E: Display>(result: Result<R, E>, wrap: impl FnOnce(R) -> RaftReply) -> RaftReply {
     match result {
-        Ok(answer) => wrap(answer),
+        Ok(response) => wrap(response),
         Err(error) => RaftReply::Refused(error.to_string()),
     }
 }

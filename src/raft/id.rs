@@ -1,17 +1,19 @@
-//! Raft ids. A member that lost its state must not return under an id that has already voted. An id
-//! therefore consists of the member's number and the Raft generation of its state. Only in a cluster of two it may: the other one is in
-//! every majority.
+//! Raft IDs, which combine a member ID with the generation of that member's Raft state.
+//!
+//! A member that lost its state must not return under an ID that has already voted, so it takes a
+//! new generation. A cluster of two is the exception, because the other member is in every
+//! majority.
 
 use super::RaftError;
 use super::types::META;
 use crate::store::{Batch, Store};
 use crate::types::{MemberId, MemberIdError};
 
-const GENERATION: &[u8] = b"birth";
+const GENERATION_KEY: &[u8] = b"birth";
 const MEMBER_BITS: u32 = 8;
 const MEMBER_MASK: u64 = (1 << MEMBER_BITS) - 1;
 
-/// A member in one generation of its Raft state. Its number is generation × 256 + member.
+/// A member in one generation of its Raft state. The numeric form is generation × 256 + member ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId {
     member: MemberId,
@@ -20,10 +22,10 @@ pub struct RaftId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RaftIdError {
-    /// Generations begin at 1, and leave 8 bits for the member.
+    /// Generations start at 1 and must leave 8 bits for the member ID.
     #[error("Raft generation {0} is out of range (1 to 2^56 - 1)")]
     Generation(u64),
-    /// The low 8 bits are no valid member id.
+    /// The low 8 bits are not a valid member ID.
     #[error("Raft ID {id} does not contain a valid member ID: {source}")]
     Member { id: u64, source: MemberIdError },
 }
@@ -36,8 +38,7 @@ impl RaftId {
         Ok(Self { member, raft_generation })
     }
 
-    /// The id with this number.
-    /// Fails if there is no such member or generation.
+    /// Parses the numeric form. Fails if the member ID or the generation is out of range.
     pub fn from_number(id: u64) -> Result<Self, RaftIdError> {
         let member =
             MemberId::new(id & MEMBER_MASK).map_err(|source| RaftIdError::Member { id, source })?;
@@ -52,15 +53,17 @@ impl RaftId {
         self.member
     }
 
-    /// The generation of the member's Raft state, from 1.
+    /// The generation of the member's Raft state, starting at 1.
     pub const fn raft_generation(self) -> u64 {
         self.raft_generation
     }
 }
 
-/// Prepares a new store for Raft. All members of a new cluster have generation 1. A member that
-/// lost its state takes a generation that it never had, unless the cluster has two members.
-/// Fails with [`RaftError::StateExists`] if the store was prepared before.
+/// Initializes a new store for Raft. All members of a new cluster have generation 1. A member that
+/// lost its state takes a generation that it has never used, unless the cluster has two members.
+///
+/// # Errors
+/// [`RaftError::StateExists`] if the store is already initialized.
 pub fn create_state(store: &Store, raft_generation: u64) -> Result<(), RaftError> {
     if raft_generation == 0 || raft_generation > u64::MAX >> MEMBER_BITS {
         return Err(RaftIdError::Generation(raft_generation).into());
@@ -68,13 +71,20 @@ pub fn create_state(store: &Store, raft_generation: u64) -> Result<(), RaftError
     if let Some(found) = raft_generation_of(store)? {
         return Err(RaftError::StateExists { raft_generation: found });
     }
-    Ok(store.commit_blocking(Batch::new().put(META, GENERATION, &raft_generation.to_be_bytes()))?)
+
+    Ok(store.commit_blocking(Batch::new().put(
+        META,
+        GENERATION_KEY,
+        &raft_generation.to_be_bytes(),
+    ))?)
 }
 
-/// The Raft generation of a store; `None` if it was not prepared for Raft.
-/// Fails with [`RaftError::NoState`] if it is damaged.
+/// Returns the Raft generation of a store, or `None` if the store is not initialized for Raft.
+///
+/// # Errors
+/// [`RaftError::NoState`] if the stored generation is damaged.
 pub fn raft_generation_of(store: &Store) -> Result<Option<u64>, RaftError> {
-    let Some(bytes) = store.get(META, GENERATION)? else { return Ok(None) };
+    let Some(bytes) = store.get(META, GENERATION_KEY)? else { return Ok(None) };
     let bytes: [u8; 8] = bytes.try_into().map_err(|_| RaftError::NoState)?;
     Ok(Some(u64::from_be_bytes(bytes)))
 }
@@ -84,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goes_to_a_number_and_back() {
+    fn raft_id_round_trips_through_its_number() {
         let member = MemberId::new(15).unwrap();
         for raft_generation in [1, 2, u64::MAX >> 8] {
             let id = RaftId::new(member, raft_generation).unwrap();
@@ -94,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_numbers_that_are_no_member_in_no_life() {
+    fn raft_id_refuses_an_invalid_member_or_generation() {
         let member = MemberId::new(1).unwrap();
         assert_eq!(RaftId::new(member, 0), Err(RaftIdError::Generation(0)));
         assert_eq!(RaftId::new(member, 1 << 56), Err(RaftIdError::Generation(1 << 56)));

@@ -1,4 +1,4 @@
-//! The view of leadership for the other modules.
+//! Converts openraft's metrics to the leadership and status that other modules see.
 
 use openraft::error::Fatal;
 use openraft::{EmptyNode, RaftMetrics, ServerState};
@@ -10,32 +10,32 @@ use crate::types::MemberId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Leader,
-    /// It follows, or waits for a leader.
+    /// Follows a leader, or is waiting for one.
     Follower,
-    /// It stands for election.
+    /// Is standing for election.
     Candidate,
-    /// It receives the log, but does not vote.
+    /// Receives the log, but does not vote.
     Learner,
 }
 
-/// The leader, as far as this member knows. Order and speed depend on it, safety does not.
+/// This cosigner's view of the leader. It affects ordering and speed, but never safety.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leadership {
     pub term: u64,
     pub leader: Option<MemberId>,
     pub role: Role,
-    /// Why Raft has stopped at this member. Only a restart of the process starts it again.
+    /// The error that stopped Raft on this cosigner. Only a process restart starts Raft again.
     pub failed: Option<String>,
 }
 
-/// Raft's counters at this member. Indices of log entries begin at 0; `None` if there is no such
-/// entry yet.
+/// This cosigner's Raft counters. Log indices start at 0, and are `None` if there is no such entry
+/// yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     pub term: u64,
     pub last_log: Option<u64>,
     pub applied: Option<u64>,
-    /// Whether this member votes in elections, and no change of the voters is under way.
+    /// Whether this cosigner is a voter and no change of voters is in progress.
     pub is_voter: bool,
     /// Newest entry that the snapshot covers.
     pub snapshot: Option<u64>,
@@ -62,21 +62,22 @@ impl Leadership {
         self.role == Role::Leader
     }
 
-    fn of(metrics: &Metrics) -> Self {
-        let stopped = metrics.running_state.as_ref().err();
+    fn from_metrics(metrics: &Metrics) -> Self {
+        let fatal_error = metrics.running_state.as_ref().err();
         let role = match metrics.state {
-            _ if stopped.is_some() => Role::Learner,
+            _ if fatal_error.is_some() => Role::Learner,
             ServerState::Leader => Role::Leader,
             ServerState::Candidate => Role::Candidate,
             ServerState::Follower => Role::Follower,
             ServerState::Learner | ServerState::Shutdown => Role::Learner,
         };
-        let leader = metrics.current_leader.filter(|_| stopped.is_none());
+        let leader = metrics.current_leader.filter(|_| fatal_error.is_none());
+
         Self {
             term: metrics.current_term,
-            leader: leader.and_then(member),
+            leader: leader.and_then(member_from_raft_id),
             role,
-            failed: stopped
+            failed: fatal_error
                 .filter(|fatal| !matches!(fatal, Fatal::Stopped))
                 .map(ToString::to_string),
         }
@@ -84,7 +85,7 @@ impl Leadership {
 }
 
 impl RaftStatus {
-    pub(super) fn of(metrics: &Metrics) -> Self {
+    pub(super) fn from_metrics(metrics: &Metrics) -> Self {
         Self {
             term: metrics.current_term,
             last_log: metrics.last_log_index,
@@ -99,31 +100,36 @@ impl RaftStatus {
     }
 }
 
-pub(super) fn member(id: u64) -> Option<MemberId> {
+pub(super) fn member_from_raft_id(id: u64) -> Option<MemberId> {
     RaftId::from_number(id).ok().map(RaftId::member)
 }
 
-/// Follows openraft's metrics as long as it runs, and reports each change of leadership.
-pub(super) fn follow(mut metrics: watch::Receiver<Metrics>) -> watch::Receiver<Leadership> {
-    let first = Leadership::of(&metrics.borrow_and_update());
-    let (sender, leadership) = watch::channel(first);
+/// Watches openraft's metrics until it stops, and reports each change of leadership.
+pub(super) fn watch_leadership(
+    mut metrics: watch::Receiver<Metrics>,
+) -> watch::Receiver<Leadership> {
+    let initial = Leadership::from_metrics(&metrics.borrow_and_update());
+    let (sender, leadership) = watch::channel(initial);
+
     tokio::spawn(async move {
         let mut running = true;
         while running {
             running = metrics.changed().await.is_ok();
-            let mut now = Leadership::of(&metrics.borrow_and_update());
-            if !running && now.leader.is_some() {
+            let mut current = Leadership::from_metrics(&metrics.borrow_and_update());
+            if !running && current.leader.is_some() {
                 // The metrics ended without an error, so openraft's task has panicked.
-                now.leader = None;
-                now.role = Role::Learner;
-                now.failed = Some("the Raft task crashed".to_owned());
+                current.leader = None;
+                current.role = Role::Learner;
+                current.failed = Some("the Raft task crashed".to_owned());
             }
-            sender.send_if_modified(|before| {
-                let changed = *before != now;
-                *before = now;
+
+            sender.send_if_modified(|previous| {
+                let changed = *previous != current;
+                *previous = current;
                 changed
             });
         }
     });
+
     leadership
 }

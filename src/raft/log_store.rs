@@ -10,17 +10,17 @@ use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use tokio::sync::watch;
 
 use super::types::{
-    Entry, Fault, LOG, LogId, META, TypeConfig, Vote, decode, encode, read_error, read_meta,
-    write_error,
+    Entry, LOG, LogId, META, RaftStorageError, TypeConfig, Vote, decode, encode, read_error,
+    read_meta, write_error,
 };
 use crate::store::{Batch, Store};
 
-const VOTE: &[u8] = b"vote";
-const PURGED: &[u8] = b"purged";
-const COMMITTED: &[u8] = b"committed";
+const VOTE_KEY: &[u8] = b"vote";
+const PURGED_KEY: &[u8] = b"purged";
+const COMMITTED_KEY: &[u8] = b"committed";
 
-/// openraft's log storage. All writes go through the store's one writer thread in openraft's order,
-/// so a vote never overtakes an entry, nor an entry a vote.
+/// openraft's log storage. All writes go through the store's single writer thread in openraft's
+/// order, so votes and entries are never reordered.
 #[derive(Clone)]
 pub(super) struct LogStore {
     store: Store,
@@ -33,31 +33,34 @@ pub(super) struct LogStore {
 
 impl LogStore {
     /// Opens the log. The state machine updates `uncovered` after each durable snapshot.
-    pub(super) fn open(store: Store, uncovered: watch::Receiver<u64>) -> Result<Self, Fault> {
-        let committed = read_meta(&store, COMMITTED)?;
+    pub(super) fn open(
+        store: Store,
+        uncovered: watch::Receiver<u64>,
+    ) -> Result<Self, RaftStorageError> {
+        let committed = read_meta(&store, COMMITTED_KEY)?;
         Ok(Self { store, committed: Arc::new(Mutex::new(committed)), uncovered })
     }
 
     /// Writes the commit index, so that a restart applies everything that is applied now.
-    pub(super) async fn write_committed(&self) -> Result<(), Fault> {
+    pub(super) async fn write_committed(&self) -> Result<(), RaftStorageError> {
         let batch = self.with_committed(Batch::new())?;
         self.commit(batch).await
     }
 
-    fn with_committed(&self, batch: Batch) -> Result<Batch, Fault> {
+    fn with_committed(&self, batch: Batch) -> Result<Batch, RaftStorageError> {
         let committed = *self.committed.lock().unwrap_or_else(PoisonError::into_inner);
         match committed {
-            Some(id) => Ok(batch.put(META, COMMITTED, &encode(&id)?)),
+            Some(id) => Ok(batch.put(META, COMMITTED_KEY, &encode(&id)?)),
             None => Ok(batch),
         }
     }
 
-    async fn commit(&self, batch: Batch) -> Result<(), Fault> {
+    async fn commit(&self, batch: Batch) -> Result<(), RaftStorageError> {
         self.store.commit(batch).await.map_err(|error| write_error(&error))
     }
 }
 
-fn bound(index: Bound<&u64>) -> Bound<[u8; 8]> {
+fn key_bound(index: Bound<&u64>) -> Bound<[u8; 8]> {
     index.map(|index| index.to_be_bytes())
 }
 
@@ -65,8 +68,9 @@ impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, Fault> {
-        let (start, end) = (bound(range.start_bound()), bound(range.end_bound()));
+    ) -> Result<Vec<Entry>, RaftStorageError> {
+        let start = key_bound(range.start_bound());
+        let end = key_bound(range.end_bound());
         let keys = (start.as_ref().map(<[u8; 8]>::as_slice), end.as_ref().map(<[u8; 8]>::as_slice));
         let entries = self.store.scan(LOG, keys).map_err(|error| read_error(&error))?;
         entries.iter().map(|(_, entry)| decode(entry)).collect()
@@ -76,8 +80,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, Fault> {
-        let last_purged_log_id: Option<LogId> = read_meta(&self.store, PURGED)?;
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, RaftStorageError> {
+        let last_purged_log_id: Option<LogId> = read_meta(&self.store, PURGED_KEY)?;
         let last = self.store.last(LOG).map_err(|error| read_error(&error))?;
         let last: Option<Entry> = last.map(|(_, entry)| decode(&entry)).transpose()?;
         let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
@@ -88,24 +92,28 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), Fault> {
-        self.commit(Batch::new().put(META, VOTE, &encode(vote)?)).await
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), RaftStorageError> {
+        self.commit(Batch::new().put(META, VOTE_KEY, &encode(vote)?)).await
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, Fault> {
-        read_meta(&self.store, VOTE)
+    async fn read_vote(&mut self) -> Result<Option<Vote>, RaftStorageError> {
+        read_meta(&self.store, VOTE_KEY)
     }
 
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), Fault> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), RaftStorageError> {
         *self.committed.lock().unwrap_or_else(PoisonError::into_inner) = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, Fault> {
+    async fn read_committed(&mut self) -> Result<Option<LogId>, RaftStorageError> {
         Ok(*self.committed.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), Fault>
+    async fn append<I>(
+        &mut self,
+        entries: I,
+        callback: LogFlushed<TypeConfig>,
+    ) -> Result<(), RaftStorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -114,6 +122,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in entries {
             batch = batch.put(LOG, &entry.log_id.index.to_be_bytes(), &encode(&entry)?);
         }
+
         // openraft 0.9 waits for the callback before it does anything else, so returning before the
         // entries are durable would not help.
         let result = self.commit(batch).await;
@@ -123,22 +132,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         result
     }
 
-    async fn truncate(&mut self, log_id: LogId) -> Result<(), Fault> {
+    async fn truncate(&mut self, log_id: LogId) -> Result<(), RaftStorageError> {
         let from = log_id.index.to_be_bytes();
         self.commit(Batch::new().delete_range(LOG, from.as_slice()..)).await
     }
 
-    /// Removes old entries. openraft may ask for this before the snapshot that replaces them is on
-    /// disk. A crash would then lose both, so wait for the snapshot first.
-    async fn purge(&mut self, log_id: LogId) -> Result<(), Fault> {
+    /// Removes old entries. openraft may request this before the snapshot that replaces them is on
+    /// disk. A crash would then lose both, so this waits for the snapshot first.
+    async fn purge(&mut self, log_id: LogId) -> Result<(), RaftStorageError> {
         let covered =
             self.uncovered.wait_for(|uncovered| *uncovered > log_id.index).await.map(|_| ());
         if let Err(error) = covered {
             return Err(StorageIOError::write_logs(AnyError::new(&error)).into());
         }
-        let upto = log_id.index.to_be_bytes();
-        let batch =
-            Batch::new().put(META, PURGED, &encode(&log_id)?).delete_range(LOG, ..=upto.as_slice());
+
+        let last_key = log_id.index.to_be_bytes();
+        let batch = Batch::new()
+            .put(META, PURGED_KEY, &encode(&log_id)?)
+            .delete_range(LOG, ..=last_key.as_slice());
         self.commit(batch).await
     }
 }

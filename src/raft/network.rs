@@ -1,4 +1,4 @@
-//! Raft's messages. For the transport each is an opaque payload, with one payload as its answer.
+//! Sends Raft messages to peers. The transport sees each request and response as an opaque payload.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use super::types::{LogId, Snapshot, TypeConfig, Vote};
 use super::{RaftId, RaftIdError, validate};
 use crate::types::MemberId;
 
-/// Carries payloads to other members. The receiver passes each to [`super::Raft::handle`] with the
-/// id of the sender, known by its certificate, and returns the answer.
+/// Carries payloads to peers. The receiver passes each payload to [`super::Raft::handle`] with the
+/// member ID from the sender's certificate, and returns the response.
 pub trait Transport: Clone + Send + Sync + 'static {
-    /// Sends a payload and waits for the answer, `deadline` at most.
+    /// Sends a payload and waits at most `deadline` for the response.
     fn call(
         &self,
         to: MemberId,
@@ -38,8 +38,8 @@ pub enum TransportError {
     Deadline { to: MemberId, deadline: Duration },
 }
 
-/// A message and the Raft id of its receiver. A re-added member must not answer for its earlier
-/// generation: its log would seem to have gone back, and it could vote twice in one term.
+/// A request and the Raft ID of its receiver. A re-added member must not respond under its previous
+/// Raft ID: its log would appear rolled back, and it could vote twice in one term.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) struct Message {
@@ -47,8 +47,9 @@ pub(super) struct Message {
     pub(super) request: Request,
 }
 
-/// How far one message may raise the term. Elections need centuries to get this far. A member that
-/// invents terms could otherwise exhaust the number, and stop the others.
+/// The most that one message may raise the term. Real elections would need centuries to get this
+/// far. Without the limit, a malicious peer could exhaust the term counter and stop Raft on the
+/// other cosigners.
 pub(super) const MAX_TERM_JUMP: u64 = 1 << 32;
 
 #[derive(Serialize, Deserialize)]
@@ -56,11 +57,12 @@ pub(super) enum RaftReply {
     Append(AppendEntriesResponse<u64>),
     Vote(VoteResponse<u64>),
     Snapshot(SnapshotResponse<u64>),
+    /// Accepts a request to stand for election.
     Stands,
     Refused(String),
 }
 
-/// Why a call failed, before it is converted to an error of openraft.
+/// The cause of a failed call, before it is converted to an openraft error.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
     #[error("could not encode or decode a Raft message: {0}")]
@@ -76,49 +78,50 @@ pub(super) enum CallError {
     )]
     TermJump { to: MemberId, term: u64, asked: u64 },
     #[error("cosigner {to} sent a response that does not match the request")]
-    OtherAnswer { to: MemberId },
+    MismatchedResponse { to: MemberId },
 }
 
 impl RaftReply {
-    /// The term that the answer would raise our own to.
+    /// The term to which this reply would raise the local term, or 0 if the reply carries none.
     fn term(&self) -> u64 {
         match self {
             Self::Append(AppendEntriesResponse::HigherVote(vote)) => vote.leader_id.term,
-            Self::Vote(answer) => answer.vote.leader_id.term,
-            Self::Snapshot(answer) => answer.vote.leader_id.term,
+            Self::Vote(response) => response.vote.leader_id.term,
+            Self::Snapshot(response) => response.vote.leader_id.term,
             Self::Append(_) | Self::Stands | Self::Refused(_) => 0,
         }
     }
 }
 
-/// Sends requests of our own, besides openraft's: receiver, request and deadline.
-pub(super) type Caller = Box<
+/// Sends a request directly, bypassing openraft. The arguments are the receiver, the request and
+/// the timeout.
+pub(super) type RequestSender = Box<
     dyn Fn(RaftId, Request, Duration) -> BoxFuture<'static, Result<RaftReply, CallError>>
         + Send
         + Sync,
 >;
 
-/// Creates a [`PeerClient`] for each member.
+/// Creates a [`PeerClient`] for each peer.
 #[derive(Clone)]
 pub(super) struct Network<T> {
     pub(super) transport: T,
-    /// Pause after a call to a member that is away. It is shorter than an election timeout, so that
-    /// a member that returns hears from the leader before it stands for election.
-    pub(super) pause: Duration,
+    /// The delay before an unreachable peer is called again. It is shorter than the election
+    /// timeout, so that a returning peer hears from the leader before it stands for election.
+    pub(super) retry_delay: Duration,
 }
 
 pub(super) struct PeerClient<T> {
     transport: T,
     to: Result<RaftId, RaftIdError>,
-    pause: Duration,
+    retry_delay: Duration,
 }
 
 impl<T: Transport> Network<T> {
     fn client(&self, to: Result<RaftId, RaftIdError>) -> PeerClient<T> {
-        PeerClient { transport: self.transport.clone(), to, pause: self.pause }
+        PeerClient { transport: self.transport.clone(), to, retry_delay: self.retry_delay }
     }
 
-    pub(super) fn caller(&self) -> Caller {
+    pub(super) fn request_sender(&self) -> RequestSender {
         let network = self.clone();
         Box::new(move |to: RaftId, request: Request, deadline: Duration| {
             let client = network.client(Ok(to));
@@ -136,36 +139,38 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for Network<T> {
 }
 
 impl<T: Transport> PeerClient<T> {
-    /// Sends one request. The deadline is also enforced here, in case the transport does not: an
-    /// unanswered call would stop the replication to this member.
+    /// Sends one request. The deadline is also enforced here in case the transport ignores it,
+    /// because an unanswered call would stall replication to the peer.
     async fn call<R>(
         &self,
         request: Request,
         option: &RPCOption,
-        expected: impl FnOnce(RaftReply) -> Option<R>,
+        extract_response: impl FnOnce(RaftReply) -> Option<R>,
     ) -> Result<R, CallError> {
         let id = self.to?;
         let to = id.member();
         let deadline = option.hard_ttl();
-        let asked = request.term();
+        let request_term = request.term();
+
         let payload = serde_json::to_vec(&Message { to: id.number(), request })?;
-        let answer = tokio::time::timeout(deadline, self.transport.call(to, payload, deadline))
+        let response = tokio::time::timeout(deadline, self.transport.call(to, payload, deadline))
             .await
             .map_err(|_| TransportError::Deadline { to, deadline })??;
-        match serde_json::from_slice(&answer)? {
+
+        match serde_json::from_slice(&response)? {
             RaftReply::Refused(reason) => Err(CallError::Refused { to, reason }),
-            reply if reply.term().saturating_sub(asked) > MAX_TERM_JUMP => {
-                Err(CallError::TermJump { to, term: reply.term(), asked })
+            reply if reply.term().saturating_sub(request_term) > MAX_TERM_JUMP => {
+                Err(CallError::TermJump { to, term: reply.term(), asked: request_term })
             }
-            reply => expected(reply).ok_or(CallError::OtherAnswer { to }),
+            reply => extract_response(reply).ok_or(CallError::MismatchedResponse { to }),
         }
     }
 }
 
-/// Converts an error for openraft. After a timeout openraft may retry at once, because it has
-/// waited already. After any other failure it pauses, so that it does not call a dead member in a
-/// tight loop.
-fn failed<E: std::error::Error>(error: &CallError) -> RPCError<u64, EmptyNode, E> {
+/// Converts a failed call to an openraft error. After a timeout, openraft may retry immediately
+/// because it has already waited. After any other failure it backs off, so that it does not call an
+/// offline peer in a tight loop.
+fn to_rpc_error<E: std::error::Error>(error: &CallError) -> RPCError<u64, EmptyNode, E> {
     match error {
         CallError::Transport(TransportError::Deadline { .. }) => NetworkError::new(error).into(),
         _ => Unreachable::new(error).into(),
@@ -184,13 +189,17 @@ impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
         let prev = rpc.prev_log_id;
         let ids: Vec<LogId> = rpc.entries.iter().map(|entry| entry.log_id).collect();
         let request = Request::Append(rpc);
-        let expected = |reply| match reply {
-            RaftReply::Append(answer) if validate::is_answer_to(&answer, prev, &ids) => {
-                Some(answer)
+
+        let extract_response = |reply| match reply {
+            RaftReply::Append(response)
+                if validate::is_valid_append_response(&response, prev, &ids) =>
+            {
+                Some(response)
             }
             _ => None,
         };
-        self.call(request, &option, expected).await.map_err(|error| failed(&error))
+
+        self.call(request, &option, extract_response).await.map_err(|error| to_rpc_error(&error))
     }
 
     async fn vote(
@@ -199,9 +208,9 @@ impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError<Never>> {
         let request = Request::Vote(rpc);
-        let expected =
-            |reply| if let RaftReply::Vote(answer) = reply { Some(answer) } else { None };
-        self.call(request, &option, expected).await.map_err(|error| failed(&error))
+        let extract_response =
+            |reply| if let RaftReply::Vote(response) = reply { Some(response) } else { None };
+        self.call(request, &option, extract_response).await.map_err(|error| to_rpc_error(&error))
     }
 
     async fn full_snapshot(
@@ -212,17 +221,18 @@ impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
         option: RPCOption,
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let request = Request::Snapshot { vote, meta: snapshot.meta, contents: *snapshot.snapshot };
-        let expected =
-            |reply| if let RaftReply::Snapshot(answer) = reply { Some(answer) } else { None };
+        let extract_response =
+            |reply| if let RaftReply::Snapshot(response) = reply { Some(response) } else { None };
+
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = self.call(request, &option, expected) => {
+            answer = self.call(request, &option, extract_response) => {
                 answer.map_err(|error| Unreachable::new(&error).into())
             }
         }
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.pause))
+        Backoff::new(std::iter::repeat(self.retry_delay))
     }
 }

@@ -1,21 +1,21 @@
-//! What one member asks another one for Raft.
+//! The Raft requests that cosigners send to each other.
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::{Deserialize, Serialize};
 
-use super::Settled;
-use super::leadership::member;
+use super::SettledSignature;
+use super::leadership::member_from_raft_id;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
 use crate::types::MemberId;
 
-/// A request to a member. With `Stand` the leader of this vote asks the receiver to stand for
-/// election at once.
+/// A request to a peer. `Stand` carries the leader's vote, and asks the receiver to stand for
+/// election immediately.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(super) enum Request {
     Append(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<u64>),
-    Snapshot { vote: Vote, meta: SnapshotMeta, contents: Vec<Settled> },
+    Snapshot { vote: Vote, meta: SnapshotMeta, contents: Vec<SettledSignature> },
     Stand(Vote),
 }
 
@@ -30,7 +30,7 @@ impl Request {
 
     /// The member that the message claims to come from.
     pub(super) fn sender(&self) -> Option<MemberId> {
-        member(self.vote().leader_id.node_id)
+        member_from_raft_id(self.vote().leader_id.node_id)
     }
 
     pub(super) fn term(&self) -> u64 {

@@ -1,6 +1,6 @@
 //! Keeps the newest settled signature of every chain and key in memory, and its snapshots on disk.
 //!
-//! A restart reads the snapshot and applies the later log entries again, so applying needs no
+//! A restart reads the snapshot and reapplies the later log entries, so applying an entry needs no
 //! fsync.
 
 use std::collections::BTreeMap;
@@ -10,91 +10,93 @@ use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
-use super::Settled;
+use super::SettledSignature;
 use super::types::{
-    Entry, Fault, LogId, META, Membership, SNAPSHOT, Snapshot, SnapshotMeta, TypeConfig, decode,
-    encode, read_error, read_meta, write_error,
+    Entry, LogId, META, Membership, RaftStorageError, SNAPSHOT, Snapshot, SnapshotMeta, TypeConfig,
+    decode, encode, read_error, read_meta, write_error,
 };
 use crate::store::{Batch, Store};
 use crate::types::{ChainId, Hrs, KeyId};
 
-const SNAPSHOT_META: &[u8] = b"snapshot";
+const SNAPSHOT_META_KEY: &[u8] = b"snapshot";
 
 #[derive(Default)]
-struct Applied {
+struct AppliedState {
     last: Option<LogId>,
     membership: Membership,
-    newest: BTreeMap<(ChainId, KeyId), (Hrs, Settled)>,
+    newest: BTreeMap<(ChainId, KeyId), (Hrs, SettledSignature)>,
 }
 
+/// A shared handle to the applied state.
 #[derive(Clone, Default)]
-pub(super) struct View(Arc<RwLock<Applied>>);
+pub(super) struct StateView(Arc<RwLock<AppliedState>>);
 
-/// openraft's state machine and its snapshot builder in one.
+/// Implements both openraft's state machine and its snapshot builder.
 #[derive(Clone)]
 pub(super) struct StateMachine {
-    pub(super) view: View,
-    pub(super) disk: Arc<Disk>,
+    pub(super) view: StateView,
+    pub(super) disk: Arc<SnapshotStore>,
 }
 
-pub(super) struct Disk {
+pub(super) struct SnapshotStore {
     store: Store,
-    /// Held while a snapshot is written, so that an older one never replaces a newer.
+    /// Held while a snapshot is written, so that an older snapshot never replaces a newer one.
     writing: tokio::sync::Mutex<()>,
     /// The first index that is not covered by a snapshot on disk.
     uncovered: watch::Sender<u64>,
 }
 
-impl Applied {
-    /// Keeps the entry with the highest height, round and step; of two equal ones the first.
-    /// Ignores an entry that is no vote or proposal of its chain: entries are hints, and a bad one
-    /// must not stop Raft.
-    fn apply(&mut self, settled: Settled) {
+impl AppliedState {
+    /// Keeps the signature with the highest height, round and step. On a tie, the first one stays.
+    /// Ignores a signature whose sign bytes are not a vote or proposal for its chain, because
+    /// entries are only hints and an invalid one must not stop Raft.
+    fn apply(&mut self, settled: SettledSignature) {
         let Ok(hrs) = settled.hrs() else { return };
-        let place = (settled.chain.clone(), settled.key);
-        match self.newest.get(&place) {
-            Some((present, _)) if hrs <= *present => {}
+        let chain_and_key = (settled.chain.clone(), settled.key);
+        match self.newest.get(&chain_and_key) {
+            Some((current_hrs, _)) if hrs <= *current_hrs => {}
             _ => {
-                self.newest.insert(place, (hrs, settled));
+                self.newest.insert(chain_and_key, (hrs, settled));
             }
         }
     }
 
-    fn contents(&self) -> Vec<Settled> {
+    fn contents(&self) -> Vec<SettledSignature> {
         self.newest.values().map(|(_, settled)| settled.clone()).collect()
     }
 }
 
-impl View {
+impl StateView {
     pub(super) fn settled(
         &self,
         chain: &ChainId,
         key: &KeyId,
         from: Option<Hrs>,
-    ) -> Option<Settled> {
+    ) -> Option<SettledSignature> {
         let applied = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let (hrs, settled) = applied.newest.get(&(chain.clone(), *key))?;
         (Some(*hrs) >= from).then(|| settled.clone())
     }
 
-    fn replace(&self, meta: &SnapshotMeta, contents: Vec<Settled>) {
-        let mut fresh = Applied {
+    fn replace(&self, meta: &SnapshotMeta, contents: Vec<SettledSignature>) {
+        let mut state = AppliedState {
             last: meta.last_log_id,
             membership: meta.last_membership.clone(),
             newest: BTreeMap::new(),
         };
         for settled in contents {
-            fresh.apply(settled);
+            state.apply(settled);
         }
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
+
+        *self.0.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
 }
 
-impl Disk {
-    fn read(&self) -> Result<Option<Snapshot>, Fault> {
-        let Some(meta) = read_meta(&self.store, SNAPSHOT_META)? else { return Ok(None) };
+impl SnapshotStore {
+    fn read(&self) -> Result<Option<Snapshot>, RaftStorageError> {
+        let Some(meta) = read_meta(&self.store, SNAPSHOT_META_KEY)? else { return Ok(None) };
         let records = self.store.scan(SNAPSHOT, ..).map_err(|error| read_error(&error))?;
-        let contents: Result<Vec<Settled>, Fault> =
+        let contents: Result<Vec<SettledSignature>, RaftStorageError> =
             records.iter().map(|(_, record)| decode(record)).collect();
         Ok(Some(Snapshot { meta, snapshot: Box::new(contents?) }))
     }
@@ -103,19 +105,21 @@ impl Disk {
     pub(super) async fn write(
         &self,
         meta: &SnapshotMeta,
-        contents: &[Settled],
-    ) -> Result<(), Fault> {
-        let _one_at_a_time = self.writing.lock().await;
-        let present: Option<SnapshotMeta> = read_meta(&self.store, SNAPSHOT_META)?;
-        if present.is_some_and(|present| present.last_log_id > meta.last_log_id) {
+        contents: &[SettledSignature],
+    ) -> Result<(), RaftStorageError> {
+        let _write_guard = self.writing.lock().await;
+        let stored: Option<SnapshotMeta> = read_meta(&self.store, SNAPSHOT_META_KEY)?;
+        if stored.is_some_and(|stored| stored.last_log_id > meta.last_log_id) {
             return Ok(());
         }
+
         let mut batch =
-            Batch::new().delete_range(SNAPSHOT, ..).put(META, SNAPSHOT_META, &encode(meta)?);
+            Batch::new().delete_range(SNAPSHOT, ..).put(META, SNAPSHOT_META_KEY, &encode(meta)?);
         for settled in contents {
-            let place = snapshot_key(&settled.chain, &settled.key);
-            batch = batch.put(SNAPSHOT, &place, &encode(settled)?);
+            let key = snapshot_key(&settled.chain, &settled.key);
+            batch = batch.put(SNAPSHOT, &key, &encode(settled)?);
         }
+
         self.store.commit(batch).await.map_err(|error| write_error(&error))?;
         self.uncovered.send_replace(first_uncovered(meta));
         Ok(())
@@ -131,11 +135,14 @@ fn first_uncovered(meta: &SnapshotMeta) -> u64 {
 }
 
 impl StateMachine {
-    /// Reads the snapshot, if there is one. `uncovered` tells the log store which entries it may
-    /// purge.
-    pub(super) fn open(store: Store, uncovered: watch::Sender<u64>) -> Result<Self, Fault> {
-        let disk = Disk { store, writing: tokio::sync::Mutex::new(()), uncovered };
-        let view = View::default();
+    /// Loads the snapshot, if there is one. `uncovered` notifies the log store of the entries that
+    /// it may purge.
+    pub(super) fn open(
+        store: Store,
+        uncovered: watch::Sender<u64>,
+    ) -> Result<Self, RaftStorageError> {
+        let disk = SnapshotStore { store, writing: tokio::sync::Mutex::new(()), uncovered };
+        let view = StateView::default();
         if let Some(snapshot) = disk.read()? {
             disk.uncovered.send_replace(first_uncovered(&snapshot.meta));
             view.replace(&snapshot.meta, *snapshot.snapshot);
@@ -147,58 +154,64 @@ impl StateMachine {
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), Fault> {
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), RaftStorageError> {
         let applied = self.view.0.read().unwrap_or_else(PoisonError::into_inner);
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>, Fault>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>, RaftStorageError>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut applied = self.view.0.write().unwrap_or_else(PoisonError::into_inner);
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
+
         for entry in entries {
             applied.last = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
-                EntryPayload::Normal(all) => all.into_iter().for_each(|it| applied.apply(it)),
+                EntryPayload::Normal(batch) => {
+                    batch.into_iter().for_each(|settled| applied.apply(settled))
+                }
                 EntryPayload::Membership(members) => {
                     applied.membership = Membership::new(Some(entry.log_id), members);
                 }
             }
-            answers.push(());
+            responses.push(());
         }
-        Ok(answers)
+
+        Ok(responses)
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Vec<Settled>>, Fault> {
+    async fn begin_receiving_snapshot(
+        &mut self,
+    ) -> Result<Box<Vec<SettledSignature>>, RaftStorageError> {
         Ok(Box::default())
     }
 
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        snapshot: Box<Vec<Settled>>,
-    ) -> Result<(), Fault> {
+        snapshot: Box<Vec<SettledSignature>>,
+    ) -> Result<(), RaftStorageError> {
         self.disk.write(meta, &snapshot).await?;
         self.view.replace(meta, *snapshot);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, Fault> {
-        let _none_being_written = self.disk.writing.lock().await;
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, RaftStorageError> {
+        let _write_guard = self.disk.writing.lock().await;
         self.disk.read()
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, Fault> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, RaftStorageError> {
         let (meta, contents) = {
             let applied = self.view.0.read().unwrap_or_else(PoisonError::into_inner);
             let last_log_id = applied.last;
@@ -206,6 +219,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
             let last_membership = applied.membership.clone();
             (SnapshotMeta { last_log_id, last_membership, snapshot_id }, applied.contents())
         };
+
         self.disk.write(&meta, &contents).await?;
         Ok(Snapshot { meta, snapshot: Box::new(contents) })
     }

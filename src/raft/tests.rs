@@ -1,3 +1,5 @@
+//! Raft tests and their shared fixtures.
+
 mod cluster;
 mod faults;
 mod leader_transfer;
@@ -8,25 +10,26 @@ use super::*;
 use crate::privval::{BlockId, Fields, Vote, VoteKind, sign_bytes};
 use crate::types::{Algorithm, ChainId, Height, KeyId, Round, Signature, Timestamp};
 
-/// A settled precommit; `mark` tells two for the same place apart.
-pub(super) fn settled(chain: &str, height: i64, mark: u8) -> Settled {
+/// Builds a settled precommit. `variant` distinguishes two precommits at the same height.
+pub(super) fn settled(chain: &str, height: i64, variant: u8) -> SettledSignature {
     let chain = ChainId::new(chain).unwrap();
     let fields = Fields::Vote(Vote {
         kind: VoteKind::Precommit,
         height: Height::new(height).unwrap(),
         round: Round::new(0).unwrap(),
         block_id: Some(BlockId {
-            hash: Some([mark; 32]),
+            hash: Some([variant; 32]),
             parts_total: 1,
             parts_hash: Some([2; 32]),
         }),
         timestamp: Timestamp::new(1_700_000_000, 0).unwrap(),
     });
-    Settled {
+
+    SettledSignature {
         sign_bytes: sign_bytes(&chain, &fields),
         chain,
         key: key(),
-        signature: Signature::new(Algorithm::Ed25519, vec![mark; 64]),
+        signature: Signature::new(Algorithm::Ed25519, vec![variant; 64]),
     }
 }
 

@@ -6,33 +6,35 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::RaftError;
 
-/// Most entries in one append message. Even the longest entries stay far below gRPC's 4 MiB.
+/// The maximum number of entries in one append request. Even with the longest entries, a request
+/// stays far below gRPC's limit of 4 MiB.
 const MAX_PAYLOAD_ENTRIES: u64 = 64;
-/// How long it may take to send and store a snapshot.
-const SNAPSHOT_DEADLINE_MS: u64 = 3_000;
-/// A majority must store an entry within this many times the longest election timeout.
-const REPLICATE_TIMEOUTS: u32 = 10;
+/// The time allowed for sending and storing a snapshot.
+const SNAPSHOT_TIMEOUT_MS: u64 = 3_000;
+/// How long a majority may take to store an entry, in multiples of the maximum election timeout.
+const REPLICATION_TIMEOUT_FACTOR: u32 = 10;
 
-/// Raft's timeouts and sizes. An append must be answered within one heartbeat, including the other
-/// side's fsync. Members that are far apart need a longer heartbeat than the default.
+/// Raft's timeouts and sizes. An append must be answered within one heartbeat interval, including
+/// the follower's fsync. Cosigners that are far apart need a longer interval than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Time between two heartbeats of a leader.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// Shortest time without a heartbeat after which a member stands for election.
+    /// The minimum election timeout: the time without a heartbeat after which a member stands for
+    /// election.
     pub election_min: Duration,
-    /// Longest such time. For this long members also refuse their vote to others after the leader's
-    /// last message.
+    /// The maximum election timeout. Followers also refuse to vote for another candidate for this
+    /// long after the leader's last message.
     pub election_max: Duration,
-    /// How many entries the log may have before a snapshot replaces it. They stay in memory, and an entry holds the
-    /// newest signatures of all chains, as a snapshot does.
+    /// The number of log entries that triggers a snapshot. Entries stay in memory, and each one
+    /// holds the newest signatures of all chains, like a snapshot.
     pub snapshot_after: u64,
     /// How many entries stay in the log after a snapshot, for followers that are a little behind.
     pub keep_entries: u64,
 }
 
 impl Default for Timing {
-    /// Settings for members in one region, which elect a new leader within 0.6 s.
+    /// Settings for cosigners in one region, which elect a new leader within 0.6 s.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -46,42 +48,44 @@ impl Default for Timing {
 
 impl Timing {
     /// How long to wait until a majority has stored an entry.
-    pub(super) fn replicate_deadline(&self) -> Duration {
-        self.election_max.saturating_mul(REPLICATE_TIMEOUTS)
+    pub(super) fn replication_timeout(&self) -> Duration {
+        self.election_max.saturating_mul(REPLICATION_TIMEOUT_FACTOR)
     }
 
-    /// Time from the last heartbeat until a successor stands for election. The others refuse their
-    /// vote for one longest election timeout, and none of them stands by itself until another
-    /// shortest one has passed. The middle of that leaves room for late messages on both sides.
-    pub(super) fn until_stand(&self) -> Duration {
+    /// The delay between the last heartbeat and the successor's election. Followers refuse to vote
+    /// for `election_max`, and start no election of their own for a further `election_min`. The
+    /// middle of that window leaves room for late messages on both sides.
+    pub(super) fn successor_election_delay(&self) -> Duration {
         self.election_max.saturating_add(self.election_min / 2)
     }
 
     pub(super) fn config(&self) -> Result<Config, RaftError> {
-        let refused = || RaftError::Timing(*self);
+        let invalid = || RaftError::Timing(*self);
         let millis =
-            |duration: Duration| u64::try_from(duration.as_millis()).map_err(|_| refused());
+            |duration: Duration| u64::try_from(duration.as_millis()).map_err(|_| invalid());
+
         let config = Config {
             cluster_name: "cosigner".to_owned(),
             heartbeat_interval: millis(self.heartbeat)?,
             election_timeout_min: millis(self.election_min)?,
             election_timeout_max: millis(self.election_max)?,
-            install_snapshot_timeout: SNAPSHOT_DEADLINE_MS,
+            install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
             max_payload_entries: MAX_PAYLOAD_ENTRIES,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after),
             max_in_snapshot_log_to_keep: self.keep_entries,
-            // How far behind a member may be when it joins the voters. This must exceed the entries between two
-            // snapshots: it may have got the older one.
+            // How far a member may lag when it becomes a voter. This must exceed the number of
+            // entries between two snapshots, because the member may have received the older one.
             replication_lag_threshold: self
                 .snapshot_after
                 .saturating_mul(2)
                 .saturating_add(self.keep_entries),
             ..Config::default()
         };
+
         if config.heartbeat_interval == 0 || self.snapshot_after == 0 {
-            return Err(refused());
+            return Err(invalid());
         }
-        config.validate().map_err(|_| refused())
+        config.validate().map_err(|_| invalid())
     }
 }
 
@@ -90,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_clocks_with_which_nobody_would_be_elected() {
+    fn refuses_invalid_raft_timing() {
         assert!(Timing::default().config().is_ok());
         let late = Timing { heartbeat: Duration::from_millis(150), ..Timing::default() };
         assert!(matches!(late.config(), Err(RaftError::Timing { .. })));

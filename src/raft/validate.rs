@@ -1,6 +1,6 @@
-//! Checks messages and answers before openraft sees them. openraft adds to indices unchecked, and
-//! unwraps fields that an honest peer always sends: a malicious member could otherwise end this
-//! process.
+//! Validates requests and responses before they reach openraft. openraft adds to indices without
+//! overflow checks, and unwraps fields that an honest peer always sends. A malicious peer could
+//! otherwise crash this process.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -12,20 +12,21 @@ use super::RaftId;
 use super::request::Request;
 use super::types::{LogId, TypeConfig};
 
-/// No log reaches this index: it takes 89 000 years at 100 entries a second.
+/// No real log reaches this index, which would take 89,000 years at 100 entries per second.
 const MAX_INDEX: u64 = 1 << 48;
 
-/// Returns why a request must not reach openraft. `applied` is the newest entry that was applied
-/// here, which a legitimate leader never contradicts.
-pub(super) fn fault(request: &Request, applied: Option<LogId>) -> Option<&'static str> {
+/// Returns the reason why a request must not reach openraft, if there is one. `applied` is the
+/// newest locally applied entry, which a legitimate leader never contradicts.
+pub(super) fn find_violation(request: &Request, applied: Option<LogId>) -> Option<&'static str> {
     let term = request.term();
     let is_impossible = |id: &LogId| id.index > MAX_INDEX || id.leader_id.term > term;
+
     match request {
         Request::Append(rpc) => {
             if rpc.prev_log_id.iter().chain(&rpc.leader_commit).any(is_impossible) {
                 return Some("an invalid log ID");
             }
-            entries_fault(rpc, applied, is_impossible)
+            find_entries_violation(rpc, applied, is_impossible)
         }
         Request::Vote(rpc) => rpc
             .last_log_id
@@ -36,15 +37,16 @@ pub(super) fn fault(request: &Request, applied: Option<LogId>) -> Option<&'stati
                 return Some("an invalid log ID");
             }
             let members = meta.last_membership.membership();
-            (meta.last_log_id.is_some() && !is_membership(members))
+            (meta.last_log_id.is_some() && !is_valid_membership(members))
                 .then_some("an invalid Raft membership")
         }
         Request::Stand(_) => None,
     }
 }
 
-/// Checks that entries follow each other without a gap, and that their terms never fall.
-fn entries_fault(
+/// Checks that the entries agree with the applied log, are consecutive, never decrease in term, and
+/// contain only valid memberships.
+fn find_entries_violation(
     rpc: &AppendEntriesRequest<TypeConfig>,
     applied: Option<LogId>,
     is_impossible: impl Fn(&LogId) -> bool,
@@ -60,6 +62,7 @@ fn entries_fault(
             return Some("an entry that conflicts with the applied log");
         }
     }
+
     for entry in &rpc.entries {
         let id = entry.log_id;
         let next = last.map_or(0, |last| last.index.saturating_add(1));
@@ -69,18 +72,21 @@ fn entries_fault(
         {
             return Some("entries out of order");
         }
+
         if let EntryPayload::Membership(members) = &entry.payload
-            && !is_membership(members)
+            && !is_valid_membership(members)
         {
             return Some("an invalid Raft membership");
         }
         last = Some(id);
     }
+
     None
 }
 
-/// Whether each part of the membership has voters, and all of them are valid members with a node.
-fn is_membership(members: &openraft::Membership<u64, EmptyNode>) -> bool {
+/// Whether every part of the joint configuration has voters, every voter is among openraft's
+/// `nodes`, and all of these have valid Raft IDs.
+fn is_valid_membership(members: &openraft::Membership<u64, EmptyNode>) -> bool {
     let parts = members.get_joint_config();
     let nodes: BTreeSet<u64> = members.nodes().map(|(id, _)| *id).collect();
     !parts.is_empty()
@@ -88,17 +94,19 @@ fn is_membership(members: &openraft::Membership<u64, EmptyNode>) -> bool {
         && nodes.iter().all(|id| RaftId::from_number(*id).is_ok())
 }
 
-/// Whether an answer matches a request with these log ids. `prev` is the id before its entries.
-pub(super) fn is_answer_to(
-    answer: &AppendEntriesResponse<u64>,
+/// Whether a response is possible for an append request with the log IDs `ids`. `prev` is the log
+/// ID that precedes them.
+pub(super) fn is_valid_append_response(
+    response: &AppendEntriesResponse<u64>,
     prev: Option<LogId>,
     ids: &[LogId],
 ) -> bool {
-    match answer {
+    match response {
         AppendEntriesResponse::Success | AppendEntriesResponse::HigherVote(_) => true,
         AppendEntriesResponse::Conflict => prev.is_some(),
-        AppendEntriesResponse::PartialSuccess(upto) => {
-            *upto == prev || upto.is_some_and(|upto| ids.contains(&upto))
+        AppendEntriesResponse::PartialSuccess(last_stored) => {
+            *last_stored == prev
+                || last_stored.is_some_and(|last_stored| ids.contains(&last_stored))
         }
     }
 }

@@ -1,5 +1,10 @@
-//! The boot record of a process whose disk is known to be current, and who writes which part of it
+//! Writes the boot record of a process whose disk is known to be current. The boot record is a file
+//! in memory. The next start compares it with the disk, because a rolled-back disk must not sign
 //! (I8).
+//!
+//! The record has one slot for each file on the disk. Each watermark's writer thread gets its slot,
+//! and counts every write there. If the record cannot be written, the process continues without
+//! one, but only if the old record no longer proves anything.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,13 +13,13 @@ use std::time::Duration;
 
 use tracing::{error, warn};
 
-use super::error::KeepError;
+use super::error::PersistError;
 use super::inventory::Inventory;
 use crate::watermark::{self, BootRecord, BootRecordError, BootRecordSlot, Tag};
 use cosigner_core::state_current::INCARNATIONS;
 
-/// How soon a boot record that was removed is in its place again.
-const RENEWAL: Duration = Duration::from_secs(1);
+/// How often to check for a removed boot record, and recreate it.
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Passes its slot in the boot record to the thread that writes a watermark file.
 type SlotReceiver = Box<dyn FnOnce(BootRecordSlot) + Send + Sync>;
@@ -22,12 +27,13 @@ type SlotReceiver = Box<dyn FnOnce(BootRecordSlot) + Send + Sync>;
 /// Begins the boot record and gives each writer its slot in it.
 pub struct BootRecordWriter {
     watermarks: PathBuf,
-    /// The writers of the open files, by the files' names.
+    /// The writers of the open files, by file name.
     writers: BTreeMap<String, SlotReceiver>,
     boot_record: Option<BootRecord>,
-    /// Where the last start of a node alone had its own: an older disk leads back there.
-    beside: Option<BootRecord>,
-    /// Keep other processes of this member away from the boot records.
+    /// A standalone signer's boot record from its previous start, if that start used another
+    /// directory. It is kept up to date, because a restored disk points to that directory.
+    earlier_record: Option<BootRecord>,
+    /// These stop other processes of this cosigner from using the boot records.
     locks: Vec<watermark::BootRecordLock>,
     incarnations: Option<BootRecordSlot>,
     /// The slots of files that this process does not write.
@@ -37,14 +43,14 @@ pub struct BootRecordWriter {
 impl BootRecordWriter {
     pub(super) const fn new(
         boot_record: Option<BootRecord>,
-        beside: Option<BootRecord>,
+        earlier_record: Option<BootRecord>,
         watermarks: PathBuf,
     ) -> Self {
         Self {
             watermarks,
             writers: BTreeMap::new(),
             boot_record,
-            beside,
+            earlier_record,
             locks: Vec::new(),
             incarnations: None,
             idle: Vec::new(),
@@ -60,23 +66,29 @@ impl BootRecordWriter {
         self.writers.insert(name, Box::new(receive));
     }
 
-    /// Writes the boot record of all files on the disk, which already holds this tag, and hands out
-    /// its slots. If the boot record cannot be written, the process continues without one, provided
-    /// that the old one no longer proves anything.
-    pub fn begin(&mut self, tag: &Tag, incarnations: u64) -> Result<(), KeepError> {
-        // Drop these handles at the end of this function: a writer ends only after its last handle.
+    /// Writes the boot record for all files on the disk, and hands out its slots. The disk must
+    /// already hold `tag`. If the boot record cannot be written, the process continues without one,
+    /// provided that the old one no longer proves anything.
+    pub fn begin(&mut self, tag: &Tag, incarnations: u64) -> Result<(), PersistError> {
+        // Drop these handles when this function returns, because a writer exits only after its last
+        // handle is dropped.
         let mut writers = std::mem::take(&mut self.writers);
         let Some(boot_record) = self.boot_record.take() else { return Ok(()) };
+
         let files = Inventory::read(&self.watermarks)?;
         let mut disk = files.counts(incarnations);
-        if *tag == Tag::ALONE {
-            disk =
-                self.beside.iter().fold(boot_record.with_gone(disk), |disk, it| it.with_gone(disk));
-            // I8: or an older disk, on which they can be read, would be refused only for its other chains.
+        if *tag == Tag::STANDALONE {
+            disk = self
+                .earlier_record
+                .iter()
+                .fold(boot_record.merge_counts(disk), |disk, record| record.merge_counts(disk));
+            // Include unreadable files. Otherwise an older disk, on which they are readable, would
+            // be refused only for its other chains (I8).
             disk.extend(files.counts_of_damaged());
         }
-        // I8: writes to this file would be missing in the boot record, so a rollback of them would
-        // not be noticed.
+
+        // The boot record would miss writes to this file, so a rollback of those writes would not
+        // be detected (I8).
         if let Some(file) = writers.keys().find(|name| !disk.contains_key(*name)) {
             warn!(
                 %file,
@@ -85,17 +97,19 @@ impl BootRecordWriter {
             );
             return Ok(boot_record.disown()?);
         }
-        let mut beside = BTreeMap::new();
-        if let Some(boot_record) = self.beside.take() {
+
+        let mut earlier_slots = BTreeMap::new();
+        if let Some(boot_record) = self.earlier_record.take() {
             let (lock, slots) = boot_record.begin(tag, &disk)?;
             self.locks.push(lock);
-            beside = slots;
+            earlier_slots = slots;
         }
+
         match boot_record.begin(tag, &disk) {
             Ok((lock, slots)) => {
                 self.locks.push(lock);
                 for (name, slot) in slots {
-                    let slot = slot.with_beside(beside.remove(&name));
+                    let slot = slot.with_mirror(earlier_slots.remove(&name));
                     if name == INCARNATIONS {
                         self.incarnations = Some(slot);
                     } else if let Some(receive) = writers.remove(&name) {
@@ -105,21 +119,24 @@ impl BootRecordWriter {
                     }
                 }
             }
-            Err(why @ BootRecordError::StillProves { .. }) => return Err(why.into()),
-            Err(why) => {
-                let then = match *tag == Tag::ALONE {
-                    true => "a rollback of this disk will not be detected",
-                    false => "the next start will run state recovery",
+            Err(error @ BootRecordError::StillProves { .. }) => return Err(error.into()),
+            Err(error) => {
+                let consequence = if *tag == Tag::STANDALONE {
+                    "a rollback of this disk will not be detected"
+                } else {
+                    "the next start will run state recovery"
                 };
-                warn!(%why, "cannot write the boot record, so {then}");
+                warn!(why = %error, "cannot write the boot record, so {consequence}");
             }
         }
+
         Ok(())
     }
 
-    /// Notes how often the files of chains that are not served were written while shares were made. After many such writes, the next start
-    /// would take them for those of another member.
-    pub fn note_idle(&mut self) -> Result<(), KeepError> {
+    /// Records the write counts of unconfigured chains, whose files are written when shares are
+    /// created. After many unrecorded writes, the next start would mistake the files for another
+    /// cosigner's.
+    pub fn record_idle_counts(&mut self) -> Result<(), PersistError> {
         let disk = Inventory::read(&self.watermarks)?.counts(0);
         for slot in &mut self.idle {
             disk.get(slot.name()).map_or(Ok(()), |seq| slot.note(*seq))?;
@@ -127,13 +144,14 @@ impl BootRecordWriter {
         Ok(())
     }
 
-    /// Makes boot records anew that were removed, until another process has taken their place.
+    /// Recreates boot records that were removed. Stops doing so once another process has replaced
+    /// one.
     pub async fn keep_in_place(self) {
         loop {
-            tokio::time::sleep(RENEWAL).await;
-            if let Err(why) = self.locks.iter().try_for_each(watermark::BootRecordLock::renew) {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            if let Err(error) = self.locks.iter().try_for_each(watermark::BootRecordLock::renew) {
                 error!(
-                    %why,
+                    why = %error,
                     "the boot record was removed, and another process is signing with one of this \
                      cosigner's keys. This cosigner has stopped signing"
                 );
@@ -142,8 +160,8 @@ impl BootRecordWriter {
         }
     }
 
-    /// Notes the new sequence number of the incarnation records, if there is a boot record.
-    pub fn note(&mut self, incarnations: u64) -> io::Result<()> {
+    /// Records the new write count of the incarnation records, if there is a boot record.
+    pub fn record_incarnation_count(&mut self, incarnations: u64) -> io::Result<()> {
         self.incarnations.as_mut().map_or(Ok(()), |slot| slot.note(incarnations))
     }
 }
@@ -156,11 +174,14 @@ mod tests {
     use crate::types::{Algorithm, ChainId, PublicKey};
 
     #[test]
-    fn proves_no_disk_with_a_file_that_was_written_and_could_not_be_read() {
-        let (run, disk) = (tempfile::tempdir_in("/dev/shm").unwrap(), tempfile::tempdir().unwrap());
+    fn boot_record_does_not_prove_a_disk_with_an_unreadable_written_file() {
+        let run = tempfile::tempdir_in("/dev/shm").unwrap();
+        let disk = tempfile::tempdir().unwrap();
         let open = || BootRecord::open(run.path(), &[7; 32]).unwrap();
-        let (before, now) = (Tag([1; 16]), Tag([2; 16]));
+        let before = Tag([1; 16]);
+        let now = Tag([2; 16]);
         drop(open().begin(&before, &BTreeMap::new()).unwrap());
+
         let chain = ChainId::new("test-1").unwrap();
         let key = PublicKey::new(Algorithm::Ed25519, vec![1; 32]).unwrap().id();
         let name = watermark::file_name(&chain, &key);
@@ -169,7 +190,8 @@ mod tests {
         boot_record_writer.add_writer(name, drop);
         boot_record_writer.begin(&now, 1).unwrap();
         drop(boot_record_writer);
-        // All that can be read: the file is not among it.
+
+        // These are all the readable files. The watermark file is not among them.
         let readable = [(INCARNATIONS.to_owned(), 1)].into();
         for tag in [before, now] {
             assert!(open().proves(&tag, &readable).is_err());

@@ -1,20 +1,25 @@
-//! The disk of a stopped cosigner, as the commands see and change it (I8).
+//! Gives commands access to the disk of a stopped cosigner, without letting a rolled-back disk
+//! appear current (I8).
 //!
-//! A command's write hides whether the disk was current. So a member's next start asks its peers. A
-//! standalone signer has none: its boot record notes the write, as it notes a signature.
+//! The *verdict* says whether the disk is current. It rests on the *boot record*, a file in memory
+//! that keeps the write count of each watermark file.
+//!
+//! A command's write hides whether the disk was current. In a cluster, the write therefore makes
+//! the next start run state recovery. A standalone signer has no peers to ask, so its boot record
+//! counts the write, just as it counts a signature.
 
 use cosigner_core::state_current::Verdict;
 
-use super::error::{KeepError, RollbackError};
+use super::error::{PersistError, RollbackError};
 use super::inventory::Inventory;
 use super::member::MemberEvidence;
 use super::now;
-use super::places::{BootRecordPlaces, note_boot_record};
+use super::places::{BootRecordPlaces, save_boot_record_dir};
 use super::standalone::Standalone;
 use super::watermarks::Watermarks;
 use crate::home::{
-    Home, IncarnationStore, LoadError, StoredIncarnations, TakenState, put_made_anew, put_refuted,
-    put_trusted, put_unproven,
+    Home, IncarnationStore, LoadError, LockedState, StoredIncarnations, clear_proven_in,
+    put_refuted, put_trusted, put_unproven,
 };
 use crate::store::{Batch, Store};
 use crate::types::{ChainId, KeyId};
@@ -41,16 +46,16 @@ struct Member<'t> {
 }
 
 impl<'t> StoppedDisk<'t> {
-    /// Reaches the verdict, and records a rollback. Refuses if another process on this machine runs as
-    /// this cosigner, or if the boot record belongs to another user.
-    pub fn open(home: &'t Home, taken: &'t TakenState) -> Result<Self, RollbackError> {
-        let setting = taken.settings.node.as_ref().and_then(|node| node.witness_dir.as_deref());
-        let places = BootRecordPlaces::of(home, setting);
+    /// Reaches the verdict, and records any rollback. Fails if another process on this machine is
+    /// running as this cosigner, or if the boot record belongs to another user.
+    pub fn open(home: &'t Home, locked: &'t LockedState) -> Result<Self, RollbackError> {
+        let setting = locked.settings.node.as_ref().and_then(|node| node.witness_dir.as_deref());
+        let places = BootRecordPlaces::locate(home, setting);
 
         let (Some(name), Some(state), Some(incarnations)) =
-            (taken.name, &taken.state, &taken.incarnations)
+            (locked.name, &locked.state, &locked.incarnations)
         else {
-            let keys = taken.keys.iter().map(|(chain, key)| (chain.clone(), key.id()));
+            let keys = locked.keys.iter().map(|(chain, key)| (chain.clone(), key.id()));
             let judged = Standalone::judge(home, places, keys.collect())?;
             judged.lock()?;
             let verdict = judged.disk.verdict();
@@ -60,7 +65,8 @@ impl<'t> StoppedDisk<'t> {
         let evidence = MemberEvidence::read(home, &places, name)?;
         let verdict = evidence.disk(incarnations).verdict();
         let member = Member { home, state, incarnations, evidence };
-        // A file that cannot be read looks like one that went back, and may be about to be repaired.
+
+        // An unreadable file looks like a rolled-back one, but it may be about to be repaired.
         if matches!(verdict, Verdict::RolledBack(_)) && !member.evidence.files.has_damaged() {
             member.store(put_refuted(Batch::new()))?;
         }
@@ -71,8 +77,8 @@ impl<'t> StoppedDisk<'t> {
         &self.verdict
     }
 
-    /// What `state raise` may assume about a file that is not damaged. A member's file counts as
-    /// current, because its next start asks the peers.
+    /// What `state raise` may assume about an undamaged file. In a cluster the file counts as
+    /// current, because the next start asks the peers.
     pub fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
         match &self.signer {
             Signer::Member(_) => FileCondition::Current,
@@ -88,8 +94,9 @@ impl<'t> StoppedDisk<'t> {
         }
     }
 
-    /// Whether a start in this boot has had a boot record that this command cannot find, as in a
-    /// container without that directory. It would go on proving an older copy of the disk.
+    /// Whether a start in this boot wrote a boot record that this command cannot find, for example
+    /// in a container without that directory. That record would still prove an older copy of the
+    /// disk.
     pub fn misses_boot_record(&self) -> bool {
         let Signer::Member(Member { incarnations, evidence, .. }) = &self.signer else {
             return false;
@@ -109,7 +116,8 @@ impl<'t> StoppedDisk<'t> {
         self.update(chain, |watermarks| watermarks.commit(chain, key, next))
     }
 
-    /// The same for a handover. A proven disk stays proven, so that its other keys can be exported, too.
+    /// Like [`Self::commit`], for a handover. A proven disk stays proven, so that its other keys
+    /// can also be exported.
     pub fn hand_over(
         self,
         chain: &ChainId,
@@ -134,15 +142,17 @@ impl<'t> StoppedDisk<'t> {
         self.update(chain, |watermarks| watermarks.create_after(chain, key, record, 0))
     }
 
-    /// Creates a watermark by the operator's word, on any disk. A height covers whatever a lost file
-    /// had, but "never signed" does not: such a file is stale if this boot has seen the lost one.
+    /// Creates a watermark that the operator has specified, whatever the verdict. A height covers
+    /// everything that a lost file contained, but "never signed" does not. Such a file is therefore
+    /// stale if a boot record has seen the lost one.
     pub fn init(self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), RollbackError> {
         let count = record.hrs().map_or(0, |_| self.count_above_every_copy(chain, key));
         self.forget_proving_boot()?;
         self.write(chain, |watermarks| watermarks.create_after(chain, key, record, count))
     }
 
-    /// Raises a watermark, on any disk. This is the remedy for a stale file, and only for that one.
+    /// Raises a watermark, whatever the verdict. This fixes the stale file of this key, but no
+    /// other stale file.
     pub fn raise(
         self,
         chain: &ChainId,
@@ -153,11 +163,11 @@ impl<'t> StoppedDisk<'t> {
         self.write(chain, |watermarks| watermarks.replace(chain, key, next, count))?;
         match &self.signer {
             Signer::Member(_) => Ok(()),
-            Signer::Standalone(judged) => record(judged),
+            Signer::Standalone(judged) => record_current_counts(judged),
         }
     }
 
-    /// Resets a watermark, on any disk.
+    /// Resets a watermark, whatever the verdict.
     pub fn reset(
         self,
         chain: &ChainId,
@@ -167,9 +177,11 @@ impl<'t> StoppedDisk<'t> {
         self.write(chain, |watermarks| watermarks.replace(chain, key, next, 0))
     }
 
-    /// The operator vouches for a member's disk, for the next start in this boot. The proof is in
-    /// memory, so that no image of the disk brings it back. Returns the new verdict, which is the old
-    /// one if the disk is lost or rolled back, or if there is no place for a boot record.
+    /// Records that the operator vouches for a cluster member's disk, for the next start in this
+    /// boot. The proof is kept in memory, so restoring a disk snapshot cannot bring it back.
+    ///
+    /// Returns the new verdict. It is unchanged if the disk is lost or rolled back, or if there is
+    /// no directory for a boot record.
     pub fn vouch(self) -> Result<Verdict, RollbackError> {
         let Signer::Member(member) = self.signer else { return Ok(self.verdict) };
         let has_place = member.evidence.boot_records().next().is_some();
@@ -177,23 +189,25 @@ impl<'t> StoppedDisk<'t> {
             return Ok(self.verdict);
         }
 
-        let (state, boot) = (member.state, BootId::present().map_err(RollbackError::keep)?);
+        let state = member.state;
+        let boot = BootId::present().map_err(RollbackError::persist)?;
         member.prove()?;
-        state.commit_blocking(put_trusted(Batch::new(), boot)).map_err(RollbackError::keep)?;
+        state.commit_blocking(put_trusted(Batch::new(), boot)).map_err(RollbackError::persist)?;
         Ok(Verdict::Current)
     }
 
-    /// A write after which a standalone signer refuses every earlier image of its disk.
+    /// Performs a write after which a standalone signer refuses every earlier snapshot of its disk.
     fn update(
         &self,
         chain: &ChainId,
         write: impl FnOnce(&Watermarks) -> Result<(), FileError>,
     ) -> Result<(), RollbackError> {
         self.check_standalone()?;
-        // Also before the write, because this command may be killed.
-        self.outdate_images()?;
+
+        // Invalidate the snapshots before the write as well, because this command may be killed.
+        self.invalidate_snapshots()?;
         self.write(chain, write)?;
-        self.outdate_images()
+        self.invalidate_snapshots()
     }
 
     fn write(
@@ -204,30 +218,35 @@ impl<'t> StoppedDisk<'t> {
         if let Signer::Member(member) = &self.signer {
             member.invalidate_proof()?;
         }
+
         write(&Watermarks::after_verdict(self.home)).map_err(|source| {
-            let (chain, home) = (chain.clone(), self.home.root().to_owned());
+            let chain = chain.clone();
+            let home = self.home.root().to_owned();
             LoadError::Watermark { chain, home, source: Box::new(source) }.into()
         })
     }
 
-    fn outdate_images(&self) -> Result<(), RollbackError> {
+    /// Makes every earlier snapshot of a standalone signer's disk stale, by rewriting each served
+    /// watermark and recording the new counts.
+    fn invalidate_snapshots(&self) -> Result<(), RollbackError> {
         let Signer::Standalone(judged) = &self.signer else { return Ok(()) };
         let watermarks = Watermarks::after_verdict(self.home);
         for (chain, key) in &judged.disk.served {
             watermarks.rewrite(chain, key)?;
         }
-        record(judged)
+        record_current_counts(judged)
     }
 
-    /// `disk_is_never_restored` says nothing about a watermark that the operator has created.
+    /// Stops `disk_is_never_restored` from applying, because that setting says nothing about a
+    /// watermark that the operator has created.
     fn forget_proving_boot(&self) -> Result<(), LoadError> {
         match &self.signer {
-            Signer::Member(member) => member.store(put_made_anew(Batch::new())),
+            Signer::Member(member) => member.store(clear_proven_in(Batch::new())),
             Signer::Standalone(_) => Ok(()),
         }
     }
 
-    /// A member's count does not matter here: its state recovery raises it.
+    /// In a cluster the count does not matter here, because state recovery raises it.
     fn count_above_every_copy(&self, chain: &ChainId, key: &KeyId) -> u64 {
         match &self.signer {
             Signer::Member(_) => 0,
@@ -236,21 +255,22 @@ impl<'t> StoppedDisk<'t> {
     }
 }
 
-fn record(judged: &Standalone) -> Result<(), RollbackError> {
-    judged.record(&judged.disk.served, &judged.present_counts()?)
+fn record_current_counts(judged: &Standalone) -> Result<(), RollbackError> {
+    judged.record(&judged.disk.served, &judged.current_counts()?)
 }
 
 impl Member<'_> {
-    /// Makes the next start ask the peers, even from an image of the disk as it is now.
+    /// Makes the next start ask the peers, even if it starts from a snapshot of the current disk.
     fn invalidate_proof(&self) -> Result<(), LoadError> {
         self.evidence.boot_records().try_for_each(BootRecord::disown)?;
         self.store(put_unproven(Batch::new()))
     }
 
-    /// Writes a new tag to the disk and then the boot record, as a start does. It uses only the place
-    /// of the last start, where the next one looks. A second place would go on proving this disk.
-    fn prove(self) -> Result<(), KeepError> {
-        let tag = Tag::draw()?;
+    /// Writes a new tag to the disk and then to the boot record, as a start does. Uses only the
+    /// directory of the previous start, which the next start checks. A boot record in a second
+    /// directory would keep proving this disk.
+    fn prove(self) -> Result<(), PersistError> {
+        let tag = Tag::random()?;
         let mut store = IncarnationStore::new(self.state.clone(), self.incarnations);
         store.prove(&tag)?;
         let counts = Inventory::read(&self.home.watermarks())?.counts(store.seq());
@@ -259,7 +279,7 @@ impl Member<'_> {
         if let Some(first) = boot_records.next() {
             boot_records.try_for_each(|other| other.disown())?;
             if let Some(dir) = first.path().parent() {
-                note_boot_record(self.home, dir)?;
+                save_boot_record_dir(self.home, dir)?;
             }
             first.begin(&tag, &counts)?;
         }

@@ -1,17 +1,21 @@
-//! Why a disk is refused, or its verdict cannot be recorded.
+//! Errors of the rollback check: the disk is refused because signing from it could cause a double
+//! sign, or the result of the check cannot be stored.
+//!
+//! The check relies on the boot record: a file in memory that shows whether the disk was rolled
+//! back since the previous start in this boot.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::fs::shell;
+use crate::fs::shell_quote;
 use crate::home::LoadError;
 use crate::types::ChainId;
 use crate::watermark::{BootRecordError, FileError, Unproven};
 
-/// Any failure to store the proof of a disk.
-pub type KeepError = Box<dyn Error + Send + Sync>;
+/// Any failure to store the result of the check, on the disk or in the boot record.
+pub type PersistError = Box<dyn Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RollbackError {
@@ -24,13 +28,15 @@ pub enum RollbackError {
          other process permanently"
     )]
     Running(BootRecordError),
-    /// The boot record of a standalone signer belongs to another user, for instance because root has run a command.
+    /// The boot record of a standalone signer belongs to another user, for example because root has
+    /// run a command.
     #[error(
         "{0}. This boot record is needed to detect a rolled-back disk. Use `chown` to give the \
          file to the user that runs this cosigner, then try again"
     )]
     BootRecordOfAnotherUser(BootRecordError),
-    /// Another user has started this member in this boot, and owns the directory of its boot record.
+    /// Another user has started this cosigner in this boot, and owns the directory of its boot
+    /// record.
     #[error(
         "{}: another user has started this cosigner before. The boot record in this directory \
          would still accept an older copy of this disk as current. Use `chown -R` to give the \
@@ -44,51 +50,57 @@ pub enum RollbackError {
     #[error(transparent)]
     Home(#[from] LoadError),
     #[error("cannot store the proof that this disk is current: {0}")]
-    Keep(#[from] KeepError),
+    Persist(#[from] PersistError),
     #[error("cannot get random numbers from the operating system: {0}")]
     Random(#[from] getrandom::Error),
 }
 
 impl RollbackError {
-    pub(super) fn keep(error: impl Into<KeepError>) -> Self {
-        Self::Keep(error.into())
+    pub(super) fn persist(error: impl Into<PersistError>) -> Self {
+        Self::Persist(error.into())
     }
 
-    /// Whether this is a refusal for safety, which another attempt would meet again.
+    /// Whether to report this error as a refusal rather than as an operational failure.
+    /// `Watermarks` and `Home` count as refusals, although they may wrap an I/O error that a retry
+    /// would fix. Commands classify `Home` by its inner error instead of calling this method.
     pub const fn is_refusal(&self) -> bool {
-        !matches!(self, Self::Keep(_) | Self::Random(_))
+        !matches!(self, Self::Persist(_) | Self::Random(_))
     }
 }
 
-/// The served chains of a standalone signer whose watermarks have lost writes.
+/// The configured chains of a standalone signer whose watermark files are unreadable, or may be
+/// older than what it has signed.
 #[derive(Debug)]
 pub struct StaleWatermarks {
     pub(super) home: PathBuf,
     pub(super) chains: BTreeMap<ChainId, Unproven>,
 }
 
-/// The remedy is in full, and for every chain: raised one by one, none of them signs before all are.
+/// Prints the full command for every chain, because no chain signs until all of them are raised.
 impl fmt::Display for StaleWatermarks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let home = shell(&self.home.display().to_string());
+        let home = shell_quote(&self.home.display().to_string());
         write!(
             f,
             "this disk has gone back in time. It was rolled back and may be missing signatures, so \
              signing now could cause a double sign. Run each command below, replacing H with a \
              height that the chain has not reached:"
         )?;
-        for (chain, why) in &self.chains {
-            // No count of writes is told: that of a note on the disk is only an upper bound.
-            let (verb, why) = match why {
+
+        for (chain, reason) in &self.chains {
+            // Omit the write counts, because a count from a note on the disk is only an upper
+            // bound.
+            let (verb, reason) = match reason {
                 Unproven::Gone { .. } => ("init", "its watermark cannot be read"),
                 _ => ("raise", "its watermark may be stale"),
             };
-            let chain = shell(chain.as_str());
+            let chain = shell_quote(chain.as_str());
             write!(
                 f,
-                "\n  cosigner state {verb} --home {home} --chain-id {chain} --height H   ({why})"
+                "\n  cosigner state {verb} --home {home} --chain-id {chain} --height H   ({reason})"
             )?;
         }
+
         write!(
             f,
             "\n\

@@ -1,4 +1,7 @@
-//! Reads all watermark files of a home, including those of chains that it does not serve.
+//! Reads all watermark files of a home, including those of chains that it does not sign for.
+//!
+//! Every write to a file raises its *write count* (its sequence number). A rollback is detected by
+//! comparing these counts with those in the boot record, which is in memory.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,8 +15,9 @@ use crate::home::LoadedChain;
 use crate::types::{ChainId, KeyId};
 use crate::watermark::{FileError, Stored, list, sequence_at};
 
-/// The length of [`Stored::file_name`]. Other files are no watermarks, and a boot record may have no room for their names.
-const NAME_BYTES: usize = 43;
+/// The length of [`Stored::file_name`]. Files with other names are not watermarks, and their names
+/// may not fit in a boot record.
+const FILE_NAME_BYTES: usize = 43;
 
 pub(super) type Keys = BTreeMap<ChainId, KeyId>;
 
@@ -34,9 +38,9 @@ impl Inventory {
         for file in list(dir)? {
             match file {
                 Ok(stored) => inventory.readable.push(stored),
-                Err(why) => {
-                    warn!(%why, "a watermark file cannot be read");
-                    inventory.damaged.push(why);
+                Err(error) => {
+                    warn!(why = %error, "a watermark file cannot be read");
+                    inventory.damaged.push(error);
                 }
             }
         }
@@ -47,20 +51,20 @@ impl Inventory {
         !self.damaged.is_empty()
     }
 
-    /// The write count of each readable file, and that of a member's incarnation records.
+    /// The write count of each readable file, plus the given count for the incarnation records.
     pub(super) fn counts(&self, incarnations: u64) -> WriteCounts {
         let files = self.readable.iter().map(|file| (file.file_name(), file.seq));
         files.chain([(INCARNATIONS.to_owned(), incarnations)]).collect()
     }
 
-    /// For each file that cannot be read, a count above that of every earlier copy.
+    /// For each unreadable file, a write count that is higher than in any earlier copy.
     pub(super) fn counts_of_damaged(&self) -> WriteCounts {
-        let names = self.damaged.iter().filter_map(|why| why.path.file_name()?.to_str());
-        let names = names.filter(|name| name.len() == NAME_BYTES);
+        let names = self.damaged.iter().filter_map(|error| error.path.file_name()?.to_str());
+        let names = names.filter(|name| name.len() == FILE_NAME_BYTES);
         names.map(|name| (name.to_owned(), sequence_at(now()))).collect()
     }
 
-    /// The readable files of all other keys than these.
+    /// The readable files of all keys that are not in `served`.
     pub(super) fn unconfigured_chains(&self, served: &Keys) -> Vec<UnconfiguredChain> {
         let others = self.readable.iter().filter(|file| served.get(&file.chain) != Some(&file.key));
         others

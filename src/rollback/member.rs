@@ -1,4 +1,5 @@
-//! Reads the evidence about the disk of a cluster member.
+//! Reads the evidence on whether the disk of a cosigner in a cluster was rolled back: its watermark
+//! files, and its boot records, which are in memory and count the writes to those files.
 
 use std::path::{Path, PathBuf};
 
@@ -12,32 +13,34 @@ use crate::home::{Home, StoredIncarnations};
 use crate::types::CertificatePin;
 use crate::watermark::{BootId, BootRecord, BootRecordError};
 
-/// A member's watermark files and boot records. The boot records stay locked until this is dropped.
+/// A cosigner's watermark files and boot records. The boot records stay locked until this is
+/// dropped.
 pub(super) struct MemberEvidence {
     pub(super) files: Inventory,
-    /// The boot record in the place of this process.
+    /// The boot record in the directory that this process uses.
     pub(super) here: Option<BootRecord>,
-    /// That of the last start, if it was in another place.
+    /// The boot record of the previous start, if that start used another directory.
     pub(super) earlier: Option<BootRecord>,
 }
 
 impl MemberEvidence {
-    /// Refuses unless this process can invalidate the boot record of the last start (I8).
+    /// Reads the evidence. Fails if this process could not invalidate the boot record of the
+    /// previous start, because that record could later prove a rolled-back disk (I8).
     pub(super) fn read(
         home: &Home,
         places: &BootRecordPlaces,
         name: CertificatePin,
     ) -> Result<Self, RollbackError> {
         let files = Inventory::read(&home.watermarks())?;
-        if let Some(dir) = places.of_another_user() {
+        if let Some(dir) = places.owned_by_another_user() {
             return Err(RollbackError::StartedByAnotherUser(dir.to_owned()));
         }
 
         let open_in = |dir: &Option<PathBuf>| dir.as_ref().map_or(Ok(None), |dir| open(dir, name));
-        Ok(Self { files, here: open_in(&places.present)?, earlier: open_in(&places.earlier)? })
+        Ok(Self { files, here: open_in(&places.current)?, earlier: open_in(&places.previous)? })
     }
 
-    /// The evidence as the core judges it, without the operator's settings.
+    /// Converts the evidence for the core, without applying the operator's settings.
     pub(super) fn disk(&self, incarnations: &StoredIncarnations) -> DiskAtStart<'_> {
         DiskAtStart {
             boot: BootId::present().ok(),
@@ -47,7 +50,7 @@ impl MemberEvidence {
             writes: self.files.counts(incarnations.seq),
             is_lost: incarnations.lost,
             has_damaged: self.files.has_damaged(),
-            is_refuted: incarnations.refuted,
+            has_recorded_rollback: incarnations.refuted,
             is_vouched_for: incarnations.trusted.is_some(),
             ..DiskAtStart::default()
         }
@@ -59,14 +62,14 @@ impl MemberEvidence {
     }
 }
 
-/// Opens the boot record, if one can be kept. Refuses if another process holds it: this home is
-/// then a copy, and must not supersede the process that runs (I8).
+/// Opens the boot record, or returns `None` if none can be kept. Fails if another process holds it:
+/// this home is then a copy, and must not supersede the running process (I8).
 pub(super) fn open(dir: &Path, name: CertificatePin) -> Result<Option<BootRecord>, RollbackError> {
     match BootRecord::open(dir, &name.0) {
         Ok(boot_record) => Ok(Some(boot_record)),
-        Err(why @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(why)),
-        Err(why) => {
-            info!(%why, "cannot keep a boot record, so every start will run state recovery");
+        Err(error @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(error)),
+        Err(error) => {
+            info!(why = %error, "cannot keep a boot record, so every start will run state recovery");
             Ok(None)
         }
     }

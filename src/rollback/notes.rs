@@ -1,4 +1,8 @@
-//! The stale watermarks of a standalone signer, noted on its disk because boot records do not outlast a reboot (I8).
+//! Notes a standalone signer's stale watermarks on its disk. A rolled-back disk must not sign (I8),
+//! but the evidence is in boot records, which are in memory and do not survive a reboot.
+//!
+//! Every write to a watermark file raises its *write count*. A file has *lost writes* if its count
+//! is below one that it is known to have reached.
 
 use std::collections::BTreeMap;
 use std::fs::metadata;
@@ -8,13 +12,14 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use crate::fs::replace_private;
 use crate::home::Home;
 
-/// In `state/`: a line for each watermark file, with its name and how often it had been written.
-const NOTE: &str = "lost_writes";
+/// The file in `state/` that has one line for each stale watermark file, with its name and the
+/// write count that it must reach.
+const LOST_WRITES_FILE: &str = "lost_writes";
 
-/// How often watermark files had been written, of which this disk was found to have older ones. Those that were raised since
-/// have higher numbers.
+/// The required write counts of the watermark files that were found to be stale. A file that has
+/// been raised since has a higher count.
 pub(super) fn noted_lost_writes(home: &Home) -> BTreeMap<String, u64> {
-    let text = std::fs::read_to_string(home.state().join(NOTE)).unwrap_or_default();
+    let text = std::fs::read_to_string(home.state().join(LOST_WRITES_FILE)).unwrap_or_default();
     let entry = |line: &str| {
         let (name, seq) = line.split_once(' ')?;
         Some((name.to_owned(), seq.parse().ok()?))
@@ -26,18 +31,21 @@ pub(super) fn note_lost_writes(home: &Home, lost: BTreeMap<String, u64>) -> io::
     if lost.is_empty() {
         return Ok(());
     }
+
     let mut noted = noted_lost_writes(home);
     noted.extend(lost);
     let text: String = noted.iter().map(|(name, seq)| format!("{name} {seq}\n")).collect();
-    write_note(home, NOTE, &text)
+    write_note(home, LOST_WRITES_FILE, &text)
 }
 
 /// Replaces a file in `state/`.
 pub(super) fn write_note(home: &Home, name: &str, text: &str) -> io::Result<()> {
     let note = home.state().join(name);
     replace_private(&note, text.as_bytes())?;
-    // Root may have run the command: whoever owns the home has to read this.
-    let (owner, writer) = (metadata(home.state())?, metadata(&note)?);
+
+    // Root may have run the command, but the owner of the home must be able to read the file.
+    let owner = metadata(home.state())?;
+    let writer = metadata(&note)?;
     if owner.uid() == writer.uid() {
         Ok(())
     } else {

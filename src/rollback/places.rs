@@ -1,4 +1,9 @@
-//! Where the boot record of a home lies (I8): each start finds the one of the last, in whatever environment it runs.
+//! Locates the boot record of a home: the file in memory that shows whether the disk was rolled
+//! back. A rolled-back disk must not sign (I8).
+//!
+//! Each start must find the boot record of the previous start, even if one runs as a service and
+//! the other from a shell. The directory is therefore saved in `state/`. A restored disk may name
+//! the wrong directory, so this user's default directories, and links from them, are also searched.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -14,184 +19,205 @@ use tracing::warn;
 
 use crate::home::Home;
 
-/// Where the last start had it, in `state/`: commands, and starts by hand, have another environment than a service.
-const NOTE: &str = "witness_dir";
+/// The file in `state/` that names the directory of the previous start. Commands and manual starts
+/// have a different environment from a service, so they could not derive it.
+const SAVED_DIR_FILE: &str = "witness_dir";
 
-/// In a usual place for boot records: a link to each other place that a member has had in this boot.
-const LINKS: &str = "places";
+/// A subdirectory of a default boot record directory. It links to every non-default directory that
+/// a cluster member has used in this boot.
+const LINKS_DIR: &str = "places";
 
-/// Where logind makes the directories of login sessions.
-const LOGINS: &str = "/run/user";
+/// Where logind creates the directories of login sessions.
+const LOGIN_RUNTIME_ROOT: &str = "/run/user";
 
-/// In a debug build, names a directory that stands in for `/` in the machine-wide places. Tests set
-/// it, so that they neither read nor change the boot records of other processes.
+/// In a debug build, this environment variable names a directory that replaces `/` in machine-wide
+/// paths. Tests set it, so that they neither read nor change the boot records of other processes.
 const TEST_ROOT: &str = "BOOT_RECORD_TEST_ROOT";
 
-/// The directories in which a boot record of this home may lie.
+/// The directories that may hold a boot record of this home.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BootRecordPlaces {
-    /// For this start: what the settings say, else what systemd gives, else where the last one was, else what the login gives,
-    /// else a directory of this user's own in `/dev/shm`.
-    pub present: Option<PathBuf>,
-    /// Where the last start had its own, if that is another directory which is still there.
-    pub earlier: Option<PathBuf>,
+    /// The directory for this start. In order of preference, it is the configured directory,
+    /// systemd's runtime directory, the directory of the previous start, the login session's
+    /// directory if services can see it, or this user's private directory in `/dev/shm`.
+    pub current: Option<PathBuf>,
+    /// The directory of the previous start, if it is a different one and still exists.
+    pub previous: Option<PathBuf>,
 }
 
 impl BootRecordPlaces {
-    /// Looks at the environment and at what was noted. `setting` is `witness_dir` of `cosigner.toml`.
-    pub fn of(home: &Home, setting: Option<&Path>) -> Self {
-        // systemd joins several by colons.
-        let of_unit = variable("RUNTIME_DIRECTORY")
+    /// Chooses the directories from the environment and the saved location. `setting` is
+    /// `witness_dir` from `cosigner.toml`.
+    pub fn locate(home: &Home, setting: Option<&Path>) -> Self {
+        // systemd separates multiple directories with colons.
+        let unit_dir = env_var("RUNTIME_DIRECTORY")
             .and_then(|directories| std::env::split_paths(&directories).next());
-        Self::choose([setting.map(Path::to_owned), of_unit], noted(home), seen_by_services)
+        Self::choose(
+            [setting.map(Path::to_owned), unit_dir],
+            saved_dir(home),
+            dir_visible_to_services,
+        )
     }
 
     fn choose(
         wanted: [Option<PathBuf>; 2],
-        noted: Option<PathBuf>,
-        otherwise: impl FnOnce() -> Option<PathBuf>,
+        saved: Option<PathBuf>,
+        fallback: impl FnOnce() -> Option<PathBuf>,
     ) -> Self {
-        // A reboot, or the end of a login, takes the directory away.
-        let noted = noted.filter(|dir| dir.is_dir());
+        // A reboot or the end of a login session removes the directory.
+        let saved = saved.filter(|dir| dir.is_dir());
         let wanted = wanted.into_iter().flatten().next();
-        let present = wanted.or_else(|| noted.clone()).or_else(otherwise);
-        let earlier = noted.filter(|dir| Some(dir) != present.as_ref());
-        Self { present, earlier }
+        let present = wanted.or_else(|| saved.clone()).or_else(fallback);
+        let earlier = saved.filter(|dir| Some(dir) != present.as_ref());
+        Self { current: present, previous: earlier }
     }
 
-    /// These, and where another start by this user would have had its own: an old disk may have another note, and a new state has
-    /// none.
-    pub(super) fn all_of_this_user(&self) -> BTreeSet<PathBuf> {
-        let usual = usual_places();
-        let linked: Vec<PathBuf> = usual.iter().flat_map(|dir| linked_from(dir)).collect();
-        self.all().map(Path::to_owned).chain(usual).chain(linked).collect()
+    /// Both directories, plus every directory that another start by this user could have used. A
+    /// restored disk may have saved a different directory, and a new state has saved none.
+    pub(super) fn all_for_current_user(&self) -> BTreeSet<PathBuf> {
+        let defaults = default_dirs();
+        let linked: Vec<PathBuf> = defaults.iter().flat_map(|dir| linked_from(dir)).collect();
+        self.all().map(Path::to_owned).chain(defaults).chain(linked).collect()
     }
 
-    /// Links an unusual place from a usual one, in memory. A disk from before it was chosen does not name it, and its start would
-    /// leave a boot record there that goes on proving a later image.
-    pub(super) fn link_present(&self) {
-        let Some(dir) = self.present.as_ref().filter(|dir| !usual_places().contains(*dir)) else {
+    /// Links the current directory from a default one, in memory, unless it is a default itself. A
+    /// disk from before the directory was chosen does not name it. Without the link, a start from
+    /// that disk would leave a boot record here that keeps proving a later disk snapshot.
+    pub(super) fn link_current(&self) {
+        let Some(dir) = self.current.as_ref().filter(|dir| !default_dirs().contains(*dir)) else {
             return;
         };
-        let linked = seen_by_services().ok_or_else(|| io::ErrorKind::NotFound.into());
-        if let Err(why) = linked.and_then(|usual| link(&usual, dir)) {
+
+        let linked = dir_visible_to_services().ok_or_else(|| io::ErrorKind::NotFound.into());
+        if let Err(error) = linked.and_then(|usual| link(&usual, dir)) {
             warn!(
-                %why,
+                why = %error,
                 "a start from a restored disk will not find this boot record. Reboot the machine \
                  before you restore a disk"
             );
         }
     }
 
-    /// The place of the last start, if another user has made that start: this one cannot invalidate the boot record there.
-    pub(super) fn of_another_user(&self) -> Option<&Path> {
-        self.closed_to(geteuid().as_raw())
+    /// The directory of the previous start, if another user ran that start. The current user cannot
+    /// invalidate the boot record there.
+    pub(super) fn owned_by_another_user(&self) -> Option<&Path> {
+        self.inaccessible_to(geteuid().as_raw())
     }
 
-    fn closed_to(&self, user: u32) -> Option<&Path> {
-        // Anybody can make a directory of this user's name there.
-        let own = shared_memory_of(user);
+    fn inaccessible_to(&self, user: u32) -> Option<&Path> {
+        // Any user can create a directory with this name, so its owner proves nothing.
+        let own = shared_memory_dir(user);
         self.all().filter(|dir| user != 0 && *dir != own).find(|dir| {
-            let Ok(owner) = dir.metadata().map(|it| it.uid()) else { return false };
-            let was_used = self.earlier.as_deref() == Some(*dir) || *dir == shared_memory_of(owner);
+            let Ok(owner) = dir.metadata().map(|metadata| metadata.uid()) else { return false };
+            let was_used =
+                self.previous.as_deref() == Some(*dir) || *dir == shared_memory_dir(owner);
             was_used && owner != user
         })
     }
 
-    /// Both, the earlier one first.
+    /// Both directories, that of the previous start first.
     pub fn all(&self) -> impl Iterator<Item = &Path> {
-        self.earlier.iter().chain(&self.present).map(PathBuf::as_path)
+        self.previous.iter().chain(&self.current).map(PathBuf::as_path)
     }
 
-    /// Whether this directory is one of both, also by another path, such as `/var/run` for `/run`.
+    /// Whether `dir` is one of the two directories, even by another path such as `/var/run` for
+    /// `/run`.
     pub(super) fn contains(&self, dir: &Path) -> bool {
-        let id = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
+        let id =
+            |path: &Path| path.metadata().map(|metadata| (metadata.dev(), metadata.ino())).ok();
         self.all().any(|own| own == dir || id(own).is_some_and(|own| Some(own) == id(dir)))
     }
 
-    /// Notes where this start has its boot record. Not before the earlier one proves nothing any more.
-    pub fn note(&self, home: &Home) {
-        let noted = self.present.as_ref().map_or(Ok(()), |dir| note_boot_record(home, dir));
-        if let Err(why) = noted {
+    /// Saves the directory of this start's boot record in `state/`. Call this only after the
+    /// earlier boot record has been invalidated.
+    pub fn save(&self, home: &Home) {
+        let saved = self.current.as_ref().map_or(Ok(()), |dir| save_boot_record_dir(home, dir));
+        if let Err(error) = saved {
             warn!(
-                %why,
+                why = %error,
                 "cannot save the location of this cosigner's boot record, so commands may not find \
                  it"
             );
         }
     }
 
-    /// The same if no start has noted any yet.
-    pub(super) fn note_first(&self, home: &Home) {
-        if noted(home).is_none() {
-            self.note(home);
+    /// Like [`Self::save`], but only if no start has saved a directory yet.
+    pub(super) fn save_if_unset(&self, home: &Home) {
+        if saved_dir(home).is_none() {
+            self.save(home);
         }
     }
 }
 
-/// Where a start by this user has its boot record, unless it is told otherwise.
-fn usual_places() -> BTreeSet<PathBuf> {
+/// The directories that a start by this user may use if none is configured.
+fn default_dirs() -> BTreeSet<PathBuf> {
     let user = geteuid().as_raw();
-    let own = [machine_path(&format!("{LOGINS}/{user}/cosigner")), shared_memory_of(user)];
+    let own =
+        [machine_path(&format!("{LOGIN_RUNTIME_ROOT}/{user}/cosigner")), shared_memory_dir(user)];
     own.into_iter()
-        .chain(of_login())
+        .chain(login_dir())
         .chain(runtime_directories(&machine_path("/run"), user))
         .collect()
 }
 
-fn link(usual: &Path, dir: &Path) -> io::Result<()> {
-    let (links, dir) = (usual.join(LINKS), std::path::absolute(dir)?);
+fn link(default_dir: &Path, dir: &Path) -> io::Result<()> {
+    let links = default_dir.join(LINKS_DIR);
+    let dir = std::path::absolute(dir)?;
     DirBuilder::new().recursive(true).mode(0o700).create(&links)?;
     let name = hex::encode(Sha256::digest(dir.as_os_str().as_bytes()));
     match symlink(&dir, links.join(name)) {
-        Err(why) if why.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         linked => linked,
     }
 }
 
-/// Only by links of this user: another one may have made the directory.
-fn linked_from(usual: &Path) -> Vec<PathBuf> {
-    let links = fs::read_dir(usual.join(LINKS)).into_iter().flatten().flatten();
-    let own = links.filter(|it| it.metadata().is_ok_and(|it| it.uid() == geteuid().as_raw()));
-    own.filter_map(|it| fs::read_link(it.path()).ok()).collect()
+/// The targets of the links in a default directory. Only links that this user owns count, because
+/// another user may have created the directory.
+fn linked_from(default_dir: &Path) -> Vec<PathBuf> {
+    let links = fs::read_dir(default_dir.join(LINKS_DIR)).into_iter().flatten().flatten();
+    let own =
+        links.filter(|entry| entry.metadata().is_ok_and(|entry| entry.uid() == geteuid().as_raw()));
+    own.filter_map(|entry| fs::read_link(entry.path()).ok()).collect()
 }
 
-/// A machine-wide place. A release build cannot be pointed elsewhere, because hiding a boot record
+/// Resolves a machine-wide path. A release build cannot be redirected, because hiding a boot record
 /// would hide a rollback.
 fn machine_path(path: &str) -> PathBuf {
     let root = if cfg!(test) {
         Some("/dev/null".into())
     } else if cfg!(debug_assertions) {
-        variable(TEST_ROOT)
+        env_var(TEST_ROOT)
     } else {
         None
     };
     root.map_or_else(|| path.into(), |root| Path::new(&root).join(path.trim_start_matches('/')))
 }
 
-fn variable(name: &str) -> Option<OsString> {
-    // Unit tests name their places themselves, and must not find those of the login session.
+fn env_var(name: &str) -> Option<OsString> {
+    // Unit tests choose their own directories, and must not find those of the login session.
     if cfg!(test) {
         return None;
     }
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
-fn of_login() -> Option<PathBuf> {
-    variable("XDG_RUNTIME_DIR").map(|dir| PathBuf::from(dir).join("cosigner"))
+fn login_dir() -> Option<PathBuf> {
+    env_var("XDG_RUNTIME_DIR").map(|dir| PathBuf::from(dir).join("cosigner"))
 }
 
-/// A place of this user that a later start as a service finds: that one has to read the boot record there, and to invalidate it.
-fn seen_by_services() -> Option<PathBuf> {
-    of_login().filter(|dir| !is_hidden_from_services(dir)).or_else(own_memory)
+/// A directory of this user that a later start as a service can see. That start must be able to
+/// read and invalidate the boot record there.
+fn dir_visible_to_services() -> Option<PathBuf> {
+    login_dir().filter(|dir| !is_hidden_from_services(dir)).or_else(private_memory_dir)
 }
 
-/// `ProtectHome=yes` in a unit does that.
+/// `ProtectHome=yes` in a systemd unit hides the directories of login sessions.
 fn is_hidden_from_services(dir: &Path) -> bool {
-    dir.starts_with(LOGINS)
+    dir.starts_with(LOGIN_RUNTIME_ROOT)
 }
 
-/// The directories of a user that systemd may have made for a unit: `RuntimeDirectory=NAME` or `NAME/INSTANCE`.
+/// The directories of `user` that systemd may have created for a unit with `RuntimeDirectory=NAME`
+/// or `NAME/INSTANCE`.
 fn runtime_directories(run: &Path, user: u32) -> Vec<PathBuf> {
     let below = |dir: &Path| -> Vec<(PathBuf, u32)> {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -200,38 +226,41 @@ fn runtime_directories(run: &Path, user: u32) -> Vec<PathBuf> {
         };
         entries.filter_map(owned).collect()
     };
+
     let outer = below(run);
     let inner: Vec<_> = outer.iter().flat_map(|(dir, _)| below(dir)).collect();
     outer.into_iter().chain(inner).filter(|(_, owner)| *owner == user).map(|(dir, _)| dir).collect()
 }
 
-fn shared_memory_of(user: u32) -> PathBuf {
+fn shared_memory_dir(user: u32) -> PathBuf {
     machine_path(&format!("/dev/shm/cosigner-{user}"))
 }
 
-pub(super) fn note_boot_record(home: &Home, dir: &Path) -> io::Result<()> {
-    if noted(home).is_some_and(|noted| noted == dir) {
+pub(super) fn save_boot_record_dir(home: &Home, dir: &Path) -> io::Result<()> {
+    if saved_dir(home).is_some_and(|noted| noted == dir) {
         return Ok(());
     }
+
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
-    options.open(home.state().join(NOTE))?.write_all(dir.as_os_str().as_bytes())
+    options.open(home.state().join(SAVED_DIR_FILE))?.write_all(dir.as_os_str().as_bytes())
 }
 
-/// A directory in memory that nobody but this user can use, made if it is not there. Every machine and container has
-/// `/dev/shm`, where any user may have made a directory of this name before.
-fn own_memory() -> Option<PathBuf> {
+/// Returns a directory in memory that only this user can access, and creates it if necessary. Every
+/// machine and container has `/dev/shm`, but another user may already have created a directory with
+/// this name there.
+fn private_memory_dir() -> Option<PathBuf> {
     let user = geteuid().as_raw();
-    let dir = shared_memory_of(user);
-    // It may be there already; what it is decides.
+    let dir = shared_memory_dir(user);
+    // The directory may already exist. The check below decides whether it is usable.
     let _ = DirBuilder::new().mode(0o700).create(&dir);
-    let found = fs::symlink_metadata(&dir).ok()?;
-    let is_own = found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0;
+    let metadata = fs::symlink_metadata(&dir).ok()?;
+    let is_own = metadata.is_dir() && metadata.uid() == user && metadata.mode() & 0o077 == 0;
     is_own.then_some(dir)
 }
 
-fn noted(home: &Home) -> Option<PathBuf> {
-    let dir = fs::read(home.state().join(NOTE)).ok()?;
+fn saved_dir(home: &Home) -> Option<PathBuf> {
+    let dir = fs::read(home.state().join(SAVED_DIR_FILE)).ok()?;
     Some(PathBuf::from(OsString::from_vec(dir)))
 }
 
@@ -240,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_directories_of_units_are_found_two_levels_deep() {
+    fn runtime_directories_are_found_two_levels_deep() {
         let run = tempfile::tempdir().unwrap();
         fs::create_dir_all(run.path().join("signers/hub")).unwrap();
         fs::write(run.path().join("signers/pid"), "1").unwrap();
@@ -252,38 +281,46 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_the_last_start_is_closed_to_another_user_but_root() {
-        let (root, user) = (tempfile::tempdir().unwrap(), geteuid().as_raw());
+    fn previous_boot_record_directory_is_accessible_only_to_owner_and_root() {
+        let root = tempfile::tempdir().unwrap();
+        let user = geteuid().as_raw();
         let dir = Some(root.path().to_owned());
-        let moved = BootRecordPlaces { present: None, earlier: dir.clone() };
-        assert_eq!([user + 1, user, 0].map(|it| moved.closed_to(it)), [dir.as_deref(), None, None]);
-        // Settings may name a place that no start could ever use.
-        assert_eq!(BootRecordPlaces { present: dir, earlier: None }.closed_to(user + 1), None);
+        let moved = BootRecordPlaces { current: None, previous: dir.clone() };
+        assert_eq!(
+            [user + 1, user, 0].map(|uid| moved.inaccessible_to(uid)),
+            [dir.as_deref(), None, None]
+        );
+        // The settings may name a directory that no start could ever have used.
+        assert_eq!(
+            BootRecordPlaces { current: dir, previous: None }.inaccessible_to(user + 1),
+            None
+        );
     }
 
     #[test]
-    fn a_start_without_its_service_finds_the_boot_record_where_the_service_had_it() {
+    fn manual_start_finds_the_boot_record_in_the_service_directory() {
         let root = tempfile::tempdir().unwrap();
         let home = Home::new(root.path());
         fs::create_dir(home.state()).unwrap();
         let [unit, login] = ["run", "user"].map(|name| root.path().join(name));
         fs::create_dir(&unit).unwrap();
         let places =
-            |wanted| BootRecordPlaces::choose(wanted, noted(&home), || Some(login.clone()));
+            |wanted| BootRecordPlaces::choose(wanted, saved_dir(&home), || Some(login.clone()));
 
         let served = places([None, Some(unit.clone())]);
-        assert_eq!(served, BootRecordPlaces { present: Some(unit.clone()), earlier: None });
-        served.note(&home);
-        // In a login session, too, which may end before the machine does.
+        assert_eq!(served, BootRecordPlaces { current: Some(unit.clone()), previous: None });
+        served.save(&home);
+        // A start from a login session, which may end before the next reboot, uses the same
+        // directory.
         assert_eq!(places([None, None]), served);
         assert_eq!(places([Some(unit.clone()), None]), served);
 
         let elsewhere = places([Some(login.clone()), None]);
-        let both = BootRecordPlaces { present: Some(login.clone()), earlier: Some(unit.clone()) };
+        let both = BootRecordPlaces { current: Some(login.clone()), previous: Some(unit.clone()) };
         assert_eq!(elsewhere, both);
         assert_eq!(elsewhere.all().collect::<Vec<_>>(), [&unit, &login]);
         fs::remove_dir(&unit).unwrap();
-        let after_a_reboot = BootRecordPlaces { present: Some(login.clone()), earlier: None };
+        let after_a_reboot = BootRecordPlaces { current: Some(login.clone()), previous: None };
         assert_eq!(places([None, None]), after_a_reboot);
     }
 }

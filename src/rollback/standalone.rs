@@ -1,4 +1,15 @@
-//! Reads the evidence about the disk of a standalone signer, and records the verdict (I8).
+//! Reads the evidence about the disk of a standalone signer, and records the *verdict*: which
+//! watermarks are stale. A rolled-back disk must not sign (I8).
+//!
+//! Every write to a watermark file raises its *write count*. A *boot record* is a file in memory
+//! that keeps these counts, so a lower count on the disk shows a rollback.
+//!
+//! A standalone signer has no peers to ask. The evidence is therefore local: the boot records of
+//! this boot, the start count, the notes of earlier verdicts and the stored history. Stale
+//! watermarks are noted on the disk, so that the verdict survives a reboot. Locks in the boot
+//! record directory stop two homes on one machine from using the same key.
+//!
+//! A disk that is restored across a reboot leaves no evidence, except in its own history.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,16 +32,17 @@ use crate::watermark::{BootRecord, BootRecordError, Sharing, Stored, file_name, 
 /// command that fails before its verdict calls this, because a reboot would erase the evidence.
 /// Returns whether a watermark is stale.
 pub fn record_rollback(home: &Home) -> bool {
-    let judge = || Standalone::judge(home, BootRecordPlaces::of(home, None), Keys::new());
+    let judge = || Standalone::judge(home, BootRecordPlaces::locate(home, None), Keys::new());
     !home.cluster_toml().exists() && judge().is_ok_and(|judged| !judged.disk.notes().is_empty())
 }
 
-/// Fails as a start would, if this is a standalone signer whose disk is refused.
+/// Fails as a start would, if `loaded` is a standalone signer whose disk is refused.
 pub fn check_disk_of(loaded: &Loaded) -> Result<(), RollbackError> {
     if loaded.membership.is_some() {
         return Ok(());
     }
-    let places = BootRecordPlaces::of(&loaded.home, None);
+
+    let places = BootRecordPlaces::locate(&loaded.home, None);
     let judged = Standalone::judge(&loaded.home, places, keys_of(&loaded.chains))?;
     judged.lock()?;
     judged.receipt().map(drop)
@@ -45,9 +57,9 @@ pub(super) struct Standalone {
 
 /// The boot records of a standalone signer, locked.
 pub(super) struct BootRecords {
-    pub(super) present: Option<BootRecord>,
-    /// That of the last start, if it was in another place.
-    pub(super) earlier: Option<BootRecord>,
+    pub(super) current: Option<BootRecord>,
+    /// The boot record of the previous start, if that start used another directory.
+    pub(super) previous: Option<BootRecord>,
 }
 
 impl Standalone {
@@ -57,8 +69,10 @@ impl Standalone {
         places: BootRecordPlaces,
         served: Keys,
     ) -> Result<Self, RollbackError> {
-        let (noted, seen) = (noted_lost_writes(home), counts_in_boot_records(&places));
-        let forgotten_start = StartCount::forgotten(home, &places);
+        let noted = noted_lost_writes(home);
+        let seen = counts_in_boot_records(&places);
+        let missing_start = StartCount::missing_from_disk(home, &places);
+
         // A home for the gRPC service alone may have no directory for watermarks.
         let files = match Inventory::read(&home.watermarks()) {
             Err(_) if served.is_empty() => return Ok(Self::without_files(home, places)),
@@ -66,27 +80,36 @@ impl Standalone {
         };
 
         let started = served_in_this_boot(&places, &served);
-        // After a reboot, only the history can show that a watermark was put back.
+        // After a reboot, only the history can show that a watermark was rolled back.
         let is_unseen = |file: &&Stored| {
             served.get(&file.chain) == Some(&file.key) && !started.contains(&file.chain)
         };
         let behind = files.iter().filter(is_unseen).filter(|file| is_behind_history(home, file));
         let behind_history = behind.map(Stored::file_name).collect();
 
-        let lacks_a_start = forgotten_start.is_some();
-        let disk =
-            StandaloneDisk { served, files, seen, noted, started, behind_history, lacks_a_start };
+        let lacks_a_start = missing_start.is_some();
+        let disk = StandaloneDisk {
+            served,
+            files,
+            seen,
+            noted,
+            started,
+            behind_history,
+            predates_a_start: lacks_a_start,
+        };
 
-        // The notes take the place of the forgotten start, so they are written first.
+        // Writing the start count erases the evidence that the disk predates a start, so write the
+        // notes first.
         let recorded = note_lost_writes(home, disk.notes())
-            .and_then(|()| forgotten_start.map_or(Ok(()), |start| start.write(home)));
-        if let Err(why) = recorded {
+            .and_then(|()| missing_start.map_or(Ok(()), |start| start.write(home)));
+        if let Err(error) = recorded {
             warn!(
-                %why,
+                why = %error,
                 "cannot record that this disk was rolled back, so the rollback will not be \
                  detected after a reboot"
             );
         }
+
         Ok(Self { home: home.clone(), places, disk })
     }
 
@@ -100,53 +123,61 @@ impl Standalone {
         self.disk.start().map_err(stale).map_err(RollbackError::RolledBack)
     }
 
-    /// Locks the boot records. Refuses if another process on this machine uses one of the keys.
+    /// Locks the boot records. Fails if another process on this machine is using one of the keys.
     pub(super) fn lock(&self) -> Result<BootRecords, RollbackError> {
         let keys = &self.disk.served;
-        // A signer without chains needs no boot record, and there may be several on this machine.
+        // A signer without chains needs no boot record, and several may run on one machine.
         let open_in = |dir: &Option<PathBuf>| {
             dir.as_ref().filter(|_| !keys.is_empty()).map_or(Ok(None), |dir| open(dir, keys))
         };
-        let (present, earlier) = (open_in(&self.places.present)?, open_in(&self.places.earlier)?);
+        let present = open_in(&self.places.current)?;
+        let earlier = open_in(&self.places.previous)?;
+
         check_no_other_home(&self.places, keys)?;
-        Ok(BootRecords { present, earlier })
+        Ok(BootRecords { current: present, previous: earlier })
     }
 
-    /// Writes these counts to the boot records of these keys, so that every other copy of the disk is
-    /// refused. A file that is stale there stays so.
+    /// Writes `counts` to the boot records of `keys`, so that every other copy of the disk is
+    /// refused. A file that a boot record shows to be stale remains stale.
     pub(super) fn record(&self, keys: &Keys, counts: &WriteCounts) -> Result<(), RollbackError> {
         for dir in self.places.all() {
             let Some(boot_record) = open(dir, keys)? else { continue };
-            let (tag, counts) = (boot_record.tag_kept(), boot_record.with_gone(counts.clone()));
+            let tag = boot_record.preserved_tag();
+            let counts = boot_record.merge_counts(counts.clone());
+
             // Any other failure leaves no boot record that could prove an older disk.
-            if let Err(why @ BootRecordError::StillProves { .. }) = boot_record.begin(&tag, &counts)
+            if let Err(error @ BootRecordError::StillProves { .. }) =
+                boot_record.begin(&tag, &counts)
             {
-                return Err(RollbackError::keep(why));
+                return Err(RollbackError::persist(error));
             }
         }
         Ok(())
     }
 
-    /// The write counts that the files have now.
-    pub(super) fn present_counts(&self) -> Result<WriteCounts, RollbackError> {
+    /// The current write counts of the files.
+    pub(super) fn current_counts(&self) -> Result<WriteCounts, RollbackError> {
         Ok(Inventory::read(&self.home.watermarks())?.counts(0))
     }
 }
 
-/// The highest count of each file in any boot record that this user can have.
+/// The highest write count of each file in any boot record of this user.
 fn counts_in_boot_records(places: &BootRecordPlaces) -> WriteCounts {
     let mut counts = WriteCounts::new();
-    for dir in places.all_of_this_user() {
-        // A member that keeps its boot record elsewhere is another signer, not an earlier start of this one.
-        let is_own_place = places.contains(&dir);
+    for dir in places.all_for_current_user() {
+        // A cluster member that keeps its boot record in another directory is a different signer,
+        // not an earlier start of this signer.
+        let is_own_dir = places.contains(&dir);
         for seen in BootRecord::writes_in(&dir) {
-            let is_of_a_member = seen.get(INCARNATIONS).is_some_and(|count| *count > 0);
-            if is_of_a_member && !is_own_place {
+            let is_from_member = seen.get(INCARNATIONS).is_some_and(|count| *count > 0);
+            if is_from_member && !is_own_dir {
                 continue;
             }
+
             for (name, count) in seen {
-                // A member may count its writes from 0, a standalone signer always from the time of its start.
-                let shared = BootRecord::shared_since(&dir, &name).filter(|_| is_of_a_member);
+                // A cluster member may count its writes from 0, but a standalone signer always
+                // counts from its start time. So use the time at which the member began to sign.
+                let shared = BootRecord::shared_since(&dir, &name).filter(|_| is_from_member);
                 let count = count.max(shared.map_or(0, |since| sequence_at(since.into())));
                 let highest = counts.entry(name).or_default();
                 *highest = count.max(*highest);
@@ -157,16 +188,17 @@ fn counts_in_boot_records(places: &BootRecordPlaces) -> WriteCounts {
 }
 
 fn served_in_this_boot(places: &BootRecordPlaces, served: &Keys) -> BTreeSet<ChainId> {
-    let dirs = places.all_of_this_user();
+    let dirs = places.all_for_current_user();
     let has_started = |name: String| dirs.iter().any(|dir| BootRecord::has_started_in(dir, &name));
     let started = served.iter().filter(|(chain, key)| has_started(file_name(chain, key)));
     started.map(|(chain, _)| chain.clone()).collect()
 }
 
-/// Refuses if a standalone signer signs with one of these keys, and keeps its boot record elsewhere. The own locks are taken first: of
-/// two that start at once, at least one sees the other.
+/// Fails if another standalone signer is using one of `keys` and keeps its boot record in another
+/// directory. The caller must take its own locks first, so that when two signers start at once, at
+/// least one sees the other.
 fn check_no_other_home(places: &BootRecordPlaces, keys: &Keys) -> Result<(), RollbackError> {
-    for dir in places.all_of_this_user().iter().filter(|dir| !places.contains(dir)) {
+    for dir in places.all_for_current_user().iter().filter(|dir| !places.contains(dir)) {
         for (chain, key) in keys {
             BootRecord::check_unlocked_in(dir, &file_name(chain, key))
                 .map_err(RollbackError::Running)?;
@@ -176,26 +208,31 @@ fn check_no_other_home(places: &BootRecordPlaces, keys: &Keys) -> Result<(), Rol
 }
 
 fn open(dir: &Path, keys: &Keys) -> Result<Option<BootRecord>, RollbackError> {
-    let Some(boot_record) = if_kept(BootRecord::open(dir, &owner_of(keys)))? else {
+    let Some(boot_record) = none_if_unavailable(BootRecord::open(dir, &owner_of(keys)))? else {
         return Ok(None);
     };
-    // Another home may have one of these keys, and other chains besides.
+
+    // Another home may have one of these keys along with other chains, and so use a different boot
+    // record. Lock each key as well.
     for (chain, key) in keys {
-        if_kept(boot_record.lock_file(&file_name(chain, key), Sharing::Nobody))?;
+        none_if_unavailable(boot_record.lock_file(&file_name(chain, key), Sharing::Nobody))?;
     }
     Ok(Some(boot_record))
 }
 
-/// A boot record or a lock, if one can be kept. Refuses if another process holds it, or if there is one that only another user can
-/// read: it may know of signatures that this disk has forgotten.
-fn if_kept<T>(opened: Result<T, BootRecordError>) -> Result<Option<T>, RollbackError> {
+/// Returns the opened boot record or lock, or `None` if none can be kept. Fails if another process
+/// holds it. Also fails if only another user can read it, because it may record signatures that
+/// this disk has lost.
+fn none_if_unavailable<T>(opened: Result<T, BootRecordError>) -> Result<Option<T>, RollbackError> {
     match opened {
         Ok(opened) => Ok(Some(opened)),
-        Err(why @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(why)),
-        Err(why) if why.is_of_another_user() => Err(RollbackError::BootRecordOfAnotherUser(why)),
-        Err(why) => {
+        Err(error @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(error)),
+        Err(error) if error.is_of_another_user() => {
+            Err(RollbackError::BootRecordOfAnotherUser(error))
+        }
+        Err(error) => {
             warn!(
-                %why,
+                why = %error,
                 "cannot keep a boot record, so a rollback of this disk will not be detected"
             );
             Ok(None)
@@ -203,8 +240,8 @@ fn if_kept<T>(opened: Result<T, BootRecordError>) -> Result<Option<T>, RollbackE
     }
 }
 
-/// Identifies a standalone signer by its keys, wherever its home is. If two with the same keys run on
-/// one machine, one of them is a copy.
+/// Identifies a standalone signer by its keys, wherever its home is. If two signers with the same
+/// keys run on one machine, one of them is a copy.
 pub(super) fn owner_of(keys: &Keys) -> [u8; 32] {
     let mut hash = Sha256::new();
     for (chain, key) in keys {
@@ -221,14 +258,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_alone_does_not_start_beside_a_boot_record_that_it_may_not_read() {
+    fn standalone_signer_refuses_an_inaccessible_boot_record() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let path = dir.path().join("witness");
         let opened = || {
             let source = std::io::ErrorKind::PermissionDenied.into();
-            if_kept::<()>(Err(BootRecordError::Io { path: path.clone(), action: "open", source }))
+            none_if_unavailable::<()>(Err(BootRecordError::Io {
+                path: path.clone(),
+                action: "open",
+                source,
+            }))
         };
+
         assert!(matches!(opened(), Ok(None)), "there is none");
+
         fs::write(&path, "").unwrap();
         let refused = opened().unwrap_err();
         assert!(refused.is_refusal() && refused.to_string().contains("chown"), "{refused}");

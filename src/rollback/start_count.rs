@@ -1,5 +1,13 @@
-//! How often a node alone has started, on its disk and in memory (I8). Boot records know only the files that were written in this
-//! boot; this count shows an older disk whichever chains it has.
+//! Counts a standalone signer's starts, to detect a rolled-back disk. Such a disk may have lost
+//! signatures, so it must not sign (I8).
+//!
+//! Each start writes the count to the disk, and then to a directory in memory that a restore does
+//! not affect. If the memory has a higher count than the disk, the disk was restored from an
+//! earlier snapshot. Boot records, which are in the same directory, cover only the watermark files
+//! that were written in this boot. The start count reveals a rollback regardless of which chains
+//! the disk has.
+//!
+//! A reboot erases the count in memory, so a restore across a reboot is not detected.
 
 use std::fs;
 use std::io;
@@ -13,57 +21,67 @@ use super::places::BootRecordPlaces;
 use crate::fs::replace_private;
 use crate::home::Home;
 
-/// In `state/`: a random name of the home, which its images share, and the count.
-const NOTE: &str = "last_start";
+/// The file in `state/` that holds the count and a random ID of the home. All snapshots of the home
+/// share that ID.
+const START_COUNT_FILE: &str = "last_start";
 
-/// The last start of a home. The count goes on from the time, so that an image never has a higher one than a later start.
+/// The latest start of a home. Each start raises the count to at least the current time, so that a
+/// snapshot never has a higher count than a later start.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StartCount {
-    home: String,
+    home_id: String,
     count: u64,
 }
 
 impl StartCount {
-    /// That of a home which has no images yet.
+    /// The count of a new home, which has no snapshots yet.
     pub fn first() -> io::Result<Self> {
         let mut name = [0; 16];
         getrandom::fill(&mut name).map_err(io::Error::other)?;
-        Ok(Self { home: hex::encode(name), count: 0 })
+        Ok(Self { home_id: hex::encode(name), count: 0 })
     }
 
     fn on_disk(home: &Home) -> Option<Self> {
-        let text = fs::read_to_string(home.state().join(NOTE)).ok()?;
+        let text = fs::read_to_string(home.state().join(START_COUNT_FILE)).ok()?;
         let (name, count) = text.trim_end().split_once(' ')?;
-        Some(Self { home: name.to_owned(), count: count.parse().ok()? })
+        Some(Self { home_id: name.to_owned(), count: count.parse().ok()? })
     }
 
-    /// A start in this boot that the disk does not know of.
-    pub(super) fn forgotten(home: &Home, places: &BootRecordPlaces) -> Option<Self> {
+    /// Returns the count in memory if it is higher than the count on the disk. The disk was then
+    /// rolled back to before a start in this boot.
+    pub(super) fn missing_from_disk(home: &Home, places: &BootRecordPlaces) -> Option<Self> {
         let name = Self::on_disk(home)?.file_name(home);
         let read = |dir: PathBuf| fs::read_to_string(dir.join(&name)).ok()?.parse().ok();
-        let count: u64 = places.all_of_this_user().into_iter().filter_map(read).max()?;
-        // Once more: a start writes the disk first.
-        Self::on_disk(home).filter(|it| it.count < count).map(|it| Self { count, ..it })
+        let count: u64 = places.all_for_current_user().into_iter().filter_map(read).max()?;
+
+        // Read the disk again, because a concurrent start writes the disk before the memory.
+        Self::on_disk(home)
+            .filter(|stored| stored.count < count)
+            .map(|stored| Self { count, ..stored })
     }
 
-    /// Counts a start, at least up to `now`. What the disk had forgotten must be noted before.
-    pub(super) fn count(home: &Home, places: &BootRecordPlaces, now: u64) -> io::Result<()> {
+    /// Counts a start, and raises the count to at least `now`. This erases the evidence of a
+    /// rollback, so the caller must first record any stale watermarks on the disk (see `notes`).
+    pub(super) fn record_start(home: &Home, places: &BootRecordPlaces, now: u64) -> io::Result<()> {
         let last = Self::on_disk(home).map_or_else(Self::first, Ok)?;
         let next = Self { count: last.count.saturating_add(1).max(now), ..last };
         next.write(home)?;
-        let Some(dir) = &places.present else { return Ok(()) };
+
+        // If this start has no directory in memory, only the disk gets the count.
+        let Some(dir) = &places.current else { return Ok(()) };
         replace_private(&dir.join(next.file_name(home)), next.count.to_string().as_bytes())
     }
 
-    /// To the disk only.
+    /// Writes the count to the disk, but not to memory.
     pub fn write(&self, home: &Home) -> io::Result<()> {
-        write_note(home, NOTE, &format!("{} {}\n", self.home, self.count))
+        write_note(home, START_COUNT_FILE, &format!("{} {}\n", self.home_id, self.count))
     }
 
-    /// A copy of the home at another path counts its own starts.
+    /// The name of the file in memory. It depends on the home's path, so that a copy at another
+    /// path counts its own starts.
     fn file_name(&self, home: &Home) -> String {
         let path = home.root().canonicalize().unwrap_or_else(|_| home.root().to_owned());
-        let hash = Sha256::new_with_prefix(&self.home).chain_update(path.as_os_str().as_bytes());
+        let hash = Sha256::new_with_prefix(&self.home_id).chain_update(path.as_os_str().as_bytes());
         format!("{}.start", hex::encode(hash.finalize()))
     }
 }

@@ -1,7 +1,11 @@
-//! Opens watermark files for writing. Nothing else in the program may: see `clippy.toml`.
+//! Opens watermark files for writing. `clippy.toml` forbids this everywhere else.
 //!
-//! A file that may be a stale copy continues its write count above the present time. Every earlier
-//! copy then has a lower count, however often it was written, so no boot record proves it (I8).
+//! Every write raises a file's *write count*, and so could hide a rollback. Write access is
+//! therefore given only after the *verdict* on whether the disk is current.
+//!
+//! If a file may be a stale copy, its write count jumps to the current time. Every earlier copy
+//! then has a lower count, however often it was written. The boot record, which keeps the counts in
+//! memory, thus never proves such a copy to be current (I8).
 
 #![expect(clippy::disallowed_methods, reason = "a `Watermarks` exists only after a verdict")]
 
@@ -10,7 +14,7 @@ use std::path::PathBuf;
 use cosigner_core::recovery::UnconfiguredChain;
 use tracing::info;
 
-use super::error::{KeepError, RollbackError};
+use super::error::{PersistError, RollbackError};
 use super::now;
 use crate::home::{Home, LoadedWatermark};
 use crate::types::{ChainId, KeyId};
@@ -37,7 +41,7 @@ pub fn create_first_watermark(
     create_first_watermarks(home, [(chain, key, record)])
 }
 
-/// The same for several chains.
+/// Like [`create_first_watermark`], for several chains.
 pub fn create_first_watermarks<'w>(
     home: &Home,
     watermarks: impl IntoIterator<Item = (&'w ChainId, &'w KeyId, &'w Record)>,
@@ -56,12 +60,12 @@ impl Watermarks {
         Self { dir: home.watermarks(), is_proven: false }
     }
 
-    pub(super) fn of_proven_disk(home: &Home) -> Self {
+    pub(super) fn for_proven_disk(home: &Home) -> Self {
         Self { dir: home.watermarks(), is_proven: true }
     }
 
-    /// Opens the file of a served chain, and returns its record and the receipt for it. A damaged or
-    /// missing file has no receipt: it gets its record from state recovery (I2).
+    /// Opens the file of a served chain, and returns its record and the receipt for it. A damaged
+    /// or missing file has no receipt, and gets its record from state recovery (I2).
     pub fn open(
         &self,
         chain: &ChainId,
@@ -75,15 +79,17 @@ impl Watermarks {
             }
             LoadedWatermark::Damaged { best, repair } => (FileState::Damaged(repair), best, None),
             LoadedWatermark::Absent => {
-                let (dir, chain) = (self.dir.clone(), chain.clone());
+                let dir = self.dir.clone();
+                let chain = chain.clone();
                 (FileState::Absent { dir, chain, key }, None, None)
             }
         };
+
         Ok((WritableWatermark(Some(state)), record, receipt))
     }
 
-    /// Creates a file. Its count starts at the present time, so that the file of another member does
-    /// not fit this member's boot record.
+    /// Creates a file. Its count starts at the current time, so that another cosigner's file does
+    /// not match this cosigner's boot record.
     pub fn create(&self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), FileError> {
         self.create_after(chain, key, record, sequence_at(now()))
     }
@@ -95,15 +101,16 @@ impl Watermarks {
     }
 
     /// Stores what state recovery has found for a chain that is not in the settings.
-    pub fn store_learnt(
+    pub fn store_recovered(
         &self,
         chain: &ChainId,
         key: &KeyId,
         learnt: &Transition,
-    ) -> Result<(), KeepError> {
+    ) -> Result<(), PersistError> {
         let next = |own: Option<&Record>, is_damaged| {
             transition(own, Event::StoreUnserved { learnt, is_damaged }, now())
         };
+
         match WatermarkFile::open_for_recovery(&self.dir, chain, key) {
             Ok(Opened::Whole(file)) => {
                 let (mut file, own, _) = begin(file, true)?;
@@ -135,13 +142,14 @@ impl Watermarks {
 
         let (mut file, record, _) = begin(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
         let next = transition(Some(&record), Event::LeaveOut, now());
-        file.commit(&next.map_err(RollbackError::keep)?)?;
+        file.commit(&next.map_err(RollbackError::persist)?)?;
         unserved.record = file.record().clone();
         Ok(())
     }
 
-    /// Writes a file once more, if it exists, so that every earlier copy has a lower count. The count
-    /// does not jump to the present time: this user may not see a boot record that refutes the disk.
+    /// Rewrites a file, if it exists, so that every earlier copy has a lower count. The count does
+    /// not jump to the current time, because a boot record that this user cannot see may show that
+    /// the disk is stale.
     pub(super) fn rewrite(&self, chain: &ChainId, key: &KeyId) -> Result<(), FileError> {
         match WatermarkFile::read(&self.dir, chain, key) {
             Err(FileError { fault: Fault::Missing, .. }) => Ok(()),
@@ -177,7 +185,7 @@ fn begin(
     if counts_from_now { file.begin_after(now()) } else { file.begin() }
 }
 
-/// The watermark file of a served chain. Empty after a repair or creation has failed.
+/// The watermark file of a served chain. Holds `None` after a failed repair or creation.
 pub struct WritableWatermark(Option<FileState>);
 
 enum FileState {
@@ -193,7 +201,8 @@ enum FileState {
 }
 
 impl WritableWatermark {
-    /// Writes a record, which is durable when this returns. After a failure, every later write fails.
+    /// Writes a record, which is durable when this returns. After a failure, every later write
+    /// fails.
     pub fn commit(&mut self, transition: &Transition) -> Result<Watermarked, FileError> {
         let (file, receipt) = match self.0.take() {
             Some(FileState::Open(mut file)) => {
@@ -210,11 +219,12 @@ impl WritableWatermark {
             }
             None => return Err(poisoned()),
         };
+
         self.0 = Some(FileState::Open(Box::new(file)));
         Ok(receipt)
     }
 
-    /// From now on every write is also noted in the boot record.
+    /// Attaches the file's boot record slot, which counts every write from now on.
     pub fn prove(&mut self, slot: BootRecordSlot) -> Result<(), FileError> {
         match &mut self.0 {
             Some(FileState::Open(file)) => file.prove(slot),
@@ -236,7 +246,7 @@ mod tests {
     use super::*;
     use crate::privval::{Fields, Vote, VoteKind};
     use crate::types::{Height, Round, Threshold, Timestamp, UnixMillis};
-    use crate::watermark::{Elsewhere, Mark, Reports, SLOT_BYTES, file_name, peek};
+    use crate::watermark::{InactiveReason, Mark, Reports, SLOT_BYTES, file_name, peek};
 
     fn watermarks(dir: &Path) -> Watermarks {
         Watermarks { dir: dir.to_owned(), is_proven: false }
@@ -266,14 +276,14 @@ mod tests {
         Record::at_mark(Mark::signed(Fields::Vote(vote)), UnixMillis(1))
     }
 
-    /// A recovery in which no peer knows more than this record.
+    /// The result of a state recovery in which no peer knows more than `record`.
     fn learnt(record: &Record) -> Transition {
         let reports = Reports { told: &[], threshold: Threshold::new(2, 3).unwrap(), lowest: 0 };
         transition(Some(record), Event::LearnUnserved(reports), UnixMillis(1)).unwrap()
     }
 
     #[test]
-    fn a_damaged_file_of_a_chain_in_no_settings_keeps_what_limits_it() {
+    fn repaired_unconfigured_watermark_keeps_the_recovered_limits() {
         let chain = ChainId::new("dormant-1").unwrap();
         let key = KeyId::from_bytes([8; 32]);
         let found = at(9).with_ceiling(Height::new(70).ok()).with_lowest(3);
@@ -281,16 +291,18 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             WatermarkFile::create(dir.path(), &chain, &key, &at(5)).unwrap();
             fs::write(dir.path().join(file_name(&chain, &key)), damage).unwrap();
-            watermarks(dir.path()).store_learnt(&chain, &key, &learnt(&found)).unwrap();
+            watermarks(dir.path()).store_recovered(&chain, &key, &learnt(&found)).unwrap();
             let record = peek(dir.path(), &chain, &key).unwrap().record;
-            assert_eq!((record.set_ceiling(), record.lowest()), (found.set_ceiling(), 3));
-            assert_eq!(record.elsewhere(), Some(Elsewhere::LeftOut));
+            assert_eq!(
+                (record.configured_ceiling(), record.min_generation()),
+                (found.configured_ceiling(), 3)
+            );
+            assert_eq!(record.inactive_reason(), Some(InactiveReason::LeftOut));
         }
     }
 
     #[test]
-    fn what_a_recovery_finds_never_lowers_a_file_of_a_chain_in_no_settings_be_it_missing_or_damaged()
-     {
+    fn state_recovery_never_lowers_an_unconfigured_chain_watermark() {
         let chain = ChainId::new("dormant-1").unwrap();
         let key = KeyId::from_bytes([8; 32]);
         for case in ["missing", "whole", "one slot damaged", "empty"] {
@@ -308,7 +320,7 @@ mod tests {
                     }
                     fs::write(&path, content).unwrap();
                 }
-                watermarks(dir.path()).store_learnt(&chain, &key, &learnt(&at(found))).unwrap();
+                watermarks(dir.path()).store_recovered(&chain, &key, &learnt(&at(found))).unwrap();
                 let own_can_be_read = case == "whole" || case == "one slot damaged";
                 let expected = if own_can_be_read { own.max(found) } else { found };
                 assert_eq!(

@@ -1,4 +1,4 @@
-//! Reads the results of CometBFT's calls. Pure functions.
+//! Parses the results of CometBFT's RPC calls. All functions are pure.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +16,7 @@ use crate::types::{Height, Hrs, Round, Step, Timestamp, printable};
 /// for nil, and 4 and 5 for the block.
 const NIL_FLAGS: [i64; 3] = [3, 6, 7];
 
-/// The `evidence_hash` of a block without evidence: SHA-256 of nothing.
+/// The `evidence_hash` of a block without evidence: the SHA-256 hash of the empty string.
 const NO_EVIDENCE: &str = "E3B0C44298FC1C149AFBF4C8996FB92427AE41E4649B934CA495991B7852B855";
 
 /// `/consensus_state` shows this many hex digits of an address.
@@ -24,7 +24,7 @@ const FINGERPRINT_DIGITS: usize = 12;
 
 const MAX_CHAIN_ID_BYTES: usize = 200;
 
-/// A node whose newest block is older is stuck, or its chain has halted.
+/// If a node's newest block is older than this, the node is stuck or its chain has halted.
 const MAX_BLOCK_AGE: Duration = Duration::from_secs(120);
 
 /// The result of `/status`.
@@ -35,9 +35,9 @@ pub struct NodeStatus {
     pub earliest: i64,
     pub latest: i64,
     pub latest_time: Option<SystemTime>,
-    /// A node says this only during its first sync.
+    /// A node reports this only during its initial sync.
     pub is_catching_up: bool,
-    /// The clock of the server.
+    /// The server's clock, from the HTTP `Date` header.
     pub date: Option<SystemTime>,
 }
 
@@ -58,12 +58,13 @@ pub struct UnverifiedVote {
 /// What the result of `/commit` says about one validator.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// Until the next block exists, a node answers with the precommits that it has seen itself.
+    /// Until the next block exists, a node returns the precommits that it has seen itself, which
+    /// are not canonical.
     pub is_canonical: bool,
     pub round: Option<Round>,
     /// `None` if the validator is absent, or not in the set.
     pub in_block: Option<InBlock>,
-    /// `None` also if the commit has no signature of this validator alone.
+    /// Also `None` if the commit has no individual signature from this validator.
     pub vote: Option<UnverifiedVote>,
     pub(super) validators_hash: String,
     /// Whether the block of this height carries evidence against any validator.
@@ -86,18 +87,18 @@ pub(super) fn status(Answer { result, date }: Answer) -> Result<NodeStatus, RpcE
 pub(super) fn check_chain(result: &Value, chain: &str) -> Result<(), RpcError> {
     match text(result, "/signed_header/header/chain_id") {
         named if named.is_empty() || named == chain => Ok(()),
-        other => Err(other_chain(&printable(other, MAX_CHAIN_ID_BYTES))),
+        other => Err(wrong_chain_error(&printable(other, MAX_CHAIN_ID_BYTES))),
     }
 }
 
-pub(super) fn other_chain(name: &str) -> RpcError {
+pub(super) fn wrong_chain_error(name: &str) -> RpcError {
     RpcError::Failed(format!("the node is on a different chain ({name})"))
 }
 
 pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> {
     // An absent precommit has no address.
     let signatures = list(result, "/signed_header/commit/signatures")?;
-    let own = signatures.iter().find(|entry| is_of(entry, "/validator_address", address));
+    let own = signatures.iter().find(|entry| has_address(entry, "/validator_address", address));
     let in_block = match own.map(|own| number(own, "/block_id_flag")).transpose()? {
         Some(flag) if NIL_FLAGS.contains(&flag) => Some(InBlock::Nil),
         Some(flag) if flag > 1 => Some(InBlock::Commit),
@@ -107,6 +108,7 @@ pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> 
     let commit = result.pointer("/signed_header/commit").unwrap_or(&Value::Null);
     let block = commit.get("block_id").filter(|_| in_block == Some(InBlock::Commit));
     let evidence_hash = text(result, "/signed_header/header/evidence_hash");
+
     Ok(Commit {
         is_canonical: result.get("canonical") == Some(&Value::Bool(true)),
         round: round(commit),
@@ -127,15 +129,17 @@ pub(super) fn duplicate_votes(result: &Value, address: &str) -> Vec<[UnverifiedV
         };
         vote(kind, entry, entry.get("block_id"), entry)
     };
+
     let pair = |evidence: &Value| {
-        let (first, second) =
-            (evidence.pointer("/value/vote_a")?, evidence.pointer("/value/vote_b")?);
-        is_of(first, "/validator_address", address).then_some([read(first)?, read(second)?])
+        let first = evidence.pointer("/value/vote_a")?;
+        let second = evidence.pointer("/value/vote_b")?;
+        has_address(first, "/validator_address", address).then_some([read(first)?, read(second)?])
     };
+
     list(result, "/block/evidence/evidence").into_iter().flatten().filter_map(pair).collect()
 }
 
-/// The height that is being decided, from the result of `/consensus_state`.
+/// The open height, which is the one being decided, from the result of `/consensus_state`.
 pub(super) fn open_height(result: &Value) -> Option<Height> {
     let position = result.get("round_state")?.get("height/round/step")?.as_str()?;
     Height::new(position.split('/').next()?.parse().ok()?).ok()
@@ -148,29 +152,36 @@ pub(super) fn open_vote(result: &Value, address: &str) -> Result<Option<Hrs>, Rp
         RpcError::Unsupported("the RPC does not expose votes for the current height".to_owned())
     })?;
 
-    let of_step = |round: &Value, (name, step): (&str, Step)| {
+    let highest_in_step = |round: &Value, (name, step): (&str, Step)| {
         let votes = list(round, name).into_iter().flatten().filter_map(Value::as_str);
-        votes.filter_map(|vote| summary(vote, address, step)).max()
+        votes.filter_map(|vote| parse_vote_summary(vote, address, step)).max()
     };
     let steps = [("/prevotes", Step::Prevote), ("/precommits", Step::Precommit)];
-    Ok(rounds.iter().flat_map(|round| steps.map(|step| of_step(round, step))).flatten().max())
+    Ok(rounds
+        .iter()
+        .flat_map(|round| steps.map(|step| highest_in_step(round, step)))
+        .flatten()
+        .max())
 }
 
-/// Reads `Vote{3:0A1B2C3D4E5F 120/00/SIGNED_MSG_TYPE_PREVOTE(Prevote) …}`, if it is of this validator.
-fn summary(vote: &str, address: &str, step: Step) -> Option<Hrs> {
+/// Parses `Vote{3:0A1B2C3D4E5F 120/00/SIGNED_MSG_TYPE_PREVOTE(Prevote) …}`, if it is this
+/// validator's vote.
+fn parse_vote_summary(vote: &str, address: &str, step: Step) -> Option<Hrs> {
     let (fingerprint, rest) = vote.strip_prefix("Vote{")?.split_once(':')?.1.split_once(' ')?;
     if !fingerprint.eq_ignore_ascii_case(address.get(..FINGERPRINT_DIGITS)?) {
         return None;
     }
+
     let mut parts = rest.split('/');
     let height = Height::new(parts.next()?.parse().ok()?).ok()?;
     Some(Hrs { height, round: Round::new(parts.next()?.parse().ok()?).ok()?, step })
 }
 
-/// Assembles a vote. A commit has its height and round once, and a timestamp with each signature.
+/// Assembles a vote. The height and round come from `position`, and the timestamp and signature
+/// from `signed`, because a commit stores the first two only once for all signatures.
 fn vote(
     kind: VoteKind,
-    place: &Value,
+    position: &Value,
     block: Option<&Value>,
     signed: &Value,
 ) -> Option<UnverifiedVote> {
@@ -178,12 +189,14 @@ fn vote(
     let nanos = i32::try_from(time.timestamp_subsec_nanos()).ok()?;
     let vote = Vote {
         kind,
-        height: Height::new(number(place, "/height").ok()?).ok()?,
-        round: round(place)?,
+        height: Height::new(number(position, "/height").ok()?).ok()?,
+        round: round(position)?,
         block_id: block.and_then(block_id),
         timestamp: Timestamp::new(time.timestamp(), nanos).ok()?,
     };
-    let signature = STANDARD.decode(text(signed, "/signature")).ok().filter(|it| !it.is_empty())?;
+
+    let signature =
+        STANDARD.decode(text(signed, "/signature")).ok().filter(|bytes| !bytes.is_empty())?;
     Some(UnverifiedVote { fields: Fields::Vote(vote), signature })
 }
 
@@ -193,11 +206,11 @@ fn block_id(block: &Value) -> Option<BlockId> {
     BlockId::new(hash("/hash"), total, hash("/parts/hash"))
 }
 
-fn round(place: &Value) -> Option<Round> {
-    Round::new(i32::try_from(number(place, "/round").ok()?).ok()?).ok()
+fn round(position: &Value) -> Option<Round> {
+    Round::new(i32::try_from(number(position, "/round").ok()?).ok()?).ok()
 }
 
-pub(super) fn is_of(entry: &Value, field: &str, address: &str) -> bool {
+pub(super) fn has_address(entry: &Value, field: &str, address: &str) -> bool {
     text(entry, field).eq_ignore_ascii_case(address)
 }
 
@@ -205,18 +218,19 @@ fn text<'v>(value: &'v Value, path: &str) -> &'v str {
     value.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Long numbers are written as text.
+/// Also accepts a string, because CometBFT encodes 64-bit numbers as strings.
 pub(super) fn number(value: &Value, path: &str) -> Result<i64, RpcError> {
-    let found =
-        value.pointer(path).and_then(|it| it.as_i64().or_else(|| it.as_str()?.parse().ok()));
-    found.ok_or_else(|| lacks(path))
+    let found = value
+        .pointer(path)
+        .and_then(|field| field.as_i64().or_else(|| field.as_str()?.parse().ok()));
+    found.ok_or_else(|| missing_field_error(path))
 }
 
 pub(super) fn list<'v>(value: &'v Value, path: &str) -> Result<&'v Vec<Value>, RpcError> {
-    value.pointer(path).and_then(Value::as_array).ok_or_else(|| lacks(path))
+    value.pointer(path).and_then(Value::as_array).ok_or_else(|| missing_field_error(path))
 }
 
-fn lacks(path: &str) -> RpcError {
+fn missing_field_error(path: &str) -> RpcError {
     RpcError::Failed(format!("the response is not a valid CometBFT response ({path} is missing)"))
 }
 
@@ -229,7 +243,7 @@ mod tests {
     const ADDRESS: &str = "0A1B2C3D4E5F60718293A4B5C6D7E8F901234567";
 
     #[test]
-    fn aggregated_commits_tell_precommits_for_the_block_from_nil_ones() {
+    fn aggregated_commits_distinguish_block_precommits_from_nil_votes() {
         let recorded = include_str!("../../tests/fixtures/vectors/berachain-rpc.json");
         let recorded: Value = serde_json::from_str(recorded).unwrap();
         let mut flags = std::collections::BTreeSet::new();
@@ -259,7 +273,8 @@ mod tests {
                 "Vote{{0:{address} 120/{round:02}/SIGNED_MSG_TYPE_PREVOTE(Prevote) 000000000000 AB @ x}}"
             )
         };
-        let (own, other) = (ADDRESS.get(..12).unwrap(), "FFFFFFFFFFFF");
+        let own = ADDRESS.get(..12).unwrap();
+        let other = "FFFFFFFFFFFF";
         let state = json!({ "round_state": { "height_vote_set": [
             { "prevotes": [vote(own, 0)], "precommits": [vote(own, 0)] },
             { "prevotes": ["nil-Vote", vote(own, 1)], "precommits": [vote(other, 1)] },

@@ -1,4 +1,4 @@
-//! Calls to the RPCs of one chain: failover, back-off, and the envelope of JSON-RPC.
+//! Calls the RPC endpoints of one chain. Handles failover, backoff and the JSON-RPC envelope.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,41 +14,42 @@ use tokio::time::sleep_until;
 use super::answers::{self, NodeStatus};
 use super::http::{Http, HttpError};
 use super::url::{RpcUrl, RpcUrls};
-use crate::backoff::{Backoff, Pauses};
+use crate::backoff::{Backoff, BackoffPolicy};
 use crate::types::printable;
 
-const RATE_LIMIT_PAUSES: Pauses = Pauses {
-    first: Duration::from_millis(250),
-    longest: Duration::from_secs(30),
-    forgiven_after: Duration::from_secs(10),
+const RATE_LIMIT_BACKOFF: BackoffPolicy = BackoffPolicy {
+    initial_delay: Duration::from_millis(250),
+    max_delay: Duration::from_secs(30),
+    reset_after: Duration::from_secs(10),
 };
 
-/// A load balancer may ask a node that is a block behind the one that has answered before.
+/// A load balancer may route a request to a node that is one block behind the previous node.
 const LAG_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_LAG_RETRIES: u32 = 4;
 
-/// The longest text of a node that is shown.
+/// A longer error text from a node is truncated.
 const MAX_TEXT_BYTES: usize = 200;
 
-/// Parts of the errors for a height that a node no longer has, or does not have yet.
-const PRUNED: [&str; 2] = ["is not available", "could not find validator set"];
-const LAGGING: &str = "must be less than or equal";
+/// Fragments of the errors for a height that a node no longer has, or does not have yet.
+const PRUNED_MARKERS: [&str; 2] = ["is not available", "could not find validator set"];
+const LAGGING_MARKER: &str = "must be less than or equal";
 /// JSON-RPC's code for an unknown method.
 const METHOD_NOT_FOUND: i64 = -32601;
 
-/// Why a call has no result. No text contains a secret of a URL.
+/// Why a call failed. No message contains a secret from a URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RpcError {
-    /// Nothing accepts a connection.
+    /// No connection could be established.
     #[error("{0}")]
-    Silent(String),
+    Unreachable(String),
     #[error("the RPC is rate limiting requests (HTTP 429)")]
     RateLimited,
     #[error("the node has pruned this height")]
     Pruned,
     #[error("the RPC cannot serve a height that it has already reported")]
     Lagging,
-    /// The node answers, but not about the open height. CometBFT does so while it waits for its signer.
+    /// The node responds, but not about the open height. CometBFT does this while it is waiting for
+    /// its signer.
     #[error(
         "the node is not reporting votes for the current height, and may be waiting for a signature"
     )]
@@ -61,24 +62,24 @@ pub enum RpcError {
 }
 
 impl RpcError {
-    /// One error for all URLs. Callers go on without a node only if all are silent, and skip a call
-    /// only if none offers it.
-    pub(super) fn of_all(errors: impl IntoIterator<Item = Self>) -> Self {
+    /// Picks the one error that represents all URLs. Callers continue without a node only if all
+    /// URLs are unreachable, and skip a call only if none supports it, so those errors rank last.
+    pub(super) fn most_significant(errors: impl IntoIterator<Item = Self>) -> Self {
         let rank = |error: &Self| match error {
             Self::RateLimited | Self::Lagging => 0,
             Self::Failed(_) | Self::Busy => 1,
             Self::Pruned | Self::Unsupported(_) => 2,
-            Self::Silent(_) => 3,
+            Self::Unreachable(_) => 3,
         };
         let error = errors.into_iter().min_by_key(rank);
-        error.unwrap_or_else(|| Self::Silent("no RPC URL is configured".to_owned()))
+        error.unwrap_or_else(|| Self::Unreachable("no RPC URL is configured".to_owned()))
     }
 }
 
 /// The result of a call.
 pub(super) struct Answer {
     pub(super) result: Value,
-    /// The clock of the server.
+    /// The server's clock, from the HTTP `Date` header.
     pub(super) date: Option<SystemTime>,
 }
 
@@ -96,9 +97,9 @@ struct RateLimit {
 pub struct RpcClient {
     http: Http,
     endpoints: Vec<Arc<Endpoint>>,
-    /// The endpoint that is tried first: the last one that has answered.
+    /// The endpoint that is tried first, which is the last one that responded.
     preferred: AtomicUsize,
-    /// How long a call may wait while all endpoints limit its rate.
+    /// How long a call may keep retrying while the endpoints are rate limiting or lagging.
     retry_timeout: Duration,
 }
 
@@ -114,7 +115,7 @@ impl RpcClient {
         })
     }
 
-    /// A client for each URL. They share the connections and the rate limits of this one.
+    /// Returns one client for each URL. They share this client's connections and rate limits.
     pub(super) fn split(&self) -> impl Iterator<Item = Self> {
         self.endpoints.iter().map(|endpoint| Self {
             http: self.http.clone(),
@@ -130,30 +131,33 @@ impl RpcClient {
         first.map(|endpoint| endpoint.url.to_string()).unwrap_or_default()
     }
 
-    /// Prefers the next URL, because the present one answers but is of no use.
+    /// Prefers the next URL. Call this if the current one responds, but its answers are unusable.
     pub fn fail_over(&self) {
         let next = self.preferred.load(Ordering::Relaxed).saturating_add(1);
         self.preferred
             .store(next.checked_rem(self.endpoints.len()).unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// The status of a node of any chain.
+    /// The status of the node, without checking which chain it is on.
     pub async fn status(&self) -> Result<NodeStatus, RpcError> {
         self.call("/status", answers::status).await
     }
 
-    /// Asks one URL after the other, until `read` accepts an answer.
+    /// Tries the URLs in turn until `read` accepts an answer.
     pub(super) async fn call<T>(
         &self,
         call: &str,
         read: impl Fn(Answer) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
-        let (deadline, mut lag_retries) = (Instant::now() + self.retry_timeout, 0);
+        let deadline = Instant::now() + self.retry_timeout;
+        let mut lag_retries = 0;
+
         loop {
             let error = match self.try_each(call, &read).await {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
+
             let retry_at = match error {
                 RpcError::RateLimited => {
                     self.endpoints.iter().filter_map(|endpoint| endpoint.paused_until()).min()
@@ -191,35 +195,37 @@ impl RpcClient {
                 Err(error) => errors.push(error),
             }
         }
-        Err(RpcError::of_all(errors))
+        Err(RpcError::most_significant(errors))
     }
 
     async fn ask(&self, endpoint: &Endpoint, call: &str) -> Result<Answer, RpcError> {
         if endpoint.paused_until().is_some_and(|until| until > Instant::now()) {
             return Err(RpcError::RateLimited);
         }
+
         let url = endpoint.url.clone();
-        let response = self.http.get(&url.of_call(call), url.authorization()).await;
+        let response = self.http.get(&url.call_url(call), url.authorization()).await;
         let response = response.map_err(|error| match error {
-            HttpError::Connect(_) => RpcError::Silent(error.to_string()),
+            HttpError::Connect(_) => RpcError::Unreachable(error.to_string()),
             HttpError::Timeout | HttpError::TooLarge | HttpError::Other(_) => {
                 RpcError::Failed(error.to_string())
             }
         })?;
+
         if response.status() == StatusCode::TOO_MANY_REQUESTS {
-            let seconds = header(&response, &RETRY_AFTER).and_then(|it| it.parse().ok());
+            let seconds = header(&response, &RETRY_AFTER).and_then(|value| value.parse().ok());
             endpoint.pause(seconds.map(Duration::from_secs));
             return Err(RpcError::RateLimited);
         }
 
         // Parsing megabytes would delay Raft, which shares this thread.
-        let parsed = spawn_blocking(move || open(&url, &response)).await;
+        let parsed = spawn_blocking(move || parse_response(&url, &response)).await;
         parsed.map_err(|error| RpcError::Failed(error.to_string()))?
     }
 }
 
 impl Endpoint {
-    /// The end of the last pause, which may be in the past.
+    /// The end of the last backoff, which may be in the past.
     fn paused_until(&self) -> Option<Instant> {
         self.rate_limit.lock().unwrap_or_else(PoisonError::into_inner).until
     }
@@ -227,10 +233,11 @@ impl Endpoint {
     fn pause(&self, requested: Option<Duration>) {
         let now = Instant::now();
         let mut limit = self.rate_limit.lock().unwrap_or_else(PoisonError::into_inner);
-        // Requests that were sent together count once.
+        // Concurrent requests that are all rate limited extend the backoff only once.
         if limit.until.is_none_or(|until| until <= now) {
-            let requested = now + requested.unwrap_or_default().min(RATE_LIMIT_PAUSES.longest);
-            limit.until = Some(limit.backoff.pause(RATE_LIMIT_PAUSES, now).max(requested));
+            let requested = now + requested.unwrap_or_default().min(RATE_LIMIT_BACKOFF.max_delay);
+            limit.until =
+                Some(limit.backoff.record_failure(RATE_LIMIT_BACKOFF, now).max(requested));
         }
     }
 }
@@ -239,24 +246,28 @@ fn header<'r>(response: &'r Response<Bytes>, name: &HeaderName) -> Option<&'r st
     response.headers().get(name)?.to_str().ok()
 }
 
-/// Takes the result out of a response. Sei's nodes send results and errors without an envelope.
-fn open(url: &RpcUrl, response: &Response<Bytes>) -> Result<Answer, RpcError> {
+/// Extracts the result from a response. Sei's nodes send results and errors without an envelope.
+fn parse_response(url: &RpcUrl, response: &Response<Bytes>) -> Result<Answer, RpcError> {
     let status = response.status();
     if status.is_redirection() {
-        let target = header(response, &LOCATION).and_then(|it| it.parse::<RpcUrl>().ok());
+        let target =
+            header(response, &LOCATION).and_then(|location| location.parse::<RpcUrl>().ok());
         let target = target.map_or("another path".to_owned(), |target| target.to_string());
         return Err(RpcError::Failed(url.redact(&format!("the RPC redirects to {target}"))));
     }
+
     let body = serde_json::from_slice::<Value>(response.body()).ok().filter(Value::is_object);
     if let Some(error) = body.as_ref().and_then(error_in) {
         return Err(node_error(url, error));
     }
 
-    // The page of a proxy says little more than its status, and may quote the request.
+    // Omit the body of a proxy's error page. It adds little to the status, and may quote the
+    // request.
     match (status, body) {
         (StatusCode::OK, Some(mut body)) => {
             let result = body.get_mut("result").map(Value::take).unwrap_or(body);
-            let date = header(response, &DATE).and_then(|it| httpdate::parse_http_date(it).ok());
+            let date =
+                header(response, &DATE).and_then(|value| httpdate::parse_http_date(value).ok());
             if result.is_null() { Err(RpcError::Pruned) } else { Ok(Answer { result, date }) }
         }
         (StatusCode::OK, None) => {
@@ -278,9 +289,10 @@ fn error_in(body: &Value) -> Option<&Value> {
 fn node_error(url: &RpcUrl, error: &Value) -> RpcError {
     let text = error.to_string();
     let shown = || printable(&url.redact(&text), MAX_TEXT_BYTES);
-    if PRUNED.iter().any(|part| text.contains(part)) {
+
+    if PRUNED_MARKERS.iter().any(|part| text.contains(part)) {
         RpcError::Pruned
-    } else if text.contains(LAGGING) {
+    } else if text.contains(LAGGING_MARKER) {
         RpcError::Lagging
     } else if error.get("code").and_then(Value::as_i64) == Some(METHOD_NOT_FOUND) {
         RpcError::Unsupported(shown())

@@ -1,4 +1,4 @@
-//! Follows the blocks of a chain, and reports what each commit has of the validator.
+//! Follows the blocks of a chain, and reports how the validator voted in each commit.
 
 use std::pin::pin;
 use std::time::SystemTime;
@@ -8,27 +8,28 @@ use futures_util::StreamExt as _;
 use super::answers::Commit;
 use super::client::RpcError;
 use super::reader::ChainReader;
-use crate::history::{Heights, InBlock};
+use crate::history::{HeightRange, InBlock};
 
 /// One step reads this many commits at most, so that their votes are checked soon.
 const MAX_STEP_BLOCKS: usize = 32;
-/// Of a longer pause, only the newest heights are compared.
+/// After a longer gap, only this many of the newest heights are compared.
 const MAX_BACKLOG_BLOCKS: i64 = 10_000;
-/// A node that is further behind the votes does not follow the chain.
+/// A node that is further behind the signed votes than this is not following the chain.
 const MAX_NODE_LAG_BLOCKS: i64 = 20;
-/// Node and votes are both so far below what was compared only if the chain has restarted.
+/// If both the node and the signed votes are this far below the last compared height, the chain has
+/// restarted.
 const RESTART_GAP_BLOCKS: i64 = 100;
 
 /// The result of one step.
 #[derive(Debug, Default)]
-pub struct Compared {
-    /// The heights that were compared, in their order.
-    pub heights: Vec<(Heights, InBlock)>,
+pub struct ComparisonStep {
+    /// The heights that were compared, in ascending order.
+    pub heights: Vec<(HeightRange, InBlock)>,
     /// The commits that were read. While there is a backlog, the newest one is among them.
     pub commits: Vec<(i64, Commit)>,
     /// How many final commits are still to be compared.
     pub backlog: u64,
-    /// Why the step has ended early, or why the node is of no use.
+    /// Why the step ended early, or why the node is unusable.
     pub error: Option<RpcError>,
 }
 
@@ -46,10 +47,10 @@ impl Comparison {
         reader: &ChainReader,
         compared: Option<i64>,
         signed: Option<i64>,
-    ) -> Compared {
-        let mut found = Compared::default();
-        found.error = self.read(reader, compared, signed, &mut found).await.err();
-        found
+    ) -> ComparisonStep {
+        let mut result = ComparisonStep::default();
+        result.error = self.read(reader, compared, signed, &mut result).await.err();
+        result
     }
 
     async fn read(
@@ -57,34 +58,39 @@ impl Comparison {
         reader: &ChainReader,
         compared: Option<i64>,
         signed: Option<i64>,
-        found: &mut Compared,
+        result: &mut ComparisonStep,
     ) -> Result<(), RpcError> {
         let status = reader.status().await?;
-        let (latest, last) = (status.latest, status.latest - 1);
+        let latest = status.latest;
+        let last = status.latest - 1;
+
         let is_far_below = |height: i64| Some(height.saturating_add(RESTART_GAP_BLOCKS)) < compared;
         let has_restarted = is_far_below(latest) && signed.is_some_and(is_far_below);
-        let next =
-            compared.filter(|_| !has_restarted).map_or(last, |it| it.saturating_add(1)).max(1);
+        let next = compared
+            .filter(|_| !has_restarted)
+            .map_or(last, |height| height.saturating_add(1))
+            .max(1);
         let first = next.max(status.earliest).max(last.saturating_sub(MAX_BACKLOG_BLOCKS));
         if first > next && compared.is_some() {
-            found.heights.push((Heights { from: next, to: first - 1 }, InBlock::Unknown));
+            result.heights.push((HeightRange { from: next, to: first - 1 }, InBlock::Unknown));
         }
 
         let mut commits = pin!(reader.commits((first..=last).take(MAX_STEP_BLOCKS)));
         while let Some((height, commit)) = commits.next().await {
             let commit = commit?;
-            found.commits.extend(commit.clone().map(|commit| (height, commit)));
+            result.commits.extend(commit.clone().map(|commit| (height, commit)));
+
             let vote = match commit {
                 Some(commit) if !commit.is_canonical => break,
                 Some(commit) => self.in_block(reader, height, &commit).await?,
                 None => InBlock::Unknown,
             };
-            found.heights.push((Heights { from: height, to: height }, vote));
-            found.backlog = last.abs_diff(height);
+            result.heights.push((HeightRange { from: height, to: height }, vote));
+            result.backlog = last.abs_diff(height);
         }
         // A backlog must not delay the discovery of another signer.
-        if found.backlog > 0 {
-            found.commits.extend(reader.commit(last).await?.map(|commit| (last, commit)));
+        if result.backlog > 0 {
+            result.commits.extend(reader.commit(last).await?.map(|commit| (last, commit)));
         }
 
         let ahead = signed.filter(|signed| *signed > latest.saturating_add(MAX_NODE_LAG_BLOCKS));
@@ -108,6 +114,7 @@ impl Comparison {
         if let Some(vote) = commit.in_block {
             return Ok(vote);
         }
+
         let hash = &commit.validators_hash;
         let is_in_set =
             match self.set.as_ref().filter(|(known, _)| !hash.is_empty() && known == hash) {
@@ -120,6 +127,7 @@ impl Comparison {
                     is_in_set
                 }
             };
+
         Ok(if is_in_set { InBlock::Absent } else { InBlock::NotInSet })
     }
 }
@@ -131,13 +139,19 @@ mod tests {
     use super::super::mock::{Mock, Reply, address};
     use super::*;
 
-    /// A node with a letter for each height from 1: commit, nil, absent, not in the set (`-`), pruned
-    /// (`?`), not final (`!`). The set has 250 validators, and ours is the last.
+    /// A mock node with one letter for each height from 1: commit (`c`), nil (`n`), absent (`a`),
+    /// not in the set (`-`), pruned (`?`) or not final (`!`). The set has 250 validators, and ours
+    /// is the last.
     fn node(letters: &str, path: &str) -> Reply {
         let number = |name: &str| -> usize {
-            path.split(['?', '&']).find_map(|it| it.strip_prefix(name)).unwrap().parse().unwrap()
+            path.split(['?', '&'])
+                .find_map(|param| param.strip_prefix(name))
+                .unwrap()
+                .parse()
+                .unwrap()
         };
         let letter = || letters.as_bytes()[number("height=") - 1];
+
         Reply::result(&match path.split('?').next().unwrap() {
             "/status" => json!({ "node_info": { "network": "c" }, "sync_info": {
                 "latest_block_height": letters.len().to_string(), "earliest_block_height": "2" } }),
@@ -156,37 +170,43 @@ mod tests {
                         "signed_header": { "header": header, "commit": { "signatures": signatures } } })
             }
             _ => {
-                let of =
-                    |at| if at == 249 && letter() != b'-' { address() } else { "00".to_owned() };
+                let address_at = |index| {
+                    if index == 249 && letter() != b'-' { address() } else { "00".to_owned() }
+                };
                 let page = (0..250).skip(number("page=") * 100 - 100).take(100);
-                let page: Vec<_> = page.map(|at| json!({ "address": of(at) })).collect();
+                let page: Vec<_> =
+                    page.map(|index| json!({ "address": address_at(index) })).collect();
                 json!({ "validators": page, "total": "250" })
             }
         })
     }
 
-    /// The first height and a letter for each one that was compared, the result, and the requests.
+    /// Runs one step. Returns a summary (the first height, then a letter for each compared height),
+    /// the result, and the requested paths.
     async fn compare(
         letters: &str,
         compared: Option<i64>,
         signed: i64,
-    ) -> (String, Compared, Vec<String>) {
+    ) -> (String, ComparisonStep, Vec<String>) {
         let letters = letters.to_owned();
         let mock = Mock::serve(move |path| node(&letters, path));
         let found = Comparison::default().step(&mock.reader(), compared, Some(signed)).await;
 
-        let mut noted =
-            found.heights.first().map(|(it, _)| format!("{}:", it.from)).unwrap_or_default();
-        for &(Heights { from, to }, vote) in &found.heights {
-            (from..=to).for_each(|_| noted.push(char::from(b"?cna-"[vote as usize])));
+        let mut summary = found
+            .heights
+            .first()
+            .map(|(heights, _)| format!("{}:", heights.from))
+            .unwrap_or_default();
+        for &(HeightRange { from, to }, vote) in &found.heights {
+            (from..=to).for_each(|_| summary.push(char::from(b"?cna-"[vote as usize])));
         }
-        (noted, found, mock.paths())
+        (summary, found, mock.paths())
     }
 
     #[tokio::test]
-    async fn each_height_is_compared_once_its_commit_is_the_chains() {
-        let (noted, found, asked) = compare("cc?cnaaa--ca", Some(0), 12).await;
-        assert_eq!((noted.as_str(), found.error), ("1:?c?cnaaa--c", None));
+    async fn each_height_is_compared_once_its_commit_is_canonical() {
+        let (summary, found, asked) = compare("cc?cnaaa--ca", Some(0), 12).await;
+        assert_eq!((summary.as_str(), found.error), ("1:?c?cnaaa--c", None));
         assert!(!asked.contains(&"/commit?height=12".to_owned()), "{asked:?}");
         let sets = asked.iter().filter(|path| path.starts_with("/validators"));
         assert_eq!(sets.count(), 6, "three pages of each of two sets");
@@ -204,9 +224,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_behind_is_told_from_a_chain_that_has_begun_anew() {
-        let (noted, found, _) = compare("cccc", Some(900), 901).await;
-        assert_eq!(noted, "");
+    async fn lagging_node_is_distinguished_from_a_restarted_chain() {
+        let (summary, found, _) = compare("cccc", Some(900), 901).await;
+        assert_eq!(summary, "");
         assert_eq!(
             found.error.unwrap().to_string(),
             "the node is lagging: it is at height 4, but votes are being signed at height 901"

@@ -18,7 +18,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-/// For a whole request, however slowly its answer arrives.
+/// Limits the whole request, however slowly its response arrives.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ const MAX_BODY_BYTES: usize = 8 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HttpError {
-    /// Nothing accepts a connection.
+    /// No connection could be established.
     #[error("{0}")]
     Connect(String),
     #[error("no response within {} s", REQUEST_TIMEOUT.as_secs())]
@@ -85,9 +85,10 @@ impl Http {
         let exchange = async {
             let (head, body) = self.0.request(request).await.map_err(classify)?.into_parts();
             let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
-                match error.is::<LengthLimitError>() {
-                    true => HttpError::TooLarge,
-                    false => HttpError::Other(root_cause(&*error)),
+                if error.is::<LengthLimitError>() {
+                    HttpError::TooLarge
+                } else {
+                    HttpError::Other(root_cause(&*error))
                 }
             })?;
             Ok(Response::from_parts(head, body.to_bytes()))
@@ -96,12 +97,13 @@ impl Http {
     }
 }
 
-/// A failed TLS handshake is also an error of the connector, but a server has answered there.
+/// A failed TLS handshake is also a connector error, but it shows that a server is reachable.
 fn classify(error: hyper_util::client::legacy::Error) -> HttpError {
     let is_tls = error.source().is_some_and(|source| source.is::<std::io::Error>());
-    match error.is_connect() && !is_tls {
-        true => HttpError::Connect(root_cause(&error)),
-        false => HttpError::Other(root_cause(&error)),
+    if error.is_connect() && !is_tls {
+        HttpError::Connect(root_cause(&error))
+    } else {
+        HttpError::Other(root_cause(&error))
     }
 }
 
@@ -116,7 +118,7 @@ fn root_cause(mut error: &dyn Error) -> String {
 pub fn block_on<T>(requests: impl Future<Output = T>) -> std::io::Result<T> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(requests);
-    // A name lookup that hangs must not keep the command from ending.
+    // A DNS lookup that hangs must not keep the command from exiting.
     runtime.shutdown_background();
     Ok(result)
 }

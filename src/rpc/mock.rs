@@ -1,4 +1,4 @@
-//! An HTTP/1.1 server on loopback whose answers a test chooses.
+//! An HTTP/1.1 server on loopback, whose responses the test chooses.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -32,7 +32,7 @@ impl Reply {
 }
 
 #[derive(Default)]
-struct Seen {
+struct RequestLog {
     connections: usize,
     /// The lines of each request.
     requests: Vec<Vec<String>>,
@@ -40,14 +40,14 @@ struct Seen {
 
 pub(super) struct Mock {
     pub(super) address: String,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<RequestLog>>,
 }
 
 fn key() -> PublicKey {
     PublicKey::ed25519([1; 32])
 }
 
-/// The address of the validator that [`reader`] looks for.
+/// The address of the validator that [`reader`] follows.
 pub(super) fn address() -> String {
     hex::encode_upper(key().address())
 }
@@ -63,14 +63,18 @@ impl Mock {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mock =
             Self { address: listener.local_addr().unwrap().to_string(), seen: Arc::default() };
-        let (seen, answer) = (Arc::clone(&mock.seen), Arc::new(answer));
+
+        let seen = Arc::clone(&mock.seen);
+        let answer = Arc::new(answer);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 seen.lock().unwrap().connections += 1;
-                let (seen, answer) = (Arc::clone(&seen), Arc::clone(&answer));
-                thread::spawn(move || converse(&stream, &seen, &*answer));
+                let seen = Arc::clone(&seen);
+                let answer = Arc::clone(&answer);
+                thread::spawn(move || serve_connection(&stream, &seen, &*answer));
             }
         });
+
         mock
     }
 
@@ -99,15 +103,21 @@ fn path(request: &[String]) -> &str {
     request[0].split(' ').nth(1).unwrap()
 }
 
-fn converse(mut stream: &TcpStream, seen: &Mutex<Seen>, answer: &impl Fn(&str) -> Reply) {
+fn serve_connection(
+    mut stream: &TcpStream,
+    seen: &Mutex<RequestLog>,
+    answer: &impl Fn(&str) -> Reply,
+) {
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     loop {
         let request: Vec<String> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
         if request.is_empty() {
             return;
         }
+
         seen.lock().unwrap().requests.push(request.clone());
         let Reply { status, headers, body } = answer(path(&request));
+
         let head =
             format!("HTTP/1.1 {status} X\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
         // The client closes the connection if an answer is too large.

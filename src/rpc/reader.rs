@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
 
-use super::answers::{self, Commit, NodeStatus, UnverifiedVote, is_of, list, number};
+use super::answers::{self, Commit, NodeStatus, UnverifiedVote, has_address, list, number};
 use super::client::{RpcClient, RpcError};
 use super::url::RpcUrls;
 use crate::types::{ChainId, PublicKey};
@@ -21,7 +21,8 @@ const MAX_PARALLEL_REQUESTS: usize = 4;
 /// CometBFT has at most 10 000 validators.
 const MAX_PAGES: usize = 100;
 
-/// Each call goes to the first URL that answers. [`Self::ask_nodes`] asks all of them.
+/// Reads one validator's activity from a chain. Each call goes to the first URL that responds,
+/// except [`Self::ask_nodes`], which queries all of them.
 pub struct ChainReader {
     pub client: RpcClient,
     chain: ChainId,
@@ -30,7 +31,7 @@ pub struct ChainReader {
 }
 
 impl ChainReader {
-    /// `retry_timeout` is how long each call may wait for a node that limits its rate.
+    /// `retry_timeout` is how long each call may wait for a node that is rate limiting.
     pub fn new(
         urls: &RpcUrls,
         retry_timeout: Duration,
@@ -45,7 +46,7 @@ impl ChainReader {
     pub async fn status(&self) -> Result<NodeStatus, RpcError> {
         let read = |answer| match answers::status(answer)? {
             status if status.chain == self.chain.as_str() => Ok(status),
-            other => Err(answers::other_chain(&other.chain)),
+            other => Err(answers::wrong_chain_error(&other.chain)),
         };
         self.client.call("/status", read).await
     }
@@ -60,7 +61,7 @@ impl ChainReader {
         unless_pruned(commit.await)
     }
 
-    /// The commits of these heights, in their order.
+    /// The commits of these heights, in the same order.
     pub fn commits<'r>(
         &'r self,
         heights: impl Iterator<Item = i64> + Send + 'r,
@@ -72,7 +73,9 @@ impl ChainReader {
     /// The duplicate-vote evidence against the validator in a block.
     pub async fn evidence(&self, height: i64) -> Result<Vec<[UnverifiedVote; 2]>, RpcError> {
         let call = format!("/block?height={height}");
-        self.client.call(&call, |it| Ok(answers::duplicate_votes(&it.result, &self.address))).await
+        self.client
+            .call(&call, |answer| Ok(answers::duplicate_votes(&answer.result, &self.address)))
+            .await
     }
 
     /// Whether the validator is in the set of a height, or `None` if that is pruned.
@@ -85,11 +88,13 @@ impl ChainReader {
 
             let validators = list(&page, "/validators")?;
             seen += validators.len();
-            let is_in = validators.iter().any(|entry| is_of(entry, "/address", &self.address));
+            let is_in =
+                validators.iter().any(|entry| has_address(entry, "/address", &self.address));
             if is_in || i64::try_from(seen).unwrap_or(i64::MAX) >= number(&page, "/total")? {
                 return Ok(Some(is_in));
             }
         }
+
         Err(RpcError::Failed("the node's validator list has too many pages".to_owned()))
     }
 }

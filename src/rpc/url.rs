@@ -16,7 +16,7 @@ use crate::types::{HostPort, ValueError};
 const MAX_URL_BYTES: usize = 500;
 const MAX_URLS: usize = 6;
 
-/// Parts of a URL that are shorter are too common to be removed from other text.
+/// Shorter parts of a URL are too common to be redacted from other text.
 const MIN_SECRET_BYTES: usize = 4;
 
 /// `http[s]://[user:password@]host[:port][/path][?query]`. `tcp://` means `http://`, as in the
@@ -28,7 +28,7 @@ pub struct RpcUrl {
     /// The host and the port as they were written, for the `Host` header.
     authority: String,
     credentials: Option<String>,
-    /// Without a slash at its end.
+    /// Without a trailing slash.
     path: String,
     query: Option<String>,
 }
@@ -44,8 +44,9 @@ impl RpcUrl {
     }
 
     /// The URL of a call such as `/commit?height=5`.
-    pub(super) fn of_call(&self, call: &str) -> String {
-        let (origin, path) = (self.origin(), &self.path);
+    pub(super) fn call_url(&self, call: &str) -> String {
+        let origin = self.origin();
+        let path = &self.path;
         match &self.query {
             Some(query) if call.contains('?') => format!("{origin}{path}{call}&{query}"),
             Some(query) => format!("{origin}{path}{call}?{query}"),
@@ -63,7 +64,7 @@ impl RpcUrl {
         Some(format!("Basic {}", STANDARD.encode(decoded)))
     }
 
-    /// Removes the secrets of this URL from a text of the server, which may quote the request.
+    /// Removes this URL's secrets from a server's message, which may quote the request.
     pub(super) fn redact(&self, text: &str) -> String {
         let token = self.authorization();
         let parts = self.credentials.iter().chain([&self.path]).chain(&self.query);
@@ -71,7 +72,8 @@ impl RpcUrl {
         let decoded =
             words.flat_map(|word| [word.into(), percent_decode_str(word).decode_utf8_lossy()]);
         let secrets =
-            decoded.chain(token.iter().flat_map(|it| it.split(' ').nth(1)).map(Into::into));
+            decoded.chain(token.iter().flat_map(|header| header.split(' ').nth(1)).map(Into::into));
+
         let secrets = secrets.filter(|secret| secret.len() >= MIN_SECRET_BYTES);
         secrets.fold(text.to_owned(), |text, secret| text.replace(&*secret, "…"))
     }
@@ -81,7 +83,7 @@ impl RpcUrl {
     }
 }
 
-/// No error quotes the text.
+/// Errors never quote the input, because it may contain secrets.
 impl FromStr for RpcUrl {
     type Err = ValueError;
 
@@ -91,6 +93,7 @@ impl FromStr for RpcUrl {
                 "{problem}. Use http://host:port or https://host, for example http://10.0.0.1:26657"
             ))
         };
+
         if text.len() > MAX_URL_BYTES {
             return Err(invalid(&format!("the URL has more than {MAX_URL_BYTES} bytes")));
         }
@@ -104,9 +107,12 @@ impl FromStr for RpcUrl {
         let malformed =
             || invalid("the URL is malformed, or a special character in it is not percent-encoded");
         let uri: Uri = format!("http://{rest}").parse().map_err(|_| malformed())?;
-        if rest.contains('#') || uri.path_and_query().is_some_and(|it| it.as_str().contains('@')) {
+        if rest.contains('#')
+            || uri.path_and_query().is_some_and(|path| path.as_str().contains('@'))
+        {
             return Err(malformed());
         }
+
         let whole = uri.authority().ok_or_else(malformed)?.as_str();
         let (credentials, authority) = match whole.rsplit_once('@') {
             Some((credentials, authority)) => (Some(credentials.to_owned()), authority),
@@ -118,6 +124,7 @@ impl FromStr for RpcUrl {
         if with_port.parse::<HostPort>().is_err() {
             return Err(invalid("the URL has no valid host and port"));
         }
+
         Ok(Self {
             text: text.to_owned(),
             is_https,
@@ -180,7 +187,7 @@ impl fmt::Display for RpcUrls {
     }
 }
 
-/// Serialises the secrets, too.
+/// The output includes the secrets.
 impl Serialize for RpcUrls {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.0.iter().map(RpcUrl::expose))
@@ -224,21 +231,21 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_put_between_the_path_and_the_query() {
+    fn rpc_method_is_inserted_between_the_url_path_and_query() {
         for (text, expected) in [
             ("tcp://10.0.0.1:26657/", "http://10.0.0.1:26657/commit?height=5"),
             ("https://RPC.example", "https://rpc.example/commit?height=5"),
             ("http://[fd00::1]", "http://[fd00::1]/commit?height=5"),
             ("https://u:p@rpc.example/hub/?key=k", "https://rpc.example/hub/commit?height=5&key=k"),
         ] {
-            assert_eq!(url(text).of_call("/commit?height=5"), expected);
+            assert_eq!(url(text).call_url("/commit?height=5"), expected);
         }
-        assert_eq!(url("http://n:1?key=k").of_call("/status"), "http://n:1/status?key=k");
+        assert_eq!(url("http://n:1?key=k").call_url("/status"), "http://n:1/status?key=k");
         assert_eq!(url("http://a:b%40c@n:1").authorization().unwrap(), "Basic YTpiQGM=");
     }
 
     #[test]
-    fn no_secret_of_a_url_is_shown() {
+    fn url_secrets_are_redacted_in_output_and_errors() {
         let valid = url("https://user:s3cret@rpc.example/s3cret-path?key=s3cret%21");
         assert_eq!(format!("{valid} {valid:?}"), "https://rpc.example/… https://rpc.example/…");
         let echoed = valid.redact(&format!("{} {:?}", valid.expose(), valid.authorization()));

@@ -1,4 +1,4 @@
-//! Limits the connections of callers. If there are too many, an idle one is closed.
+//! Limits the number of connections. At the limit, a new connection evicts an idle one.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -14,23 +14,24 @@ use crate::types::CertificatePin;
 pub(super) struct Connection {
     pub(super) address: SocketAddr,
     abort_handle: Arc<AbortHandle>,
-    /// The certificate of the caller, if it showed one in the handshake.
+    /// The fingerprint of the caller's certificate, if it presented one in the handshake.
     pub(super) certificate: OnceLock<CertificatePin>,
-    /// Permitted calls in progress.
-    calls: AtomicUsize,
-    /// When the last permitted call ended, by the registry's counter; 0 before the first.
-    last: AtomicU64,
+    /// The number of permitted calls in progress.
+    active_calls: AtomicUsize,
+    /// The value of `clock` when the last permitted call ended, or 0 if there has been none.
+    last_call: AtomicU64,
     clock: Arc<AtomicU64>,
 }
 
-/// A permitted call. While it lasts, its connection is not closed for another one.
+/// Marks a permitted call in progress, which protects its connection from eviction.
 #[derive(Debug)]
-pub(super) struct Busy(Arc<Connection>);
+pub(super) struct BusyGuard(Arc<Connection>);
 
 #[derive(Debug)]
 pub(super) struct Registry {
     limit: usize,
     open: Mutex<Vec<Weak<Connection>>>,
+    /// A logical clock that all connections share. It advances whenever a permitted call ends.
     clock: Arc<AtomicU64>,
 }
 
@@ -49,21 +50,21 @@ impl Connection {
         self.certificate.get().copied()
     }
 
-    /// The stream of this connection after its handshake.
+    /// Wraps the connection's I/O after the handshake.
     pub(super) fn stream(self: Arc<Self>, io: Box<dyn Io>) -> Stream {
         Stream { io, abort_handle: self.abort_handle.clone(), caller: self }
     }
 
-    /// Keeps this connection open until the result is dropped.
-    pub(super) fn busy(self: &Arc<Self>) -> Busy {
-        self.calls.fetch_add(1, Ordering::SeqCst);
-        Busy(Arc::clone(self))
+    /// Protects this connection from eviction until the guard is dropped.
+    pub(super) fn mark_busy(self: &Arc<Self>) -> BusyGuard {
+        self.active_calls.fetch_add(1, Ordering::SeqCst);
+        BusyGuard(Arc::clone(self))
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
-        let Connection { calls, last, clock, .. } = &*self.0;
+        let Connection { active_calls: calls, last_call: last, clock, .. } = &*self.0;
         last.store(clock.fetch_add(1, Ordering::SeqCst), Ordering::SeqCst);
         calls.fetch_sub(1, Ordering::SeqCst);
     }
@@ -74,30 +75,34 @@ impl Registry {
         Self { limit, open: Mutex::default(), clock: Arc::new(AtomicU64::new(1)) }
     }
 
-    /// Admits a socket. If there are too many, closes the one that has been idle for longest,
-    /// beginning with those that never had a permitted call. Returns `None` if all of them have a
-    /// call in progress.
+    /// Admits a socket. At the limit, evicts the connection that has been idle longest, starting
+    /// with connections that have never made a permitted call. Returns `None` if every connection
+    /// has a call in progress.
     pub(super) fn admit(&self, tcp: TcpStream, address: SocketAddr) -> Option<Socket> {
         let connection = Arc::new(Connection {
             address,
             abort_handle: Arc::default(),
             certificate: OnceLock::new(),
-            calls: AtomicUsize::new(0),
-            last: AtomicU64::new(0),
+            active_calls: AtomicUsize::new(0),
+            last_call: AtomicU64::new(0),
             clock: Arc::clone(&self.clock),
         });
+
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|other| other.strong_count() > 0);
         if open.len() >= self.limit {
             let idle = |other: &Weak<Connection>| {
-                other.upgrade().filter(|other| other.calls.load(Ordering::SeqCst) == 0)
+                other.upgrade().filter(|other| other.active_calls.load(Ordering::SeqCst) == 0)
             };
-            // Of several equal ones this takes the first, which is the oldest.
-            let idle = open.iter().enumerate().filter_map(|(at, other)| Some((at, idle(other)?)));
-            let (at, longest) = idle.min_by_key(|(_, other)| other.last.load(Ordering::SeqCst))?;
-            longest.abort_handle.abort();
-            open.remove(at);
+            // On a tie, `min_by_key` returns the first connection, which is the oldest.
+            let idle =
+                open.iter().enumerate().filter_map(|(index, other)| Some((index, idle(other)?)));
+            let (index, evicted) =
+                idle.min_by_key(|(_, other)| other.last_call.load(Ordering::SeqCst))?;
+            evicted.abort_handle.abort();
+            open.remove(index);
         }
+
         open.push(Arc::downgrade(&connection));
         let abort_handle = connection.abort_handle.clone();
         Some(Socket { io: tcp, abort_handle, caller: connection })
@@ -113,8 +118,8 @@ mod tests {
 
     use super::*;
 
-    /// Whether a socket is cut; nothing else ever ends it here.
-    async fn is_cut(socket: &mut Socket) -> bool {
+    /// Whether the socket has been evicted. Nothing else closes a socket in this test.
+    async fn is_evicted(socket: &mut Socket) -> bool {
         let mut buffer = [0; 1];
         let read = socket.read(&mut buffer);
         tokio::time::timeout(Duration::from_secs(5), read).await.is_ok_and(|read| read.is_err())
@@ -128,35 +133,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_never_had_a_permitted_call_makes_way_first_and_who_has_one_never() {
+    async fn eviction_prefers_unauthorised_connections_and_spares_busy_ones() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let registry = Registry::new(3);
-        let mut far = Vec::new();
-        let mut near = Vec::new();
+        let mut clients = Vec::new();
+        let mut sockets = Vec::new();
         for _ in 0..3 {
             let (ours, theirs, address) = pair(&listener).await;
-            far.push(theirs);
-            near.push(registry.admit(ours, address).unwrap());
+            clients.push(theirs);
+            sockets.push(registry.admit(ours, address).unwrap());
         }
-        // The first has had a call, the second has one now, the third never had any.
-        drop(near[0].caller.busy());
-        let busy = near[1].caller.busy();
-        for (gone, next) in [(2, true), (0, true)] {
+
+        // The first has finished a call, the second is in a call, and the third has made none.
+        drop(sockets[0].caller.mark_busy());
+        let busy = sockets[1].caller.mark_busy();
+        for (evicted, is_admitted) in [(2, true), (0, true)] {
             let (ours, theirs, address) = pair(&listener).await;
-            far.push(theirs);
+            clients.push(theirs);
             let admitted = registry.admit(ours, address);
-            assert_eq!(admitted.is_some(), next);
+            assert_eq!(admitted.is_some(), is_admitted);
             let socket = admitted.unwrap();
-            // Has a call, so that it does not make way for the next one.
-            std::mem::forget(socket.caller.busy());
-            near.push(socket);
-            assert!(is_cut(&mut near[gone]).await, "{gone} makes way");
+            // Keep the new connection busy, so that the next one does not evict it.
+            std::mem::forget(socket.caller.mark_busy());
+            sockets.push(socket);
+            assert!(is_evicted(&mut sockets[evicted]).await, "{evicted} makes way");
         }
+
         let (ours, _theirs, address) = pair(&listener).await;
         assert!(registry.admit(ours, address).is_none(), "all are busy");
+
         drop(busy);
         let (ours, _theirs, address) = pair(&listener).await;
         assert!(registry.admit(ours, address).is_some());
-        assert!(is_cut(&mut near[1]).await);
+        assert!(is_evicted(&mut sockets[1]).await);
     }
 }

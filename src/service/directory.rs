@@ -1,4 +1,4 @@
-//! The keys of the service, for its calls and for `/status`.
+//! The directory of service keys, which the gRPC calls, the workers and `/status` share.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, TrySendError};
@@ -8,11 +8,12 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use super::callers::Callers;
-use crate::backend::{KeyFault, NotForService, OpenError};
+use crate::backend::{KeyFault, OpenError, ServiceKeyError};
 use crate::types::{Algorithm, CertificatePin, PublicKey};
 
+/// The configured properties of a service key.
 #[derive(Clone, Debug)]
-pub struct KeyFacts {
+pub struct ServiceKeyInfo {
     pub id: String,
     pub algorithm: Algorithm,
     /// Its backend, as named in `cosigner.toml`.
@@ -20,35 +21,37 @@ pub struct KeyFacts {
     pub callers: Callers,
 }
 
+/// Why a key cannot be used at the moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct KeyProblem {
+    /// The reason code.
     pub cause: &'static str,
-    /// The explanation for the log and `/status`. Callers receive only the word.
+    /// The explanation for the log and `/status`. Callers receive only the reason code.
     pub text: String,
 }
 
-impl Trouble {
-    pub(super) fn of(backend: &str, fault: &KeyFault) -> Self {
-        Self { cause: fault.word(), text: format!("the key's backend {backend} {fault}") }
+impl KeyProblem {
+    pub(super) fn from_fault(backend: &str, fault: &KeyFault) -> Self {
+        Self { cause: fault.reason_code(), text: format!("the key's backend {backend} {fault}") }
     }
 
-    pub(super) fn of_open(error: &OpenError) -> Self {
+    pub(super) fn from_open_error(error: &OpenError) -> Self {
         let cause = match error {
-            OpenError::Fault { fault, .. } => fault.word(),
+            OpenError::Fault { fault, .. } => fault.reason_code(),
             _ => "failed",
         };
         Self { cause, text: error.to_string() }
     }
 
-    pub(super) fn of_receipt(why: &NotForService) -> Self {
-        let cause = match why {
-            NotForService::Consensus { .. } => "consensus_key",
-            NotForService::Algorithm(_) | NotForService::Unfit(_) => "unfit",
+    pub(super) fn from_rejection(error: &ServiceKeyError) -> Self {
+        let cause = match error {
+            ServiceKeyError::Consensus { .. } => "consensus_key",
+            ServiceKeyError::Algorithm(_) | ServiceKeyError::InvalidKey(_) => "unfit",
         };
-        Self { cause, text: format!("the key {why}") }
+        Self { cause, text: format!("the key {error}") }
     }
 
-    pub(super) fn unknown() -> Self {
+    pub(super) fn not_reached_yet() -> Self {
         Self { cause: "unreachable", text: "the key's backend has not been reached yet".to_owned() }
     }
 }
@@ -56,13 +59,13 @@ impl Trouble {
 /// The state of a key for `/status`.
 #[derive(Clone, Debug)]
 pub struct KeyStatus {
-    pub facts: KeyFacts,
+    pub facts: ServiceKeyInfo,
     pub public_key: Option<PublicKey>,
-    /// Signatures since the start.
+    /// The number of signatures since startup.
     pub signed: u64,
-    /// Permitted requests that failed.
+    /// The number of permitted requests that failed.
     pub failed: u64,
-    pub trouble: Option<Trouble>,
+    pub problem: Option<KeyProblem>,
 }
 
 /// All keys of the service, by id.
@@ -74,7 +77,7 @@ pub struct Directory {
 /// One key, shared between its thread and the calls.
 #[derive(Debug)]
 pub(super) struct Entry {
-    pub(super) facts: KeyFacts,
+    pub(super) facts: ServiceKeyInfo,
     state: Mutex<State>,
     /// `None` once the service has stopped.
     jobs: Mutex<Option<SyncSender<Job>>>,
@@ -84,14 +87,14 @@ pub(super) struct Entry {
 struct State {
     /// Set only when it is known that no chain uses the key, so that a chain's key is never shown.
     public_key: Option<PublicKey>,
-    trouble: Option<Trouble>,
+    problem: Option<KeyProblem>,
     signed: u64,
     failed: u64,
 }
 
 /// Why a request was not handed to a key's thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NotQueued {
+pub(super) enum QueueError {
     /// Too many requests are waiting.
     Full,
     Stopped,
@@ -99,7 +102,7 @@ pub(super) enum NotQueued {
 
 /// Why a caller cannot use a key, without revealing the keys of others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NotFound {
+pub(super) enum LookupError {
     /// No such key exists. This caller may use all keys, so it may know that.
     NoSuchKey,
     /// No such key exists, or it belongs to other callers.
@@ -118,20 +121,25 @@ impl Directory {
         &self,
         caller: Option<CertificatePin>,
         id: &str,
-    ) -> Result<&Arc<Entry>, NotFound> {
-        let may = |entry: &&Arc<Entry>| entry.facts.callers.include(caller);
-        if let Some(found) = self.keys.get(id).filter(may) {
+    ) -> Result<&Arc<Entry>, LookupError> {
+        let is_allowed = |entry: &&Arc<Entry>| entry.facts.callers.allows(caller);
+        if let Some(found) = self.keys.get(id).filter(is_allowed) {
             return Ok(found);
         }
-        match self.keys.values().all(|entry| may(&entry)) {
-            true => Err(NotFound::NoSuchKey),
-            false => Err(NotFound::NotForCaller),
+
+        if self.keys.values().all(|entry| is_allowed(&entry)) {
+            Err(LookupError::NoSuchKey)
+        } else {
+            Err(LookupError::NotForCaller)
         }
     }
 
     /// The keys that the caller may use, sorted by id.
-    pub(super) fn of(&self, caller: Option<CertificatePin>) -> impl Iterator<Item = &Arc<Entry>> {
-        self.keys.values().filter(move |entry| entry.facts.callers.include(caller))
+    pub(super) fn keys_for(
+        &self,
+        caller: Option<CertificatePin>,
+    ) -> impl Iterator<Item = &Arc<Entry>> {
+        self.keys.values().filter(move |entry| entry.facts.callers.allows(caller))
     }
 
     /// The state of all keys, sorted by id.
@@ -139,7 +147,7 @@ impl Directory {
         self.keys.values().map(|entry| entry.status()).collect()
     }
 
-    /// Ends the threads of all keys after their waiting requests.
+    /// Stops the worker threads once they have handled their queued requests.
     pub fn close(&self) {
         for entry in self.keys.values() {
             *locked(&entry.jobs) = None;
@@ -148,7 +156,7 @@ impl Directory {
 }
 
 impl Entry {
-    pub(super) fn new(facts: KeyFacts, jobs: SyncSender<Job>) -> Self {
+    pub(super) fn new(facts: ServiceKeyInfo, jobs: SyncSender<Job>) -> Self {
         Self { facts, state: Mutex::default(), jobs: Mutex::new(Some(jobs)) }
     }
 
@@ -156,48 +164,48 @@ impl Entry {
         locked(&self.state).public_key.clone()
     }
 
-    pub(super) fn trouble(&self) -> Option<Trouble> {
-        locked(&self.state).trouble.clone()
+    pub(super) fn problem(&self) -> Option<KeyProblem> {
+        locked(&self.state).problem.clone()
     }
 
-    pub(super) fn learned(&self, public_key: &PublicKey) {
+    pub(super) fn set_public_key(&self, public_key: &PublicKey) {
         locked(&self.state).public_key = Some(public_key.clone());
     }
 
     /// Sets the reason why the key cannot be used, and returns the previous one.
-    pub(super) fn set_trouble(&self, trouble: Option<Trouble>) -> Option<Trouble> {
-        std::mem::replace(&mut locked(&self.state).trouble, trouble)
+    pub(super) fn set_problem(&self, problem: Option<KeyProblem>) -> Option<KeyProblem> {
+        std::mem::replace(&mut locked(&self.state).problem, problem)
     }
 
-    pub(super) fn count(&self, signed: bool) {
+    pub(super) fn count_request(&self, signed: bool) {
         let mut state = locked(&self.state);
-        let State { signed: yes, failed: no, .. } = &mut *state;
-        let count = if signed { yes } else { no };
+        let State { signed: successes, failed: failures, .. } = &mut *state;
+        let count = if signed { successes } else { failures };
         *count = count.saturating_add(1);
     }
 
     /// Hands a request to the key's thread, without waiting.
-    pub(super) fn queue(&self, job: Job) -> Result<(), NotQueued> {
+    pub(super) fn queue(&self, job: Job) -> Result<(), QueueError> {
         let jobs = locked(&self.jobs);
-        let jobs = jobs.as_ref().ok_or(NotQueued::Stopped)?;
-        jobs.try_send(job).map_err(|refused| match refused {
-            TrySendError::Full(_) => NotQueued::Full,
-            TrySendError::Disconnected(_) => NotQueued::Stopped,
+        let jobs = jobs.as_ref().ok_or(QueueError::Stopped)?;
+        jobs.try_send(job).map_err(|error| match error {
+            TrySendError::Full(_) => QueueError::Full,
+            TrySendError::Disconnected(_) => QueueError::Stopped,
         })
     }
 
     fn status(&self) -> KeyStatus {
-        let State { public_key, trouble, signed, failed } = locked(&self.state).clone();
-        KeyStatus { facts: self.facts.clone(), public_key, signed, failed, trouble }
+        let State { public_key, problem: trouble, signed, failed } = locked(&self.state).clone();
+        KeyStatus { facts: self.facts.clone(), public_key, signed, failed, problem: trouble }
     }
 }
 
-/// Every statement leaves valid data behind these locks, so a poisoned one can be used.
+/// Ignores poisoning, because every statement leaves the data behind these locks valid.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A request to a key's thread, and the reasons for its failure.
+/// A signing request for a key's worker thread.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) payload: Vec<u8>,
@@ -206,10 +214,11 @@ pub(super) struct Job {
     pub(super) reply: oneshot::Sender<Result<Vec<u8>, Failure>>,
 }
 
+/// Why a [`Job`] produced no signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The key cannot be used, because of its backend or because a chain uses it.
-    Key(Trouble),
+    Key(KeyProblem),
     /// The payload is longer than this key can sign.
     TooLong {
         limit: usize,
@@ -226,8 +235,10 @@ mod tests {
     fn directory(keys: &[(&str, Callers)]) -> Directory {
         let mut directory = Directory::default();
         for (id, callers) in keys {
-            let (id, callers) = ((*id).to_owned(), callers.clone());
-            let facts = KeyFacts { id, algorithm: Algorithm::Ed25519, backend: "file", callers };
+            let id = (*id).to_owned();
+            let callers = callers.clone();
+            let facts =
+                ServiceKeyInfo { id, algorithm: Algorithm::Ed25519, backend: "file", callers };
             directory.add(Arc::new(Entry::new(facts, sync_channel(1).0)));
         }
         directory
@@ -238,17 +249,19 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_that_may_not_use_all_keys_is_not_told_which_there_are() {
+    fn restricted_caller_cannot_discover_other_keys() {
         let one = |byte| Callers::Pinned([pin(byte)].into());
         let keys = directory(&[("a", one(1)), ("b", one(2)), ("c", Callers::Any)]);
         assert!(keys.find(Some(pin(1)), "a").is_ok());
         assert!(keys.find(None, "c").is_ok());
         for (caller, id) in [(Some(pin(1)), "b"), (Some(pin(1)), "x"), (None, "a"), (None, "x")] {
-            assert_eq!(keys.find(caller, id).err(), Some(NotFound::NotForCaller), "{id}");
+            assert_eq!(keys.find(caller, id).err(), Some(LookupError::NotForCaller), "{id}");
         }
-        let ids = |caller| keys.of(caller).map(|it| it.facts.id.as_str()).collect::<Vec<_>>();
+        let ids =
+            |caller| keys.keys_for(caller).map(|entry| entry.facts.id.as_str()).collect::<Vec<_>>();
         assert_eq!((ids(Some(pin(2))), ids(None)), (vec!["b", "c"], vec!["c"]));
+
         let keys = directory(&[("a", Callers::Any)]);
-        assert_eq!(keys.find(None, "x").err(), Some(NotFound::NoSuchKey));
+        assert_eq!(keys.find(None, "x").err(), Some(LookupError::NoSuchKey));
     }
 }

@@ -10,8 +10,8 @@ use tonic::{Code, Request, Response, Status};
 use tracing::{info, warn};
 
 use super::MAX_PAYLOAD_BYTES;
-use super::connection::{Busy, Connection};
-use super::directory::{Directory, Entry, Failure, Job, NotFound, NotQueued};
+use super::connection::{BusyGuard, Connection};
+use super::directory::{Directory, Entry, Failure, Job, LookupError, QueueError};
 use super::proto::payload::Kind;
 use super::proto::signer_service_server::SignerService;
 use super::proto::{
@@ -19,36 +19,36 @@ use super::proto::{
     SignatureScheme,
 };
 use crate::backend::{DIGEST_BYTES, NotADigest};
-use crate::peer::Refused;
+use crate::peer::RefusalLog;
 use crate::types::{Algorithm, PublicKey};
 
 /// How long a call may take, including the requests before it in the queue.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Most characters of an unknown id that are repeated in the answer.
-const ID_SHOWN: usize = 128;
+/// An unknown key ID is truncated to this length in the error.
+const MAX_ECHOED_ID_CHARS: usize = 128;
 
 pub(super) struct Rpc {
     directory: Arc<Directory>,
-    refused: Arc<Refused>,
+    refused: Arc<RefusalLog>,
 }
 
 impl Rpc {
-    pub(super) const fn new(directory: Arc<Directory>, refused: Arc<Refused>) -> Self {
+    pub(super) const fn new(directory: Arc<Directory>, refused: Arc<RefusalLog>) -> Self {
         Self { directory, refused }
     }
 
-    /// Finds a key by its id, if the caller may use it. Keeps the connection open until the call
-    /// ends.
-    fn find<T>(&self, request: &Request<T>, id: &str) -> Result<(Arc<Entry>, Busy), Status> {
+    /// Finds a key by its ID, if the caller may use it. The guard protects the connection from
+    /// eviction until the call ends.
+    fn find<T>(&self, request: &Request<T>, id: &str) -> Result<(Arc<Entry>, BusyGuard), Status> {
         let connection = connection(request)?;
         match self.directory.find(connection.caller(), id) {
-            Ok(entry) => Ok((Arc::clone(entry), connection.busy())),
-            Err(NotFound::NoSuchKey) => {
-                let id: String = id.chars().take(ID_SHOWN).collect();
+            Ok(entry) => Ok((Arc::clone(entry), connection.mark_busy())),
+            Err(LookupError::NoSuchKey) => {
+                let id: String = id.chars().take(MAX_ECHOED_ID_CHARS).collect();
                 Err(Status::not_found(format!("key {id:?} not found")))
             }
-            Err(NotFound::NotForCaller) => {
+            Err(LookupError::NotForCaller) => {
                 self.refused.log(
                     &connection.address,
                     "the client requested a key that it is not allowed to use",
@@ -66,7 +66,7 @@ impl SignerService for Rpc {
         request: Request<GetKeyRequest>,
     ) -> Result<Response<GetKeyResponse>, Status> {
         let (entry, _busy) = self.find(&request, &request.get_ref().id)?;
-        let key = entry.public_key().map(|public_key| shown(&entry, &public_key));
+        let key = entry.public_key().map(|public_key| to_proto_key(&entry, &public_key));
         match key {
             Some(key) => Ok(Response::new(GetKeyResponse { key: Some(key) })),
             None => Err(Status::unavailable("the key's backend has not been reached yet")),
@@ -78,10 +78,10 @@ impl SignerService for Rpc {
         request: Request<GetKeysRequest>,
     ) -> Result<Response<GetKeysResponse>, Status> {
         let connection = connection(&request)?;
-        let entries = self.directory.of(connection.caller());
+        let entries = self.directory.keys_for(connection.caller());
         let keys: Vec<Key> =
-            entries.filter_map(|entry| Some(shown(entry, &entry.public_key()?))).collect();
-        let _busy = (!keys.is_empty()).then(|| connection.busy());
+            entries.filter_map(|entry| Some(to_proto_key(entry, &entry.public_key()?))).collect();
+        let _busy = (!keys.is_empty()).then(|| connection.mark_busy());
         Ok(Response::new(GetKeysResponse { keys }))
     }
 
@@ -91,17 +91,21 @@ impl SignerService for Rpc {
         let payload = request.into_inner().payload.and_then(|payload| payload.kind);
         let bytes = payload.as_ref().map(|Kind::Generic(bytes)| bytes.len());
         let result = sign(&entry, payload, started).await;
-        entry.count(result.is_ok());
+        entry.count_request(result.is_ok());
+
         let total_ms = started.elapsed().as_secs_f64() * 1000.0;
-        let (key, scheme) = (entry.facts.id.as_str(), scheme(entry.facts.algorithm));
+        let key = entry.facts.id.as_str();
+        let scheme = scheme(entry.facts.algorithm);
         let scheme = scheme.as_str_name();
         match &result {
             Ok(_) => info!(key, scheme, bytes, total_ms, "service signed"),
-            Err(why) => {
-                let (code, why) = (why.code(), why.message());
-                warn!(key, scheme, bytes, total_ms, ?code, why, "service failed");
+            Err(error) => {
+                let code = error.code();
+                let error = error.message();
+                warn!(key, scheme, bytes, total_ms, ?code, why = error, "service failed");
             }
         }
+
         result.map(|signature| Response::new(SignResponse { signature }))
     }
 }
@@ -121,15 +125,17 @@ async fn sign(entry: &Entry, payload: Option<Kind>, started: Instant) -> Result<
     if entry.facts.algorithm == Algorithm::Secp256k1Eth && payload.len() != DIGEST_BYTES {
         return Err(Status::invalid_argument(NotADigest.to_string()));
     }
+
     let deadline = started + SIGN_TIMEOUT;
     let (reply, signed) = oneshot::channel();
     match entry.queue(Job { payload, deadline, reply }) {
         Ok(()) => {}
-        Err(NotQueued::Full) => {
+        Err(QueueError::Full) => {
             return Err(Status::resource_exhausted("too many requests wait for this key"));
         }
-        Err(NotQueued::Stopped) => return Err(Status::unavailable("the service is stopping")),
+        Err(QueueError::Stopped) => return Err(Status::unavailable("the service is stopping")),
     }
+
     match timeout_at(deadline.into(), signed).await {
         Ok(Ok(Ok(signature))) => Ok(signature),
         Ok(Ok(Err(Failure::Key(trouble)))) => Err(unusable(trouble.cause)),
@@ -140,7 +146,7 @@ async fn sign(entry: &Entry, payload: Option<Kind>, started: Instant) -> Result<
     }
 }
 
-/// Tells the caller only the cause as one word: the explanation names files, hosts and accounts.
+/// Gives the caller only the reason code, because the explanation names files, hosts and accounts.
 fn unusable(cause: &str) -> Status {
     Status::internal(format!("sign: the key cannot be used now: {cause}"))
 }
@@ -149,8 +155,8 @@ fn too_long(limit: usize) -> Status {
     Status::invalid_argument(format!("payload is longer than the {limit} bytes that are signed"))
 }
 
-/// Answers a message that is too long to be read like a payload that is too long.
-pub(super) fn explain_length<B: Default>(response: http::Response<B>) -> http::Response<B> {
+/// Replaces tonic's status for an oversized message with the status for an oversized payload.
+pub(super) fn map_oversized_message<B: Default>(response: http::Response<B>) -> http::Response<B> {
     let status = Status::from_header_map(response.headers());
     match status.map(|status| status.code()) {
         Some(Code::OutOfRange) => too_long(MAX_PAYLOAD_BYTES).into_http(),
@@ -158,7 +164,7 @@ pub(super) fn explain_length<B: Default>(response: http::Response<B>) -> http::R
     }
 }
 
-fn shown(entry: &Entry, public_key: &PublicKey) -> Key {
+fn to_proto_key(entry: &Entry, public_key: &PublicKey) -> Key {
     Key {
         id: entry.facts.id.clone(),
         pubkey: public_key.as_bytes().to_vec(),
@@ -166,7 +172,7 @@ fn shown(entry: &Entry, public_key: &PublicKey) -> Key {
     }
 }
 
-/// The protocol's name of an algorithm. It has none for ML-DSA.
+/// The protocol's name for an algorithm. It has none for ML-DSA or BLS.
 const fn scheme(algorithm: Algorithm) -> SignatureScheme {
     match algorithm {
         Algorithm::Ed25519 => SignatureScheme::Ed25519,

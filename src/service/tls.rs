@@ -1,6 +1,7 @@
-//! The service's certificate, and the certificates of its callers.
+//! TLS for the service: its own certificate, and the check of its callers' certificates.
 //!
-//! Issuers, names and dates are not checked: a caller is known by the hash of its certificate.
+//! A caller is identified by its certificate's fingerprint. Issuers, names and dates are not
+//! checked.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -21,8 +22,8 @@ use crate::peer;
 use crate::protocol::pin_of;
 use crate::types::{CertificatePin, UnixMillis};
 
-/// Longest certificate chain or key, in bytes.
-const MAX_BYTES: usize = 64 * 1024;
+/// The maximum size of the private key file.
+const MAX_KEY_FILE_BYTES: usize = 64 * 1024;
 
 #[derive(Clone)]
 pub struct Identity(Arc<CertifiedKey>);
@@ -48,37 +49,40 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Reads the certificate, with those of its issuers if there are any, and the private key, both
-    /// in PEM.
-    /// Fails with [`IdentityError`], which never contains a part of the key.
+    /// Reads the certificate chain and the private key, both in PEM. An [`IdentityError`] never
+    /// includes any part of the key.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
-        let pem = |path: &Path, what| IdentityError::Pem { path: path.to_owned(), what };
+        let pem_error = |path: &Path, what| IdentityError::Pem { path: path.to_owned(), what };
         let text = std::fs::read(certificate)
             .map_err(|source| IdentityError::Read { path: certificate.to_owned(), source })?;
         let chain: Vec<_> = CertificateDer::pem_slice_iter(&text)
             .collect::<Result<_, _>>()
-            .map_err(|_| pem(certificate, "certificate"))?;
+            .map_err(|_| pem_error(certificate, "certificate"))?;
         if chain.is_empty() {
-            return Err(pem(certificate, "certificate"));
+            return Err(pem_error(certificate, "certificate"));
         }
-        let secret = read_secret_file(key, "service's private key", MAX_BYTES)?;
+
+        let secret = read_secret_file(key, "service's private key", MAX_KEY_FILE_BYTES)?;
         let secret = PrivateKeyDer::from_pem_slice(&secret);
-        let secret = secret.map_err(|_| pem(key, "private key"))?;
+        let secret = secret.map_err(|_| pem_error(key, "private key"))?;
+
         let certified = CertifiedKey::from_der(chain, secret, &ring::default_provider());
         let unusable = |source| IdentityError::Unusable { path: key.to_owned(), source };
         Ok(Self(Arc::new(certified.map_err(unusable)?)))
     }
 
-    /// What to tell the operator if callers refuse the certificate for its age, or will within a month.
-    pub fn expiry(&self, now: UnixMillis) -> Option<String> {
+    /// Returns a warning for the operator if the certificate has expired or expires within 30 days.
+    pub fn expiry_warning(&self, now: UnixMillis) -> Option<String> {
         const DAY: u64 = 86_400;
         let certificate = EndEntityCert::try_from(self.0.cert.first()?).ok()?;
         let now = now.0 / 1000;
         let soon = UnixTime::since_unix_epoch(Duration::from_secs(now.saturating_add(30 * DAY)));
-        // The dates are checked before the issuer is looked for, of which there is none here.
+
+        // webpki checks the dates before it searches for an issuer, so no trust anchors are needed.
         let checked =
             certificate.verify_for_usage(&[], &[], &[], soon, KeyUsage::server_auth(), None, None);
         let Err(webpki::Error::CertExpired { not_after, .. }) = checked else { return None };
+
         Some(match not_after.as_secs().checked_sub(now) {
             Some(left) => format!(
                 "the [service] certificate expires in {} days, after which clients will reject it",
@@ -88,7 +92,7 @@ impl Identity {
         })
     }
 
-    /// The TLS settings of the server, for keys with these callers.
+    /// Builds the server's TLS settings from the permitted callers of all keys.
     pub(super) fn server_config<'c>(
         &self,
         callers: impl IntoIterator<Item = &'c Callers>,
@@ -97,9 +101,10 @@ impl Identity {
         for callers in callers {
             match callers {
                 Callers::Any => known.any_caller = true,
-                Callers::Pinned(of_key) => known.pins.extend(of_key),
+                Callers::Pinned(pins) => known.pins.extend(pins),
             }
         }
+
         peer::server_config(CertifiedKey::clone(&self.0), &[&TLS13, &TLS12], known)
     }
 }
@@ -114,11 +119,11 @@ impl std::fmt::Debug for Identity {
 #[derive(Debug, Default)]
 struct KnownCallers {
     pins: BTreeSet<CertificatePin>,
-    /// Some key permits every caller, so unknown callers pass the handshake.
+    /// Whether any key permits every caller, in which case unknown callers pass the handshake.
     any_caller: bool,
 }
 
-impl peer::Callers for KnownCallers {
+impl peer::CallerPolicy for KnownCallers {
     type Refused = CertificateError;
 
     fn check(

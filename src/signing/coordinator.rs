@@ -1,7 +1,13 @@
 //! The leader's side: orders requests, opens signing sets, aggregates shares and finishes requests.
 //!
-//! It makes no decision that safety depends on: the rule of each participant decides, whatever the
-//! coordinator does.
+//! Safety does not depend on the coordinator. Each participant applies the double-sign rule itself,
+//! whatever the coordinator does.
+//!
+//! A *session* signs one content. With FROST, it opens *signing sets* of t cosigners, and *hedges*
+//! by opening a further set when one is late. With a split BLS key or a whole key, it asks all
+//! cosigners at once. Each leadership change starts an *epoch*, in which the coordinator first
+//! collects the peers' watermarks. That recovery is unrelated to state recovery (I8), by which a
+//! restarted cosigner *proves* that its disk is not rolled back.
 
 mod approvals;
 mod bls;
@@ -28,7 +34,7 @@ use crate::protocol::{
     Answer, AnswerBody, Declined, Failure, LinkId, Message, Misbehaviour, Outcome, Report,
     RequestId, SessionId, Verdict,
 };
-use crate::raft::Settled;
+use crate::raft::SettledSignature;
 use crate::signing::engine::io::Effect;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::verified::Content;
@@ -42,25 +48,26 @@ use member_table::MemberTable;
 use raw_session::RawQueue;
 use signing_session::{SigningRequest, SigningSession};
 
-/// Asks for as many commitments as a member makes at once.
+/// Requests as many commitments as a cosigner generates at once.
 const NEED_COMMITMENTS: Message = Message::NeedCommitments(8);
 
+/// Where a request came from, and so where its answer goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Origin {
-    /// A validator connected to this node. The composition root assigns the number.
+    /// A node that is connected to this cosigner. The composition root assigns the number.
     Validator(u64),
-    /// Another member, which forwarded the request.
+    /// A peer that forwarded the request.
     Peer { link: LinkId, id: RequestId },
 }
 
 /// An action that the coordinator asks the engine to carry out.
 pub(crate) enum Action {
-    /// Ask a member, perhaps this one.
+    /// Send a request to a cosigner, which may be the local one.
     Send {
         to: MemberId,
         message: Message,
     },
-    /// Nothing that the engine has to look at.
+    /// An effect that the engine passes on unchanged.
     Effect(Effect),
     /// Use the whole key: a quorum has approved it.
     UseKey {
@@ -80,7 +87,7 @@ pub(crate) enum Action {
         trace: Box<RequestTrace>,
     },
     /// Replicate a new signature.
-    Settle(Settled),
+    Settle(SettledSignature),
     Blame {
         member: MemberId,
         kind: Misbehaviour,
@@ -91,19 +98,21 @@ pub(crate) enum Action {
 pub struct Coordinator {
     chain_queues: BTreeMap<ChainId, ChainQueue>,
     member_table: MemberTable,
+    /// Counts leadership changes.
     epoch: u64,
     session_base: u64,
     last_session: u64,
+    /// When recent sessions sent their requests to each cosigner, for latency samples.
     sent: VecDeque<(SessionId, BTreeMap<MemberId, Instant>)>,
     raw: RawQueue,
     log_limits: BTreeMap<(MemberId, Failure), LineLimit>,
     actions: Vec<Action>,
 }
 
-/// What the coordinator knows of its surroundings during one event.
+/// The local participant and the time, as the coordinator sees them during one event.
 #[derive(Clone, Copy)]
-pub(crate) struct Present<'a> {
-    pub(crate) own: &'a Participant,
+pub(crate) struct EventContext<'a> {
+    pub(crate) participant: &'a Participant,
     pub(crate) now: Instant,
     pub(crate) wall: UnixMillis,
 }
@@ -144,28 +153,29 @@ impl Coordinator {
         actions
     }
 
-    /// Leadership has changed, so the other members must report their watermarks again. Chains with
-    /// waiting requests ask at once, because answers to the earlier question no longer count.
-    pub(crate) fn new_epoch(&mut self, present: Present<'_>) {
+    /// Starts a new epoch after a leadership change, so that peers must report their watermarks
+    /// again. Chains with waiting requests ask at once, because earlier reports no longer count.
+    pub(crate) fn new_epoch(&mut self, event: EventContext<'_>) {
         self.epoch = self.epoch.wrapping_add(1);
         let waiting = self.chain_queues.iter().filter(|(_, queue)| !queue.waiting.is_empty());
         let waiting: Vec<ChainId> = waiting.map(|(chain, _)| chain.clone()).collect();
         for chain in waiting {
-            self.recover_chain_queue(&chain, present);
+            self.recover_chain_queue(&chain, event);
         }
     }
 
-    /// Asks all reachable members for their watermarks of all chains.
-    pub(crate) fn recover(&mut self, present: Present<'_>) {
+    /// Asks all reachable peers for their watermarks of all chains.
+    pub(crate) fn recover(&mut self, event: EventContext<'_>) {
         let chains: Vec<ChainId> = self.chain_queues.keys().cloned().collect();
         for chain in chains {
-            self.recover_chain_queue(&chain, present);
+            self.recover_chain_queue(&chain, event);
         }
     }
 
-    fn recover_chain_queue(&mut self, chain: &ChainId, present: Present<'_>) {
+    fn recover_chain_queue(&mut self, chain: &ChainId, event: EventContext<'_>) {
         let me = self.member_table.me();
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
+
         if queue.begin_recovery(self.epoch, me) {
             let key = queue.key.id;
             for to in queue.key.members.iter().copied().filter(|&member| member != me) {
@@ -176,137 +186,153 @@ impl Coordinator {
                     });
                 }
             }
-            self.resume_waiting(chain, present);
+            self.resume_waiting(chain, event);
         }
     }
 
+    /// Answers a request from a known signature, rejects it, queues it or starts a session for it.
     pub(crate) fn take_request(
         &mut self,
         chain: &ChainId,
         request: SigningRequest,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
-        self.recover_chain_queue(chain, present);
+        self.recover_chain_queue(chain, event);
         let Some(queue) = self.chain_queues.get_mut(chain) else {
-            let trace = RequestTrace::of(chain, &request.fields, request.received);
+            let trace = RequestTrace::new(chain, &request.fields, request.received);
             let outcome = Ok(Verdict::NotNow(format!("no key for chain {chain}")));
             self.finish(request.origin, outcome, trace);
             return;
         };
-        // It needs no share to repeat a signature.
+
+        // Repeating a signature needs no shares, so it works even if they are stale.
         let is_repeat =
             || request.extension.is_none() && queue.repeat_of(&request.fields).is_some();
-        if queue.has_former_shares() && !is_repeat() {
-            let trace = RequestTrace::of(chain, &request.fields, request.received);
+        if queue.has_stale_shares() && !is_repeat() {
+            let trace = RequestTrace::new(chain, &request.fields, request.received);
             return self.finish(
                 request.origin,
-                Err(Declined::KeyUnavailable(FORMER.to_owned())),
+                Err(Declined::KeyUnavailable(STALE_SHARE_REASON.to_owned())),
                 trace,
             );
         }
-        if let Some(denial) = present.own.above_ceiling(chain, &request.fields) {
-            let trace = RequestTrace::of(chain, &request.fields, request.received);
+
+        if let Some(denial) = event.participant.above_ceiling(chain, &request.fields) {
+            let trace = RequestTrace::new(chain, &request.fields, request.received);
             return self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
         }
-        match queue.sort(request, self.epoch) {
+
+        match queue.next_step(request, self.epoch) {
             NextStep::Nothing => {}
             NextStep::Repeat(request, settled) => {
-                self.repeat(chain, &request, &settled, present.now);
+                self.repeat(chain, &request, &settled, event.now);
             }
             NextStep::Busy(request) => {
-                let trace = RequestTrace::of(chain, &request.fields, request.received);
+                let trace = RequestTrace::new(chain, &request.fields, request.received);
                 let outcome = Ok(Verdict::NotNow("too many requests are waiting".to_owned()));
                 self.finish(request.origin, outcome, trace);
             }
             NextStep::Extend(request, settled) => {
                 let fields = settled.fields().clone();
-                // Check this member's own rule first, so that a regression costs no member a nonce.
-                if let Err(denial) = present.own.ruling(chain, &fields, present.wall) {
-                    let trace = RequestTrace::of(chain, &request.fields, request.received);
+                // Check this cosigner's double-sign rule first, so that a regression costs no
+                // cosigner a nonce.
+                if let Err(denial) = event.participant.check_rule(chain, &fields, event.wall) {
+                    let trace = RequestTrace::new(chain, &request.fields, request.received);
                     return self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
                 }
-                self.start(chain, fields, Some(settled), request, present);
+                self.start_session(chain, fields, Some(settled), request, event);
             }
-            NextStep::Sign(request) => self.sign(chain, request, present),
+            NextStep::Sign(request) => self.sign(chain, request, event),
         }
     }
 
-    fn sign(&mut self, chain: &ChainId, request: SigningRequest, present: Present<'_>) {
-        if let Err(denial) = present.own.ruling(chain, &request.fields, present.wall) {
-            let trace = RequestTrace::of(chain, &request.fields, request.received);
+    fn sign(&mut self, chain: &ChainId, request: SigningRequest, event: EventContext<'_>) {
+        if let Err(denial) = event.participant.check_rule(chain, &request.fields, event.wall) {
+            let trace = RequestTrace::new(chain, &request.fields, request.received);
             self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
             return;
         }
+
         let Some(queue) = self.chain_queues.get(chain) else { return };
-        let recorded = present.own.record(chain).and_then(Record::mark).and_then(Mark::fields);
+        let recorded =
+            event.participant.record(chain).and_then(Record::mark).and_then(Mark::fields);
         let fields = queue.fields_to_sign(&request.fields, recorded);
-        self.start(chain, fields, None, request, present);
+        self.start_session(chain, fields, None, request, event);
     }
 
-    fn start(
+    fn start_session(
         &mut self,
         chain: &ChainId,
         fields: Fields,
         vote: Option<Verified>,
         request: SigningRequest,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
         let id = self.next_session();
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
-        if let Some(why) = unsignable(&queue.key, &fields, request.extension.as_ref()) {
-            let trace = RequestTrace::of(chain, &request.fields, request.received);
-            self.finish(request.origin, Ok(Verdict::NotNow(why)), trace);
+
+        if let Some(reason) = unsignable(&queue.key, &fields, request.extension.as_ref()) {
+            let trace = RequestTrace::new(chain, &request.fields, request.received);
+            self.finish(request.origin, Ok(Verdict::NotNow(reason)), trace);
             return;
         }
+
         let mut session = SigningSession::new(id, Arc::clone(&queue.key), fields, vote, request);
         session.excluded.clone_from(&queue.absent);
         queue.sessions.push(session);
-        self.open_set(chain, id, present.now);
+        self.open_set(chain, id, event.now);
     }
 
-    /// Takes a member's answer. `evidence` accompanies the answers of this node's own participant.
+    /// Handles a cosigner's answer. `evidence` accompanies the local participant's answers.
     pub(crate) fn answer(
         &mut self,
         member: MemberId,
         answer: Answer,
         mut evidence: Evidence,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
         let Answer { session: id, sets, body } = answer;
         self.heard(member);
-        self.record_latency(member, id, present.now);
+        self.record_latency(member, id, event.now);
+
         // Ignore answers to ended sessions, and report those that were never asked for.
         let chain = self.chain_queues.iter().find_map(|(chain, queue)| {
             queue.sessions.iter().any(|session| session.id == id).then(|| chain.clone())
         });
         let asked = chain.filter(|chain| self.was_asked(chain, id, member, &body));
-        let Some(chain) = asked else { return self.unasked(member, id) };
-        if let Some(session) = find(&mut self.chain_queues, &chain, id) {
-            session.trace_answer(member, body.refusal(), present.now);
+        let Some(chain) = asked else { return self.on_unsolicited_answer(member, id) };
+
+        if let Some(session) = find_session(&mut self.chain_queues, &chain, id) {
+            session.trace_answer(member, body.refusal(), event.now);
         }
+
         match body {
             AnswerBody::Shares(shares) => {
                 let mut culprits = BTreeSet::new();
-                let Some(session) = find(&mut self.chain_queues, &chain, id) else { return };
+                let Some(session) = find_session(&mut self.chain_queues, &chain, id) else {
+                    return;
+                };
                 for share in shares {
                     let package = evidence.take_package(share.set);
-                    culprits.extend(session.offer(member, share.set, share.share, package));
+                    culprits.extend(session.add_share(member, share.set, share.share, package));
                 }
-                self.blame(&chain, id, &culprits, present);
-                self.settle_if_complete(&chain, id, present);
+                self.blame(&chain, id, &culprits, event);
+                self.settle_if_complete(&chain, id, event);
             }
             AnswerBody::BlsShares(shares) => self.take_shares(&chain, id, member, shares),
             AnswerBody::Approval(approval) => {
-                self.approved(&chain, id, member, approval, evidence.into_approval(), present);
+                self.on_approval(&chain, id, member, approval, evidence.into_approval(), event);
             }
             AnswerBody::Denied(denial) => {
-                let Some(session) = find(&mut self.chain_queues, &chain, id) else { return };
+                let Some(session) = find_session(&mut self.chain_queues, &chain, id) else {
+                    return;
+                };
                 session.refusals.insert(member, denial);
-                self.lost(&chain, id, member, &sets, true, present);
-                self.deny_if_refused(&chain, id, member, present);
+                self.on_signer_lost(&chain, id, member, &sets, true, event);
+                self.deny_if_refused(&chain, id, member, event);
             }
             AnswerBody::Failed(failure) => {
-                self.failed(&chain, id, member, &sets, failure, present);
+                self.on_failure(&chain, id, member, &sets, failure, event);
             }
         }
     }
@@ -315,7 +341,7 @@ impl Coordinator {
         self.member_table.heard(member);
     }
 
-    /// Whether the disk of this node is slow while another member's is not.
+    /// Whether this cosigner's disk is slow while a peer's disk is not.
     pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
         self.member_table.has_slow_disk(now)
     }
@@ -327,38 +353,41 @@ impl Coordinator {
         }
     }
 
-    /// Takes packages that were computed beside the engine for signing sets without this member.
-    pub(crate) fn prepared(
+    /// Accepts the packages that a task has computed for signing sets without this cosigner.
+    pub(crate) fn on_packages(
         &mut self,
         chain: &ChainId,
         id: SessionId,
         packages: Vec<(u32, SigningPackage)>,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         let mut culprits = BTreeSet::new();
         for (set, package) in packages {
-            culprits.extend(session.prepared(set, package));
+            culprits.extend(session.set_package(set, package));
         }
-        self.blame(chain, id, &culprits, present);
-        self.settle_if_complete(chain, id, present);
+
+        self.blame(chain, id, &culprits, event);
+        self.settle_if_complete(chain, id, event);
     }
 
-    /// Takes a member's watermark report. `follows` means that another member leads, which then
-    /// knows what was signed. Returns a signature that was not known here, to be replicated.
+    /// Handles a peer's watermark report. `follows` means that another cosigner is the leader, and
+    /// so knows what was signed. Returns a signature that was not known here, to be replicated.
     pub(crate) fn report(
         &mut self,
         member: MemberId,
         report: Report,
         follows: bool,
-        present: Present<'_>,
-    ) -> Option<Settled> {
+        event: EventContext<'_>,
+    ) -> Option<SettledSignature> {
         let chain = report.chain.clone();
         let queue = self.chain_queues.get_mut(&chain).filter(|queue| queue.key.id == report.key)?;
+
         let is_recovering = queue.recovery.epoch == Some(self.epoch);
         if follows && !is_recovering {
             return None;
         }
+
         let learnt = match queue.report(member, report, is_recovering) {
             Ok(learnt) => learnt,
             Err(WrongSignature) => {
@@ -366,26 +395,27 @@ impl Coordinator {
                 None
             }
         };
+
         if is_recovering {
-            self.resume_waiting(&chain, present);
+            self.resume_waiting(&chain, event);
         }
         learnt
     }
 
-    /// Coordinates further requests with other shares of the same key.
+    /// Coordinates further requests with another share generation of the same key.
     pub(crate) fn set_key(&mut self, key: Arc<ChainKey>) {
         if let Some(queue) = self.chain_queues.get_mut(&key.chain) {
             queue.key = key;
-            queue.tell_other_shares.clear();
-            for member in std::mem::take(&mut queue.have_other_shares) {
+            queue.other_generation_since.clear();
+            for member in std::mem::take(&mut queue.on_other_generation) {
                 queue.absent.remove(&member);
             }
         }
     }
 
-    /// Whether another member must coordinate, because too few others have the shares of this one.
-    pub(crate) fn has_former_shares(&self, chain: &ChainId) -> bool {
-        self.chain_queues.get(chain).is_some_and(ChainQueue::has_former_shares)
+    /// Whether a peer must coordinate, because too few peers have this cosigner's share generation.
+    pub(crate) fn has_stale_shares(&self, chain: &ChainId) -> bool {
+        self.chain_queues.get(chain).is_some_and(ChainQueue::has_stale_shares)
     }
 
     pub(crate) fn learn(&mut self, chain: &ChainId, verified: Verified) {
@@ -398,76 +428,82 @@ impl Coordinator {
         self.chain_queues.get(chain)?.settled.as_ref()
     }
 
-    /// Whether the highest signature known of a chain answers a request for these fields.
+    /// Whether the chain's highest known signature answers a request for these fields.
     pub(crate) fn has_signed(&self, chain: &ChainId, fields: &Fields) -> bool {
         self.chain_queues.get(chain).is_some_and(|queue| queue.repeat_of(fields).is_some())
     }
 
-    /// Takes the incarnation of a member, this one included, and whether its disk is proven, as
-    /// that member reports them.
-    pub(crate) fn member_present(
+    /// Records the incarnation that a cosigner reports, and whether its disk is proven. This is
+    /// also called for the local cosigner.
+    pub(crate) fn record_standing(
         &mut self,
         member: MemberId,
         incarnation: Incarnation,
         state_current: bool,
     ) {
-        self.member_table.present(member, incarnation, state_current);
+        self.member_table.record_standing(member, incarnation, state_current);
     }
 
-    /// A member has begun an incarnation. Its earlier ones are left out of every signing set.
-    pub(crate) fn member_begun(&mut self, member: MemberId, incarnation: Incarnation) {
-        self.member_table.begun(member, incarnation);
+    /// Records a member's new incarnation. Its earlier ones are excluded from every signing set.
+    pub(crate) fn record_new_incarnation(&mut self, member: MemberId, incarnation: Incarnation) {
+        self.member_table.record_new_incarnation(member, incarnation);
     }
 
     pub(crate) fn link_up(
         &mut self,
         member: MemberId,
         incarnation: Incarnation,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
         self.member_table.up(member, incarnation);
+
         for (chain, queue) in &mut self.chain_queues {
             queue.absent.remove(&member);
-            queue.have_other_shares.remove(&member);
-            queue.tell_other_shares.remove(&member);
+            queue.on_other_generation.remove(&member);
+            queue.other_generation_since.remove(&member);
             let recovering = queue.recovery.epoch == Some(self.epoch);
             if recovering && !queue.recovery.answered.contains(&member) {
-                let (chain, key) = (chain.clone(), queue.key.id);
+                let chain = chain.clone();
+                let key = queue.key.id;
                 self.actions.push(Action::Send {
                     to: member,
                     message: Message::AskWatermark { chain, key },
                 });
             }
         }
-        self.retry(present.now);
+
+        self.retry(event.now);
     }
 
-    pub(crate) fn link_down(&mut self, member: MemberId, present: Present<'_>) {
+    pub(crate) fn link_down(&mut self, member: MemberId, event: EventContext<'_>) {
         self.member_table.down(member);
+
         let sessions = self.chain_queues.values_mut().flat_map(|queue| &mut queue.sessions);
-        // The extensions that a link has carried are forgotten with it.
-        sessions.for_each(|session| session.carried.retain(|&known| known != member));
+        // A peer forgets the extensions that it received over a link when that link closes.
+        sessions.for_each(|session| session.peers_with_extension.retain(|&known| known != member));
+
         for (chain, id) in self.sessions() {
-            let waits = find(&mut self.chain_queues, &chain, id)
+            let waits = find_session(&mut self.chain_queues, &chain, id)
                 .is_some_and(|session| session.late().contains(&member));
             if waits {
-                self.lost(&chain, id, member, &[], false, present);
-                if let Some(session) = find(&mut self.chain_queues, &chain, id) {
+                self.on_signer_lost(&chain, id, member, &[], false, event);
+                if let Some(session) = find_session(&mut self.chain_queues, &chain, id) {
                     session.ask_again_when_back(member);
                 }
             }
         }
-        self.raw_link_down(member, present.now);
+
+        self.raw_link_down(member, event.now);
     }
 
     pub(crate) fn commitments(
         &mut self,
         member: MemberId,
         commitments: Vec<RawCommitment>,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
         self.member_table.push_raw(member, commitments);
-        self.retry(present.now);
+        self.retry(event.now);
     }
 
     pub(crate) fn own_commitments(&mut self, commitments: Vec<NonceCommitment>, now: Instant) {
@@ -475,12 +511,12 @@ impl Coordinator {
         self.retry(now);
     }
 
-    /// Decodes one waiting commitment in idle time; `false` if none waits.
+    /// Decodes one pending commitment in idle time. Returns `false` if there is none.
     pub(crate) fn decode_one(&mut self, now: Instant) -> bool {
         self.member_table.decode_one(now)
     }
 
-    /// The number of commitments held of the reachable member with the fewest.
+    /// The smallest number of commitments that is held for any available cosigner.
     pub(crate) fn nonces_ready(&self) -> usize {
         self.member_table.fewest_commitments()
     }
@@ -496,18 +532,23 @@ pub(crate) fn unsignable(
     if let Err(refused) = key.non_rp_allowed(extension) {
         return Some(refused.to_string());
     }
-    let (extension, limit, hrs) = (extension?, key.message_limit()?, fields.hrs());
+
+    let extension = extension?;
+    let limit = key.message_limit()?;
+    let hrs = fields.hrs();
     let bytes = extension.bytes().len();
     let signed = extension_sign_bytes_len(&key.chain, hrs.height, hrs.round, bytes);
     let length = signed.max(extension.total_bytes().saturating_sub(bytes));
+
     let fault = KeyFault::TooLong { length, limit };
     (length > limit).then(|| format!("the key's backend {fault}"))
 }
 
-/// Why a member cannot coordinate whose shares were renewed without it.
-const FORMER: &str = "its share of the key is stale and does not match the other cosigners' shares";
+/// Why a cosigner that missed a reshare cannot coordinate.
+const STALE_SHARE_REASON: &str =
+    "its share of the key is stale and does not match the other cosigners' shares";
 
-fn find<'a>(
+fn find_session<'a>(
     chain_queues: &'a mut BTreeMap<ChainId, ChainQueue>,
     chain: &ChainId,
     id: SessionId,

@@ -1,11 +1,14 @@
-//! The signing engine of one node, without sockets, disks and clocks.
+//! The signing engine of one cosigner, without sockets, disks or clocks.
 //!
 //! Inputs enter through [`Engine::handle`], and effects leave through [`Engine::take_effects`].
 //! [`Engine::work`] computes the shares. Call it after the effects were carried out, so that
-//! messages travel and the watermark is written while this node computes.
+//! messages travel and the watermark is written while this cosigner computes.
 //!
-//! The engine only dispatches. A request of a validator passes through [`Requests`] to the
-//! [`Coordinator`] of some member, and from there to the [`Participant`] of each signer.
+//! The engine only dispatches. A node's request passes through [`Requests`] to the [`Coordinator`]
+//! of one of the cosigners, and from there to the [`Participant`] of each signer.
+//!
+//! *Raw bytes* are application data that cannot be a vote. A disk is *proven* once it is known not
+//! to be rolled back, and a cosigner signs nothing before that (I8).
 
 pub(crate) mod context;
 mod faults;
@@ -33,7 +36,7 @@ use crate::signing::coordinator::{Action, Coordinator, Origin, REQUEST_TIMEOUT};
 use crate::signing::recovery::StateRecovery;
 use crate::signing::requests::Requests;
 use crate::signing::requests::failure_timer::FailureTimer;
-use crate::signing::task::{Done, Task};
+use crate::signing::task::{Task, TaskResult};
 use crate::signing::verified;
 use crate::signing::whole_keys::WholeKeys;
 use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
@@ -49,7 +52,7 @@ use cosigner_core::state_current::Start;
 use faults::Faults;
 use isolation::Isolation;
 use nonces::NonceSupply;
-use reports::Misfits;
+use reports::SettingsMismatches;
 
 pub(crate) use context::Context;
 pub use io::{
@@ -57,18 +60,18 @@ pub use io::{
     Replica, Snapshot,
 };
 
-/// Time between two pings of a member.
-const PING_EVERY: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Minimum time between two transfers of leadership because of a slow disk.
-const HAND_OVER_AGAIN: Duration = Duration::from_secs(60);
+const MIN_STEP_DOWN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Most open requests that one member may have forwarded.
-const MOST_FORWARDED: usize = 64;
+/// The maximum number of open forwarded requests per peer.
+const MAX_FORWARDED_REQUESTS: usize = 64;
 
 /// Nonces generated at once for a coordinator that has just connected or runs short.
-const REFILL: usize = POOL_TARGET / 8;
+const NONCE_REFILL_COUNT: usize = POOL_TARGET / 8;
 
+/// One cosigner's signing state machine. `R` is the source of randomness for nonces.
 pub struct Engine<R> {
     cx: Context,
     requests: Requests,
@@ -78,42 +81,47 @@ pub struct Engine<R> {
     /// Admitted requests whose shares are still to be computed.
     work: VecDeque<Work>,
     raw_work: VecDeque<RawWork>,
-    /// How many requests for raw bytes are being computed beside the engine.
-    raw_beside: usize,
+    /// The number of raw-bytes requests that are being computed off the signing thread.
+    raw_tasks_running: usize,
     isolation: Isolation,
     /// When leadership was last transferred because of a slow disk.
-    handed_over: Option<Instant>,
+    stepped_down_at: Option<Instant>,
     next_ping: Instant,
     pings: u64,
 }
 
 impl<R: TryCryptoRng> Engine<R> {
-    /// Creates a node that has no links yet and knows no leader.
+    /// Creates an engine that has no links yet and knows no leader.
     pub fn new(mut options: EngineOptions, rng: R, now: Instant, wall: UnixMillis) -> Self {
-        let (me, incarnation) = (options.me, options.signed_incarnation.incarnation());
+        let me = options.me;
+        let incarnation = options.signed_incarnation.incarnation();
         let state_current = match options.start {
             Start::StateCurrent(state_current) => Some(state_current),
             Start::StateRecovery(_) => None,
         };
+
         // Unless its disk is already proven to be current, the engine starts with a state recovery
         // (I8).
         let recovery = StateRecovery::new(&mut options, now);
 
         // The participant needs the key and the record of each chain, the coordinator only the key.
         let mut keys = BTreeMap::new();
-        let mut failing = HashMap::new();
+        let mut failure_timers = HashMap::new();
         let mut starting = Vec::new();
         for (chain, give_up_after) in options.chains {
             let name = chain.key.chain.clone();
             keys.insert(name.clone(), Arc::clone(&chain.key));
-            failing.insert(name, FailureTimer::new(give_up_after));
+            failure_timers.insert(name, FailureTimer::new(give_up_after));
             starting.push(chain);
         }
-        let all = keys.values().cloned();
+
+        let all_keys = keys.values().cloned();
         let mut coordinator =
-            Coordinator::new(me, incarnation, &options.members, all, options.session_base);
-        coordinator.member_present(me, incarnation, state_current.is_some());
-        let recorded = options.incarnations.iter().map(|(member, it)| (*member, it.incarnation()));
+            Coordinator::new(me, incarnation, &options.members, all_keys, options.session_base);
+        coordinator.record_standing(me, incarnation, state_current.is_some());
+
+        let recorded =
+            options.incarnations.iter().map(|(member, signed)| (*member, signed.incarnation()));
         let mut participant = Participant::new(
             me,
             incarnation,
@@ -127,15 +135,15 @@ impl<R: TryCryptoRng> Engine<R> {
         let whole = keys.values().filter(|key| key.is_whole()).map(|key| key.chain.clone());
         let has_shares = keys.values().any(|key| key.has_nonces());
         Self {
-            requests: Requests::new(failing, options.keep_open),
+            requests: Requests::new(failure_timers, options.keep_open),
             whole_keys: WholeKeys::new(whole),
             recovery,
             nonces: NonceSupply::new(rng, has_shares),
             work: VecDeque::new(),
             raw_work: VecDeque::new(),
-            raw_beside: 0,
+            raw_tasks_running: 0,
             isolation: Isolation::new(now),
-            handed_over: None,
+            stepped_down_at: None,
             next_ping: now,
             pings: 0,
             cx: Context {
@@ -150,7 +158,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 last_leader: None,
                 leader_lost: Some(now),
                 key_faults: BTreeMap::new(),
-                misfits: Misfits::default(),
+                mismatches: SettingsMismatches::default(),
                 faults: Faults::default(),
                 replica: options.replica,
                 effects: Vec::new(),
@@ -165,6 +173,7 @@ impl<R: TryCryptoRng> Engine<R> {
     pub fn handle(&mut self, input: Input, now: Instant, wall: UnixMillis) {
         (self.cx.now, self.cx.wall) = (now, wall);
         let cx = &mut self.cx;
+
         // Each input goes to the part that owns its state.
         match input {
             Input::Ask { ticket, chain, fields, extension } => {
@@ -172,16 +181,17 @@ impl<R: TryCryptoRng> Engine<R> {
             }
             Input::Abandoned(ticket) => self.requests.abandon(cx, ticket),
             Input::AskRaw { ticket, chain, message } => {
-                let (received, deadline) = (now, now + REQUEST_TIMEOUT);
-                let (coordinator, present) = cx.coordinating();
+                let received = now;
+                let deadline = now + REQUEST_TIMEOUT;
+                let (coordinator, event) = cx.coordinating();
                 coordinator.take_raw_request(
                     RawSigningRequest { ticket, chain, message, received, deadline },
-                    present,
+                    event,
                 );
             }
-            Input::Up { peer, link, incarnation } => self.up(peer, link, incarnation),
-            Input::Down { peer, link } => self.down(peer, link),
-            Input::Message { peer, link, message } => self.message(peer, link, message),
+            Input::Up { peer, link, incarnation } => self.on_link_up(peer, link, incarnation),
+            Input::Down { peer, link } => self.on_link_down(peer, link),
+            Input::Message { peer, link, message } => self.on_message(peer, link, message),
             Input::Written { chain, receipt } => {
                 self.recovery.file_written(cx, &receipt);
                 let ready = cx.participant.written(&chain, receipt);
@@ -199,30 +209,32 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.recovery.incarnation_stored(cx, member, incarnation);
             }
             Input::IncarnationNotStored(member) => self.recovery.incarnation_not_stored(member),
-            Input::IncarnationBegun(begun) => self.recovery.incarnation_begun(cx, begun),
-            Input::Adopted => self.recovery.adopted(cx),
+            Input::IncarnationBegun(begun) => self.recovery.on_own_incarnation_stored(cx, begun),
+            Input::Adopted => self.recovery.on_adopted(cx),
             Input::AdoptionFailed => self.recovery.write_failed(),
             Input::Proven => {
-                if self.recovery.proven(cx) {
+                if self.recovery.on_proven(cx) {
                     self.begin_to_sign();
                 }
             }
-            Input::KeyUsed { chain, result } => self.whole_keys.signed(cx, &chain, result),
-            Input::KeyUsedRaw { chain, result } => self.whole_keys.signed_raw(cx, chain, result),
-            Input::Computed(computed) => self.computed(computed.into_done()),
+            Input::KeyUsed { chain, result } => self.whole_keys.on_vote_signed(cx, &chain, result),
+            Input::KeyUsedRaw { chain, result } => self.whole_keys.on_raw_signed(cx, chain, result),
+            Input::Computed(computed) => self.on_task_result(computed.into_result()),
             Input::KeyHealth { chain, health } => self.whole_keys.record_health(cx, &chain, health),
             Input::Generations { key, others, unsettled } => {
                 self.set_generations(&key, others, unsettled);
             }
             Input::TakeOver { chain, records, lowest } => {
-                cx.change_record(chain, |own, chain| own.take_over(chain, records, lowest, wall));
+                cx.change_record(chain, |own, chain| {
+                    own.adopt_holder_records(chain, records, lowest, wall)
+                });
             }
-            Input::Begin(chain, last, told) => {
-                cx.change_record(chain, |own, chain| own.begin(chain, &last, &told, wall));
+            Input::Begin(chain, last, reports) => {
+                cx.change_record(chain, |own, chain| own.begin(chain, &last, &reports, wall));
             }
             Input::Raise(chain, last) => cx.raise(chain, last),
-            Input::Follow(chain, told) => {
-                cx.change_record(chain, |own, chain| own.follow(chain, &told, wall));
+            Input::Follow(chain, reports) => {
+                cx.change_record(chain, |own, chain| own.follow(chain, &reports, wall));
             }
             Input::Suspend(chain, foreign) => {
                 cx.change_record(chain, |own, chain| own.suspend(chain, &foreign, wall));
@@ -233,38 +245,44 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Command(chain, command) => {
                 cx.change_record(chain, |own, chain| own.command(chain, command, wall));
             }
-            Input::Unserved(key, record) => self.recovery.hold_unserved(key, record),
-            Input::Misfit { chain, why } => cx.misfits.set(chain, why, now),
+            Input::Unserved(key, record) => self.recovery.update_unserved(key, record),
+            Input::SettingsMismatch { chain, reason } => cx.mismatches.set(chain, reason, now),
             Input::Members(members) => self.set_members(members),
             Input::Leader(leader) => self.new_leader(leader),
             Input::Fault { member, kind } => cx.fault(member, kind),
             Input::Timer => self.timer(),
         }
+
         self.run_actions();
     }
 
-    /// The effects to carry out, in order. Messages come before the writes of this node.
+    /// Takes the effects to carry out, in order. Messages come before this cosigner's own writes.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.cx.effects)
     }
 
     // ---- computations ---------------------------------------------------------------------------
 
-    /// Computes the shares of one admitted request; `false` if none waits.
+    /// Computes the shares of one admitted request. Returns `false` if none is waiting.
     pub fn work(&mut self, now: Instant) -> bool {
         let Some(work) = self.work.pop_front() else { return false };
         let cx = &mut self.cx;
         cx.now = now;
+
         let coordinator = &cx.coordinator;
-        let (chain, session) = (work.chain().clone(), work.session());
+        let chain = work.chain().clone();
+        let session = work.session();
         let own = work.caller() == Caller::Own;
-        let known = |raw: &_| own.then(|| coordinator.known(&chain, session, raw)).flatten();
+        let known =
+            |raw: &_| own.then(|| coordinator.decoded_commitment(&chain, session, raw)).flatten();
+
         if work.is_long() {
             let known = work.commitments().filter_map(known).collect();
             let task = Task::shares(work, cx.me, known);
             cx.effects.push(Effect::Compute(Box::new(task)));
             return true;
         }
+
         let ready = cx.participant.compute(work, known);
         cx.respond_all(ready);
         self.run_actions();
@@ -275,16 +293,18 @@ impl<R: TryCryptoRng> Engine<R> {
         !self.raw_work.is_empty()
     }
 
-    /// Computes the shares of one admitted request for raw bytes; `false` if none waits. Call it
-    /// only when there is nothing else to do, because votes never wait for raw bytes.
+    /// Computes the shares of one admitted raw-bytes request. Returns `false` if none is waiting.
+    /// Call it only when there is nothing else to do, because votes have priority over raw bytes.
     pub fn work_raw(&mut self, now: Instant) -> bool {
         let Some(work) = self.raw_work.pop_front() else { return false };
         self.cx.now = now;
+
         if work.is_long() {
-            self.raw_beside = self.raw_beside.saturating_add(1);
+            self.raw_tasks_running = self.raw_tasks_running.saturating_add(1);
             self.cx.effects.push(Effect::Compute(Box::new(Task::raw_shares(work, self.cx.me))));
             return true;
         }
+
         let ready = work.compute(self.cx.me);
         self.cx.respond_raw(ready);
         self.run_actions();
@@ -298,92 +318,105 @@ impl<R: TryCryptoRng> Engine<R> {
         if self.cx.coordinator.decode_one(now) {
             return true;
         }
-        let has_made = self.nonces.idle(&mut self.cx);
-        if has_made {
+
+        let has_generated = self.nonces.idle(&mut self.cx);
+        if has_generated {
             self.run_actions();
         }
-        has_made
+        has_generated
     }
 
-    /// Takes a result that was computed beside the engine.
-    fn computed(&mut self, done: Done) {
+    /// Handles the result of a task that ran off the signing thread.
+    fn on_task_result(&mut self, result: TaskResult) {
         let cx = &mut self.cx;
-        match done {
-            Done::Shares { chain, caller, made } => {
-                let ready = cx.participant.computed(&chain, caller, made);
+        match result {
+            TaskResult::Shares { chain, caller, result: response } => {
+                let ready = cx.participant.computed(&chain, caller, response);
                 cx.respond_all(ready);
             }
-            Done::RawShares(ready) => {
-                self.raw_beside = self.raw_beside.saturating_sub(1);
+            TaskResult::RawShares(ready) => {
+                self.raw_tasks_running = self.raw_tasks_running.saturating_sub(1);
                 cx.respond_raw(ready);
             }
-            Done::Sum { chain, summed } => {
-                let (coordinator, present) = cx.coordinating();
-                coordinator.summed(&chain, summed, present);
+            TaskResult::Aggregated { chain, result: aggregated } => {
+                let (coordinator, event) = cx.coordinating();
+                coordinator.on_aggregated(&chain, aggregated, event);
             }
-            Done::RawSum(summed) => cx.coordinator.raw_summed(summed, cx.now),
-            Done::Packages { chain, session, packages } => {
-                let (coordinator, present) = cx.coordinating();
-                coordinator.prepared(&chain, session, packages, present);
+            TaskResult::AggregatedRaw(aggregated) => {
+                cx.coordinator.on_raw_aggregated(aggregated, cx.now)
             }
-            Done::Forwarded { peer, forwarded, genuine } => {
-                self.requests.checked(cx, peer, forwarded, genuine);
+            TaskResult::Packages { chain, session, packages } => {
+                let (coordinator, event) = cx.coordinating();
+                coordinator.on_packages(&chain, session, packages, event);
             }
-            Done::KeyUsed { chain, made } => self.whole_keys.done(cx, &chain, made),
+            TaskResult::Forwarded { peer, forwarded, verified_vote: vote } => {
+                self.requests.on_answer_checked(cx, peer, forwarded, vote);
+            }
+            TaskResult::WholeKeyVerified { chain, result: signatures } => {
+                self.whole_keys.finish_call(cx, &chain, signatures)
+            }
         }
     }
 
-    // ---- members --------------------------------------------------------------------------------
+    // ---- peers ----------------------------------------------------------------------------------
 
-    fn up(&mut self, peer: MemberId, link: LinkId, incarnation: Incarnation) {
-        // One that has left may still connect once: its certificate is refused in a moment.
+    fn on_link_up(&mut self, peer: MemberId, link: LinkId, incarnation: Incarnation) {
+        // A removed member may still connect, in the moment before its certificate is refused.
         if !self.cx.members.contains(&peer) {
             return;
         }
-        // Close the old link first. Messages sent over it may be lost, because it may have been
-        // dead for long.
+
+        // Close the old link first. It may have been dead for a long time, so messages sent over it
+        // may be lost.
         if let Some(old) = self.cx.peers.get(&peer).map(|known| known.link) {
-            self.down(peer, old);
+            self.on_link_down(peer, old);
         }
+
         let cx = &mut self.cx;
         cx.peers.insert(peer, Peer::new(link));
         cx.participant.open_pool(Caller::Link(link));
         self.isolation.update(cx);
-        let (coordinator, present) = cx.coordinating();
-        coordinator.link_up(peer, incarnation, present);
+
+        let (coordinator, event) = cx.coordinating();
+        coordinator.link_up(peer, incarnation, event);
         self.recovery.introduce(cx, peer);
-        self.nonces.refill(cx, Caller::Link(link), REFILL);
-        self.nonces.refill(cx, Caller::Own, REFILL);
+
+        self.nonces.refill(cx, Caller::Link(link), NONCE_REFILL_COUNT);
+        self.nonces.refill(cx, Caller::Own, NONCE_REFILL_COUNT);
         self.next_ping = cx.now;
     }
 
-    fn down(&mut self, peer: MemberId, link: LinkId) {
+    fn on_link_down(&mut self, peer: MemberId, link: LinkId) {
         let cx = &mut self.cx;
         cx.participant.close_pool(Caller::Link(link));
         self.nonces.forget(link);
+
         if cx.peers.get(&peer).is_none_or(|known| known.link != link) {
             return;
         }
+
         cx.peers.remove(&peer);
         self.isolation.update(cx);
-        let (coordinator, present) = cx.coordinating();
-        coordinator.link_down(peer, present);
+        let (coordinator, event) = cx.coordinating();
+        coordinator.link_down(peer, event);
         self.requests.link_down(cx, peer);
     }
 
-    /// Members have joined or left. Another one may get the number of one that has left, so nothing that is known of it
-    /// stays.
+    /// Applies a membership change. A removed member's ID may be reassigned, so all state about the
+    /// changed IDs is dropped.
     fn set_members(&mut self, members: BTreeSet<MemberId>) {
         let changed: BTreeSet<MemberId> =
             self.cx.members.symmetric_difference(&members).copied().collect();
         if changed.is_empty() {
             return;
         }
+
         for member in &changed {
             if let Some(link) = self.cx.peers.get(member).map(|peer| peer.link) {
-                self.down(*member, link);
+                self.on_link_down(*member, link);
             }
         }
+
         let cx = &mut self.cx;
         cx.incarnations.retain(|member, _| !changed.contains(member));
         cx.participant.forget_incarnations(&changed);
@@ -393,76 +426,80 @@ impl<R: TryCryptoRng> Engine<R> {
         cx.effects.push(Effect::ForgetMembers(changed));
     }
 
-    fn message(&mut self, peer: MemberId, link: LinkId, message: Message) {
+    fn on_message(&mut self, peer: MemberId, link: LinkId, message: Message) {
         let cx = &mut self.cx;
         if cx.peers.get(&peer).is_none_or(|known| known.link != link) {
             return;
         }
         cx.coordinator.heard(peer);
+
         match message {
-            // The peer coordinates and asks this member to take part.
+            // The peer is coordinating, and asks this cosigner to take part.
             Message::ShareRequest(_)
             | Message::ApprovalRequest(_)
             | Message::RawShareRequest(_)
-            | Message::NeedCommitments(_) => self.asked(Caller::Link(link), peer, message),
+            | Message::NeedCommitments(_) => {
+                self.on_coordinator_request(Caller::Link(link), peer, message)
+            }
 
-            // This member coordinates, and the peer answers.
+            // This cosigner is coordinating, and the peer answers.
             Message::Answer(answer) => {
-                let (coordinator, present) = cx.coordinating();
-                coordinator.answer(peer, answer, Evidence::default(), present);
+                let (coordinator, event) = cx.coordinating();
+                coordinator.answer(peer, answer, Evidence::default(), event);
             }
             Message::RawAnswer(answer) => {
-                let (coordinator, present) = cx.coordinating();
-                coordinator.raw_answer(peer, answer, present);
+                let (coordinator, event) = cx.coordinating();
+                coordinator.raw_answer(peer, answer, event);
             }
             Message::Commitments(list) => {
-                let (coordinator, present) = cx.coordinating();
-                coordinator.commitments(peer, list, present);
+                let (coordinator, event) = cx.coordinating();
+                coordinator.commitments(peer, list, event);
             }
 
-            // Requests of validators, forwarded between members.
-            Message::Forward(forward) => self.forwarded_here(peer, link, forward),
-            Message::Forwarded(forwarded) => self.requests.answered(cx, peer, forwarded),
+            // Node requests that are forwarded between cosigners.
+            Message::Forward(forward) => self.on_forward(peer, link, forward),
+            Message::Forwarded(forwarded) => self.requests.on_answer(cx, peer, forwarded),
 
-            // What members report of themselves.
+            // Status reports, state recovery and pings.
             Message::AskWatermark { chain, key } => {
-                let unserved = || self.recovery.why_unserved(&chain);
+                let unserved = || self.recovery.unserved_reason(&chain);
                 let unable = (!cx.keys.contains_key(&chain)).then(unserved);
                 let mut report = cx.report(chain, key);
                 report.unable = unable.or(report.unable);
                 cx.send_on(link, Message::Watermark(report));
             }
-            Message::Watermark(report) => self.member_reports(peer, report),
-            Message::AskRecovery(begun) => self.recovery.peer_asks(cx, peer, link, begun),
-            Message::RecoveryAnswer(answer) => self.recovery.peer_answers(cx, peer, answer),
-            Message::Standing(standing) => self.recovery.member_stands(cx, peer, standing),
-            Message::Superseded(begun) => self.recovery.superseded(cx, begun),
+            Message::Watermark(report) => self.on_watermark_report(peer, report),
+            Message::AskRecovery(begun) => self.recovery.on_recovery_request(cx, peer, link, begun),
+            Message::RecoveryAnswer(answer) => self.recovery.on_recovery_answer(cx, peer, answer),
+            Message::Standing(standing) => self.recovery.on_standing(cx, peer, standing),
+            Message::Superseded(begun) => self.recovery.on_superseded(cx, begun),
             Message::Ping(number) => cx.send_on(link, Message::Pong(number)),
-            Message::Pong(number) => self.pong(peer, number),
+            Message::Pong(number) => self.on_pong(peer, number),
         }
     }
 
-    /// Takes what a coordinator, perhaps the own one, asks of the participant.
-    fn asked(&mut self, caller: Caller, from: MemberId, message: Message) {
+    /// Passes a request from a coordinator, which may be the local one, to the participant.
+    fn on_coordinator_request(&mut self, caller: Caller, from: MemberId, message: Message) {
         match message {
             Message::ShareRequest(request) => self.share_request(caller, request),
             Message::ApprovalRequest(request) => self.approval_request(caller, from, request),
             Message::RawShareRequest(request) => self.raw_share_request(caller, request),
             Message::NeedCommitments(count) => {
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
-                self.nonces.refill(&mut self.cx, caller, count.min(REFILL));
+                self.nonces.refill(&mut self.cx, caller, count.min(NONCE_REFILL_COUNT));
             }
             _ => {}
         }
     }
 
-    /// Takes a share request as a participant: applies the rule, starts the write, and leaves the
-    /// shares to [`Self::work`].
+    /// Takes a request for signature shares as a participant: applies the double-sign rule, starts
+    /// the watermark write, and leaves the computation to [`Self::work`].
     fn share_request(&mut self, caller: Caller, request: ShareRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
-        cx.before_the_rule(&chain, request.fields.hrs());
-        let named = cx.superseded(request.named());
+        cx.catch_up_for_request(&chain, request.fields.hrs());
+
+        let later_incarnations = cx.later_incarnations(request.signer_incarnations());
         match cx.participant.admit(caller, request, cx.wall) {
             Ok(Admission { write, work }) => {
                 if let Some(transition) = write {
@@ -471,28 +508,32 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.work.push_back(work);
             }
             Err(refusal) => {
-                cx.report_superseded(caller, named);
+                cx.report_superseded(caller, later_incarnations);
                 cx.respond(*refusal);
             }
         }
+
         self.nonces.top_up(cx, caller);
     }
 
     /// Takes a request for raw bytes as a participant. [`Self::work_raw`] computes the shares.
     fn raw_share_request(&mut self, caller: Caller, request: RawShareRequest) {
         let cx = &mut self.cx;
-        let over = cx.superseded(request.sets.iter().flat_map(SigningSet::named));
+        let later_incarnations =
+            cx.later_incarnations(request.sets.iter().flat_map(SigningSet::signer_incarnations));
+
         match cx.participant.admit_raw(
             caller,
             request,
-            self.raw_work.len().saturating_add(self.raw_beside),
+            self.raw_work.len().saturating_add(self.raw_tasks_running),
         ) {
             Ok(work) => self.raw_work.push_back(work),
             Err(refusal) => {
-                cx.report_superseded(caller, over);
+                cx.report_superseded(caller, later_incarnations);
                 cx.respond_raw(*refusal);
             }
         }
+
         self.nonces.top_up(cx, caller);
     }
 
@@ -500,10 +541,12 @@ impl<R: TryCryptoRng> Engine<R> {
     fn approval_request(&mut self, caller: Caller, from: MemberId, request: ApprovalRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
-        cx.before_the_rule(&chain, request.fields.hrs());
+        cx.catch_up_for_request(&chain, request.fields.hrs());
+
         let named = request.asked.iter().map(|(&member, &incarnation)| (member, incarnation));
-        let named = cx.superseded(named);
+        let named = cx.later_incarnations(named);
         cx.report_superseded(caller, named);
+
         let approving = cx.participant.approval(caller, from, request, cx.wall);
         if let Some(transition) = approving.write {
             cx.effects.push(Effect::Write { chain, transition });
@@ -512,107 +555,120 @@ impl<R: TryCryptoRng> Engine<R> {
         self.work.extend(approving.work);
     }
 
-    /// Another member forwards a request of its validator, for this member to coordinate.
-    fn forwarded_here(&mut self, peer: MemberId, link: LinkId, forward: Forward) {
+    /// Coordinates a request that a peer has forwarded from its node.
+    fn on_forward(&mut self, peer: MemberId, link: LinkId, forward: Forward) {
         let cx = &mut self.cx;
         let Forward { id, chain, fields, extension, deadline_ms, deputy } = forward;
         let refuse = |outcome| Message::Forwarded(Forwarded { id, outcome });
+
         let coordinates = cx.leader.or(cx.last_leader) == Some(cx.me);
         if !coordinates && !deputy {
             return cx.send_on(link, refuse(Err(Declined::NotLeader(cx.leader))));
         }
         if !cx.keys.contains_key(&chain) {
-            let why = format!("this cosigner is not serving chain {chain}");
-            return cx.send_on(link, refuse(Err(Declined::KeyUnavailable(why))));
+            let reason = format!("this cosigner is not serving chain {chain}");
+            return cx.send_on(link, refuse(Err(Declined::KeyUnavailable(reason))));
         }
+
         let Some(known) = cx.peers.get_mut(&peer) else { return };
-        if known.forwarded >= MOST_FORWARDED {
-            cx.fault(peer, Misbehaviour::TooMuch);
+        if known.forwarded >= MAX_FORWARDED_REQUESTS {
+            cx.fault(peer, Misbehaviour::TooManyRequests);
             return cx.send_on(
                 link,
                 refuse(Ok(Verdict::NotNow("too many requests are waiting".to_owned()))),
             );
         }
         known.forwarded = known.forwarded.saturating_add(1);
-        let allowed = Duration::from_millis(u64::from(deadline_ms)).min(REQUEST_TIMEOUT);
+
+        let time_limit = Duration::from_millis(u64::from(deadline_ms)).min(REQUEST_TIMEOUT);
         let request = SigningRequest {
             origin: Origin::Peer { link, id },
             fields,
             extension,
             from: Some(peer),
             received: cx.now,
-            deadline: cx.now + allowed,
+            deadline: cx.now + time_limit,
         };
         cx.coordinate(&chain, request);
     }
 
-    fn member_reports(&mut self, peer: MemberId, report: Report) {
+    /// Records a peer's watermark report for the status page, and passes it to the coordinator.
+    fn on_watermark_report(&mut self, peer: MemberId, report: Report) {
         let cx = &mut self.cx;
-        // Record only chains that are served here: a member may name any number of others.
+        // Record only chains that are served here, because a peer could name any number of others.
         if let Some(known) = cx.peers.get_mut(&peer)
             && let Some(key) = cx.keys.get(&report.chain)
         {
-            cx.coordinator.member_gives(&report.chain, peer, &report.setups, cx.now);
+            cx.coordinator.record_generations(&report.chain, peer, &report.setups, cx.now);
             known.seen.clock_ahead_ms = (report.now.0 > 0).then(|| {
                 i64::try_from(report.now.0).unwrap_or(i64::MAX).saturating_sub_unsigned(cx.wall.0)
             });
             known.seen.key_ready.insert(report.chain.clone(), report.key_ready);
-            // A member of 0.2.0 or before does not say why.
+
+            // Release 0.2.0 and earlier does not report why its key is not ready.
             let is_served = report.key_ready || key.is_whole();
-            match report.unserved || (!is_served && report.unable.is_none()) {
-                true => known.seen.unserved.insert(report.chain.clone()),
-                false => known.seen.unserved.remove(&report.chain),
+            if report.unserved || (!is_served && report.unable.is_none()) {
+                known.seen.unserved.insert(report.chain.clone())
+            } else {
+                known.seen.unserved.remove(&report.chain)
             };
-            match report.has_begun {
-                true => known.seen.begun.insert(report.chain.clone()),
-                false => known.seen.begun.remove(&report.chain),
+
+            if report.is_activated {
+                known.seen.active_chains.insert(report.chain.clone())
+            } else {
+                known.seen.active_chains.remove(&report.chain)
             };
+
             let unable = report
                 .unable
                 .clone()
                 .or((!is_served).then(|| "it is not serving this chain".to_owned()));
             match unable {
-                Some(why) => known.seen.unable.insert(report.chain.clone(), why),
+                Some(reason) => known.seen.unable.insert(report.chain.clone(), reason),
                 None => known.seen.unable.remove(&report.chain),
             };
-            match &report.misfit {
-                Some(why) => known.seen.misfits.insert(report.chain.clone(), why.clone()),
-                None => known.seen.misfits.remove(&report.chain),
+
+            match &report.mismatch {
+                Some(reason) => known.seen.mismatches.insert(report.chain.clone(), reason.clone()),
+                None => known.seen.mismatches.remove(&report.chain),
             };
             if let Some(fields) = &report.fields {
                 known.seen.watermarks.insert(report.chain.clone(), fields.hrs());
             }
         }
+
         let leads = cx.leader == Some(cx.me);
         let follows = cx.leader.is_some() && !leads;
-        let (coordinator, present) = cx.coordinating();
-        let learnt = coordinator.report(peer, report, follows, present);
+        let (coordinator, event) = cx.coordinating();
+        let learnt = coordinator.report(peer, report, follows, event);
         cx.effects.extend(learnt.filter(|_| leads).map(Effect::Replicate));
     }
 
-    fn pong(&mut self, member: MemberId, number: u64) {
+    fn on_pong(&mut self, member: MemberId, number: u64) {
         let now = self.cx.now;
         if let Some(peer) = self.cx.peers.get_mut(&member)
             && let Some((_, sent)) = peer.ping.take_if(|(sent, _)| *sent == number)
         {
             peer.seen.rtt = Some(now.saturating_duration_since(sent));
-            self.requests.try_again(member);
+            self.requests.clear_late(member);
         }
     }
 
-    /// This disk is now proven to be current (I8): sends nonce commitments to every coordinator.
+    /// Sends nonce commitments to every coordinator, now that this disk is proven to be current
+    /// (I8).
     fn begin_to_sign(&mut self) {
         let cx = &mut self.cx;
-        self.nonces.refill(cx, Caller::Own, REFILL);
+        self.nonces.refill(cx, Caller::Own, NONCE_REFILL_COUNT);
         let peers: Vec<(MemberId, LinkId)> =
             cx.peers.iter().map(|(&member, peer)| (member, peer.link)).collect();
         for (peer, link) in peers {
             self.recovery.introduce(cx, peer);
-            self.nonces.refill(cx, Caller::Link(link), REFILL);
+            self.nonces.refill(cx, Caller::Link(link), NONCE_REFILL_COUNT);
         }
     }
 
-    /// This member has other generations of shares of a key. Open sessions go on with theirs.
+    /// Installs new share generations for a key. Open sessions keep the generation that they
+    /// started with.
     fn set_generations(
         &mut self,
         key: &Arc<ChainKey>,
@@ -637,25 +693,28 @@ impl<R: TryCryptoRng> Engine<R> {
         if leader == cx.leader {
             return;
         }
+
         let old = std::mem::replace(&mut cx.leader, leader);
         cx.last_leader = leader.or(cx.last_leader);
         cx.leader_lost = leader.is_none().then_some(cx.leader_lost.unwrap_or(cx.now));
-        // The last leader keeps coordinating until another one leads, because requests still go to
-        // it first.
+
+        // The previous leader keeps coordinating until a new one is elected, because requests still
+        // go to it first.
         if leader.is_some() || old != Some(cx.me) {
-            let (coordinator, present) = cx.coordinating();
-            coordinator.new_epoch(present);
+            let (coordinator, event) = cx.coordinating();
+            coordinator.new_epoch(event);
         }
         if leader == Some(cx.me) {
-            let (coordinator, present) = cx.coordinating();
-            coordinator.recover(present);
-            self.replicate_what_is_known();
+            let (coordinator, event) = cx.coordinating();
+            coordinator.recover(event);
+            self.replicate_known_signatures();
         }
+
         self.isolation.update(&self.cx);
     }
 
     /// Replicates signatures that were made while there was no leader.
-    fn replicate_what_is_known(&mut self) {
+    fn replicate_known_signatures(&mut self) {
         let cx = &mut self.cx;
         for (chain, key) in &cx.keys {
             let Some(settled) = cx.coordinator.settled(chain) else { continue };
@@ -667,9 +726,9 @@ impl<R: TryCryptoRng> Engine<R> {
         }
     }
 
-    /// Sends the signature that a deputy has made to all members, so that the next leader can
-    /// replicate it. It is sent as the watermark of this member, because a report of anything older
-    /// would count as the latest that this member has agreed to.
+    /// Sends all peers a signature that this cosigner coordinated without being the leader, so that
+    /// the next leader can replicate it. The report carries this cosigner's current watermark,
+    /// because peers would take anything older for the latest content that it has agreed to.
     fn report_to_all(&mut self, chain: &ChainId) {
         let cx = &mut self.cx;
         let Some(key) = cx.keys.get(chain).map(|key| key.id) else { return };
@@ -677,19 +736,21 @@ impl<R: TryCryptoRng> Engine<R> {
         if report.signature.is_none() {
             return;
         }
+
         for peer in cx.peers.values() {
             let message = Message::Watermark(report.clone());
             cx.effects.push(Effect::Send { link: peer.link, message });
         }
     }
 
-    /// Transfers leadership if the disk of this leader stays slow and that of another member is
-    /// not. Until then signing sets without this member sign.
-    fn hand_over_a_slow_disk(&mut self) {
+    /// Transfers leadership if this leader's disk stays slow while a peer's disk is fast. Until
+    /// then, signing sets leave this cosigner out.
+    fn step_down_if_disk_is_slow(&mut self) {
         let cx = &mut self.cx;
-        let again = self.handed_over.is_none_or(|at| cx.now >= at + HAND_OVER_AGAIN);
-        if again && cx.leader == Some(cx.me) && cx.coordinator.has_slow_disk(cx.now) {
-            self.handed_over = Some(cx.now);
+        let may_step_down =
+            self.stepped_down_at.is_none_or(|at| cx.now >= at + MIN_STEP_DOWN_INTERVAL);
+        if may_step_down && cx.leader == Some(cx.me) && cx.coordinator.has_slow_disk(cx.now) {
+            self.stepped_down_at = Some(cx.now);
             warn!(
                 "this leader's disk is much slower than another cosigner's; transferring leadership"
             );
@@ -710,40 +771,47 @@ impl<R: TryCryptoRng> Engine<R> {
     }
 
     fn timer(&mut self) {
-        let (coordinator, present) = self.cx.coordinating();
-        coordinator.timer(present);
+        let (coordinator, event) = self.cx.coordinating();
+        coordinator.timer(event);
         self.run_actions();
+
         self.whole_keys.timer(&mut self.cx);
         self.run_actions();
+
         self.requests.timer(&mut self.cx);
         self.isolation.update(&self.cx);
-        if self.isolation.lets_validators_go(self.cx.now) {
+        if self.isolation.take_disconnect(self.cx.now) {
             warn!("neither a leader nor a quorum can be reached: letting the validators go");
-            self.cx.effects.push(Effect::LetValidatorsGo);
+            self.cx.effects.push(Effect::DisconnectNodes);
         }
+
         if self.cx.now >= self.next_ping {
             self.ping_all();
         }
     }
 
-    /// Runs once a second: pings all members and does the periodic checks.
+    /// Pings all peers and runs the periodic checks, once a second.
     fn ping_all(&mut self) {
         self.pings = self.pings.wrapping_add(1);
-        self.next_ping = self.cx.now + PING_EVERY;
-        self.cx.faults.log_left_out(self.cx.now);
-        self.hand_over_a_slow_disk();
-        if let Some(chain) = self.isolation.leaves(&self.cx, &self.requests) {
+        self.next_ping = self.cx.now + PING_INTERVAL;
+
+        self.cx.faults.log_suppressed(self.cx.now);
+        self.step_down_if_disk_is_slow();
+        if let Some(chain) = self.isolation.take_failing_chain(&self.cx, &self.requests) {
             warn!(%chain, "signing for this chain is failing here, and enough other cosigners can \
                 sign; disconnecting from its nodes so that another cosigner takes over");
-            self.cx.effects.push(Effect::LetValidatorsOfGo(chain));
+            self.cx.effects.push(Effect::DisconnectChainNodes(chain));
         }
+
         let cx = &mut self.cx;
         self.recovery.ask_again(cx, None);
-        self.recovery.stop_waiting(cx);
+        self.recovery.stop_waiting_if_due(cx);
+
         for peer in cx.peers.values_mut() {
             peer.ping = Some((self.pings, cx.now));
             let message = Message::Ping(self.pings);
             cx.effects.push(Effect::Send { link: peer.link, message });
+
             for (number, key) in cx.keys.values().enumerate() {
                 let is_due = reports::is_due(number, cx.keys.len(), self.pings);
                 let is_new = !peer.seen.key_ready.contains_key(&key.chain);
@@ -774,8 +842,10 @@ impl<R: TryCryptoRng> Engine<R> {
     fn run_action(&mut self, action: Action) {
         let cx = &mut self.cx;
         match action {
-            // A request to this member itself needs no link.
-            Action::Send { to, message } if to == cx.me => self.asked(Caller::Own, to, message),
+            // A request to the local participant needs no link.
+            Action::Send { to, message } if to == cx.me => {
+                self.on_coordinator_request(Caller::Own, to, message)
+            }
             Action::Send { to, message } => cx.send(to, message),
             Action::Effect(effect) => cx.effects.push(effect),
             Action::UseKey { chain, content, approved } => {
@@ -806,7 +876,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
     // ---- status ---------------------------------------------------------------------------------
 
-    /// What this cosigner says about a vote that was seen on a chain.
+    /// This cosigner's statement about a vote that was seen on a chain.
     pub fn testify(&self, chain: &ChainId, claim: &Claim) -> Option<Statement> {
         self.cx.participant.testify(chain, claim)
     }
@@ -815,6 +885,7 @@ impl<R: TryCryptoRng> Engine<R> {
     pub fn snapshot(&self) -> Snapshot {
         let cx = &self.cx;
         let nonces_ready = cx.coordinator.nonces_ready();
+
         let chain = |chain: &ChainId| {
             let snapshot = ChainSnapshot {
                 threshold: cx.keys.get(chain).map(|key| key.threshold),
@@ -824,20 +895,25 @@ impl<R: TryCryptoRng> Engine<R> {
                 record: cx.participant.record(chain).cloned(),
                 settled_setup: cx.participant.settled_setup(chain),
                 nonces_ready,
-                misfit: self.misfit(chain),
+                mismatch: self.settings_mismatch(chain),
                 unable: cx.inability(chain, cx.me),
                 stopped: cx.participant.has_stopped(chain),
                 key_fault: cx.key_faults.get(chain).map(|(fault, _)| fault.clone()),
             };
             (chain.clone(), snapshot)
         };
+
         let seen = |member: MemberId, peer: &Peer| {
-            let able = |(chain, key): (&ChainId, &Arc<ChainKey>)| {
-                let why = cx.inability(chain, member).filter(|_| key.members.contains(&member));
-                Some((chain.clone(), why?))
+            let inability = |(chain, key): (&ChainId, &Arc<ChainKey>)| {
+                let reason = cx.inability(chain, member).filter(|_| key.members.contains(&member));
+                Some((chain.clone(), reason?))
             };
-            PeerSnapshot { unable: cx.keys.iter().filter_map(able).collect(), ..peer.seen.clone() }
+            PeerSnapshot {
+                unable: cx.keys.iter().filter_map(inability).collect(),
+                ..peer.seen.clone()
+            }
         };
+
         let recorded = cx.incarnations.iter();
         Snapshot {
             reachable: cx
@@ -850,25 +926,26 @@ impl<R: TryCryptoRng> Engine<R> {
                 .map(|(&member, signed)| (member, signed.incarnation()))
                 .collect(),
             recovery: self.recovery.snapshot(cx),
-            hindrance: cx.hindrance(),
+            quorum_shortfall: cx.quorum_shortfall(),
             faults: cx.faults.counts(),
             chains: cx.keys.keys().map(chain).collect(),
             unserved: self.recovery.unserved_shares(),
         }
     }
 
-    /// What a validator of any member requests that the settings rule out.
-    fn misfit(&self, chain: &ChainId) -> Option<String> {
-        let of_peer = || {
+    /// Describes what a node requests that the settings do not allow. The node may be connected to
+    /// any cosigner.
+    fn settings_mismatch(&self, chain: &ChainId) -> Option<String> {
+        let from_peer = || {
             self.cx.peers.iter().find_map(|(member, peer)| {
-                let why = peer.seen.misfits.get(chain)?;
-                Some(wire_text::observed_by(why, *member))
+                let reason = peer.seen.mismatches.get(chain)?;
+                Some(wire_text::observed_by(reason, *member))
             })
         };
-        self.cx.misfits.own(chain, self.cx.now).cloned().or_else(of_peer)
+        self.cx.mismatches.current(chain, self.cx.now).cloned().or_else(from_peer)
     }
 
-    /// Whether a write that this start needs has failed. This process then never signs, but a
+    /// Whether a write that state recovery needs has failed. This process then never signs, but a
     /// restart may help.
     pub const fn has_failed_to_start(&self) -> bool {
         self.recovery.has_failed_to_start()
@@ -879,7 +956,7 @@ impl<R: TryCryptoRng> Engine<R> {
         self.requests.keep_open = limit;
     }
 
-    /// Receipts for raw bytes that wait for a key.
+    /// The number of raw-bytes requests that are waiting for the whole key.
     #[cfg(test)]
     pub(crate) fn waiting_raw(&self, chain: &ChainId) -> usize {
         self.whole_keys.waiting_raw(chain)

@@ -1,6 +1,20 @@
-//! State recovery (I8). If the disk may have gone back in time, a starting member asks the others
-//! what it has signed and adopts what they know. `cosigner_core::recovery` decides; this module sends
-//! the messages, orders the writes, and answers the recoveries of others.
+//! State recovery (I8): keeps a cosigner with a rolled-back disk from contradicting its earlier
+//! signatures.
+//!
+//! A cosigner that cannot prove that its disk is current announces a new incarnation, and asks its
+//! peers what it has signed. Once enough peers have answered, it writes their highest watermarks to
+//! disk. It then writes the boot record, and only then signs. A peer answers only after the new
+//! incarnation and the watermarks that it reports are durable.
+//!
+//! An *incarnation* is a number that a cosigner raises in each recovery, so that peers can refuse
+//! to sign with older copies of it. The *boot record* is a file in memory that *proves*, until the
+//! next reboot, that the disk is current.
+//!
+//! `cosigner_core::recovery` makes the decisions. This module sends the messages, orders the
+//! writes, and answers the recovery requests of peers.
+//!
+//! Recovery relies on truthful answers. It cannot detect a resumed VM snapshot that includes
+//! memory. If the operator vouches for the disk, it continues without the missing answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,78 +30,89 @@ use crate::signing::engine::io::{Effect, EngineOptions, RecoverySnapshot};
 use crate::types::{ChainId, Hrs, Incarnation, MemberId, name_members};
 use crate::watermark::{Record, Watermarked};
 use cosigner_core::recovery::{
-    Adopted, NotAdopted, PassedOver, Progress, Recovery, UnservedChains, UnservedKey, known_signers,
+    AdoptError, AdoptedRecords, IgnoreReason, Progress, Recovery, UnservedChains, UnservedKey,
+    known_signers,
 };
-use cosigner_core::state_current::{Adoption, MustAsk, Start, StateCurrent};
+use cosigner_core::state_current::{Adoption, RecoveryPlan, Start, StateCurrent};
 
-/// How long to wait for all members. A member that is up answers within a round trip of its link,
-/// and a link is dialled again within two seconds.
+/// How long to wait for answers if the operator vouches for the disk. A running peer answers within
+/// one round trip, and a link is redialled within two seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state recovery of this member, and its answers to those of others.
+/// This cosigner's state recovery, and its answers to the recovery requests of peers.
 pub(crate) struct StateRecovery {
     signed_incarnation: SignedIncarnation,
     raft_generation: u64,
     phase: Phase,
-    needed: usize,
-    /// The highest incarnation of each other member in the answers so far.
-    heard: BTreeMap<MemberId, SignedIncarnation>,
+    /// The number of answers that are normally required.
+    required_answers: usize,
+    /// The highest incarnation of each peer in the answers so far.
+    reported_incarnations: BTreeMap<MemberId, SignedIncarnation>,
+    /// The latest incarnation of each peer that is durable on disk.
     stored: BTreeMap<MemberId, Incarnation>,
-    /// Members whose incarnation is being written.
+    /// Peers whose incarnation is being written.
     storing: BTreeSet<MemberId>,
     unserved: UnservedChains,
-    /// Own state is lost or known to be old, and not yet restored from the others.
-    lost: bool,
+    /// The local state is lost or known to be stale, and has not been recovered from the peers yet.
+    is_state_lost: bool,
     /// When to stop waiting for peers that have not answered.
     stop_waiting_at: Option<Instant>,
-    /// Whether to announce this incarnation to each member that connects.
-    tells_all: bool,
+    /// Whether to announce this incarnation to each peer that connects.
+    announces_incarnation: bool,
     pending: Vec<PendingAnswer>,
 }
 
 enum Phase {
+    /// The disk is proven to be current, so this cosigner may sign.
     StateCurrent,
+    /// Answers are being collected from the peers.
     Asking(Box<Recovery>),
-    /// A new incarnation is being written, with which to ask again.
-    Beginning(MustAsk),
-    /// What was found is being written, with these incarnations.
+    /// A new incarnation is being written. The peers are then asked again.
+    StoringIncarnation(RecoveryPlan),
+    /// The recovered state is being written, together with these incarnations.
     Adopting(Adoption, BTreeMap<MemberId, Incarnation>),
     /// Everything is on disk; the boot record is being written.
     Proving(StateCurrent),
+    /// A required write has failed. This process never signs.
     Failed,
+    /// Another process with this member ID has started a later incarnation.
     Superseded,
 }
 
-const UNLISTED: &str = "another cosigner reports that it holds a share, but it is missing from \
+/// Status text for a share holder that the local member list does not contain.
+const UNLISTED_HOLDER_REASON: &str = "another cosigner reports that it holds a share, but it is missing from \
     this cosigner's cluster.toml. Stop this cosigner, add the missing member with \
     `cosigner member add`, and start this cosigner again";
 
-/// Why the answer of a member is not enough.
-const FORMER_SHARES: &str = "it answered, but its shares are stale, so it does not know which \
+/// Status text for a peer whose answer is insufficient because its shares are stale.
+const STALE_SHARES_REASON: &str = "it answered, but its shares are stale, so it does not know which \
     cosigners have signed since. If this cosigner's disk was never rolled back or restored, stop \
     this cosigner, run `cosigner state trust-disk`, start it again, and run `cosigner reshare`";
 
-/// Why more answers are needed than usual.
-const UNCONFIRMED: &str = "its answer is also needed, because the other cosigners disagree about a \
+/// Status text for a peer whose answer is needed to confirm what too few peers have reported.
+const UNCONFIRMED_REASON: &str = "its answer is also needed, because the other cosigners disagree about a \
     ceiling, a handover, a replaced machine or the share generation in use";
 
-/// The same after a change of holders that this disk does not know.
-const OTHER_HOLDERS: &str = "its answer is also needed, because the other cosigners and this disk \
+/// Status text for a peer whose answer is needed because the share holders have changed, and this
+/// disk has no record of the change.
+const CHANGED_HOLDERS_REASON: &str = "its answer is also needed, because the other cosigners and this disk \
     disagree about which cosigners hold shares. If it has left the cluster, never start it. \
     Instead, replace the cosigner that is waiting for it (see docs/membership.md)";
 
-/// An answer to the state recovery of a peer. It waits until everything that it reports is on disk.
+/// An answer to a peer's recovery request. It is held back until everything that it reports is on
+/// disk.
 struct PendingAnswer {
     peer: MemberId,
     link: LinkId,
     signed: SignedIncarnation,
     watermarks: Vec<KnownWatermark>,
     /// The H/R/S that the file of each chain must reach first.
-    until: Vec<(ChainId, Hrs)>,
+    must_be_durable: Vec<(ChainId, Hrs)>,
 }
 
-/// A disk gives each number once. So it has gone back in time, or was copied, if two incarnations have the same.
-fn share_a_number(one: Incarnation, other: Incarnation) -> bool {
+/// Whether two different incarnations have the same number. A disk issues each number once, so this
+/// proves that it was rolled back or copied.
+fn is_number_reused(one: Incarnation, other: Incarnation) -> bool {
     one.number == other.number && one != other
 }
 
@@ -104,40 +129,45 @@ impl StateRecovery {
                 (Phase::Asking(Box::new(recovery)), needed, must_ask.is_lost(), stop_waiting_at)
             }
         };
+
         let others = options.incarnations.iter();
         let stored = others.map(|(&member, signed)| (member, signed.incarnation())).collect();
+
         let files = std::mem::take(&mut options.unconfigured_chains);
         let keys = std::mem::take(&mut options.unserved_keys);
         let unserved = UnservedChains::new(files, keys, options.members.len());
-        let (storing, pending) = (BTreeSet::new(), Vec::new());
+
+        let storing = BTreeSet::new();
+        let pending = Vec::new();
         Self {
             signed_incarnation,
             raft_generation: options.raft_generation,
             phase,
-            needed,
-            heard: BTreeMap::new(),
+            required_answers: needed,
+            reported_incarnations: BTreeMap::new(),
             stored,
             storing,
             unserved,
-            lost,
+            is_state_lost: lost,
             stop_waiting_at,
-            tells_all: options.tells_all,
+            announces_incarnation: options.announces_incarnation,
             pending,
         }
     }
 
-    /// This member holds other shares than before of a chain that it does not serve, or has learnt what was signed.
-    pub(crate) fn hold_unserved(&mut self, key: UnservedKey, record: Option<Record>) {
-        self.unserved.hold(key, record);
+    /// Updates the key and record of a chain that this cosigner does not serve, after its shares
+    /// have changed or it has learned what was signed.
+    pub(crate) fn update_unserved(&mut self, key: UnservedKey, record: Option<Record>) {
+        self.unserved.update_key(key, record);
     }
 
-    /// Chains that this process does not serve, though this member has a share.
+    /// Chains that this cosigner holds a share for, but does not serve.
     pub(crate) fn unserved_shares(&self) -> Vec<ChainId> {
         self.unserved.shares().cloned().collect()
     }
 
     /// Why this process signs nothing for a chain that is not in its settings.
-    pub(crate) fn why_unserved(&self, chain: &ChainId) -> String {
+    pub(crate) fn unserved_reason(&self, chain: &ChainId) -> String {
         if self.unserved.shares().any(|unserved| unserved == chain) {
             "it has a share but is not serving this chain yet: run `cosigner reload` on that \
              cosigner. If that does not help, copy the [[chain]] section from another cosigner's \
@@ -152,10 +182,11 @@ impl StateRecovery {
         .to_owned()
     }
 
-    /// These members have left, or others have got their numbers.
+    /// Drops all state about these member IDs, because their members have left or the IDs were
+    /// reassigned.
     pub(crate) fn forget(&mut self, members: &BTreeSet<MemberId>) {
         self.stored.retain(|member, _| !members.contains(member));
-        self.heard.retain(|member, _| !members.contains(member));
+        self.reported_incarnations.retain(|member, _| !members.contains(member));
         self.storing.retain(|member| !members.contains(member));
         self.pending.retain(|pending| !members.contains(&pending.peer));
     }
@@ -164,16 +195,19 @@ impl StateRecovery {
         matches!(self.phase, Phase::StateCurrent)
     }
 
-    /// Sends a peer the standing of this member, and its recovery request if it is waiting for
-    /// answers.
+    /// Sends a peer this cosigner's standing, and the recovery request if that peer's answer is
+    /// still missing.
     pub(crate) fn introduce(&mut self, cx: &mut Context, peer: MemberId) {
-        // It may have been away when others began theirs, or have joined since.
-        let others = cx.incarnations.values().filter(|it| it.member() != peer);
-        // Its own, too: a member that did not take part in the recovery has not recorded that.
+        // Include the recorded incarnations: the peer may have been offline when they started, or
+        // may have joined since.
+        let others = cx.incarnations.values().filter(|other| other.member() != peer);
+        // Include this cosigner's own: a peer that missed the recovery has not recorded it.
         let own = self.is_state_current().then_some(&self.signed_incarnation);
-        let recorded = others.filter(|it| it.member() != cx.me).chain(own).cloned().collect();
+        let recorded =
+            others.filter(|signed| signed.member() != cx.me).chain(own).cloned().collect();
         let standing = protocol::Standing { recorded, ..self.standing() };
         cx.send(peer, Message::Standing(standing));
+
         if let Phase::Asking(answers) = &self.phase
             && !answers.counted().contains(&peer)
         {
@@ -181,16 +215,16 @@ impl StateRecovery {
         }
     }
 
-    /// Announces this incarnation to a member that may not have taken part in the recovery. The
-    /// member records it, or replies with a later one.
+    /// Announces this incarnation to a peer that may have missed the recovery. The peer records it,
+    /// or replies with a later one.
     fn announce_incarnation(&mut self, cx: &mut Context, peer: MemberId) {
-        let asks_no_more =
+        let has_finished_asking =
             matches!(self.phase, Phase::Adopting(..) | Phase::Proving(_) | Phase::StateCurrent);
-        if self.tells_all && asks_no_more {
+        if self.announces_incarnation && has_finished_asking {
             let standing = self.standing();
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
-            // Send this last: a member that receives the recovery request assumes that the sender
-            // is unproven.
+            // Send this last: a peer that receives a recovery request assumes that the sender's
+            // disk is unproven.
             cx.send(peer, Message::Standing(standing));
         }
     }
@@ -206,23 +240,27 @@ impl StateRecovery {
         }
     }
 
-    pub(crate) fn member_stands(
+    /// Handles a peer's report of its incarnation, and of whether its disk is proven.
+    pub(crate) fn on_standing(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
         standing: protocol::Standing,
     ) {
         let protocol::Standing { incarnation, state_current, raft_generation, recorded } = standing;
-        recorded.into_iter().for_each(|signed| self.superseded(cx, signed));
+        recorded.into_iter().for_each(|signed| self.on_superseded(cx, signed));
+
         // Inform a superseded process at once, not only when it takes part in a request.
-        let over = cx.superseded(std::iter::once((peer, incarnation)));
-        for signed in over {
+        let later_incarnations = cx.later_incarnations(std::iter::once((peer, incarnation)));
+        for signed in later_incarnations {
             cx.send(peer, Message::Superseded(signed));
         }
+
         cx.effects.push(Effect::RaftGeneration { member: peer, raft_generation });
-        cx.coordinator.member_present(peer, incarnation, state_current);
-        // A member that has lost its own state answers only once it is proven, so ask it again
-        // then.
+        cx.coordinator.record_standing(peer, incarnation, state_current);
+
+        // A peer that has lost its state answers only after its own recovery, so ask it again at
+        // that point.
         let changed = cx.peers.get_mut(&peer).is_some_and(|known| {
             let was_proven = std::mem::replace(&mut known.seen.state_current, state_current);
             known.seen.incarnation.replace(incarnation) != Some(incarnation)
@@ -235,25 +273,29 @@ impl StateRecovery {
         }
     }
 
-    /// Another member reports, with a signature, that a member has begun an incarnation. If it is a
-    /// later one of this very member, another process of it runs, or this disk has gone back: this
-    /// process must not sign any more.
-    pub(crate) fn superseded(&mut self, cx: &mut Context, signed: SignedIncarnation) {
-        let (member, incarnation) = (signed.member(), signed.incarnation());
+    /// Handles a signed report that a member has started an incarnation.
+    ///
+    /// A later incarnation of this cosigner means that another copy of it is running, or that this
+    /// disk was rolled back. The current incarnation must then never sign again.
+    pub(crate) fn on_superseded(&mut self, cx: &mut Context, signed: SignedIncarnation) {
+        let member = signed.member();
+        let incarnation = signed.incarnation();
         if member != cx.me {
             self.record(cx, signed);
-            return cx.coordinator.member_begun(member, incarnation);
+            return cx.coordinator.record_new_incarnation(member, incarnation);
         }
+
         let own = self.signed_incarnation.incarnation();
-        let is_forgotten =
-            matches!(self.phase, Phase::Asking(_)) && share_a_number(incarnation, own);
-        if incarnation <= own && !is_forgotten {
+        let is_reused =
+            matches!(self.phase, Phase::Asking(_)) && is_number_reused(incarnation, own);
+        if incarnation <= own && !is_reused {
             return;
         }
+
         match self.phase {
-            // This start is still recovering, so it can continue above that incarnation.
-            Phase::Asking(_) => self.begin_above(cx, incarnation.number),
-            Phase::Beginning(_) | Phase::Superseded => {}
+            // Recovery is still in progress, so it can restart with a higher incarnation.
+            Phase::Asking(_) => self.restart_above(cx, incarnation.number),
+            Phase::StoringIncarnation(_) | Phase::Superseded => {}
             _ => {
                 error!(%own, begun = %incarnation, "superseded: another process with this member \
                     ID has started a later incarnation; stopping");
@@ -264,7 +306,8 @@ impl StateRecovery {
         }
     }
 
-    /// From now on this member gives nothing together with an earlier incarnation of that one.
+    /// Records a peer's incarnation, and stores it if it is new. This cosigner then refuses to sign
+    /// with that peer's earlier incarnations.
     fn record(&mut self, cx: &mut Context, signed: SignedIncarnation) {
         let member = signed.member();
         if cx.record_incarnation(signed) {
@@ -272,110 +315,130 @@ impl StateRecovery {
         }
     }
 
-    /// Whether a write that this start needs has failed. This process then never signs, but a
+    /// Whether a write that state recovery needs has failed. This process then never signs, but a
     /// restart may help.
     pub(crate) const fn has_failed_to_start(&self) -> bool {
         matches!(self.phase, Phase::Failed)
     }
 
     pub(crate) fn snapshot(&self, cx: &Context) -> Option<RecoverySnapshot> {
-        let mut snapshot = RecoverySnapshot { needed: self.needed, ..RecoverySnapshot::default() };
+        let mut snapshot =
+            RecoverySnapshot { needed: self.required_answers, ..RecoverySnapshot::default() };
         match &self.phase {
             Phase::StateCurrent => return None,
             Phase::Failed | Phase::Superseded => snapshot.failed = true,
-            Phase::Beginning(_) | Phase::Adopting(..) | Phase::Proving(_) => {}
+            Phase::StoringIncarnation(_) | Phase::Adopting(..) | Phase::Proving(_) => {}
             Phase::Asking(answers) => {
                 snapshot.counted = answers.counted();
                 let others = cx.members.iter().filter(|&&member| member != cx.me);
                 let missing = others.filter(|&member| !snapshot.counted.contains(member));
+
                 let is_unconfirmed = answers.waits_for_confirmation(&cx.participant, cx.wall);
                 let has_usual_number =
-                    snapshot.counted.len() >= self.needed && answers.passed_over().is_empty();
-                let why = |member| match answers.passed_over().get(member) {
-                    Some(why) => Some(why.to_string()),
-                    None if is_unconfirmed => Some(UNCONFIRMED.to_owned()),
-                    None => has_usual_number.then(|| OTHER_HOLDERS.to_owned()),
+                    snapshot.counted.len() >= self.required_answers && answers.ignored().is_empty();
+                let reason_for = |member| match answers.ignored().get(member) {
+                    Some(cause) => Some(cause.to_string()),
+                    None if is_unconfirmed => Some(UNCONFIRMED_REASON.to_owned()),
+                    None => has_usual_number.then(|| CHANGED_HOLDERS_REASON.to_owned()),
                 };
-                snapshot.missing = missing.map(|member| (*member, why(member))).collect();
+                snapshot.missing = missing.map(|member| (*member, reason_for(member))).collect();
+
                 let others = answers.missing().into_iter().filter_map(|member| {
-                    let why = match cx.members.contains(&member) {
-                        false => UNLISTED,
-                        true if snapshot.counted.contains(&member) => FORMER_SHARES,
+                    let reason = match cx.members.contains(&member) {
+                        false => UNLISTED_HOLDER_REASON,
+                        true if snapshot.counted.contains(&member) => STALE_SHARES_REASON,
                         true => return None,
                     };
-                    Some((member, Some(why.to_owned())))
+                    Some((member, Some(reason.to_owned())))
                 });
                 snapshot.missing.extend(others);
             }
         }
+
         Some(snapshot)
     }
 
-    // ---- asking the others ----------------------------------------------------------------------
+    // ---- asking peers ---------------------------------------------------------------------------
 
-    /// Asks all members again whose answers do not count yet, and one that has restarted: its
-    /// earlier answer stops counting once its new incarnation is known.
-    pub(crate) fn ask_again(&mut self, cx: &mut Context, anew: Option<MemberId>) {
+    /// Repeats the recovery request to every peer whose answer does not count yet. A `restarted`
+    /// peer is asked too, because its earlier answer stops counting once its new incarnation is
+    /// known.
+    pub(crate) fn ask_again(&mut self, cx: &mut Context, restarted: Option<MemberId>) {
         let Phase::Asking(answers) = &self.phase else { return };
         let counted = answers.counted();
-        // What the others told of a replaced machine reads differently once its certificate is accepted here.
-        let is_replaced = |why| matches!(why, &PassedOver::Replaced { .. });
-        let asks_all = answers.passed_over().values().any(is_replaced);
-        let is_asked = |peer: &MemberId| asks_all || !counted.contains(peer) || anew == Some(*peer);
+
+        // Reports about a replaced machine mean something different once its certificate is
+        // accepted here, so all peers are asked again.
+        let is_replaced = |cause| matches!(cause, &IgnoreReason::Replaced { .. });
+        let asks_all = answers.ignored().values().any(is_replaced);
+        let is_asked =
+            |peer: &MemberId| asks_all || !counted.contains(peer) || restarted == Some(*peer);
+
         let missing: Vec<MemberId> = cx.peers.keys().copied().filter(is_asked).collect();
         for peer in missing {
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
         }
     }
 
-    pub(crate) fn peer_answers(
+    /// Handles a peer's answer to this cosigner's recovery request.
+    pub(crate) fn on_recovery_answer(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
         answer: RecoveryAnswer,
     ) {
         let Phase::Asking(recovery) = &mut self.phase else {
-            // A member that did not take part in the recovery may know of a later process of this
-            // one.
-            if self.tells_all
+            // A peer that missed the recovery may know of a later incarnation of this cosigner.
+            if self.announces_incarnation
                 && let RecoveryBody::Refused(signed) = answer.body
             {
-                self.superseded(cx, signed);
+                self.on_superseded(cx, signed);
             }
             return;
         };
+
         let answer = answer.map(|signed| {
-            let (member, incarnation) = (signed.member(), signed.incarnation());
+            let member = signed.member();
+            let incarnation = signed.incarnation();
             if member != cx.me
-                && self.heard.get(&member).is_none_or(|it| it.incarnation() < incarnation)
+                && self
+                    .reported_incarnations
+                    .get(&member)
+                    .is_none_or(|known| known.incarnation() < incarnation)
             {
-                self.heard.insert(member, signed);
+                self.reported_incarnations.insert(member, signed);
             }
             (member, incarnation)
         });
-        match recovery.hear(peer, answer, &cx.participant, &self.unserved, cx.wall) {
-            // `/readyz` shows why.
+
+        match recovery.handle_answer(peer, answer, &cx.participant, &self.unserved, cx.wall) {
+            // The answer is invalid. `/readyz` shows the reason.
             None => cx.fault(peer, Misbehaviour::WrongRecoveryAnswer),
             Some(Progress::Wait) => {}
-            Some(Progress::BeginAbove(number)) => self.begin_above(cx, number),
+            Some(Progress::BeginAbove(number)) => self.restart_above(cx, number),
             Some(Progress::Enough) => self.adopt_if_enough(cx),
         }
     }
 
-    /// Also where the operator vouches for this disk, a limit that too few have told may yet be confirmed.
+    /// Adopts the answers if they suffice. Even if the operator vouches for the disk, this waits
+    /// while another peer may still confirm a limit that too few peers have reported. A *limit* is
+    /// a ceiling, a handover to another signer, or a minimum share generation.
     fn adopt_if_enough(&mut self, cx: &mut Context) {
-        if matches!(&self.phase, Phase::Asking(it) if it.is_enough(&cx.participant, cx.wall)) {
+        if matches!(&self.phase, Phase::Asking(recovery) if recovery.is_enough(&cx.participant, cx.wall))
+        {
             self.adopt(cx);
         }
     }
 
     /// Stops waiting for missing answers if the operator vouches for this disk.
-    pub(crate) fn stop_waiting(&mut self, cx: &mut Context) {
+    pub(crate) fn stop_waiting_if_due(&mut self, cx: &mut Context) {
         let Phase::Asking(recovery) = &self.phase else { return };
+
         if self.stop_waiting_at.is_some_and(|at| cx.now >= at) {
             let counted = recovery.counted();
-            let silent =
-                name_members(cx.members.iter().filter(|it| **it != cx.me && !counted.contains(it)));
+            let silent = name_members(
+                cx.members.iter().filter(|member| **member != cx.me && !counted.contains(member)),
+            );
             warn!(
                 "continuing without an answer from {silent}, because of disk_is_never_restored or `cosigner state trust-disk`"
             );
@@ -383,56 +446,67 @@ impl StateRecovery {
         }
     }
 
-    fn begin_above(&mut self, cx: &mut Context, number: u64) {
+    /// Restarts the recovery with an incarnation above `number`. The peers know an incarnation that
+    /// this disk does not, so its state counts as lost.
+    fn restart_above(&mut self, cx: &mut Context, number: u64) {
         let Phase::Asking(recovery) = &self.phase else { return };
         let number = number.max(self.signed_incarnation.incarnation().number).saturating_add(1);
+
         info!(
             number,
             "the other cosigners know a later incarnation of this cosigner than its disk records; \
              starting a higher one"
         );
-        if !self.lost {
+        if !self.is_state_lost {
             warn!(
                 "this disk has gone back in time (it was rolled back), or a copy of this home \
                  directory has run"
             );
         }
-        self.lost = true;
-        self.phase = Phase::Beginning(recovery.again());
+
+        self.is_state_lost = true;
+        self.phase = Phase::StoringIncarnation(recovery.retry_plan());
         self.stop_waiting_at = None;
         cx.effects.push(Effect::BeginIncarnation { number });
     }
 
-    /// A new incarnation of this member is on disk: asks all peers with it.
-    pub(crate) fn incarnation_begun(&mut self, cx: &mut Context, signed: SignedIncarnation) {
-        let Phase::Beginning(must_ask) = self.phase else { return };
+    /// Asks all peers again, now that this cosigner's new incarnation is on disk.
+    pub(crate) fn on_own_incarnation_stored(
+        &mut self,
+        cx: &mut Context,
+        signed: SignedIncarnation,
+    ) {
+        let Phase::StoringIncarnation(must_ask) = self.phase else { return };
+
         let incarnation = signed.incarnation();
         cx.participant.begin_incarnation(incarnation);
-        cx.coordinator.member_present(cx.me, incarnation, false);
+        cx.coordinator.record_standing(cx.me, incarnation, false);
         self.signed_incarnation = signed;
         self.phase = Phase::Asking(Box::new(Recovery::new(cx.me, must_ask, incarnation)));
+
         let peers: Vec<MemberId> = cx.peers.keys().copied().collect();
         for peer in peers {
             self.introduce(cx, peer);
         }
     }
 
-    /// Has what the answers know written to the disk.
+    /// Merges the answers into the local state, and requests the writes that make it durable.
     fn adopt(&mut self, cx: &mut Context) {
         let Phase::Asking(recovery) = &mut self.phase else { return };
-        let Adopted { adoption, served, unserved } = match recovery.adopt(
+        let AdoptedRecords { adoption, served, unserved } = match recovery.adopt(
             &mut cx.participant,
             &mut self.unserved,
             cx.wall,
         ) {
             Ok(adopted) => adopted,
-            Err(NotAdopted::TooFewAnswers) => return,
-            Err(NotAdopted::UnknownToAll(chain)) => {
+            Err(AdoptError::TooFewAnswers) => return,
+            Err(AdoptError::UnknownToAll(chain)) => {
                 return warn!(%chain, "its watermark cannot be read, and no other cosigner has one. \
                     Stop this cosigner and run `cosigner state raise --height H` with a height \
                     that the chain has not reached");
             }
         };
+
         let counted = recovery.counted();
         if !counted.is_empty() {
             info!("{} answered; applying the reported state", name_members(&counted));
@@ -440,20 +514,22 @@ impl StateRecovery {
         cx.effects.extend(
             served.into_iter().map(|(chain, transition)| Effect::Write { chain, transition }),
         );
-        for signed in std::mem::take(&mut self.heard).into_values() {
+
+        for signed in std::mem::take(&mut self.reported_incarnations).into_values() {
             cx.record_incarnation(signed);
         }
         let incarnations: Vec<SignedIncarnation> = cx.incarnations.values().cloned().collect();
         let storing =
             incarnations.iter().map(|signed| (signed.member(), signed.incarnation())).collect();
+
         // Write everything before the boot record, which proves the disk.
         cx.effects.push(Effect::Adopt { incarnations, unconfigured_chains: unserved });
         self.phase = Phase::Adopting(adoption, storing);
     }
 
-    /// Incarnations and the files of chains that are not configured are on disk.
-    pub(crate) fn adopted(&mut self, cx: &mut Context) {
-        // Only these incarnations: later ones have a write of their own.
+    /// Continues after the incarnations and the watermark files of unconfigured chains are on disk.
+    pub(crate) fn on_adopted(&mut self, cx: &mut Context) {
+        // Only the adopted incarnations count as stored. Later ones have their own writes.
         if let Phase::Adopting(adoption, storing) = &mut self.phase {
             self.stored.append(storing);
             adoption.stored();
@@ -487,34 +563,40 @@ impl StateRecovery {
         }
     }
 
-    /// Disk and boot record are written: this member signs from now on. `false` if nothing has
-    /// changed.
-    pub(crate) fn proven(&mut self, cx: &mut Context) -> bool {
+    /// Starts signing, now that the recovered state and the boot record are written. Returns
+    /// `false` if the recovery was not waiting for the boot record.
+    pub(crate) fn on_proven(&mut self, cx: &mut Context) -> bool {
         let Phase::Proving(state_current) = self.phase else { return false };
+
         info!(incarnation = %self.signed_incarnation.incarnation(), "state recovery is complete: ready to sign");
         self.phase = Phase::StateCurrent;
-        self.lost = false;
+        self.is_state_lost = false;
+
         cx.participant.begin_signing(state_current);
-        cx.coordinator.member_present(cx.me, self.signed_incarnation.incarnation(), true);
+        cx.coordinator.record_standing(cx.me, self.signed_incarnation.incarnation(), true);
         cx.coordinator.retry(cx.now);
         true
     }
 
-    // ---- answering the others -------------------------------------------------------------------
+    // ---- answering peers ------------------------------------------------------------------------
 
-    /// A member has begun an incarnation and asks what this one knows. Earlier incarnations get
-    /// nothing from now on. The answer leaves once that, and everything that was given before, is
-    /// on disk.
-    pub(crate) fn peer_asks(
+    /// Handles the recovery request of a peer that has started a new incarnation.
+    ///
+    /// From now on, this cosigner refuses to sign with that peer's earlier incarnations. The answer
+    /// is sent once the incarnation, and every watermark that the answer reports, is on disk.
+    pub(crate) fn on_recovery_request(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
         link: LinkId,
         signed: SignedIncarnation,
     ) {
-        if signed.member() != peer || (self.lost && !self.is_state_current()) {
+        // A peer may ask only for itself. A cosigner that has lost its own state must not answer,
+        // because it may have forgotten signatures.
+        if signed.member() != peer || (self.is_state_lost && !self.is_state_current()) {
             return;
         }
+
         let asked = signed.incarnation();
         if let Some(known) = cx.incarnations.get(&peer)
             && known.incarnation() > asked
@@ -522,26 +604,38 @@ impl StateRecovery {
             let body = RecoveryBody::Refused(known.clone());
             return cx.send_on(link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }
-        // No refusal: a member of 0.2.0 or before would wait for ever.
+
+        // If the peer has reused an incarnation number, report that but still answer. Release 0.2.0
+        // and earlier would wait forever after a refusal.
         let forgotten =
-            cx.incarnations.get(&peer).filter(|it| share_a_number(it.incarnation(), asked));
+            cx.incarnations.get(&peer).filter(|known| is_number_reused(known.incarnation(), asked));
         if let Some(forgotten) = forgotten.cloned() {
             cx.send_on(link, Message::Superseded(forgotten));
         }
+
         cx.record_incarnation(signed.clone());
-        cx.coordinator.member_present(peer, asked, false);
+        cx.coordinator.record_standing(peer, asked, false);
+
+        // The answer must also cover replicated signatures that this cosigner took no part in.
         let served: Vec<ChainId> = cx.keys.keys().cloned().collect();
         served.iter().for_each(|chain| cx.catch_up(chain, None));
-        let (mut watermarks, until) = cx.participant.promised();
+        let (mut watermarks, until) = cx.participant.watermarks_to_report();
         watermarks.extend(self.unserved.watermarks());
+
         self.pending.retain(|pending| pending.peer != peer);
-        self.pending.push(PendingAnswer { peer, link, signed: signed.clone(), watermarks, until });
+        self.pending.push(PendingAnswer {
+            peer,
+            link,
+            signed: signed.clone(),
+            watermarks,
+            must_be_durable: until,
+        });
         self.store_incarnation(cx, peer);
         self.send_answers(cx);
     }
 
-    /// Writes the newest incarnation of a member. There is one write at a time, however often the
-    /// member restarts.
+    /// Writes a peer's newest incarnation. At most one write per peer is in flight, however often
+    /// the peer restarts.
     fn store_incarnation(&mut self, cx: &mut Context, member: MemberId) {
         let Some(signed) = cx.incarnations.get(&member) else { return };
         let stored = self.stored.get(&member);
@@ -550,7 +644,7 @@ impl StateRecovery {
         }
     }
 
-    /// The incarnation of a member is on disk, and in the boot record if there is one.
+    /// Continues after a peer's incarnation is on disk, and in the boot record if there is one.
     pub(crate) fn incarnation_stored(
         &mut self,
         cx: &mut Context,
@@ -560,12 +654,13 @@ impl StateRecovery {
         self.stored.insert(member, incarnation);
         self.storing.remove(&member);
         self.store_incarnation(cx, member);
-        self.pass_on(cx, member);
+        self.broadcast_incarnation(cx, member);
         self.send_answers(cx);
     }
 
-    /// Tells all others that a member has begun anew: it may not reach them, and an older copy of its disk may do so.
-    fn pass_on(&self, cx: &mut Context, member: MemberId) {
+    /// Broadcasts a member's new incarnation. The member may be unable to reach some peers that an
+    /// older copy of its disk can reach.
+    fn broadcast_incarnation(&self, cx: &mut Context, member: MemberId) {
         let Some(signed) = cx.incarnations.get(&member).cloned() else { return };
         let peers: Vec<MemberId> = cx.peers.keys().copied().collect();
         for peer in peers {
@@ -573,7 +668,7 @@ impl StateRecovery {
         }
     }
 
-    /// The incarnation could not be written. The member may ask again.
+    /// Handles a failed write of a peer's incarnation. The peer may ask again.
     pub(crate) fn incarnation_not_stored(&mut self, member: MemberId) {
         self.storing.remove(&member);
     }
@@ -583,22 +678,26 @@ impl StateRecovery {
         if self.pending.is_empty() {
             return;
         }
+
         for pending in std::mem::take(&mut self.pending) {
             let asked = pending.signed.incarnation();
             let is_stored = self.stored.get(&pending.peer) >= Some(&asked);
             let durable = |(chain, hrs): &(ChainId, Hrs)| cx.participant.is_durable(chain, *hrs);
-            if !is_stored || !pending.until.iter().all(durable) {
+            if !is_stored || !pending.must_be_durable.iter().all(durable) {
                 self.pending.push(pending);
                 continue;
             }
+
             let incarnation = self.signed_incarnation.incarnation();
             let incarnations = cx.incarnations.values().cloned().collect();
             let watermarks = pending.watermarks;
             let mut signers = known_signers(&cx.participant, &self.unserved);
-            // Without a key, this member still knows who is no member any more, and must not count as serving a chain.
+            // Even without a key, this cosigner knows the current members. Report them, so that a
+            // removed member does not count as serving a chain.
             if signers.present.is_empty() {
                 signers.present.clone_from(&cx.members);
             }
+
             let replaced = BTreeMap::new();
             let body =
                 RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced };

@@ -1,5 +1,11 @@
-//! Requests of this node's validators. They are sent to the present coordinator, sent elsewhere if
-//! that fails, tried again while the validator waits, and answered.
+//! Tracks the requests of this cosigner's nodes. Each request goes to the current coordinator,
+//! fails over to another one if necessary, and is retried while the node waits.
+//!
+//! A remote coordinator is not trusted: its signatures are verified before the node gets them (I5).
+//!
+//! A *deputy* is a coordinator that is not the leader. The *local rule* is this cosigner's own
+//! double-sign rule. A disk is *proven* once it is known not to be rolled back. A chain is *given
+//! up on* once it has failed for so long that its node gets errors instead of being asked to retry.
 
 mod coordinator_health;
 pub(crate) mod failure_timer;
@@ -12,55 +18,55 @@ use crate::privval::{Extension, Fields, SignRequest};
 use crate::protocol::{
     Declined, Forward, Forwarded, Message, Misbehaviour, Outcome, RequestId, Verdict,
 };
-use crate::signing::coordinator::signing_session::{SigningRequest, allowance};
+use crate::signing::coordinator::signing_session::{SigningRequest, transfer_allowance};
 use crate::signing::coordinator::{Origin, REQUEST_TIMEOUT, unsignable};
 use crate::signing::engine::context::Context;
 use crate::signing::engine::io::{Cause, Conclusion, Effect};
 use crate::signing::request_trace::RequestTrace;
-use crate::signing::task::{Check, Task};
+use crate::signing::task::{SignatureCheck, Task};
 use crate::types::{ChainId, Hrs, MemberId, Step};
 use crate::watermark::Denial;
-use coordinator_health::{CoordinatorHealth, Outstanding, Route, route};
+use coordinator_health::{CoordinatorHealth, OverdueRequest, Route, route};
 use cosigner_core::participant::Caller;
 use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
 
-/// A forwarded request is sent elsewhere when it takes twice as long as nearly all that its
-/// coordinator has answered. This is the shortest timeout, because disks and schedulers stall now
-/// and then.
-const SHORTEST_FORWARD_TIMEOUT: Duration = Duration::from_millis(50);
+/// The lower bound of the forward timeout, because disks and schedulers stall occasionally. The
+/// timeout is twice the time within which the coordinator usually answers.
+const MIN_FORWARD_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The longest timeout. It also applies to a coordinator that has not answered any request yet.
-const FORWARD_TIMEOUT: Duration = Duration::from_millis(250);
+/// The upper bound. It also applies to a coordinator that has not signed any request yet.
+const MAX_FORWARD_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The longest timeout for a whole key, whose backend may be far away.
-const KEY_FORWARD_TIMEOUT: Duration = Duration::from_millis(400);
+/// The upper bound for a whole key, whose backend may be far away.
+const MAX_WHOLE_KEY_FORWARD_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// How long a node keeps a request open while it cannot be signed. CometBFT drops a signer that is silent
-/// for 5 s, and asks 50 times for each vote: every answer without a signature uses up one of these.
+/// How long a cosigner keeps a request open while it cannot be signed. CometBFT drops a signer that
+/// is silent for 5 s. It tries each vote 50 times, and every answer without a signature uses up one
+/// try.
 pub const KEEP_OPEN: Duration = Duration::from_millis(4400);
 
-/// Pause between two attempts at a request.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// The delay between two attempts at a request.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A member that has not answered a ping for this long is away, not dishonest.
+/// A peer that has not answered a ping for this long is considered offline, not malicious.
 const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// All open requests of the validators of this node.
+/// All open requests of this cosigner's nodes.
 pub(crate) struct Requests {
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, PendingRequest>,
     /// Requests between two attempts, with the time of the next one.
-    paused: BTreeMap<u64, (Instant, Pending)>,
+    paused: BTreeMap<u64, (Instant, PendingRequest)>,
     pub(crate) keep_open: Duration,
     /// Every forwarding of a request, until the request ends.
-    forwards: HashMap<RequestId, Sent>,
+    forwards: HashMap<RequestId, ForwardAttempt>,
     next_id: u64,
     health: BTreeMap<MemberId, CoordinatorHealth>,
     failure_timers: HashMap<ChainId, FailureTimer>,
 }
 
-/// One attempt at a validator's request on this node.
-struct Pending {
+/// One attempt at a node's request.
+struct PendingRequest {
     chain: ChainId,
     fields: Fields,
     extension: Option<Extension>,
@@ -68,30 +74,31 @@ struct Pending {
     deadline: Instant,
     /// No further attempt is planned after this.
     open_until: Instant,
-    /// Set if the chain was given up on: the validator is answered at this time. A later signature
-    /// only ends the failure.
+    /// Set if the chain was given up on: the node is answered at this time. A later signature only
+    /// ends the chain's failure state.
     answer_by: Option<Instant>,
     answered: bool,
-    /// Members that were tried without success.
+    /// Coordinators that were tried without success.
     tried: BTreeSet<MemberId>,
-    forwarded: Option<Sent>,
-    /// Members whose answers are being verified beside the engine.
+    forwarded: Option<ForwardAttempt>,
+    /// Peers whose answers are being verified off the signing thread.
     checking: BTreeSet<MemberId>,
-    /// Why the first member failed. The failures that follow from it are less informative.
+    /// The reason of the first failure. Later failures follow from it, and are less informative.
     failed_with: Option<String>,
-    /// The first coordinator that denied the request although the rule of this member would allow
-    /// it. Another one is asked.
+    /// The first coordinator that denied the request although the local rule would allow it. A
+    /// second coordinator is then asked.
     denied: Option<(MemberId, Denial)>,
 }
 
-impl Pending {
+impl PendingRequest {
     fn trace(&self) -> RequestTrace {
-        RequestTrace::of(&self.chain, &self.fields, self.received)
+        RequestTrace::new(&self.chain, &self.fields, self.received)
     }
 }
 
+/// One forwarding of a request to a peer.
 #[derive(Clone, Copy)]
-struct Sent {
+struct ForwardAttempt {
     ticket: u64,
     to: MemberId,
     id: RequestId,
@@ -115,7 +122,8 @@ impl Requests {
         self.attempt(cx, ticket, chain, request, cx.now + self.keep_open);
     }
 
-    /// Its validator does not wait any more: a request gets no attempt after the present or next one.
+    /// Stops retrying a request that the node no longer waits for. The current or next attempt is
+    /// the last.
     pub(crate) fn abandon(&mut self, cx: &Context, ticket: u64) {
         let paused = self.paused.get_mut(&ticket).map(|(_, pending)| pending);
         if let Some(pending) = self.pending.get_mut(&ticket).or(paused) {
@@ -131,12 +139,13 @@ impl Requests {
         SignRequest { fields, extension }: SignRequest,
         open_until: Instant,
     ) {
-        let allowed = self
+        let time_limit = self
             .failure_timers
             .get(&chain)
             .map_or(REQUEST_TIMEOUT, |timer| timer.deadline(REQUEST_TIMEOUT, cx.now));
-        let answer_by = (allowed < REQUEST_TIMEOUT).then(|| cx.now + allowed);
-        let pending = Pending {
+        let answer_by = (time_limit < REQUEST_TIMEOUT).then(|| cx.now + time_limit);
+
+        let pending = PendingRequest {
             chain,
             fields,
             extension,
@@ -151,29 +160,35 @@ impl Requests {
             failed_with: None,
             denied: None,
         };
+
         self.pending.insert(ticket, pending);
         self.dispatch(cx, ticket);
     }
 
     // ---- forwarding to a coordinator ------------------------------------------------------------
 
-    /// Sends a request to its present coordinator.
+    /// Sends a request to its current coordinator.
     fn dispatch(&mut self, cx: &mut Context, ticket: u64) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
-        // A late answer still counts: its id is kept until the request ends.
+        // A late answer still counts: its ID is kept until the request ends.
         pending.forwarded = None;
-        let (tried, chain) = (pending.tried.clone(), pending.chain.clone());
-        let able = self.able(cx, &chain, &tried);
+
+        let tried = pending.tried.clone();
+        let chain = pending.chain.clone();
+        let candidates = self.candidates(cx, &chain, &tried);
         let Some(pending) = self.pending.get(&ticket) else { return };
-        // A vote that was signed before gets the same signature. Another coordinator may have made
-        // one of its own.
+
+        // Answer a repeated vote locally, so that it gets the same signature. Another coordinator
+        // may have produced a different one.
         let is_repeat = pending.extension.is_none()
             && !tried.contains(&cx.me)
             && cx.coordinator.has_signed(&chain, &pending.fields);
-        let route = match is_repeat {
-            true => Some(Route::Here),
-            false => route(cx.me, cx.leader, cx.last_leader, &able),
+        let route = if is_repeat {
+            Some(Route::Here)
+        } else {
+            route(cx.me, cx.leader, cx.last_leader, &candidates)
         };
+
         match route {
             None => self.no_coordinator_left(cx, ticket),
             Some(Route::Here) => {
@@ -191,10 +206,10 @@ impl Requests {
         }
     }
 
-    /// Members that could coordinate a request, this one included. They serve the chain and, if the
-    /// key is whole, can use it. If none reports so, all reachable members are returned, because
-    /// the key may work again.
-    fn able(
+    /// The untried, reachable cosigners that could coordinate a request, including the local one.
+    /// They serve the chain and, if the key is whole, can use it. If none reports that, all are
+    /// considered, because the key may be working again.
+    fn candidates(
         &self,
         cx: &Context,
         chain: &ChainId,
@@ -205,48 +220,56 @@ impl Requests {
         let own = cx.is_key_ready(chain).then_some(cx.me);
         let ready: BTreeSet<MemberId> = cx.others_ready(chain).chain(own).collect();
         let ready = prefer(untried, |member| ready.contains(member));
-        // While the disk of this member is not proven, it cannot sign, and may not reach those that
-        // can.
+
+        // While its disk is unproven, this cosigner cannot sign, and may be unable to reach the
+        // peers that can. Prefer a proven peer.
         let may_sign = cx.participant.is_state_current();
         let is_proven =
             |member: &MemberId| cx.peers.get(member).is_some_and(|peer| peer.seen.state_current);
         let may_sign = prefer(ready, |member| may_sign || is_proven(member));
-        // Avoid members that fail requests, even the leader: any member may coordinate.
-        prefer(may_sign, |member| !self.health.get(member).is_some_and(|it| it.is_avoided(cx.now)))
+
+        // Avoid cosigners that fail requests, even the leader: any cosigner may coordinate.
+        prefer(may_sign, |member| {
+            !self.health.get(member).is_some_and(|health| health.is_avoided(cx.now))
+        })
     }
 
     fn forward(&mut self, cx: &mut Context, ticket: u64, to: MemberId, deputy: bool) {
         let id = RequestId(self.next_id);
         self.next_id = self.next_id.wrapping_add(1);
+
         let Some(pending) = self.pending.get(&ticket) else { return };
         let timeout = self.forward_timeout(cx, &pending.chain, to);
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
-        let left = pending.deadline.saturating_duration_since(cx.now).as_millis();
+        let remaining_ms = pending.deadline.saturating_duration_since(cx.now).as_millis();
         let forward = Forward {
             id,
             chain: pending.chain.clone(),
             fields: pending.fields.clone(),
             extension: pending.extension.clone(),
-            deadline_ms: u32::try_from(left).unwrap_or(u32::MAX),
+            deadline_ms: u32::try_from(remaining_ms).unwrap_or(u32::MAX),
             deputy,
         };
-        // The coordinator may name this extension by its digest when it asks this member for a
-        // share.
+
+        // The coordinator may refer to this extension by its digest when it asks this cosigner for
+        // a share.
         if let (Some(peer), Some(extension)) = (cx.peers.get(&to), &pending.extension) {
-            cx.participant.keep_extension(Caller::Link(peer.link), extension);
+            cx.participant.cache_extension(Caller::Link(peer.link), extension);
         }
+
         // The extension travels twice: to the coordinator, and from there to the others.
-        let timeout = timeout + allowance(pending.extension.as_ref()) * 2;
-        let sent = Sent { ticket, to, id, at: cx.now, retry_at: cx.now + timeout };
+        let timeout = timeout + transfer_allowance(pending.extension.as_ref()) * 2;
+        let sent = ForwardAttempt { ticket, to, id, at: cx.now, retry_at: cx.now + timeout };
         pending.forwarded = Some(sent);
         self.forwards.insert(id, sent);
         cx.send(to, Message::Forward(forward));
     }
 
     fn forward_timeout(&self, cx: &Context, chain: &ChainId, to: MemberId) -> Duration {
-        let most = if cx.is_whole(chain) { KEY_FORWARD_TIMEOUT } else { FORWARD_TIMEOUT };
+        let max_timeout =
+            if cx.is_whole(chain) { MAX_WHOLE_KEY_FORWARD_TIMEOUT } else { MAX_FORWARD_TIMEOUT };
         let usually = self.health.get(&to).and_then(|health| health.usually_answers_within(chain));
-        usually.map_or(most, |usually| (usually * 2).clamp(SHORTEST_FORWARD_TIMEOUT, most))
+        usually.map_or(max_timeout, |usually| (usually * 2).clamp(MIN_FORWARD_TIMEOUT, max_timeout))
     }
 
     fn try_elsewhere(&mut self, cx: &mut Context, ticket: u64, instead_of: MemberId) {
@@ -256,44 +279,47 @@ impl Requests {
         }
     }
 
-    /// A member has answered a ping, or its link has ended. If it was late, it was away, or it ignores requests: the next one shows which.
-    pub(crate) fn try_again(&mut self, member: MemberId) {
+    /// Clears a peer's late flag, after it has answered a ping or its link has closed. A late peer
+    /// was either offline or is ignoring requests, and the next request shows which.
+    pub(crate) fn clear_late(&mut self, member: MemberId) {
         self.health.entry(member).or_default().late_since = None;
     }
 
-    /// A member can no longer be reached.
+    /// Reroutes the requests that were forwarded to a peer whose link has closed.
     pub(crate) fn link_down(&mut self, cx: &mut Context, member: MemberId) {
-        self.try_again(member);
-        let to = |(&ticket, pending): (&u64, &Pending)| {
+        self.clear_late(member);
+        let ticket_if_affected = |(&ticket, pending): (&u64, &PendingRequest)| {
             pending.forwarded.is_some_and(|sent| sent.to == member).then_some(ticket)
         };
-        for ticket in self.pending.iter().filter_map(to).collect::<Vec<_>>() {
+        for ticket in self.pending.iter().filter_map(ticket_if_affected).collect::<Vec<_>>() {
             self.try_elsewhere(cx, ticket, member);
         }
     }
 
-    /// This member cannot use the key. Another one may coordinate the request.
-    fn unavailable_here(&mut self, cx: &mut Context, ticket: u64, why: String) {
+    /// Tries another coordinator, because this cosigner cannot use the key.
+    fn unavailable_here(&mut self, cx: &mut Context, ticket: u64, reason: String) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
-        pending.failed_with = Some(why);
+        pending.failed_with = Some(reason);
         self.try_elsewhere(cx, ticket, cx.me);
     }
 
-    /// Ends a request that no further member can coordinate.
+    /// Ends a request that no remaining cosigner can coordinate.
     fn no_coordinator_left(&mut self, cx: &mut Context, ticket: u64) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
-        let why = pending.failed_with.take();
-        let why = why.unwrap_or_else(|| "no cosigner is reachable".to_owned());
+        let reason = pending.failed_with.take();
+        let reason = reason.unwrap_or_else(|| "no cosigner is reachable".to_owned());
         let trace = pending.trace();
-        self.conclude(cx, ticket, Ok(Verdict::NotNow(why)), trace, cx.me);
+        self.conclude(cx, ticket, Ok(Verdict::NotNow(reason)), trace, cx.me);
     }
 
     // ---- answers of coordinators ----------------------------------------------------------------
 
-    /// I5: verifies the answer of a coordinator before the validator gets it.
-    pub(crate) fn answered(&mut self, cx: &mut Context, peer: MemberId, forwarded: Forwarded) {
-        self.late_reply(cx, peer, &forwarded);
-        let Some(Sent { ticket, to, .. }) = self.forwards.get(&forwarded.id).copied() else {
+    /// I5: verifies a coordinator's answer before the node gets it.
+    pub(crate) fn on_answer(&mut self, cx: &mut Context, peer: MemberId, forwarded: Forwarded) {
+        self.on_late_answer(cx, peer, &forwarded);
+
+        let Some(ForwardAttempt { ticket, to, .. }) = self.forwards.get(&forwarded.id).copied()
+        else {
             // The request has ended, or never existed.
             if forwarded.id.0 >= self.next_id {
                 cx.fault(peer, Misbehaviour::UnaskedAnswer);
@@ -303,53 +329,60 @@ impl Requests {
         if to != peer {
             return cx.fault(peer, Misbehaviour::UnaskedAnswer);
         }
+
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         let Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) = &forwarded.outcome else {
-            return self.checked(cx, peer, forwarded, None);
+            return self.on_answer_checked(cx, peer, forwarded, None);
         };
         let Some(key) = cx.keys.get(&pending.chain) else { return };
-        let check = Check {
+        let check = SignatureCheck {
             key: Arc::clone(key),
             fields: pending.fields.clone(),
             extension: pending.extension.clone(),
             signed: signed.clone(),
         };
+
         if !key.is_slow() && !check.extension.as_ref().is_some_and(Extension::is_long) {
-            let genuine = check.genuine();
-            return self.checked(cx, peer, forwarded, genuine);
+            let verified_vote = check.verify();
+            return self.on_answer_checked(cx, peer, forwarded, verified_vote);
         }
-        // Verify one answer of a member at a time, however many it sends.
+
+        // Verify only one answer per peer at a time, however many it sends.
         if pending.checking.insert(peer) {
             let task = Task::forwarded(check, peer, forwarded);
             cx.effects.push(Effect::Compute(Box::new(task)));
         }
     }
 
-    /// Takes a verified answer. `genuine` is the signature of the vote if all signatures in the
-    /// answer have verified.
-    pub(crate) fn checked(
+    /// Handles an answer after its verification. `verified_vote` is the vote's signature if all
+    /// signatures in the answer are valid.
+    pub(crate) fn on_answer_checked(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
         forwarded: Forwarded,
-        genuine: Option<Verified>,
+        verified_vote: Option<Verified>,
     ) {
         let Forwarded { id, outcome } = forwarded;
-        let Some(Sent { ticket, to, at, .. }) = self.forwards.get(&id).copied() else { return };
+        let Some(ForwardAttempt { ticket, to, at, .. }) = self.forwards.get(&id).copied() else {
+            return;
+        };
         let Some(pending) = self.pending.get_mut(&ticket).filter(|_| to == peer) else { return };
         pending.checking.remove(&peer);
+
         let is_late = pending.forwarded.is_none_or(|sent| sent.id != id);
         let has_signature = matches!(outcome, Ok(Verdict::Signed(_) | Verdict::Repeated(_)));
-        // This member was given up on and another one is trying, so only a signature still helps.
+        // Another coordinator has taken over, so only a signature from this peer is still useful.
         if is_late && !has_signature {
             return;
         }
-        // Record how the coordinator did, and ask another member unless the outcome is final.
+
+        // Record how the coordinator did, and try another unless the outcome is final.
         match &outcome {
             Err(Declined::NotLeader(_)) => return self.try_elsewhere(cx, ticket, peer),
-            Err(Declined::KeyUnavailable(why)) => {
-                pending.failed_with.get_or_insert_with(|| format!("cosigner {peer}: {why}"));
-                // For a split key, this means that the member does not serve the chain.
+            Err(Declined::KeyUnavailable(reason)) => {
+                pending.failed_with.get_or_insert_with(|| format!("cosigner {peer}: {reason}"));
+                // For a split key, the peer does not serve the chain, or its shares are stale.
                 let chain = pending.chain.clone();
                 if !cx.is_whole(&chain)
                     && let Some(known) = cx.peers.get_mut(&peer)
@@ -359,11 +392,12 @@ impl Requests {
                 return self.try_elsewhere(cx, ticket, peer);
             }
             Ok(Verdict::Signed(_) | Verdict::Repeated(_)) => {
-                let (chain, step) = (pending.chain.clone(), pending.fields.hrs().step);
-                let Some(verified) = genuine else {
+                let chain = pending.chain.clone();
+                let step = pending.fields.hrs().step;
+                let Some(verified) = verified_vote else {
                     cx.fault(peer, Misbehaviour::WrongSignature);
                     self.health.entry(peer).or_default().avoid(cx.now);
-                    // Another member is already trying.
+                    // Another coordinator is already trying.
                     if is_late {
                         return;
                     }
@@ -377,11 +411,12 @@ impl Requests {
                     return self.try_elsewhere(cx, ticket, peer);
                 }
             }
-            Ok(Verdict::NotNow(why) | Verdict::GivenUp(why)) => {
-                pending.failed_with.get_or_insert_with(|| format!("cosigner {peer}: {why}"));
-                let (chain, hrs) = (pending.chain.clone(), pending.fields.hrs());
-                let has_time = pending.deadline >= cx.now + SHORTEST_FORWARD_TIMEOUT;
-                // A request that no key can sign is not the fault of the member.
+            Ok(Verdict::NotNow(reason) | Verdict::GivenUp(reason)) => {
+                pending.failed_with.get_or_insert_with(|| format!("cosigner {peer}: {reason}"));
+                let chain = pending.chain.clone();
+                let hrs = pending.fields.hrs();
+                let has_time = pending.deadline >= cx.now + MIN_FORWARD_TIMEOUT;
+                // An unsignable request is not the coordinator's fault.
                 if !self.is_unsignable(cx, ticket) {
                     self.record_failure(cx, peer, chain, hrs);
                 }
@@ -390,33 +425,35 @@ impl Requests {
                 }
             }
         }
+
         let Some(pending) = self.pending.get(&ticket) else { return };
-        // The outcome is final: answer the validator.
+        // The outcome is final: answer the node.
         let mut trace = pending.trace();
         trace.settled = Some(cx.now);
         self.conclude(cx, ticket, outcome, trace, peer);
     }
 
-    /// Whether to ask one more member after a denial that the rule of this member does not explain:
-    /// a dishonest coordinator could deny every precommit.
+    /// Whether to ask one more coordinator after a denial that the local rule does not explain. A
+    /// malicious coordinator could otherwise deny every precommit.
     fn needs_second_opinion(
         &mut self,
         cx: &Context,
         ticket: u64,
-        of: MemberId,
+        denier: MemberId,
         denial: &Denial,
     ) -> bool {
         let Some(pending) = self.pending.get_mut(&ticket) else { return false };
-        let is_plain = cx.participant.ruling(&pending.chain, &pending.fields, cx.wall).is_err();
-        let has_time = pending.deadline >= cx.now + SHORTEST_FORWARD_TIMEOUT;
-        if is_plain || !has_time || pending.denied.is_some() {
+        let is_denied_locally =
+            cx.participant.check_rule(&pending.chain, &pending.fields, cx.wall).is_err();
+        let has_time = pending.deadline >= cx.now + MIN_FORWARD_TIMEOUT;
+        if is_denied_locally || !has_time || pending.denied.is_some() {
             return false;
         }
-        pending.denied = Some((of, denial.clone()));
+        pending.denied = Some((denier, denial.clone()));
         true
     }
 
-    /// Whether the settings or the key of this member rule the request out for good.
+    /// Whether this cosigner's settings or key permanently rule out the request.
     fn is_unsignable(&self, cx: &Context, ticket: u64) -> bool {
         let Some(pending) = self.pending.get(&ticket) else { return false };
         let key = cx.keys.get(&pending.chain);
@@ -425,8 +462,9 @@ impl Requests {
         })
     }
 
-    // ---- answers to validators ------------------------------------------------------------------
+    // ---- answers to nodes -----------------------------------------------------------------------
 
+    /// Ends the current attempt at a request, and either answers the node or schedules a retry.
     pub(crate) fn conclude(
         &mut self,
         cx: &mut Context,
@@ -435,20 +473,24 @@ impl Requests {
         trace: RequestTrace,
         coordinator: MemberId,
     ) {
-        // If the request can never be signed, tell the node not to ask again: it does nothing else
-        // while it asks.
+        // If the request can never be signed, the node must not retry it: it does nothing else
+        // while it retries.
         let is_unsignable = self.is_unsignable(cx, ticket);
         let verdict = match outcome {
             Ok(verdict) => verdict,
             Err(Declined::NotLeader(_)) => Verdict::NotNow("no leader".to_owned()),
-            // That does not end the request: another member may be able to use the key.
-            Err(Declined::KeyUnavailable(why)) => return self.unavailable_here(cx, ticket, why),
+            // This does not end the request: another cosigner may be able to use the key.
+            Err(Declined::KeyUnavailable(reason)) => {
+                return self.unavailable_here(cx, ticket, reason);
+            }
         };
+
         let Some(pending) = self.pending.remove(&ticket) else { return };
         self.forwards.retain(|_, sent| sent.ticket != ticket);
+
         let verdict = match (verdict, &pending.denied) {
-            (Verdict::NotNow(why), _) if is_unsignable => Verdict::GivenUp(why),
-            // No other member has contradicted the denial.
+            (Verdict::NotNow(reason), _) if is_unsignable => Verdict::GivenUp(reason),
+            // No other coordinator has contradicted the denial.
             (Verdict::NotNow(_), Some((_, denial))) => Verdict::Denied(denial.clone()),
             (signed @ (Verdict::Signed(_) | Verdict::Repeated(_)), Some((denier, _))) => {
                 cx.fault(*denier, Misbehaviour::Refusal);
@@ -457,41 +499,45 @@ impl Requests {
             }
             (other, _) => other,
         };
-        // If members are missing, name them to the operator.
-        let hindrance = match verdict {
-            Verdict::NotNow(_) => cx.hindrance(),
+
+        // If cosigners are missing, name them to the operator.
+        let shortfall = match verdict {
+            Verdict::NotNow(_) => cx.quorum_shortfall(),
             _ => None,
         };
         let timer = self.failure_timers.get_mut(&pending.chain);
         let verdict = match (verdict, timer) {
-            (Verdict::NotNow(why), Some(timer)) => {
-                // The missing members are more informative than the one that did not answer.
-                let why = hindrance.map_or(why, |hindrance| hindrance.to_string());
-                timer.record_reason(&why);
-                match timer.failed(cx.leader_lost, cx.now) {
-                    true => Verdict::GivenUp(why),
-                    false => Verdict::NotNow(why),
+            (Verdict::NotNow(reason), Some(timer)) => {
+                // The missing quorum is more informative than the one coordinator that failed.
+                let reason = shortfall.map_or(reason, |shortfall| shortfall.to_string());
+                timer.record_reason(&reason);
+                if timer.failed(cx.leader_lost, cx.now) {
+                    Verdict::GivenUp(reason)
+                } else {
+                    Verdict::NotNow(reason)
                 }
             }
-            (Verdict::GivenUp(why), _) => Verdict::GivenUp(why),
+            (Verdict::GivenUp(reason), _) => Verdict::GivenUp(reason),
             (other, Some(timer)) => {
                 timer.succeeded(cx.now);
                 other
             }
             (other, None) => other,
         };
+
         if pending.answered {
             return;
         }
-        if matches!(verdict, Verdict::NotNow(_)) && cx.now + RETRY_AFTER < pending.open_until {
-            self.paused.insert(ticket, (cx.now + RETRY_AFTER, pending));
+
+        if matches!(verdict, Verdict::NotNow(_)) && cx.now + RETRY_DELAY < pending.open_until {
+            self.paused.insert(ticket, (cx.now + RETRY_DELAY, pending));
         } else {
             let settings = is_unsignable.then_some(Cause::Settings);
             reply(cx, ticket, verdict, trace, coordinator, settings);
         }
     }
 
-    /// Whether requests for this chain have failed for so long, without a success in between.
+    /// Whether requests for this chain have been failing for `limit`, without a success in between.
     pub(crate) fn has_failed_for(&self, chain: &ChainId, limit: Duration, now: Instant) -> bool {
         self.failure_timers.get(chain).is_some_and(|timer| timer.has_failed_for(limit, now))
     }
@@ -505,60 +551,66 @@ impl Requests {
         due.chain(self.paused.values().map(|(at, _)| *at)).min()
     }
 
-    /// Ends requests whose deadline has passed, sends those elsewhere that their coordinator
-    /// has not answered in time, and begins further attempts.
+    /// Ends expired requests, reroutes requests whose coordinator is late, and starts the retries
+    /// that are due.
     pub(crate) fn timer(&mut self, cx: &mut Context) {
         for ticket in self.pending.keys().copied().collect::<Vec<_>>() {
-            self.check(cx, ticket);
+            self.check_deadlines(cx, ticket);
         }
+
         let due: Vec<_> = self.paused.extract_if(.., |_, (at, _)| *at <= cx.now).collect();
-        for (ticket, (_, Pending { chain, fields, extension, open_until, .. })) in due {
+        for (ticket, (_, PendingRequest { chain, fields, extension, open_until, .. })) in due {
             self.attempt(cx, ticket, chain, SignRequest { fields, extension }, open_until);
         }
     }
 
-    fn check(&mut self, cx: &mut Context, ticket: u64) {
+    fn check_deadlines(&mut self, cx: &mut Context, ticket: u64) {
         self.answer_early(cx, ticket);
         let Some(pending) = self.pending.get(&ticket) else { return };
+
         if pending.deadline <= cx.now {
             let trace = pending.trace();
             let to = pending.forwarded.map_or(cx.me, |sent| sent.to);
-            let (chain, hrs) = (pending.chain.clone(), pending.fields.hrs());
-            let why = pending.failed_with.clone();
+            let chain = pending.chain.clone();
+            let hrs = pending.fields.hrs();
+            let reason = pending.failed_with.clone();
             self.record_late(cx, to, chain, hrs);
-            let why = why.unwrap_or_else(|| format!("cosigner {to} did not answer in time"));
-            self.conclude(cx, ticket, Ok(Verdict::NotNow(why)), trace, to);
+            let reason = reason.unwrap_or_else(|| format!("cosigner {to} did not answer in time"));
+            self.conclude(cx, ticket, Ok(Verdict::NotNow(reason)), trace, to);
         } else if let Some(sent) = pending.forwarded
             && sent.retry_at <= cx.now
         {
-            let (chain, fields) = (pending.chain.clone(), pending.fields.clone());
+            let chain = pending.chain.clone();
+            let fields = pending.fields.clone();
             let hrs = fields.hrs();
-            let outstanding = Outstanding { sent: sent.at, chain: chain.clone(), fields };
+            let outstanding = OverdueRequest { sent: sent.at, chain: chain.clone(), fields };
             self.health.entry(sent.to).or_default().record_late(sent.id, outstanding, cx.now);
             self.record_late(cx, sent.to, chain, hrs);
             self.try_elsewhere(cx, ticket, sent.to);
         }
     }
 
-    /// Answers the validator early if the chain was given up on. The request stays open: a
-    /// signature that takes longer than the validator waits still ends the failure.
+    /// Answers the node early if the chain was given up on. The request stays open, because a
+    /// signature that arrives too late for the node still ends the failure state.
     fn answer_early(&mut self, cx: &mut Context, ticket: u64) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         if pending.answered || pending.answer_by.is_none_or(|at| at > cx.now) {
             return;
         }
+
         pending.answered = true;
         let trace = pending.trace();
         let coordinator = pending.forwarded.map_or(cx.me, |sent| sent.to);
-        let why = self.failure_timers.get(&pending.chain).map_or("", FailureTimer::why);
-        let verdict =
-            Verdict::GivenUp(format!("signing for this chain is still failing. Last error: {why}"));
+        let reason = self.failure_timers.get(&pending.chain).map_or("", FailureTimer::last_reason);
+        let verdict = Verdict::GivenUp(format!(
+            "signing for this chain is still failing. Last error: {reason}"
+        ));
         reply(cx, ticket, verdict, trace, coordinator, None);
     }
 
     // ---- health of coordinators -----------------------------------------------------------------
 
-    /// The member has signed a request that was forwarded at `sent`.
+    /// Records that a peer has signed a request that was forwarded at `sent`.
     fn record_success(
         &mut self,
         cx: &Context,
@@ -577,12 +629,14 @@ impl Requests {
         }
     }
 
-    /// The member has not answered a request. If it answers pings, it is not merely away.
+    /// Records that a coordinator has not answered in time. This counts as a failure only if it
+    /// still answers pings, because otherwise it is merely offline.
     fn record_late(&mut self, cx: &mut Context, member: MemberId, chain: ChainId, hrs: Hrs) {
         if !cx.participant.is_state_current() {
-            // The cluster may lack only this member, whose disk is not proven yet.
+            // The quorum may lack only this cosigner, whose disk is not proven yet.
             return;
         }
+
         cx.fault(member, Misbehaviour::Late);
         let ping = cx.peers.get(&member).and_then(|peer| peer.ping);
         if ping.is_none_or(|(_, sent)| cx.now.saturating_duration_since(sent) < PING_TIMEOUT) {
@@ -590,11 +644,13 @@ impl Requests {
         }
     }
 
-    /// A late answer has arrived. A member that signs was only delayed.
-    fn late_reply(&mut self, cx: &Context, member: MemberId, answer: &Forwarded) {
+    /// Handles an answer that arrives after its timeout. A valid signature shows that the peer was
+    /// only delayed.
+    fn on_late_answer(&mut self, cx: &Context, member: MemberId, answer: &Forwarded) {
         let Some(health) = self.health.get_mut(&member) else { return };
         let Some(outstanding) = health.outstanding.remove(&answer.id) else { return };
         health.late_since = None;
+
         // If the request is still open, its own answer is counted instead.
         if self.forwards.contains_key(&answer.id) {
             return;
@@ -602,7 +658,8 @@ impl Requests {
         let Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) = &answer.outcome else {
             return;
         };
-        let Outstanding { sent, chain, fields } = outstanding;
+
+        let OverdueRequest { sent, chain, fields } = outstanding;
         let signed_fields = fields.with_timestamp(signed.timestamp);
         let key = cx.keys.get(&chain);
         if key.is_some_and(|key| Verified::check(key, &signed_fields, &signed.signature).is_some())
@@ -627,6 +684,7 @@ fn reply(
         None if is_answered => Cause::Late,
         None => cx.cause_of_failure(&trace.chain),
     };
+
     let reply = Conclusion { ticket, verdict, trace, coordinator, deputy, cause };
     cx.effects.push(Effect::Reply(reply));
 }

@@ -1,9 +1,19 @@
-//! Computations on long extensions and with BLS keys, done beside the engine. Hashing a megabyte or a pairing takes milliseconds,
-//! and the votes of other chains must not wait for it.
+//! Slow computations that run off the signing thread: work on long extensions, and BLS operations.
+//! Hashing a megabyte or computing a pairing takes milliseconds, and the votes of other chains must
+//! not wait for it.
 //!
-//! The engine returns a [`Task`] as an effect. The composition root runs it and returns the
-//! [`Computed`] result as an input. Only a task can create that result, so its signatures are
-//! verified and its shares still wait for their watermark (I3, I5).
+//! The engine returns a [`Task`] as an effect. The engine's caller runs it and returns the
+//! [`Computed`] result as an input. Only a task can create that result, so the caller cannot use it
+//! to bypass two invariants:
+//!
+//! - A signature is released only after it has been verified over the request's sign bytes (I5).
+//!   The task does that.
+//! - A signature share for a vote is sent only after the watermark that covers the vote is on disk
+//!   (I3). The task returns such shares in a [`PendingResponse`], which cannot be sent without the
+//!   receipt of that write.
+//!
+//! *Raw bytes* are application data that cannot be a vote. They have no watermark, so their
+//! signature shares can be sent at once.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +24,7 @@ use crate::bls::{self, SignatureShare};
 use crate::frost::{NonceCommitment, SigningPackage};
 use crate::privval::{Extension, Fields};
 use crate::protocol::{Forwarded, Part, SessionId, Signed};
-use crate::signing::verified::{Content, Made, message_of};
+use crate::signing::verified::{Content, VerifiedSignatures, message_of};
 use crate::types::{ChainId, MemberId, Signature};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{
@@ -22,58 +32,90 @@ use cosigner_core::participant::{
 };
 use cosigner_core::verified::{Verified, extension_is_signed};
 
+/// A computation that the engine hands to another thread.
 pub struct Task(Job);
 
-pub struct Computed(Done);
+/// The opaque result of a [`Task`].
+pub struct Computed(TaskResult);
 
 enum Job {
+    /// Compute this cosigner's signature shares for a vote or proposal. `known` holds commitments
+    /// that are already decoded.
     Shares { work: Box<Work>, me: MemberId, known: Vec<NonceCommitment> },
+    /// Compute this cosigner's signature shares for raw bytes.
     RawShares { work: Box<RawWork>, me: MemberId },
-    Packages(Packages),
-    Sum(Sum, Content),
-    RawSum(Sum, Vec<u8>),
-    Forwarded { check: Check, peer: MemberId, forwarded: Forwarded },
-    KeyUsed { key: Arc<ChainKey>, content: Content, signatures: Signatures },
+    /// Compute FROST signing packages.
+    Packages(PackageJob),
+    /// Aggregate and verify the BLS signatures of a vote and its extensions.
+    Aggregate(BlsAggregation, Content),
+    /// Aggregate and verify the BLS signature of raw bytes.
+    AggregateRaw(BlsAggregation, Vec<u8>),
+    /// Verify a coordinator's answer to a request that this cosigner forwarded.
+    Forwarded { check: SignatureCheck, peer: MemberId, forwarded: Forwarded },
+    /// Verify the signatures that a whole key's backend has returned.
+    VerifyWholeKey { key: Arc<ChainKey>, content: Content, signatures: Signatures },
 }
 
 /// The result of a [`Job`].
-pub(crate) enum Done {
-    Shares { chain: ChainId, caller: Caller, made: Result<PendingResponse, Box<ReadyResponse>> },
+pub(crate) enum TaskResult {
+    Shares {
+        chain: ChainId,
+        caller: Caller,
+        result: Result<PendingResponse, Box<ReadyResponse>>,
+    },
     RawShares(RawReadyResponse),
-    Sum { chain: ChainId, summed: Summed<Made> },
-    RawSum(Summed<Signature>),
-    Packages { chain: ChainId, session: SessionId, packages: Vec<(u32, SigningPackage)> },
-    Forwarded { peer: MemberId, forwarded: Forwarded, genuine: Option<Verified> },
-    KeyUsed { chain: ChainId, made: Result<Made, KeyFault> },
+    Aggregated {
+        chain: ChainId,
+        result: AggregationResult<VerifiedSignatures>,
+    },
+    AggregatedRaw(AggregationResult<Signature>),
+    Packages {
+        chain: ChainId,
+        session: SessionId,
+        packages: Vec<(u32, SigningPackage)>,
+    },
+    /// `verified_vote` is `None` if any signature in the answer is invalid.
+    Forwarded {
+        peer: MemberId,
+        forwarded: Forwarded,
+        verified_vote: Option<Verified>,
+    },
+    WholeKeyVerified {
+        chain: ChainId,
+        result: Result<VerifiedSignatures, KeyFault>,
+    },
 }
 
-/// Rounds that the coordinator aggregates without a share of its own.
-pub(crate) struct Packages {
+/// The input for the FROST signing packages of signing sets that do not include the coordinator.
+pub(crate) struct PackageJob {
     pub(crate) key: Arc<ChainKey>,
     pub(crate) session: SessionId,
     pub(crate) fields: Fields,
     pub(crate) extension: Option<Extension>,
-    pub(crate) rounds: Vec<(u32, Part, BTreeMap<MemberId, NonceCommitment>)>,
+    /// For each FROST signature to be made: its ID, what it covers, and the signers' commitments.
+    pub(crate) instances: Vec<(u32, Part, BTreeMap<MemberId, NonceCommitment>)>,
 }
 
-/// For each member one share of each message.
-pub(crate) type Given = BTreeMap<MemberId, Vec<SignatureShare>>;
+/// BLS signature shares by member, with one share for each message.
+pub(crate) type SharesByMember = BTreeMap<MemberId, Vec<SignatureShare>>;
 
-/// The shares of t members of a BLS key.
-pub(crate) struct Sum {
+/// The BLS signature shares of t members, ready to be aggregated.
+pub(crate) struct BlsAggregation {
     pub(crate) key: Arc<ChainKey>,
     pub(crate) session: SessionId,
-    pub(crate) shares: Given,
+    pub(crate) shares: SharesByMember,
 }
 
-pub(crate) struct Summed<T> {
+/// The result of a [`BlsAggregation`].
+pub(crate) struct AggregationResult<T> {
     pub(crate) session: SessionId,
     pub(crate) signers: Vec<MemberId>,
-    /// What has verified, or those whose shares are wrong.
+    /// The verified result, or the members whose shares are invalid.
     pub(crate) outcome: Result<T, BTreeSet<MemberId>>,
 }
 
-pub(crate) struct Check {
+/// A coordinator's answer to a forwarded request, with everything needed to verify it.
+pub(crate) struct SignatureCheck {
     pub(crate) key: Arc<ChainKey>,
     pub(crate) fields: Fields,
     pub(crate) extension: Option<Extension>,
@@ -89,130 +131,152 @@ impl Task {
         Self(Job::RawShares { work: Box::new(work), me })
     }
 
-    pub(crate) const fn sum(sum: Sum, content: Content) -> Self {
-        Self(Job::Sum(sum, content))
+    pub(crate) const fn aggregate(sum: BlsAggregation, content: Content) -> Self {
+        Self(Job::Aggregate(sum, content))
     }
 
-    pub(crate) const fn raw_sum(sum: Sum, bytes: Vec<u8>) -> Self {
-        Self(Job::RawSum(sum, bytes))
+    pub(crate) const fn aggregate_raw(sum: BlsAggregation, bytes: Vec<u8>) -> Self {
+        Self(Job::AggregateRaw(sum, bytes))
     }
 
-    pub(crate) const fn packages(packages: Packages) -> Self {
+    pub(crate) const fn packages(packages: PackageJob) -> Self {
         Self(Job::Packages(packages))
     }
 
-    pub(crate) const fn forwarded(check: Check, peer: MemberId, forwarded: Forwarded) -> Self {
+    pub(crate) const fn forwarded(
+        check: SignatureCheck,
+        peer: MemberId,
+        forwarded: Forwarded,
+    ) -> Self {
         Self(Job::Forwarded { check, peer, forwarded })
     }
 
-    pub(crate) const fn key_used(
+    pub(crate) const fn verify_whole_key(
         key: Arc<ChainKey>,
         content: Content,
         signatures: Signatures,
     ) -> Self {
-        Self(Job::KeyUsed { key, content, signatures })
+        Self(Job::VerifyWholeKey { key, content, signatures })
     }
 
     /// Runs the computation. It takes milliseconds and needs no other state.
     pub fn run(self) -> Computed {
         Computed(match self.0 {
             Job::Shares { work, me, known } => {
-                let (chain, caller) = (work.chain().clone(), work.caller());
+                let chain = work.chain().clone();
+                let caller = work.caller();
                 let find = |raw: &_| known.iter().find(|known| known.raw() == *raw).cloned();
-                Done::Shares { chain, caller, made: work.pending_response(me, find) }
+                TaskResult::Shares { chain, caller, result: work.pending_response(me, find) }
             }
-            Job::RawShares { work, me } => Done::RawShares(work.compute(me)),
-            Job::Packages(packages) => packages.make(),
-            Job::Sum(sum, content) => {
-                Done::Sum { chain: sum.key.chain.clone(), summed: sum.of_vote(&content) }
-            }
-            Job::RawSum(sum, bytes) => {
-                let signature = sum.of_part(0).filter(|it| sum.key.verifier.accepts(&bytes, it));
-                Done::RawSum(sum.summed(signature, || vec![Cow::Borrowed(&bytes)]))
+            Job::RawShares { work, me } => TaskResult::RawShares(work.compute(me)),
+            Job::Packages(packages) => packages.compute(),
+            Job::Aggregate(aggregation, content) => TaskResult::Aggregated {
+                chain: aggregation.key.chain.clone(),
+                result: aggregation.aggregate_vote(&content),
+            },
+            Job::AggregateRaw(sum, bytes) => {
+                let signature = sum
+                    .aggregate_part(0)
+                    .filter(|signature| sum.key.verifier.accepts(&bytes, signature));
+                TaskResult::AggregatedRaw(
+                    sum.result_or_culprits(signature, || vec![Cow::Borrowed(&bytes)]),
+                )
             }
             Job::Forwarded { check, peer, forwarded } => {
-                Done::Forwarded { peer, forwarded, genuine: check.genuine() }
+                TaskResult::Forwarded { peer, forwarded, verified_vote: check.verify() }
             }
-            Job::KeyUsed { key, content, signatures } => {
-                let made = Made::check(&key, &content, signatures);
-                Done::KeyUsed { chain: key.chain.clone(), made }
+            Job::VerifyWholeKey { key, content, signatures } => {
+                let verified = VerifiedSignatures::check(&key, &content, signatures);
+                TaskResult::WholeKeyVerified { chain: key.chain.clone(), result: verified }
             }
         })
     }
 }
 
 impl Computed {
-    pub(crate) fn into_done(self) -> Done {
+    pub(crate) fn into_result(self) -> TaskResult {
         self.0
     }
 }
 
-impl Packages {
-    /// A package that cannot be computed is left out. Its signing set then never completes, and
-    /// another is opened.
-    fn make(self) -> Done {
-        let Self { key, session, fields, extension, rounds } = self;
+impl PackageJob {
+    /// Computes the packages, and skips any that fail. A signing set without its package never
+    /// completes, so the coordinator opens another.
+    fn compute(self) -> TaskResult {
+        let Self { key, session, fields, extension, instances: inputs } = self;
         let package = |(id, part, commitments): (u32, Part, BTreeMap<_, _>)| {
             let message = message_of(part, &key, &fields, extension.as_ref())?;
             Some((id, key.package(&commitments, &message).ok()?))
         };
-        let packages = rounds.into_iter().filter_map(package).collect();
-        Done::Packages { chain: key.chain.clone(), session, packages }
+        let packages = inputs.into_iter().filter_map(package).collect();
+        TaskResult::Packages { chain: key.chain.clone(), session, packages }
     }
 }
 
-impl Sum {
-    /// I5: only the sums are verified, unless one is wrong.
-    fn of_vote(&self, content: &Content) -> Summed<Made> {
-        let vote = content.wants_vote.then(|| self.of_part(0)).flatten();
-        let signatures = Signatures { vote, extension: self.of_part(1), non_rp: self.of_part(2) };
+impl BlsAggregation {
+    /// Aggregates the signature shares, and returns the signatures only if they verify (I5).
+    /// Individual shares are verified only if a signature is invalid.
+    fn aggregate_vote(&self, content: &Content) -> AggregationResult<VerifiedSignatures> {
+        let vote = content.wants_vote.then(|| self.aggregate_part(0)).flatten();
+        let signatures =
+            Signatures { vote, extension: self.aggregate_part(1), non_rp: self.aggregate_part(2) };
         let message =
             |part| message_of(part, &self.key, &content.fields, content.extension.as_ref());
-        let made = Made::check(&self.key, content, signatures).ok();
-        self.summed(made, || Part::ALL.into_iter().filter_map(message).collect())
+        let verified = VerifiedSignatures::check(&self.key, content, signatures).ok();
+        self.result_or_culprits(verified, || Part::ALL.into_iter().filter_map(message).collect())
     }
 
-    fn of_part(&self, part: usize) -> Option<Signature> {
+    /// Aggregates one message's signature shares. `part` is the message's index in [`Part::ALL`].
+    fn aggregate_part(&self, part: usize) -> Option<Signature> {
         let shares =
             self.shares.iter().filter_map(|(member, shares)| Some((*member, *shares.get(part)?)));
         bls::sum(&shares.collect())
     }
 
-    /// Without a result, names the members that have not given the right share of each message, and no other.
-    fn summed<'m, T>(
+    /// Wraps `result`. If it is `None`, blames each member that did not send exactly one valid
+    /// share for each message.
+    fn result_or_culprits<'m, T>(
         &self,
         result: Option<T>,
         messages: impl FnOnce() -> Vec<Cow<'m, [u8]>>,
-    ) -> Summed<T> {
+    ) -> AggregationResult<T> {
         let signers: Vec<MemberId> = self.shares.keys().copied().collect();
+
         let culprits = || {
             let messages = messages();
-            let are_right = |member: MemberId, shares: &[SignatureShare]| {
-                let is_right = |(message, share): (&Cow<'_, [u8]>, _)| {
+            let are_valid = |member: MemberId, shares: &[SignatureShare]| {
+                let is_valid = |(message, share): (&Cow<'_, [u8]>, _)| {
                     self.key.accepts_share(member, message, share)
                 };
-                shares.len() == messages.len() && messages.iter().zip(shares).all(is_right)
+                shares.len() == messages.len() && messages.iter().zip(shares).all(is_valid)
             };
-            let wrong = self.shares.iter().filter(|(member, shares)| !are_right(**member, shares));
+
+            let wrong = self.shares.iter().filter(|(member, shares)| !are_valid(**member, shares));
             let culprits: BTreeSet<MemberId> = wrong.map(|(member, _)| *member).collect();
-            // The member list does not fit its key. The same shares must not be added up again and again.
+
+            // If every share is valid, the member list does not match its key. Blame all signers,
+            // so that the same shares are not aggregated forever.
             if culprits.is_empty() { signers.iter().copied().collect() } else { culprits }
         };
+
         let outcome = result.ok_or_else(culprits);
-        Summed { session: self.session, signers, outcome }
+        AggregationResult { session: self.session, signers, outcome }
     }
 }
 
-impl Check {
-    /// I5: the signature of the vote, if it and those of the extension verify for this request.
-    pub(crate) fn genuine(&self) -> Option<Verified> {
+impl SignatureCheck {
+    /// Returns the vote's signature only if it and the extension's signatures verify for this
+    /// request. The coordinator is not trusted (I5).
+    pub(crate) fn verify(&self) -> Option<Verified> {
         let Self { key, fields, extension, signed } = self;
         let fields = fields.with_timestamp(signed.timestamp);
         let verified = Verified::check(key, &fields, &signed.signature)?;
+
         // The reply carries this timestamp, and not every vote encoding signs it.
         if verified.fields().timestamp() != signed.timestamp {
             return None;
         }
+
         let signature = signed.extension_signature.as_ref();
         extension_is_signed(key, fields.hrs(), extension.as_ref(), signature).then_some(verified)
     }

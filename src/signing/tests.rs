@@ -1,4 +1,5 @@
-//! Whole clusters of engines in one thread, with a network and disks that do what a test says.
+//! Tests of the signing engine in simulated clusters. Each cluster runs in one thread, and the test
+//! controls its network, disks and clock. Start with `cluster.rs` and `process.rs`.
 
 mod absent;
 mod begin;

@@ -1,18 +1,19 @@
-//! Verified signatures (I5) of a whole key, and in the Raft log.
+//! Verifies the signatures from whole keys, from BLS aggregation and from the Raft log. A signature
+//! is released only after it has been verified over the request's sign bytes (I5).
 
 use std::borrow::Cow;
 
 use crate::backend::{KeyFault, Signatures};
 use crate::privval::{Extension, ExtensionSignature, Fields, VoteEncoding};
 use crate::protocol::Part;
-use crate::raft::Settled;
+use crate::raft::SettledSignature;
 use crate::watermark::Mark;
 use cosigner_core::key::ChainKey;
 use cosigner_core::verified::{Verified, extension_is_signed};
 
 /// A replicated entry whose signature verifies in the key's vote encoding, so that it can answer a
 /// request.
-pub(crate) fn replicated(key: &ChainKey, settled: &Settled) -> Option<Verified> {
+pub(crate) fn replicated(key: &ChainKey, settled: &SettledSignature) -> Option<Verified> {
     let (chain, fields) = VoteEncoding::parse_any(&settled.sign_bytes).ok()?;
     if chain != key.chain {
         return None;
@@ -22,15 +23,16 @@ pub(crate) fn replicated(key: &ChainKey, settled: &Settled) -> Option<Verified> 
 
 /// What a replicated entry proves that the key has signed. The vote encoding does not matter here:
 /// a signature from before the setting was changed still rules out another block at its step.
-pub(crate) fn replicated_mark(key: &ChainKey, settled: &Settled) -> Option<Mark> {
+pub(crate) fn replicated_mark(key: &ChainKey, settled: &SettledSignature) -> Option<Mark> {
     let (chain, fields) = VoteEncoding::parse_any(&settled.sign_bytes).ok()?;
     let is_proof =
         chain == key.chain && key.verifier.accepts(&settled.sign_bytes, &settled.signature);
     is_proof.then(|| Mark::signed(fields))
 }
 
-pub(crate) fn settled(key: &ChainKey, verified: &Verified) -> Settled {
-    Settled {
+/// Builds the Raft entry that replicates a verified signature.
+pub(crate) fn settled(key: &ChainKey, verified: &Verified) -> SettledSignature {
+    SettledSignature {
         chain: key.chain.clone(),
         key: key.id,
         sign_bytes: key.sign_bytes(verified.fields()),
@@ -38,16 +40,18 @@ pub(crate) fn settled(key: &ChainKey, verified: &Verified) -> Settled {
     }
 }
 
-/// The verified signatures of a whole key. Only [`Self::check`] creates them.
+/// The verified signatures of a whole key or a BLS aggregation. Only [`Self::check`] creates them.
 #[derive(Debug)]
-pub(crate) struct Made {
+pub(crate) struct VerifiedSignatures {
     vote: Option<Verified>,
     extension: Option<ExtensionSignature>,
 }
 
-impl Made {
-    /// I5: verifies the signatures over the bytes that are built here.
-    /// Fails with [`KeyFault::BadSignature`] if a signature is missing or does not verify. None of them is used then.
+impl VerifiedSignatures {
+    /// I5: verifies the signatures over sign bytes that are built here.
+    ///
+    /// Fails with [`KeyFault::BadSignature`] if any signature is missing or invalid. None of them
+    /// is used in that case.
     pub(crate) fn check(
         key: &ChainKey,
         content: &Content,
@@ -57,10 +61,12 @@ impl Made {
         let vote = vote.and_then(|vote| Verified::check(key, &content.fields, &vote));
         let extension =
             extension.map(|replay_protected| ExtensionSignature { replay_protected, non_rp });
-        let (hrs, asked) = (content.fields.hrs(), content.extension.as_ref());
-        let whole = vote.is_some() == content.wants_vote
+
+        let hrs = content.fields.hrs();
+        let asked = content.extension.as_ref();
+        let all_valid = vote.is_some() == content.wants_vote
             && extension_is_signed(key, hrs, asked, extension.as_ref());
-        if whole { Ok(Self { vote, extension }) } else { Err(KeyFault::BadSignature) }
+        if all_valid { Ok(Self { vote, extension }) } else { Err(KeyFault::BadSignature) }
     }
 
     /// The signature of the vote, if it was requested, and that of the extension.
@@ -69,7 +75,7 @@ impl Made {
     }
 }
 
-/// What a whole key is asked to sign. It identifies one use of the key.
+/// What a whole key or a BLS session is asked to sign. It identifies one use of a whole key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Content {
     pub(crate) fields: Fields,

@@ -1,5 +1,6 @@
-//! Whole keys: uses each key for one request at a time, votes before raw bytes, and tracks whether
-//! this node can access it.
+//! Schedules the calls to *whole keys*: keys that are not split, in a file, a PKCS#11 token or AWS
+//! KMS. Each key signs one request at a time, with votes before *raw bytes* (application data that
+//! cannot be a vote). This module also tracks whether this cosigner can access each key.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -12,55 +13,56 @@ use crate::protocol::SessionId;
 use crate::signing::engine::context::Context;
 use crate::signing::engine::io::Effect;
 use crate::signing::task::Task;
-use crate::signing::verified::{Content, Made};
+use crate::signing::verified::{Content, VerifiedSignatures};
 use crate::types::{ChainId, Signature};
 
-/// A key that has not answered for this long is reported, and another member is asked to sign. It
-/// is shorter than the timeout of a request, so that there is time for that.
+/// A key that has not answered for this long is reported, and another cosigner is asked to sign.
+/// This is shorter than the request timeout, to leave time for that.
 const KEY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A leader whose key has failed for this long gives up leadership,
-const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
-/// but not again within this time. An election takes time, and the keys of the others may be no
-/// better.
-const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
+/// A leader whose key has been failing for this long steps down.
+const STEP_DOWN_DELAY: Duration = Duration::from_secs(1);
+/// The minimum time between two step-downs. An election takes time, and the next leader's key may
+/// be failing too.
+const MIN_STEP_DOWN_INTERVAL: Duration = Duration::from_secs(10);
 
-const OVERTAKEN: &str = "a later request overtook this request while the key was busy";
+const OVERTAKEN_REASON: &str = "a later request overtook this request while the key was busy";
 
-/// The present use of each whole key, and what waits for it.
+/// The running call and the waiting requests of each whole key.
 pub(crate) struct WholeKeys(BTreeMap<ChainId, KeyQueue>);
 
 #[derive(Debug, Default)]
 struct KeyQueue {
-    in_use: Option<InUse>,
+    in_use: Option<KeyCall>,
     /// The next vote to sign. Only the highest one is kept.
     next: Option<(Content, Approved)>,
     /// Raw bytes, which wait for all votes. The coordinator limits their number.
     raw: VecDeque<(SessionId, RawAllowed)>,
-    /// What the last call returned, if its request had ended before. The validator asks again, and
-    /// without this a slow key would sign the extension anew each time, and never in time.
-    unclaimed: Option<(Content, Made)>,
-    handed_over: Option<Instant>,
+    /// The result of the last call, if its request had already ended. The node retries, and without
+    /// this cache a slow key would sign the extension again for each retry, and never in time.
+    unclaimed: Option<(Content, VerifiedSignatures)>,
+    /// When this cosigner last stepped down because of this key.
+    stepped_down_at: Option<Instant>,
 }
 
 /// A call to the backend that has not returned.
 #[derive(Clone, Debug)]
-struct InUse {
-    of: Use,
+struct KeyCall {
+    kind: CallKind,
     since: Instant,
-    /// The call was reported as late, and its requests went to other members if possible.
+    /// The call was reported as late, and its requests were passed to other cosigners if possible.
     is_late: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Use {
+enum CallKind {
     Vote(Content),
     Raw(SessionId),
 }
 
 impl KeyQueue {
     /// Returns a call once, when it becomes late.
-    fn take_late(&mut self, now: Instant) -> Option<InUse> {
+    fn take_late(&mut self, now: Instant) -> Option<KeyCall> {
         let call = self.in_use.as_mut()?;
         if call.is_late || now < call.since + KEY_TIMEOUT {
             return None;
@@ -69,12 +71,12 @@ impl KeyQueue {
         Some(call.clone())
     }
 
-    /// What the key has signed for this content without a request that took it. This is for
-    /// extensions: the signature of a vote is known by then, and repeated.
-    fn unclaimed(&self, content: &Content) -> Option<&Made> {
-        let (signed, made) = self.unclaimed.as_ref().filter(|_| !content.wants_vote)?;
+    /// The cached signatures for this content, if their request had ended before they arrived. This
+    /// is only for extensions: the vote's signature is already known by then, and is repeated.
+    fn unclaimed(&self, content: &Content) -> Option<&VerifiedSignatures> {
+        let (signed, signatures) = self.unclaimed.as_ref().filter(|_| !content.wants_vote)?;
         let is_same = signed.fields == content.fields && signed.extension == content.extension;
-        is_same.then_some(made)
+        is_same.then_some(signatures)
     }
 }
 
@@ -95,81 +97,100 @@ impl WholeKeys {
         approved: Approved,
     ) {
         let Some(queue) = self.0.get_mut(&chain) else { return };
-        if let Some(made) = queue.unclaimed(&content) {
-            let (coordinator, present) = cx.coordinating();
-            coordinator.key_signed(&chain, &content, made, present);
+        if let Some(signatures) = queue.unclaimed(&content) {
+            let (coordinator, event) = cx.coordinating();
+            coordinator.key_signed(&chain, &content, signatures, event);
             return;
         }
+
         match &queue.in_use {
-            Some(InUse { of: Use::Vote(used), .. }) if *used == content => {}
+            Some(KeyCall { kind: CallKind::Vote(used), .. }) if *used == content => {}
             // The same content already waits.
             Some(_) if queue.next.as_ref().is_some_and(|(next, _)| *next == content) => {}
             Some(_) => {
                 // Keep only the higher of two waiting votes: the other is outdated by the time the
                 // key is free.
                 let waiting = queue.next.take();
-                let (first, second) = match waiting {
+                let (kept, dropped) = match waiting {
                     Some(next) if next.0.fields.hrs() > content.fields.hrs() => {
                         (next, Some((content, approved)))
                     }
                     other => ((content, approved), other),
                 };
-                queue.next = Some(first);
-                if let Some((overtaken, _)) = second {
-                    fail(cx, &chain, &overtaken, &KeyFault::Other(OVERTAKEN.to_owned()));
+                queue.next = Some(kept);
+                if let Some((overtaken, _)) = dropped {
+                    fail_sessions(
+                        cx,
+                        &chain,
+                        &overtaken,
+                        &KeyFault::Other(OVERTAKEN_REASON.to_owned()),
+                    );
                 }
             }
             None => {
-                let of = Use::Vote(content);
-                queue.in_use = Some(InUse { of, since: cx.now, is_late: false });
+                let kind = CallKind::Vote(content);
+                queue.in_use = Some(KeyCall { kind, since: cx.now, is_late: false });
                 cx.effects.push(Effect::UseKey { chain, approved });
             }
         }
     }
 
-    /// The backend has returned from signing a vote.
-    pub(crate) fn signed(
+    /// Handles the backend's result for a vote, and verifies its signatures.
+    pub(crate) fn on_vote_signed(
         &mut self,
         cx: &mut Context,
         chain: &ChainId,
         result: Result<Signatures, KeyFault>,
     ) {
         let in_use = self.0.get(chain).and_then(|queue| queue.in_use.as_ref());
-        let (Some(key), Some(InUse { of: Use::Vote(content), .. })) = (cx.keys.get(chain), in_use)
+        let (Some(key), Some(KeyCall { kind: CallKind::Vote(content), .. })) =
+            (cx.keys.get(chain), in_use)
         else {
             return;
         };
-        let made = match result {
+
+        let verified = match result {
             Err(fault) => Err(fault),
             Ok(signatures)
                 if key.is_slow() || content.extension.as_ref().is_some_and(Extension::is_long) =>
             {
-                let task = Task::key_used(key.clone(), content.clone(), signatures);
+                let task = Task::verify_whole_key(key.clone(), content.clone(), signatures);
                 return cx.effects.push(Effect::Compute(Box::new(task)));
             }
-            Ok(signatures) => Made::check(key, content, signatures),
+            Ok(signatures) => VerifiedSignatures::check(key, content, signatures),
         };
-        self.done(cx, chain, made);
+        self.finish_call(cx, chain, verified);
     }
 
-    /// The use of a key has ended, and its signatures are verified (I5).
-    pub(crate) fn done(&mut self, cx: &mut Context, chain: &ChainId, made: Result<Made, KeyFault>) {
+    /// Ends the running call with its verified signatures (I5) or its error, and starts the next
+    /// call.
+    pub(crate) fn finish_call(
+        &mut self,
+        cx: &mut Context,
+        chain: &ChainId,
+        verified: Result<VerifiedSignatures, KeyFault>,
+    ) {
         let Some(queue) = self.0.get_mut(chain) else { return };
-        let Some(InUse { of: Use::Vote(content), .. }) = queue.in_use.take() else { return };
-        let (coordinator, present) = cx.coordinating();
-        let result = made.map(|made| {
-            let is_claimed = coordinator.key_signed(chain, &content, &made, present);
-            queue.unclaimed = (!is_claimed).then(|| (content.clone(), made));
+        let Some(KeyCall { kind: CallKind::Vote(content), .. }) = queue.in_use.take() else {
+            return;
+        };
+
+        let (coordinator, event) = cx.coordinating();
+        let result = verified.map(|verified| {
+            let is_claimed = coordinator.key_signed(chain, &content, &verified, event);
+            queue.unclaimed = (!is_claimed).then(|| (content.clone(), verified));
         });
         if let Err(fault) = &result {
             log_bad_signature(cx, chain, fault);
-            fail(cx, chain, &content, fault);
+            fail_sessions(cx, chain, &content, fault);
         }
+
         // If the request itself was at fault, that says nothing about the key.
-        if !result.as_ref().is_err_and(KeyFault::is_of_the_request) {
+        if !result.as_ref().is_err_and(KeyFault::is_request_error) {
             self.record_health(cx, chain, result);
         }
-        self.next_use(cx, chain.clone());
+
+        self.start_next_call(cx, chain.clone());
     }
 
     // ---- raw bytes ------------------------------------------------------------------------------
@@ -183,57 +204,66 @@ impl WholeKeys {
         allowed: RawAllowed,
     ) {
         let Some(queue) = self.0.get_mut(&chain) else { return };
+
         // Remove raw bytes whose request has ended, so that they do not pile up behind a key that
         // hangs.
         queue.raw.retain(|(session, _)| cx.coordinator.waits_for_raw(*session));
-        if let Some(InUse { is_late: true, since, .. }) = &queue.in_use {
+        if let Some(KeyCall { is_late: true, since, .. }) = &queue.in_use {
             let waited = cx.now.saturating_duration_since(*since);
             return cx.coordinator.raw_failed(session, &KeyFault::NoAnswer { waited });
         }
+
         queue.raw.push_back((session, allowed));
-        self.next_use(cx, chain);
+        self.start_next_call(cx, chain);
     }
 
-    pub(crate) fn signed_raw(
+    pub(crate) fn on_raw_signed(
         &mut self,
         cx: &mut Context,
         chain: ChainId,
         result: Result<Signature, KeyFault>,
     ) {
         let Some(queue) = self.0.get_mut(&chain) else { return };
-        let Some(InUse { of: Use::Raw(session), .. }) = queue.in_use.take() else { return };
+        let Some(KeyCall { kind: CallKind::Raw(session), .. }) = queue.in_use.take() else {
+            return;
+        };
+
         let result =
             result.and_then(|signature| cx.coordinator.raw_signed(session, signature, cx.now));
         if let Err(fault) = &result {
             log_bad_signature(cx, &chain, fault);
             cx.coordinator.raw_failed(session, fault);
         }
-        if !result.as_ref().is_err_and(KeyFault::is_of_the_request) {
+
+        if !result.as_ref().is_err_and(KeyFault::is_request_error) {
             self.record_health(cx, &chain, result);
         }
-        self.next_use(cx, chain);
+        self.start_next_call(cx, chain);
     }
 
-    /// Receipts for raw bytes that wait for a key.
+    /// The number of raw-bytes requests that are waiting for the key.
     #[cfg(test)]
     pub(crate) fn waiting_raw(&self, chain: &ChainId) -> usize {
         self.0.get(chain).map_or(0, |queue| queue.raw.len())
     }
 
-    /// Uses a free key for what waits: votes first, then raw bytes whose request is still open.
-    fn next_use(&mut self, cx: &mut Context, chain: ChainId) {
+    /// Starts the next call if the key is free: votes first, then raw bytes whose request is still
+    /// open.
+    fn start_next_call(&mut self, cx: &mut Context, chain: ChainId) {
         let Some(queue) = self.0.get_mut(&chain).filter(|queue| queue.in_use.is_none()) else {
             return;
         };
+
         if let Some((content, approved)) = queue.next.take() {
             self.sign(cx, chain.clone(), content, approved);
-            // The vote may have needed no use of the key.
-            return self.next_use(cx, chain);
+            // If the vote was answered from the cache, the key is still free.
+            return self.start_next_call(cx, chain);
         }
+
         while let Some((session, allowed)) = queue.raw.pop_front() {
             if cx.coordinator.waits_for_raw(session) {
-                let of = Use::Raw(session);
-                queue.in_use = Some(InUse { of, since: cx.now, is_late: false });
+                let kind = CallKind::Raw(session);
+                queue.in_use = Some(KeyCall { kind, since: cx.now, is_late: false });
                 cx.effects.push(Effect::SignRaw { chain, allowed });
                 return;
             }
@@ -252,20 +282,24 @@ impl WholeKeys {
         if !self.0.contains_key(chain) {
             return;
         }
+
         let known = cx.key_faults.remove(chain);
         let (fault, since) = match (health, known) {
             (Ok(()), None) => return,
             (Ok(()), Some((fault, since))) => {
                 let down = cx.now.saturating_duration_since(since).as_secs();
-                info!(%chain, cause = fault.word(), "the key can be used again, after {down} s");
+                info!(%chain, cause = fault.reason_code(), "the key can be used again, after {down} s");
                 return;
             }
-            (Err(fault), Some((known, since))) if fault.word() == known.word() => (fault, since),
+            (Err(fault), Some((known, since))) if fault.reason_code() == known.reason_code() => {
+                (fault, since)
+            }
             (Err(fault), known) => {
-                warn!(%chain, cause = fault.word(), "the key cannot be used: its backend {fault}");
+                warn!(%chain, cause = fault.reason_code(), "the key cannot be used: its backend {fault}");
                 (fault, known.map_or(cx.now, |(_, since)| since))
             }
         };
+
         cx.key_faults.insert(chain.clone(), (fault, since));
     }
 
@@ -279,37 +313,43 @@ impl WholeKeys {
         let chains: Vec<ChainId> = self.0.keys().cloned().collect();
         for chain in chains {
             let late = self.0.get_mut(&chain).and_then(|queue| queue.take_late(cx.now));
-            if let Some(InUse { of, since, .. }) = late {
+            if let Some(KeyCall { kind, since, .. }) = late {
                 let waited = cx.now.saturating_duration_since(since);
                 let fault = KeyFault::NoAnswer { waited };
                 self.record_health(cx, &chain, Err(fault.clone()));
-                // Without another member to ask, keep waiting: the answer may still arrive in time.
+
+                // If no other cosigner can sign, keep waiting: the answer may still arrive in time.
                 if cx.others_ready(&chain).next().is_some() {
                     let waiting = self.0.get_mut(&chain).and_then(|queue| queue.next.take());
-                    if let Use::Vote(content) = &of {
-                        fail(cx, &chain, content, &fault);
+                    if let CallKind::Vote(content) = &kind {
+                        fail_sessions(cx, &chain, content, &fault);
                     }
                     if let Some((content, _)) = waiting {
-                        fail(cx, &chain, &content, &fault);
+                        fail_sessions(cx, &chain, &content, &fault);
                     }
                 }
-                if let Use::Raw(session) = of {
+
+                if let CallKind::Raw(session) = kind {
                     cx.coordinator.raw_failed(session, &fault);
                 }
             }
-            self.hand_over(cx, &chain);
+
+            self.step_down_if_failing(cx, &chain);
         }
     }
 
-    /// Transfers leadership if this leader cannot use the key for a while and another member can.
-    fn hand_over(&mut self, cx: &mut Context, chain: &ChainId) {
+    /// Transfers leadership if this leader's key keeps failing or its watermark cannot be written,
+    /// and another cosigner can sign.
+    fn step_down_if_failing(&mut self, cx: &mut Context, chain: &ChainId) {
         let leads = cx.leader == Some(cx.me) && cx.others_ready(chain).next().is_some();
         let Some(queue) = self.0.get_mut(chain).filter(|_| leads) else { return };
+
         let failing = cx.key_faults.get(chain);
-        let fails_for_long = failing.is_some_and(|(_, at)| cx.now >= *at + HAND_OVER_AFTER);
-        let may_again = queue.handed_over.is_none_or(|at| cx.now >= at + HAND_OVER_EVERY);
+        let fails_for_long = failing.is_some_and(|(_, at)| cx.now >= *at + STEP_DOWN_DELAY);
+        let may_again =
+            queue.stepped_down_at.is_none_or(|at| cx.now >= at + MIN_STEP_DOWN_INTERVAL);
         if (fails_for_long || cx.participant.has_stopped(chain)) && may_again {
-            queue.handed_over = Some(cx.now);
+            queue.stepped_down_at = Some(cx.now);
             warn!(%chain, "this leader cannot use the key, but another cosigner can; transferring \
                 leadership");
             cx.effects.push(Effect::StepDown);
@@ -318,9 +358,9 @@ impl WholeKeys {
 }
 
 /// Ends the sessions that wait for this use of the key.
-fn fail(cx: &mut Context, chain: &ChainId, content: &Content, fault: &KeyFault) {
-    let (coordinator, present) = cx.coordinating();
-    coordinator.key_failed(chain, content, fault, present);
+fn fail_sessions(cx: &mut Context, chain: &ChainId, content: &Content, fault: &KeyFault) {
+    let (coordinator, event) = cx.coordinating();
+    coordinator.key_failed(chain, content, fault, event);
 }
 
 /// Logs that a key returned an invalid signature, unless that is already known.

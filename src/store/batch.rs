@@ -8,7 +8,7 @@ use sled::Db;
 use super::StoreError;
 use super::record::{self, StoredRange};
 
-/// A list of changes, applied in order and atomically. A key that does not fit fails the commit.
+/// A list of changes, applied in order and atomically. An invalid key or value fails the commit.
 #[derive(Debug, Default)]
 #[must_use = "a batch does nothing until it is committed"]
 pub struct Batch {
@@ -18,7 +18,7 @@ pub struct Batch {
 
 #[derive(Debug)]
 enum Change {
-    /// A stored key, and its sealed value or none.
+    /// A stored key with its sealed value, or with `None` to delete it.
     One(Vec<u8>, Option<Vec<u8>>),
     DeleteRange(StoredRange),
 }
@@ -35,12 +35,12 @@ impl Batch {
         }))
     }
 
-    /// Removes a key; it need not be there.
+    /// Removes a key, if it exists.
     pub fn delete(self, namespace: &str, key: &[u8]) -> Self {
         self.with(record::key(namespace, key).map(|stored_key| Change::One(stored_key, None)))
     }
 
-    /// Removes all keys of a range, also those that this batch has put before.
+    /// Removes all keys in a range, including keys that were put earlier in this batch.
     pub fn delete_range<'k>(self, namespace: &str, keys: impl RangeBounds<&'k [u8]>) -> Self {
         self.with(record::range(namespace, keys).map(Change::DeleteRange))
     }
@@ -55,7 +55,7 @@ impl Batch {
         self
     }
 
-    /// The batch, if all of it can be written.
+    /// Returns the batch, or the error of its first invalid change.
     pub(super) fn checked(mut self) -> Result<Self, StoreError> {
         match self.fault.take() {
             Some(fault) => Err(fault),
@@ -63,8 +63,8 @@ impl Batch {
         }
     }
 
-    /// What the changes come to, one per key. `db` must not change meanwhile: only the writer
-    /// thread may ask.
+    /// Reduces the changes to one per key. `db` must not change meanwhile, so only the writer
+    /// thread may call this.
     pub(super) fn resolve(self, db: &Db) -> Result<sled::Batch, StoreError> {
         let mut outcome: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
         for change in self.changes {
@@ -85,6 +85,7 @@ impl Batch {
                 }
             }
         }
+
         let mut batch = sled::Batch::default();
         for (stored_key, value) in outcome {
             match value {

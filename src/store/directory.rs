@@ -1,4 +1,4 @@
-//! The directory that a store lives in: made durable when new, private always.
+//! Creates and checks the directory of a store. It is synced on creation, and must stay private.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io;
@@ -16,7 +16,7 @@ fn database_file(path: &Path) -> PathBuf {
     path.join("db")
 }
 
-/// Makes the directory, or takes one that is there and empty.
+/// Creates the directory, or accepts an existing empty one.
 pub(super) fn make_empty(path: &Path) -> Result<(), StoreError> {
     match DirBuilder::new().mode(OWNER_ONLY).create(path) {
         Ok(()) => Ok(()),
@@ -24,7 +24,7 @@ pub(super) fn make_empty(path: &Path) -> Result<(), StoreError> {
             let mut entries =
                 fs::read_dir(path).map_err(|error| StoreError::io("list", path, error))?;
             if entries.next().is_some() {
-                return Err(StoreError::Unfit(format!(
+                return Err(StoreError::Invalid(format!(
                     "{} is not empty; a database can only be created in an empty directory",
                     path.display()
                 )));
@@ -36,50 +36,56 @@ pub(super) fn make_empty(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Refuses a directory without a database, or one that others may enter.
+/// Refuses a directory that has no database, or that other users can access.
 pub(super) fn check(path: &Path) -> Result<(), StoreError> {
     let file = database_file(path);
-    let is_there = match fs::metadata(&file) {
-        Ok(found) => found.is_file(),
+    let exists = match fs::metadata(&file) {
+        Ok(metadata) => metadata.is_file(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         Err(error) => return Err(StoreError::io("access", &file, error)),
     };
-    if !is_there {
-        return Err(StoreError::Unfit(format!(
+    if !exists {
+        return Err(StoreError::Invalid(format!(
             "there is no database at {}. For safety, a missing database is never replaced with an \
              empty one",
             path.display()
         )));
     }
+
     match exposed_at(path).map_err(|error| StoreError::io("access", path, error))? {
         Some(mode) => Err(StoreError::LooseMode { path: path.to_owned(), mode }),
         None => Ok(()),
     }
 }
 
-/// Removes what a start has left that was cut short while it wrote a snapshot of the pages, by a kill, a power
-/// cut or a full disk: sled would take it for the newest snapshot, and the whole store for damaged. The one
-/// before is there as long as this has its name. Nothing is removed while another process has the store open.
+/// Removes page snapshots that sled did not finish writing because of a kill, a power cut or a full
+/// disk. sled would treat such a file as the newest snapshot, and report the whole store as
+/// damaged. The previous snapshot exists for as long as the new one has its temporary name.
+///
+/// Removes nothing while another process has the store open.
 pub(super) fn remove_unfinished(path: &Path) -> Result<(), StoreError> {
-    let unfinished = unfinished(path).map_err(|error| StoreError::io("list", path, error))?;
+    let unfinished =
+        unfinished_snapshots(path).map_err(|error| StoreError::io("list", path, error))?;
     if unfinished.is_empty() {
         return Ok(());
     }
+
     let database = open_database_file(path)?;
     match database.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => return Ok(()),
         Err(TryLockError::Error(error)) => return Err(StoreError::io("lock", path, error)),
     }
+
     for file in unfinished {
         fs::remove_file(&file).map_err(|error| StoreError::io("remove", &file, error))?;
     }
     Ok(())
 }
 
-/// Files with the name that sled gives a snapshot until it is whole (sled 0.34 `snapshot.rs`,
+/// Lists the files that have sled's temporary name for a snapshot (sled 0.34 `snapshot.rs`,
 /// `write_snapshot`).
-fn unfinished(path: &Path) -> io::Result<Vec<PathBuf>> {
+fn unfinished_snapshots(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path)? {
         let entry = entry?;
@@ -92,7 +98,7 @@ fn unfinished(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Makes the names of a new store durable: files, directory, and the directory above.
+/// Syncs the files of a new store, its directory and the parent directory.
 pub(super) fn sync_new(path: &Path) -> Result<(), StoreError> {
     let synced = || {
         for name in ["db", "conf"] {
@@ -107,7 +113,7 @@ pub(super) fn sync_new(path: &Path) -> Result<(), StoreError> {
     synced().map_err(|error| StoreError::io("sync", path, error))
 }
 
-/// Our own handle of the database file; an fdatasync through it covers sled's writes as well.
+/// Opens a separate handle to the database file. An `fdatasync` on it also covers sled's writes.
 pub(super) fn open_database_file(path: &Path) -> Result<File, StoreError> {
     let file = database_file(path);
     OpenOptions::new()

@@ -1,8 +1,8 @@
-//! Tests that cut the power: the files are put back as a drive with a volatile cache may have left
-//! them, and every acknowledged commit must still be there.
+//! Simulates power cuts. The files are rebuilt as a drive with a volatile cache may have left them,
+//! and every acknowledged commit must survive.
 //!
-//! The state at the last sync is certain; of each 512-byte sector that was written after it, either
-//! the old or the new content survives, in any combination.
+//! Everything up to the last sync is durable. Each 512-byte sector that was written after it has
+//! either its old or its new content, in any combination.
 
 use std::fs;
 use std::path::Path;
@@ -29,24 +29,26 @@ impl Random {
     }
 }
 
-/// What the drive holds for certain, and what it had been sent when it was last told to keep it.
+/// The database file as it is known to be durable, and as it was written at the latest sync.
 #[derive(Default)]
 struct Drive {
     durable: Vec<u8>,
     sent: Vec<u8>,
 }
 
-/// A drive that keeps at each sync what it was sent before, or (if it lies) nothing.
-fn drive(path: &Path, lies: bool) -> (Arc<Mutex<Drive>>, SyncFile) {
+/// Simulates a drive. Each sync makes the earlier writes durable, unless `ignores_sync` is set.
+fn drive(path: &Path, ignores_sync: bool) -> (Arc<Mutex<Drive>>, SyncFile) {
     let drive = Arc::new(Mutex::new(Drive::default()));
-    let (own, file) = (drive.clone(), path.join("db"));
+    let own = drive.clone();
+    let file = path.join("db");
+
     let sync: SyncFile = Box::new(move |_| {
         let mut drive = own.lock().unwrap();
         let sent = fs::read(&file)?;
-        // The image before this sync: the one that a cut during this commit finds.
-        drive.durable = if lies && !drive.durable.is_empty() {
+        // Keep the image from before this sync, which a power cut during this commit falls back to.
+        drive.durable = if ignores_sync && !drive.durable.is_empty() {
             std::mem::take(&mut drive.durable)
-        } else if drive.sent.is_empty() || lies {
+        } else if drive.sent.is_empty() || ignores_sync {
             sent.clone()
         } else {
             std::mem::take(&mut drive.sent)
@@ -57,7 +59,8 @@ fn drive(path: &Path, lies: bool) -> (Arc<Mutex<Drive>>, SyncFile) {
     (drive, sync)
 }
 
-/// Each sector old or new, at random; a file that was growing may have any length in between.
+/// Builds an image in which each sector is randomly old or new. A file that was growing has either
+/// its old or its new length.
 fn torn(drive: &Drive, random: &mut Random) -> Vec<u8> {
     let mut image = drive.sent.clone();
     let bias = random.below(5);
@@ -71,17 +74,19 @@ fn torn(drive: &Drive, random: &mut Random) -> Vec<u8> {
         new.fill(0);
         new[..old.len()].copy_from_slice(old);
     }
+
     if image.len() > drive.durable.len() && random.below(2) == 0 {
         image.truncate(drive.durable.len());
     }
     image
 }
 
-/// The files of `path` with another database file, in a new directory.
+/// Copies the store at `path` to a new directory, with `db` as its database file.
 fn copy_with(path: &Path, to: &Path, db: &[u8]) {
     use std::os::unix::fs::PermissionsExt as _;
     fs::create_dir_all(to.join("blobs")).unwrap();
     fs::set_permissions(to, fs::Permissions::from_mode(0o700)).unwrap();
+
     for entry in fs::read_dir(path).unwrap() {
         let entry = entry.unwrap();
         if entry.file_type().unwrap().is_file() && entry.file_name() != "db" {
@@ -91,8 +96,8 @@ fn copy_with(path: &Path, to: &Path, db: &[u8]) {
     fs::write(to.join("db"), db).unwrap();
 }
 
-/// One step of a Raft-like load: a vote that is overwritten, a log that grows and is purged, values of
-/// all sizes. All records of a step carry its number.
+/// One step of a Raft-like workload: it overwrites a vote, appends a value of random size to a log,
+/// and purges old entries. All records of a step carry its number.
 fn step(number: u64, random: &mut Random) -> Batch {
     let bytes = if random.below(8) == 0 { 12_000 } else { 16 + random.below(600) };
     let mut value = number.to_be_bytes().to_vec();
@@ -105,29 +110,34 @@ fn step(number: u64, random: &mut Random) -> Batch {
         .put("meta", b"applied", &number.to_be_bytes())
 }
 
-/// The step whose records the store holds, if they are all of one step and no log entry is missing.
+/// Returns the step that the store holds, if its records are consistent and no log entry is
+/// missing.
 fn survivor(store: &Store) -> Option<u64> {
     let number = |value: Vec<u8>| Some(u64::from_be_bytes(*value.first_chunk::<8>()?));
     let vote = number(store.get("meta", b"vote").ok()??)?;
     let applied = number(store.get("meta", b"applied").ok()??)?;
     let log = store.scan("log", ..).ok()?;
+
     let entries: Option<Vec<u64>> = log
         .into_iter()
         .map(|(key, value)| number(key).filter(|key| number(value) == Some(*key)))
         .collect();
+
     let expected: Vec<u64> = (vote.saturating_sub(25).max(1)..=vote).collect();
     (vote == applied && entries? == expected).then_some(vote)
 }
 
-/// Runs the load and cuts the power during each commit. Returns how many cuts lost something that
-/// was acknowledged, or half of a commit, or the whole store; and of how many.
-fn cut_power(steps: u64, cuts: u64, seed: u64, lies: bool) -> (u64, u64) {
+/// Runs the workload and cuts the power during each commit. Returns the number of cuts that lost an
+/// acknowledged commit, part of a commit or the whole store, and the total number of cuts.
+fn cut_power(steps: u64, cuts: u64, seed: u64, ignores_sync: bool) -> (u64, u64) {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("state");
-    let (drive, sync) = drive(&path, lies);
+    let (drive, sync) = drive(&path, ignores_sync);
     let store = Store::create_with(&path, sync).unwrap();
+
     let mut random = Random(seed);
-    let (mut lost, mut all) = (0, 0);
+    let mut lost = 0;
+    let mut all = 0;
     for number in 1..=steps {
         store.commit_blocking(step(number, &mut random)).unwrap();
         if number == 1 {
@@ -146,16 +156,18 @@ fn cut_power(steps: u64, cuts: u64, seed: u64, lies: bool) -> (u64, u64) {
             fs::remove_dir_all(&copy).unwrap();
         }
     }
+
     (lost, all)
 }
 
 #[test]
-fn a_power_cut_during_a_commit_loses_no_earlier_one_and_no_half() {
+fn commits_are_atomic_and_durable_across_power_cuts() {
     let (lost, all) = cut_power(80, 3, 1, false);
     assert_eq!(lost, 0, "of {all} power cuts");
 }
 
-/// The same test with a store whose sync does nothing, as sled alone: it must notice.
+/// Checks that the test above can fail: with a sync that does nothing, as in plain sled, commits
+/// are lost.
 #[test]
 fn without_the_sync_the_same_power_cuts_lose_commits() {
     let (lost, all) = cut_power(12, 3, 1, true);

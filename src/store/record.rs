@@ -1,7 +1,8 @@
-//! How keys and values stand in the one tree.
+//! The encoding of keys and values in the single sled tree.
 //!
-//! Key: length of the namespace (1 byte), namespace, key. Value: version (1 byte), checksum (8 bytes),
-//! value. The checksum covers the key too, so that a value under a wrong key is damage.
+//! A stored key is the namespace length (1 byte), the namespace and the key. A stored value is the
+//! version (1 byte), a checksum (8 bytes) and the value. The checksum also covers the key, so a
+//! value under the wrong key is detected as damage.
 
 use std::ops::{Bound, Range, RangeBounds};
 
@@ -9,23 +10,23 @@ use sha2::{Digest as _, Sha256};
 
 use super::StoreError;
 
-/// Longest value, in bytes. The largest that keeps 20 of them, one sled node, inside the log file.
+/// The maximum length of a value. A sled node with 20 such values still stays inside the log file.
 pub const MAX_VALUE_BYTES: usize = 16 << 10;
-/// Longest key, its namespace included, in bytes.
+/// The maximum length of a key, including its namespace.
 pub const MAX_KEY_BYTES: usize = 512;
 
 const MAX_NAMESPACE_BYTES: usize = 64;
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
-/// A range of stored keys. sled panics on some that are empty.
+/// A range of stored keys. sled panics on some empty ranges, so check `is_empty` first.
 pub(super) type StoredRange = Range<Vec<u8>>;
 
 pub(super) fn key(namespace: &str, key: &[u8]) -> Result<Vec<u8>, StoreError> {
     let mut stored = prefix(namespace)?;
     stored.extend_from_slice(key);
     if stored.len() > MAX_KEY_BYTES {
-        return Err(StoreError::Unfit(format!(
+        return Err(StoreError::Invalid(format!(
             "a key of {} bytes in namespace {namespace:?} exceeds the limit of {MAX_KEY_BYTES}",
             stored.len()
         )));
@@ -38,6 +39,7 @@ pub(super) fn range<'k>(
     keys: impl RangeBounds<&'k [u8]>,
 ) -> Result<StoredRange, StoreError> {
     let past = |first: &[u8]| key(namespace, first).map(|stored| [stored, vec![0]].concat());
+
     let start = match keys.start_bound() {
         Bound::Included(first) => key(namespace, first)?,
         Bound::Excluded(before) => past(before)?,
@@ -48,6 +50,7 @@ pub(super) fn range<'k>(
         Bound::Excluded(after) => key(namespace, after)?,
         Bound::Unbounded => after_namespace(namespace)?,
     };
+
     Ok(start..end)
 }
 
@@ -58,7 +61,7 @@ pub(super) fn strip(namespace: &str, stored: &[u8]) -> Result<Vec<u8>, StoreErro
         .ok_or_else(|| damaged(stored, "its key is outside of the range that was read"))
 }
 
-/// The namespace and the key.
+/// Splits a stored key into its namespace and its key.
 pub(super) fn split(stored: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
     let parts = || {
         let (&length, rest) = stored.split_first()?;
@@ -74,7 +77,7 @@ pub(super) fn seal_value(
     value: &[u8],
 ) -> Result<Vec<u8>, StoreError> {
     if value.len() > MAX_VALUE_BYTES {
-        return Err(StoreError::Unfit(format!(
+        return Err(StoreError::Invalid(format!(
             "a value of {} bytes in namespace {namespace:?} exceeds the limit of {MAX_VALUE_BYTES}",
             value.len()
         )));
@@ -82,24 +85,26 @@ pub(super) fn seal_value(
     Ok([[VERSION].as_slice(), &checksum(stored_key, value), value].concat())
 }
 
-/// The value, if it is the one that was written under this key.
+/// Verifies that a sealed value was written under this key, and returns the value.
 pub(super) fn open_value(stored_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, StoreError> {
     let (&version, rest) =
         sealed.split_first().ok_or_else(|| damaged(stored_key, "its value is empty"))?;
     if version != VERSION {
         return Err(damaged(stored_key, "its version is unknown"));
     }
+
     let (sum, value) = rest
         .split_first_chunk::<CHECKSUM_BYTES>()
         .ok_or_else(|| damaged(stored_key, "its value is truncated"))?;
     if *sum != checksum(stored_key, value) {
         return Err(damaged(stored_key, "its checksum does not match"));
     }
+
     Ok(value.to_vec())
 }
 
 fn damaged(stored_key: &[u8], fault: &str) -> StoreError {
-    StoreError::Unfit(format!(
+    StoreError::Invalid(format!(
         "the record {} is damaged: {fault}. Damaged state is never used for signing",
         hex::encode(stored_key)
     ))
@@ -112,6 +117,7 @@ fn checksum(stored_key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
         .chain_update(value)
         .finalize()
         .into();
+
     let mut sum = [0; CHECKSUM_BYTES];
     sum.copy_from_slice(digest.split_at(CHECKSUM_BYTES).0);
     sum
@@ -120,12 +126,15 @@ fn checksum(stored_key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
 fn prefix(namespace: &str) -> Result<Vec<u8>, StoreError> {
     let length = u8::try_from(namespace.len()).unwrap_or(0);
     if length == 0 || usize::from(length) > MAX_NAMESPACE_BYTES {
-        return Err(StoreError::Unfit(format!("namespace {namespace:?} must have 1 to 64 bytes")));
+        return Err(StoreError::Invalid(format!(
+            "namespace {namespace:?} must have 1 to 64 bytes"
+        )));
     }
     Ok([[length].as_slice(), namespace.as_bytes()].concat())
 }
 
-/// The first stored key that is past every key of the namespace. UTF-8 has no byte 0xff.
+/// The first stored key after all keys of the namespace. The last byte cannot overflow, because
+/// UTF-8 never contains 0xff.
 fn after_namespace(namespace: &str) -> Result<Vec<u8>, StoreError> {
     let mut stored = prefix(namespace)?;
     if let Some(last) = stored.last_mut() {
@@ -144,19 +153,21 @@ mod tests {
         let sealed = seal_value("raft", &stored_key, b"value").unwrap();
         assert_eq!(open_value(&stored_key, &sealed).unwrap(), b"value");
         assert!(open_value(&key("raft", b"voto").unwrap(), &sealed).is_err());
+
         for bit in 0..sealed.len() * 8 {
             let mut bad = sealed.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             let refused = open_value(&stored_key, &bad).unwrap_err().to_string();
             assert!(refused.contains("is damaged"), "bit {bit}: {refused}");
         }
+
         for length in 0..sealed.len() {
             assert!(open_value(&stored_key, &sealed[..length]).is_err(), "length {length}");
         }
     }
 
     #[test]
-    fn namespaces_never_meet() {
+    fn namespaces_do_not_overlap() {
         let end = range("a", ..).unwrap().end;
         assert!(key("a", &[0xff; 100]).unwrap() < end);
         assert!(key("b", b"").unwrap() >= end);
@@ -168,8 +179,9 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_holds_nothing_is_empty() {
-        let (a, b) = (b"a".as_slice(), b"b".as_slice());
+    fn reversed_or_zero_width_range_is_empty() {
+        let a = b"a".as_slice();
+        let b = b"b".as_slice();
         assert!(range("n", b..a).unwrap().is_empty());
         assert!(range("n", a..a).unwrap().is_empty());
         assert!(!range("n", a..=a).unwrap().is_empty());

@@ -1,4 +1,4 @@
-//! The one thread that writes.
+//! The thread that performs all writes to a store.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,16 +10,17 @@ use sled::Db;
 
 use super::{Batch, StoreError, SyncFile};
 
-/// Told when a batch is durable, or why it is not.
-pub(super) type Answer = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+/// Called when a batch is durable or has failed.
+pub(super) type CommitCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// The first write error. After a failed write or fsync nobody knows what the disk holds, so there is
-/// no second try and no later success: the process has to be restarted, and recovery to look.
+/// Holds the first write error. After a failed write or fsync, the contents of the disk are
+/// unknown. The store therefore never retries and fails every later call, until the process
+/// restarts and sled recovers the database.
 #[derive(Clone, Default)]
 pub(super) struct Poison(Arc<OnceLock<StoreError>>);
 
 pub(super) struct Writer {
-    queue: Option<Sender<(Batch, Answer)>>,
+    queue: Option<Sender<(Batch, CommitCallback)>>,
     thread: Option<JoinHandle<()>>,
     pub(super) poison: Poison,
 }
@@ -37,7 +38,7 @@ impl Poison {
         self.0.get().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// The first error; if none is known the thread died without a word.
+    /// Returns the first error. If none was recorded, the writer thread has died.
     pub(super) fn first(&self) -> StoreError {
         self.0.get_or_init(|| StoreError::WriterDied).clone()
     }
@@ -64,38 +65,38 @@ impl Writer {
         Ok(Self { queue: Some(queue), thread: Some(thread), poison })
     }
 
-    /// Puts a batch into the queue; batches are written in the order of these calls.
-    pub(super) fn submit(&self, batch: Batch, answer: Answer) -> Result<(), StoreError> {
+    /// Queues a batch. Batches are written in call order.
+    pub(super) fn submit(&self, batch: Batch, callback: CommitCallback) -> Result<(), StoreError> {
         self.poison.check()?;
         let batch = batch.checked()?;
         let queue = self.queue.as_ref().ok_or_else(|| self.poison.first())?;
-        queue.send((batch, answer)).map_err(|_| self.poison.first())
+        queue.send((batch, callback)).map_err(|_| self.poison.first())
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Without a sender the thread writes what is queued, and ends.
+        // Once the sender is dropped, the thread writes the queued batches and exits.
         self.queue = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there has been reported by its hook; waiting calls got `WriterDied`.
+            // The panic hook has already reported any panic, and waiting callers got `WriterDied`.
             let _ = thread.join();
         }
     }
 }
 
 impl Disk {
-    fn run(mut self, work: &Receiver<(Batch, Answer)>) {
-        for (batch, answer) in work {
+    fn run(mut self, work: &Receiver<(Batch, CommitCallback)>) {
+        for (batch, callback) in work {
             let result = match self.poison.check() {
                 Ok(()) => self.write(batch).map_err(|error| self.poison.set(error)),
                 Err(first) => Err(first),
             };
-            answer(result);
+            callback(result);
         }
     }
 
-    /// The order that makes a commit durable: apply, hand to the kernel, make the drive keep it.
+    /// Makes a commit durable: applies it, flushes it to the kernel, then syncs it to the drive.
     fn write(&mut self, batch: Batch) -> Result<(), StoreError> {
         let batch = batch.resolve(&self.db)?;
         self.db.apply_batch(batch).map_err(|error| StoreError::engine("write", &error))?;

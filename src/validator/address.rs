@@ -1,4 +1,4 @@
-//! The address of a validator.
+//! Parses and checks the address of a node.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use std::str::FromStr;
 use crate::privval::noise::PeerId;
 use crate::types::{HostPort, without_leading_zeros};
 
-/// Where a validator listens for its signer: CometBFT's `priv_validator_laddr`.
+/// Where a node listens for its signer: CometBFT's `priv_validator_laddr`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Address {
     /// `tcp://host:port`, encrypted with SecretConnection.
@@ -31,22 +31,24 @@ pub struct AddressError {
 }
 
 impl Address {
-    /// Whether this is the address of all interfaces. The system would dial its own machine.
+    /// Whether this is the wildcard address. Dialling it would reach the local machine.
     pub fn is_every_interface(&self) -> bool {
-        let is_every = |ip: IpAddr| ip.to_canonical().is_unspecified();
+        let is_wildcard = |ip: IpAddr| ip.to_canonical().is_unspecified();
         match self {
-            Self::Tcp(at) => at.host() == "0" || at.host().parse().is_ok_and(is_every),
-            Self::Noise { at, .. } => is_every(at.ip()),
+            Self::Tcp(at) => at.host() == "0" || at.host().parse().is_ok_and(is_wildcard),
+            Self::Noise { at, .. } => is_wildcard(at.ip()),
             Self::Unix(_) => false,
         }
     }
 
-    /// Why this is probably not the address that was meant. It is dialled all the same.
-    pub fn doubt(&self) -> Option<&'static str> {
+    /// Explains why this address is probably a mistake, if it looks like one. It is still dialled.
+    pub fn warning(&self) -> Option<&'static str> {
         let is_short = |host: &str| {
             let parts = host.split('.');
-            parts.clone().count() < 4 && parts.flat_map(str::bytes).all(|it| it.is_ascii_digit())
+            parts.clone().count() < 4
+                && parts.flat_map(str::bytes).all(|byte| byte.is_ascii_digit())
         };
+
         match self {
             _ if self.is_every_interface() => Some(
                 "means all interfaces, so the cosigner dials its own machine. Use the address of \
@@ -63,7 +65,7 @@ impl Address {
         }
     }
 
-    /// The same address with a relative socket path taken from `home`.
+    /// Resolves a relative socket path against `home`.
     pub fn within(self, home: &Path) -> Self {
         match self {
             Self::Unix(path) => Self::Unix(home.join(path)),
@@ -80,7 +82,7 @@ impl FromStr for Address {
     }
 }
 
-/// Parses an address, or says what is wrong with it: the rest of a sentence that begins with the address.
+/// Parses an address. The error completes a sentence that begins with the address.
 fn parse(text: &str) -> Result<Address, String> {
     let problem = match text.split_once("://") {
         Some(("tcp", rest)) => return parse_tcp(rest, text),
@@ -94,9 +96,9 @@ fn parse(text: &str) -> Result<Address, String> {
         Some((scheme, _)) => {
             format!(" has the unknown scheme {scheme}://. Use tcp://, unix:// or noise://")
         }
-        // It is not clear whether to encrypt the connection.
+        // Without a scheme, it is unclear whether to encrypt the connection.
         None => {
-            let is_address = HostPort::of_system(text).is_some();
+            let is_address = HostPort::from_system_format(text).is_some();
             let [tcp, noise] =
                 ["host:port", "ip:port"].map(|form| if is_address { text } else { form });
             format!(
@@ -108,16 +110,17 @@ fn parse(text: &str) -> Result<Address, String> {
 }
 
 fn parse_tcp(rest: &str, text: &str) -> Result<Address, String> {
-    // As `tmkms.toml` has it.
+    // `tmkms.toml` uses this form.
     if let Some((_, at)) = rest.rsplit_once('@')
-        && HostPort::of_system(at).is_some()
+        && HostPort::from_system_format(at).is_some()
     {
         return Err(format!(
             " has a peer ID before the @, but tcp:// does not verify peer IDs. Use tcp://{at}"
         ));
     }
+
     let form = " is not of the form tcp://host:port, with a port from 1 to 65535";
-    let at = HostPort::of_system(rest).ok_or(form)?;
+    let at = HostPort::from_system_format(rest).ok_or(form)?;
     check_host(at.host(), text)?;
     Ok(Address::Tcp(at))
 }
@@ -128,13 +131,14 @@ fn parse_noise(rest: &str, text: &str) -> Result<Address, String> {
             `cometbft show-node-id --libp2p` on the node"
             .to_owned());
     };
-    let peer = peer.parse::<PeerId>().map_err(|why| {
+    let peer = peer.parse::<PeerId>().map_err(|error| {
         format!(
-            ": {peer:?} is not a valid peer ID: {why}. Get the ID from \
+            ": {peer:?} is not a valid peer ID: {error}. Get the ID from \
              `cometbft show-node-id --libp2p` on the node"
         )
     })?;
-    if let Some(at) = HostPort::of_system(at) {
+
+    if let Some(at) = HostPort::from_system_format(at) {
         check_host(at.host(), text)?;
     }
     match at.parse::<SocketAddr>() {
@@ -155,10 +159,12 @@ fn check_host(host: &str, address: &str) -> Result<(), String> {
                 .to_owned(),
         );
     }
+
     if let Some(plain) = without_leading_zeros(host) {
         let plain = address.replacen(host, &plain, 1);
         return Err(format!(": leading zeros are ambiguous (010 can be read as 8). Use {plain}"));
     }
+
     let is_numbers = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let is_high = |number: &str| number.parse::<u8>().is_err();
     if is_numbers && host.split('.').count() == 4 && host.split('.').any(is_high) {
@@ -181,7 +187,7 @@ impl fmt::Display for Address {
 mod tests {
     use super::*;
 
-    /// The refusal without its beginning, which names the whole address.
+    /// Returns the parse error without its prefix, which quotes the address.
     #[track_caller]
     fn refusal(text: &str) -> String {
         let refused = text.parse::<Address>().unwrap_err().to_string();
@@ -189,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_it_writes() {
+    fn address_round_trips_through_text() {
         for text in [
             "tcp://10.0.0.1:26659",
             "tcp://validator.internal:1",
@@ -205,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_to_write_instead() {
+    fn invalid_scheme_or_socket_path_error_explains_the_problem() {
         let bare = "10.0.0.1:26659";
         assert!(refusal(bare).starts_with(" has no scheme. Use tcp://10.0.0.1:26659, "));
         assert!(refusal("a b").starts_with(" has no scheme. Use tcp://host:port, "));
@@ -233,23 +239,27 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_dialled_where_it_says_or_refused_with_what_to_write() {
+    fn ambiguous_address_is_refused_with_a_suggested_correction() {
         let noise = "noise://12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
         for scheme in ["tcp://", &format!("{noise}@")] {
             for (host, meant) in [("127.000.000.010", "127.0.0.10"), ("10.0.0.09", "10.0.0.9")] {
                 let refused = refusal(&format!("{scheme}{host}:26658"));
                 assert!(refused.ends_with(&format!("Use {scheme}{meant}:26658")), "{refused}");
             }
+
             let refused = refusal(&format!("{scheme}*:26658"));
             assert!(refused.starts_with(" means all interfaces, which is only valid"), "{refused}");
+
             for (host, is_every) in [("0.0.0.0", true), ("[::]", true), ("127.0.0.1", false)] {
                 let address: Address = format!("{scheme}{host}:26658").parse().unwrap();
                 assert_eq!(address.is_every_interface(), is_every, "{address}");
             }
+
             let refused = refusal(&format!("{scheme}10.0.0.256:26658"));
             assert!(refused.starts_with(": the host is not a valid IP address"), "{refused}");
         }
-        // The system reads these as they are meant.
+
+        // The system interprets these as intended.
         for text in [
             "tcp://127.1:1",
             "tcp://10.0.0.10:1",
@@ -258,14 +268,15 @@ mod tests {
         ] {
             text.parse::<Address>().unwrap();
         }
+
         let refused = refusal("tcp://0c1958bf30b10fc358fceb9797c79cc204eb510a@node1:26658");
         assert!(refused.contains("does not verify peer IDs. Use tcp://node1:26658"));
         assert!(refusal("unix://~/cometbft.sock").starts_with(": ~ is not expanded"));
     }
 
     #[test]
-    fn what_is_probably_not_meant_is_doubted_and_taken() {
-        let doubt = |text: &str| text.parse::<Address>().unwrap().doubt().unwrap_or_default();
+    fn suspicious_address_is_accepted_with_a_warning() {
+        let doubt = |text: &str| text.parse::<Address>().unwrap().warning().unwrap_or_default();
         assert!(doubt("tcp://10.0.1:26659").contains("four numbers"));
         assert!(doubt("tcp://0.0.0.0:26659").contains("all interfaces"));
         assert!(doubt("unix://$HOME/privval.sock").contains("variables are not expanded"));
@@ -275,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_in_another_form_is_written_in_the_usual_one() {
+    fn noise_address_accepts_a_peer_id_in_cid_form() {
         let usual = "noise://12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB@10.0.0.1:1";
         let address: Address = usual.parse().unwrap();
         let Address::Noise { peer, .. } = address else { panic!("{address}") };
@@ -284,13 +295,14 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_missing_in_a_noise_address() {
+    fn invalid_noise_address_error_names_the_missing_part() {
         let id = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
         for text in ["noise://10.0.0.1:26659", "noise://@10.0.0.1:26659", "noise://"] {
             let refused = refusal(text);
             assert!(refused.starts_with(" has no peer ID"), "{refused}");
             assert!(refused.contains("show-node-id --libp2p"), "{refused}");
         }
+
         for at in [
             "10.0.0.1",
             "10.0.0.1:0",
@@ -302,7 +314,8 @@ mod tests {
             let refused = refusal(&format!("noise://{id}@{at}"));
             assert!(refused.starts_with(" must end with an IP address and a port"), "{refused}");
         }
-        // CometBFT's own node id, in hexadecimal, is the likely mistake.
+
+        // The likely mistake is CometBFT's own node ID, in hexadecimal.
         for peer in ["56475aa75463474c0285df5dbf2bcab73da65135", "12D3KooW", "x@y"] {
             let refused = refusal(&format!("noise://{peer}@10.0.0.1:1"));
             assert!(
@@ -313,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn takes_relative_sockets_from_the_home() {
+    fn relative_socket_path_is_resolved_against_the_home_directory() {
         for (path, found) in [("run/a.sock", "/home/x/run/a.sock"), ("/run/a.sock", "/run/a.sock")]
         {
             let address: Address = format!("unix://{path}").parse().unwrap();

@@ -8,16 +8,17 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::Address;
-use super::loss::Loss;
+use super::loss::ConnectionError;
 use crate::types::{ChainId, Line, LineLimit};
 
-/// A series of connections shorter than this is logged only once.
-const STEADY: Duration = Duration::from_secs(5);
-/// A validator can cause log lines at full speed, each with another text. Each kind of line is
-/// limited to this many in a window.
-const WINDOW: Duration = Duration::from_secs(60);
-const REFUSALS: u32 = 3;
-const LOSSES: u32 = 6;
+/// A connection that lasts this long is stable. A series of shorter connections is logged only
+/// once.
+const MIN_STABLE_DURATION: Duration = Duration::from_secs(5);
+/// A node can trigger log lines at full speed, each with a different text. Each kind of line is
+/// therefore limited within this window.
+const RATE_LIMIT_WINDOW: Duration = Duration::from_secs(60);
+const MAX_REFUSAL_LINES: u32 = 3;
+const MAX_LOSS_LINES: u32 = 6;
 
 /// Remembers what was logged, so that it is not logged again.
 #[derive(Debug)]
@@ -26,9 +27,11 @@ pub(super) struct ConnectionLog {
     address: Address,
     /// The last loss or wait that was logged, if no logged connection followed.
     last_logged: Option<String>,
-    refused: Option<String>,
+    /// The reason of the last refusal that was logged.
+    last_refusal: Option<String>,
     connected_at: Option<Instant>,
-    /// The previous connection was short, so this one is logged only after [`STEADY`].
+    /// The previous connection was short, so the current connection is logged only after
+    /// [`MIN_STABLE_DURATION`].
     log_when_steady: bool,
     refusals: LineLimit,
     losses: LineLimit,
@@ -42,11 +45,11 @@ impl ConnectionLog {
             chain,
             address,
             last_logged: None,
-            refused: None,
+            last_refusal: None,
             connected_at: None,
             log_when_steady: false,
-            refusals: LineLimit::new(REFUSALS, WINDOW),
-            losses: LineLimit::new(LOSSES, WINDOW),
+            refusals: LineLimit::new(MAX_REFUSAL_LINES, RATE_LIMIT_WINDOW),
+            losses: LineLimit::new(MAX_LOSS_LINES, RATE_LIMIT_WINDOW),
             lines_left_out: Arc::default(),
         }
     }
@@ -55,7 +58,7 @@ impl ConnectionLog {
         Arc::clone(&self.lines_left_out)
     }
 
-    /// The connection waits in the backlog for longer than a handshake takes.
+    /// Logs that the connection has been in the backlog for longer than a handshake takes.
     pub(super) fn waiting(&mut self) {
         let text = "waiting";
         if self.last_logged.as_deref() != Some(text) {
@@ -74,11 +77,13 @@ impl ConnectionLog {
     }
 
     pub(super) fn answered(&mut self) {
-        if self.log_when_steady && self.connected_at.is_some_and(|at| at.elapsed() >= STEADY) {
+        if self.log_when_steady
+            && self.connected_at.is_some_and(|at| at.elapsed() >= MIN_STABLE_DURATION)
+        {
             self.log_when_steady = false;
             self.log_connected();
         }
-        self.log_left_out();
+        self.log_suppressed_counts();
     }
 
     fn log_connected(&mut self) {
@@ -86,27 +91,34 @@ impl ConnectionLog {
         info!(chain = %self.chain, validator = %self.address, "connected to the validator");
     }
 
-    /// A request was answered with an error that does not come from the double-sign rule.
+    /// Logs that a request was refused for a reason other than the double-sign rule.
     pub(super) fn refused(&mut self, reason: String) {
         let now = Instant::now().into_std();
-        if self.refused.as_ref() == Some(&reason) {
-            self.refusals.leave_out(now);
+        if self.last_refusal.as_ref() == Some(&reason) {
+            self.refusals.suppress(now);
         } else if self.refusals.line(now) == Line::Write {
             warn!(chain = %self.chain, validator = %self.address, %reason, "request refused");
-            self.refused = Some(reason);
+            self.last_refusal = Some(reason);
             return;
         }
+
         debug!(chain = %self.chain, validator = %self.address, %reason, "request refused");
         self.lines_left_out.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn lost(&mut self, loss: &Loss) {
+    pub(super) fn lost(&mut self, loss: &ConnectionError) {
         let reason = loss.to_string();
-        let (chain, validator) = (&self.chain, &self.address);
+        let chain = &self.chain;
+        let validator = &self.address;
         let now = Instant::now().into_std();
+
         match loss {
-            Loss::Shutdown => debug!(%chain, %validator, "connection closed for shutdown"),
-            Loss::Disconnected => info!(%chain, %validator, "disconnected from the node: {reason}"),
+            ConnectionError::Shutdown => {
+                debug!(%chain, %validator, "connection closed for shutdown")
+            }
+            ConnectionError::Disconnected => {
+                info!(%chain, %validator, "disconnected from the node: {reason}")
+            }
             _ if self.last_logged.as_ref() == Some(&reason) => {
                 debug!(%chain, %validator, "no connection to the validator: {reason}");
             }
@@ -119,18 +131,22 @@ impl ConnectionLog {
                 self.last_logged = Some(reason);
             }
         }
-        self.log_when_steady = self.connected_at.take().is_some_and(|at| at.elapsed() < STEADY);
-        self.log_left_out();
+
+        self.log_when_steady =
+            self.connected_at.take().is_some_and(|at| at.elapsed() < MIN_STABLE_DURATION);
+        self.log_suppressed_counts();
     }
 
     /// Logs how many lines were suppressed, once their window is over.
-    fn log_left_out(&mut self) {
+    fn log_suppressed_counts(&mut self) {
         let now = Instant::now().into_std();
-        let (chain, validator) = (&self.chain, &self.address);
-        if let Some(lines) = self.refusals.told(now) {
+        let chain = &self.chain;
+        let validator = &self.address;
+
+        if let Some(lines) = self.refusals.take_suppressed(now) {
             info!(%chain, %validator, lines, "some refused requests were not logged");
         }
-        if let Some(lines) = self.losses.told(now) {
+        if let Some(lines) = self.losses.take_suppressed(now) {
             info!(%chain, %validator, lines, "some lost connections were not logged");
         }
     }
@@ -148,23 +164,24 @@ mod tests {
         ConnectionLog::new(ChainId::new("test-chain-1").unwrap(), address)
     }
 
-    /// Lines from INFO up that `tell` causes.
-    fn lines(tell: impl FnOnce()) -> Vec<String> {
+    /// Returns the lines at level INFO and above that `action` logs.
+    fn lines(action: impl FnOnce()) -> Vec<String> {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let writer = Arc::clone(&seen);
         let subscriber = tracing_subscriber::fmt()
             .with_max_level(tracing::Level::INFO)
             .with_ansi(false)
-            .with_writer(move || Collected(Arc::clone(&writer)))
+            .with_writer(move || CapturingWriter(Arc::clone(&writer)))
             .finish();
-        tracing::subscriber::with_default(subscriber, tell);
+
+        tracing::subscriber::with_default(subscriber, action);
         let text = String::from_utf8(seen.lock().unwrap().clone()).unwrap();
         text.lines().map(str::to_owned).collect()
     }
 
-    struct Collected(Arc<Mutex<Vec<u8>>>);
+    struct CapturingWriter(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Collected {
+    impl io::Write for CapturingWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().extend_from_slice(bytes);
             Ok(bytes.len())
@@ -176,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_validator_that_sends_garbage_at_full_speed_gets_a_few_lines_a_minute() {
+    async fn refusals_with_varying_reasons_are_rate_limited_in_the_log() {
         let mut connection_log = connection_log();
         let lines = lines(|| {
             for n in 0..10_000 {
@@ -190,11 +207,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_reason_is_a_warning_once_and_then_counted() {
+    async fn repeated_refusal_is_logged_once_and_then_counted() {
         let mut connection_log = connection_log();
         let first = lines(|| (0..500).for_each(|_| connection_log.refused("raw bytes".to_owned())));
         assert_eq!(first.len(), 1, "{first:?}");
-        tokio::time::advance(WINDOW).await;
+
+        tokio::time::advance(RATE_LIMIT_WINDOW).await;
         let later = lines(|| {
             connection_log.refused("raw bytes".to_owned());
             connection_log.answered();
@@ -204,11 +222,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_is_lost_for_another_reason_each_time_gets_a_few_lines_a_minute() {
+    async fn disconnects_with_varying_reasons_are_rate_limited_in_the_log() {
         let mut connection_log = connection_log();
         let lines = lines(|| {
             for n in 0..500 {
-                connection_log.lost(&Loss::Write(io::Error::other(n.to_string())));
+                connection_log.lost(&ConnectionError::Write(io::Error::other(n.to_string())));
             }
         });
         assert_eq!(lines.len(), 6, "{lines:?}");

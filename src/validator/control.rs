@@ -1,4 +1,4 @@
-//! Shows the connections to validators to the rest of the node, and passes its commands to them.
+//! Lets the rest of the cosigner observe and close the connections to nodes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use crate::types::{ChainId, UnixMillis};
 /// A handle to all connections. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Control {
-    /// For each chain, how often its connections had to be closed.
+    /// For each chain, a counter of disconnect requests. Its connections watch it for changes.
     disconnect_validators: Arc<Mutex<BTreeMap<ChainId, watch::Sender<u64>>>>,
     shutdown: watch::Sender<bool>,
     table: Arc<Mutex<Table>>,
@@ -27,7 +27,7 @@ struct Table {
 
 #[derive(Debug)]
 struct Row {
-    shown: Connection,
+    connection: Connection,
     lines_left_out: Arc<AtomicU64>,
 }
 
@@ -39,19 +39,19 @@ pub struct Connection {
     pub state: ConnectionState,
     /// When this state began.
     pub since: UnixMillis,
-    /// How often the validator has accepted it since the start.
+    /// How often the node has accepted the connection since startup.
     pub connects: u64,
-    /// How often it was lost after it had been accepted.
+    /// How often the connection was lost after it had been accepted.
     pub losses: u64,
-    /// Log lines about it that were suppressed because there were too many.
+    /// The number of log lines about the connection that were suppressed.
     pub lines_left_out: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionState {
-    /// No validator answers at the address.
+    /// No node answers at the address.
     Dialling,
-    /// In the validator's backlog, while the validator uses another signer.
+    /// The connection is in the node's backlog, while the node uses another signer.
     Waiting,
     Connected,
 }
@@ -61,15 +61,15 @@ impl Control {
         Self::default()
     }
 
-    /// Closes every connection that a validator uses, and redials, so that the validators turn to
-    /// another signer in their backlog. Connections in a backlog stay, because giving up a place
-    /// there costs the validator up to 5 s. Connections that are accepted after this call stay,
-    /// too.
+    /// Closes and redials every connection that a node is using, so that the nodes switch to
+    /// another signer in their backlog. Connections in a backlog stay open, because giving up a
+    /// place there costs the node up to 5 s. Connections that are accepted after this call also
+    /// stay open.
     pub fn disconnect_validators(&self) {
         self.chains().values().for_each(close);
     }
 
-    /// The same for the validators of one chain.
+    /// Like [`Self::disconnect_validators`], for the nodes of one chain.
     pub fn disconnect_validators_of(&self, chain: &ChainId) {
         self.chains().get(chain).into_iter().for_each(close);
     }
@@ -79,17 +79,17 @@ impl Control {
         self.shutdown.send_replace(true);
     }
 
-    /// All connections, in the order of their start.
+    /// All connections, in the order in which they were registered.
     pub fn connections(&self) -> Vec<Connection> {
-        let shown = |row: &Row| {
+        let snapshot = |row: &Row| {
             let lines_left_out = row.lines_left_out.load(Ordering::Relaxed);
-            Connection { lines_left_out, ..row.shown.clone() }
+            Connection { lines_left_out, ..row.connection.clone() }
         };
-        self.table().rows.values().map(shown).collect()
+        self.table().rows.values().map(snapshot).collect()
     }
 
     pub fn any_connected(&self) -> bool {
-        self.table().rows.values().any(|row| row.shown.state == ConnectionState::Connected)
+        self.table().rows.values().any(|row| row.connection.state == ConnectionState::Connected)
     }
 
     /// The commands that end a connection of this chain.
@@ -99,7 +99,7 @@ impl Control {
     }
 
     /// Adds a connection. `lines_left_out` counts its suppressed log lines.
-    pub(super) fn enter(
+    pub(super) fn register(
         &self,
         chain: &ChainId,
         address: &Address,
@@ -108,8 +108,11 @@ impl Control {
         let mut table = self.table();
         let number = table.next;
         table.next = table.next.wrapping_add(1);
-        let (chain, address, state) = (chain.clone(), address.clone(), ConnectionState::Dialling);
-        let shown = Connection {
+
+        let chain = chain.clone();
+        let address = address.clone();
+        let state = ConnectionState::Dialling;
+        let connection = Connection {
             chain,
             address,
             state,
@@ -118,7 +121,8 @@ impl Control {
             losses: 0,
             lines_left_out: 0,
         };
-        table.rows.insert(number, Row { shown, lines_left_out });
+
+        table.rows.insert(number, Row { connection, lines_left_out });
         drop(table);
         Entry { control: self.clone(), number }
     }
@@ -137,7 +141,7 @@ fn close(connections: &watch::Sender<u64>) {
     connections.send_modify(|calls| *calls = calls.wrapping_add(1));
 }
 
-/// Commands of this node that end a connection.
+/// The receivers of the commands that end a connection.
 #[derive(Debug)]
 pub(super) struct Commands {
     pub(super) disconnect_validators: watch::Receiver<u64>,
@@ -145,9 +149,10 @@ pub(super) struct Commands {
 }
 
 impl Commands {
-    pub(super) async fn shut_down(&mut self) {
+    /// Waits until a shutdown is requested.
+    pub(super) async fn wait_for_shutdown(&mut self) {
         // An error means that the sender is gone. The connection then ends, too.
-        let _ = self.shutdown.wait_for(|begun| *begun).await;
+        let _ = self.shutdown.wait_for(|is_requested| *is_requested).await;
     }
 }
 
@@ -160,16 +165,16 @@ pub(super) struct Entry {
 
 impl Entry {
     pub(super) fn set(&self, state: ConnectionState) {
-        if let Some(Row { shown, .. }) = self.control.table().rows.get_mut(&self.number)
-            && shown.state != state
+        if let Some(Row { connection, .. }) = self.control.table().rows.get_mut(&self.number)
+            && connection.state != state
         {
             if state == ConnectionState::Connected {
-                shown.connects = shown.connects.saturating_add(1);
-            } else if shown.state == ConnectionState::Connected {
-                shown.losses = shown.losses.saturating_add(1);
+                connection.connects = connection.connects.saturating_add(1);
+            } else if connection.state == ConnectionState::Connected {
+                connection.losses = connection.losses.saturating_add(1);
             }
-            shown.state = state;
-            shown.since = now();
+            connection.state = state;
+            connection.since = now();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Opens a socket to a validator.
+//! Opens a socket to a node.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,8 +12,7 @@ use super::Address;
 use crate::privval::noise::PeerId;
 use crate::types::HostPort;
 
-/// Timeout for name resolution and TCP connect together. A validator waits 3 s for its signer at
-/// its start.
+/// Timeout for name resolution and TCP connect together. A starting node waits 3 s for its signer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// TCP keepalive: silence before the first probe, time between probes, and probes without an answer
 /// before the connection ends. A dead machine is noticed within about 11 s.
@@ -32,36 +31,37 @@ pub(super) enum DialError {
     Io(#[from] io::Error),
 }
 
-/// An open socket without any traffic yet, and what follows on it.
-pub(super) enum Dialled {
-    /// The handshake of SecretConnection.
+/// An open socket without any traffic yet. The variant determines the protocol that follows.
+pub(super) enum DialledSocket {
+    /// A SecretConnection handshake follows.
     Tcp(TcpStream),
+    /// A Noise handshake with this peer follows.
     Noise(TcpStream, PeerId),
-    /// Privval messages.
+    /// Privval messages follow without a handshake.
     Unix(UnixStream),
 }
 
-pub(super) async fn dial(address: &Address) -> Result<Dialled, DialError> {
+pub(super) async fn dial(address: &Address) -> Result<DialledSocket, DialError> {
     let connect = async {
         match address {
-            Address::Tcp(host_port) => Ok(Dialled::Tcp(connect_tcp(host_port).await?)),
-            Address::Noise { peer, at } => Ok(Dialled::Noise(connect_to(*at).await?, *peer)),
-            Address::Unix(path) => Ok(Dialled::Unix(UnixStream::connect(path).await?)),
+            Address::Tcp(host_port) => Ok(DialledSocket::Tcp(connect_tcp(host_port).await?)),
+            Address::Noise { peer, at } => Ok(DialledSocket::Noise(connect_to(*at).await?, *peer)),
+            Address::Unix(path) => Ok(DialledSocket::Unix(UnixStream::connect(path).await?)),
         }
     };
     timeout(CONNECT_TIMEOUT, connect).await.unwrap_or(Err(DialError::Timeout))
 }
 
-/// Resolves the name each time, because a validator may have moved.
+/// Resolves the name each time, because the node may have moved.
 async fn connect_tcp(host_port: &HostPort) -> Result<TcpStream, DialError> {
-    let mut last = DialError::NoAddress(host_port.host().to_owned());
+    let mut last_error = DialError::NoAddress(host_port.host().to_owned());
     for address in lookup_host((host_port.host(), host_port.port())).await? {
         match connect_to(address).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = error.into(),
+            Err(error) => last_error = error.into(),
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
@@ -70,15 +70,18 @@ async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
     };
     socket.set_nodelay(true)?;
+
     // While a handshake waits in the backlog, only keepalive notices a dead machine. With the
     // system's default settings that takes two hours.
     socket.set_keepalive(true)?;
     sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE)?;
     sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL)?;
     sockopt::set_tcp_keepcnt(&socket, KEEPALIVE_PROBES)?;
+
     // Make every close send RST, also that of a killed process. CometBFT drops a connection at once
     // when it is reset, but retries after an orderly end (`privval/signer_endpoint.go`): v0.38.23
     // then takes the next signer in its backlog after 0.3 s instead of 0.1 s.
     socket.set_zero_linger()?;
+
     socket.connect(address).await
 }

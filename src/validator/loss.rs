@@ -1,4 +1,4 @@
-//! Why a connection to a validator failed or was lost.
+//! Why a connection to a node failed or was lost.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,17 +9,17 @@ use crate::privval::noise::{NoiseError, PeerId};
 use crate::privval::secret_connection::SecretConnectionError;
 use crate::privval::{FramingError, RequestError};
 
-/// Longest silence. A validator that uses its signer pings it every 3.3 s
+/// How long a node may stay silent. A node pings the signer that it uses every 3.3 s
 /// (`privval/signer_listener_endpoint.go`).
-pub(super) const SILENCE: Duration = Duration::from_secs(8);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Timeout for sending a reply. CometBFT reads replies at once, and they fit into any socket
 /// buffer.
-pub(super) const WRITE: Duration = Duration::from_secs(5);
+pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a connection failed or was lost.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Loss {
+pub(super) enum ConnectionError {
     #[error("{0}")]
     Dial(#[from] DialError),
     #[error("cannot get random bytes for an identity: {0}")]
@@ -28,13 +28,13 @@ pub(super) enum Loss {
     Handshake(#[from] SecretConnectionError),
     #[error("{0}")]
     Noise(#[from] NoiseError),
-    /// The validator closed the connection as soon as it knew our identity.
+    /// The node closed the connection as soon as it learned this cosigner's identity.
     #[error(
         "the node closed the connection right after the handshake without sending a request, so it \
          probably pins another signer. This signer's peer ID is {ours}. To use it, set \
          priv_validator_laddr = \"noise://{ours}@{at}\" in the node's config.toml"
     )]
-    Unwanted { ours: PeerId, at: SocketAddr },
+    IdentityRejected { ours: PeerId, at: SocketAddr },
     #[error("a noise:// address requires an identity. See `cosigner peer-id --help`")]
     NoIdentity,
     #[error("the handshake took longer than {} s", .0.as_secs())]
@@ -45,12 +45,12 @@ pub(super) enum Loss {
     Malformed(RequestError),
     #[error("the node closed the connection")]
     Closed,
-    /// The validator sent nothing, not even a ping.
-    #[error("the node sent nothing for {} s", SILENCE.as_secs())]
+    /// The node sent nothing, not even a ping.
+    #[error("the node sent nothing for {} s", IDLE_TIMEOUT.as_secs())]
     Silent,
     #[error("cannot write to the node: {0}")]
     Write(io::Error),
-    #[error("the node did not read the reply within {} s", WRITE.as_secs())]
+    #[error("the node did not read the reply within {} s", WRITE_TIMEOUT.as_secs())]
     WriteTimeout,
     /// [`super::Control::disconnect_validators`].
     #[error("this cosigner cannot sign at the moment, so the node should use another signer")]

@@ -1,4 +1,4 @@
-//! Keeps a connection to a validator: dials, waits in the backlog, serves, redials.
+//! Maintains a connection to a node: dials, waits in the backlog, serves, redials.
 
 use std::future::Future;
 use std::pin::pin;
@@ -11,29 +11,31 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::control::{Commands, Entry};
-use super::dial::{DialError, Dialled, dial};
-use super::loss::Loss;
-use super::serve::{Responder, first_request, first_request_if_wanted, requests};
+use super::dial::{DialError, DialledSocket, dial};
+use super::loss::ConnectionError;
+use super::serve::{Responder, first_request, first_request_after_noise, request_reader};
 use super::{Address, ConnectionState, Control, Sign};
 use crate::privval::MessageReader;
 use crate::privval::noise::{Identity, PeerId, greet};
 use crate::privval::secret_connection::exchange_keys;
 use crate::types::ChainId;
 
-/// Shortest pause before redialling. It does not grow, because a starting validator exits if it
-/// finds no signer within 3 s.
-const PAUSE_MS: u16 = 150;
-/// Up to this is added to the pause at random, so that cosigners do not dial together.
-const JITTER_MS: u16 = 150;
-/// How long a validator may take to finish a handshake that it has begun.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+/// The minimum delay before redialling. It does not grow, because a starting node exits if it finds
+/// no signer within 3 s.
+const MIN_REDIAL_DELAY_MS: u16 = 150;
+/// Limits the random addition to the delay, which keeps cosigners from dialling at the same time.
+const MAX_JITTER_MS: u16 = 150;
+/// How long a node may take to finish a handshake that it has begun.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A shorter wait in the backlog is not logged.
 const LOG_WAIT_AFTER: Duration = Duration::from_secs(1);
 
-/// Keeps a connection to one validator and answers its requests for one chain, until
+/// Maintains a connection to one node and answers its requests for one chain, until
 /// [`Control::shut_down`]. Errors are logged, shown in [`Control::connections`], and followed by
-/// another attempt. `identity` is this node's identity on `noise://`; other connections do not use
-/// it.
+/// another attempt.
+///
+/// `identity` is this cosigner's identity on `noise://`. It is also used on `tcp://` if it is an
+/// Ed25519 key.
 pub async fn run<S: Sign>(
     chain: ChainId,
     address: Address,
@@ -43,17 +45,19 @@ pub async fn run<S: Sign>(
 ) {
     let responder = Responder::new(chain, address, signer);
     let lines_left_out = responder.connection_log.lines_left_out();
-    let entry = control.enter(&responder.chain, &responder.address, lines_left_out);
+    let entry = control.register(&responder.chain, &responder.address, lines_left_out);
     let commands = control.commands(&responder.chain);
     let mut link = Link { identity, entry, commands, responder };
+
     loop {
-        let loss = link.connection().await;
+        let loss = link.connect_and_serve().await;
         link.entry.set(ConnectionState::Dialling);
         link.responder.connection_log.lost(&loss);
+
         let ended = tokio::select! {
             biased;
-            () = link.commands.shut_down() => true,
-            () = sleep(pause()) => false,
+            () = link.commands.wait_for_shutdown() => true,
+            () = sleep(redial_delay()) => false,
         };
         if ended {
             return;
@@ -61,10 +65,10 @@ pub async fn run<S: Sign>(
     }
 }
 
-fn pause() -> Duration {
+fn redial_delay() -> Duration {
     // Without random bytes no connection succeeds anyway, so the jitter does not matter.
-    let jitter = getrandom::u32().map_or(0, |random| random % u32::from(JITTER_MS));
-    Duration::from_millis(u64::from(PAUSE_MS) + u64::from(jitter))
+    let jitter = getrandom::u32().map_or(0, |random| random % u32::from(MAX_JITTER_MS));
+    Duration::from_millis(u64::from(MIN_REDIAL_DELAY_MS) + u64::from(jitter))
 }
 
 struct Link<S> {
@@ -75,18 +79,20 @@ struct Link<S> {
 }
 
 impl<S: Sign> Link<S> {
-    async fn connection(&mut self) -> Loss {
+    /// Dials once, and serves the connection until it is lost.
+    async fn connect_and_serve(&mut self) -> ConnectionError {
         let dialled = tokio::select! {
             biased;
-            () = self.commands.shut_down() => return Loss::Shutdown,
+            () = self.commands.wait_for_shutdown() => return ConnectionError::Shutdown,
             dialled = dial(&self.responder.address) => dialled,
         };
+
         let result = match dialled {
-            Ok(Dialled::Tcp(stream)) => self.tcp(stream).await,
-            Ok(Dialled::Noise(stream, peer)) => self.noise(stream, peer).await,
-            Ok(Dialled::Unix(stream)) => {
+            Ok(DialledSocket::Tcp(stream)) => self.tcp(stream).await,
+            Ok(DialledSocket::Noise(stream, peer)) => self.noise(stream, peer).await,
+            Ok(DialledSocket::Unix(stream)) => {
                 let (reader, mut writer) = stream.into_split();
-                let mut reader = requests(reader);
+                let mut reader = request_reader(reader);
                 match self.wait_in_backlog(first_request(&mut reader)).await {
                     Ok(first) => Ok(self.serve(&mut reader, &mut writer, first).await),
                     Err(loss) => Err(loss),
@@ -97,86 +103,96 @@ impl<S: Sign> Link<S> {
         result.unwrap_or_else(|loss| loss)
     }
 
-    async fn tcp(&mut self, stream: TcpStream) -> Result<Loss, Loss> {
-        // Do not use `into_split`: dropping its halves closes the stream in order, not with the RST
-        // that `dial` needs.
+    async fn tcp(&mut self, stream: TcpStream) -> Result<ConnectionError, ConnectionError> {
+        // Do not use `into_split`: dropping its halves closes the stream gracefully, not with the
+        // RST that `dial` needs.
         let (reader, writer) = tokio::io::split(stream);
         let exchanged =
             self.wait_in_backlog(async { Ok(exchange_keys(reader, writer).await?) }).await?;
-        let lasting = self.identity.as_ref().and_then(|identity| identity.ed25519().cloned());
-        let identity = lasting.map_or_else(temporary_identity, Ok)?;
+
+        let persistent = self.identity.as_ref().and_then(|identity| identity.ed25519().cloned());
+        let identity = persistent.map_or_else(temporary_identity, Ok)?;
         let done = self.handshake(async { Ok(exchanged.authenticate(&identity).await?) }).await?;
         let (reader, mut writer, _) = done;
-        let mut reader = requests(reader);
-        let first = self.accepted(first_request(&mut reader)).await?;
+
+        let mut reader = request_reader(reader);
+        let first = self.wait_for_first_request(first_request(&mut reader)).await?;
         Ok(self.serve(&mut reader, &mut writer, first).await)
     }
 
-    async fn noise(&mut self, stream: TcpStream, peer: PeerId) -> Result<Loss, Loss> {
-        let Some(identity) = self.identity.clone() else { return Err(Loss::NoIdentity) };
+    async fn noise(
+        &mut self,
+        stream: TcpStream,
+        peer: PeerId,
+    ) -> Result<ConnectionError, ConnectionError> {
+        let Some(identity) = self.identity.clone() else { return Err(ConnectionError::NoIdentity) };
         let at = stream.peer_addr().map_err(DialError::from)?;
+
         // Do not use `into_split`, as above.
         let (reader, writer) = tokio::io::split(stream);
         let exchanged = self.wait_in_backlog(async { Ok(greet(reader, writer).await?) }).await?;
         let done =
             self.handshake(async { Ok(exchanged.authenticate(&identity, &peer).await?) }).await?;
         let (reader, mut writer) = done;
-        let mut reader = requests(reader);
+
+        let mut reader = request_reader(reader);
         let ours = *identity.peer_id();
-        let first = self.accepted(first_request_if_wanted(&mut reader, ours, at)).await?;
+        let first =
+            self.wait_for_first_request(first_request_after_noise(&mut reader, ours, at)).await?;
         Ok(self.serve(&mut reader, &mut writer, first).await)
     }
 
-    /// Finishes a handshake. A validator that has accepted the connection answers within a round
-    /// trip.
+    /// Finishes a handshake. A node that has accepted the connection answers within a round trip.
     async fn handshake<T>(
         &mut self,
-        done: impl Future<Output = Result<T, Loss>>,
-    ) -> Result<T, Loss> {
+        done: impl Future<Output = Result<T, ConnectionError>>,
+    ) -> Result<T, ConnectionError> {
         tokio::select! {
             biased;
-            () = self.commands.shut_down() => Err(Loss::Shutdown),
-            done = timeout(HANDSHAKE, done) => {
-                done.unwrap_or(Err(Loss::HandshakeTimeout(HANDSHAKE)))
+            () = self.commands.wait_for_shutdown() => Err(ConnectionError::Shutdown),
+            done = timeout(HANDSHAKE_TIMEOUT, done) => {
+                done.unwrap_or(Err(ConnectionError::HandshakeTimeout(HANDSHAKE_TIMEOUT)))
             }
         }
     }
 
-    /// Waits, without a deadline, until the validator accepts or uses the connection.
+    /// Waits, without a deadline, until the node accepts or uses the connection.
     async fn wait_in_backlog<T>(
         &mut self,
-        accepted: impl Future<Output = Result<T, Loss>>,
-    ) -> Result<T, Loss> {
+        accepted: impl Future<Output = Result<T, ConnectionError>>,
+    ) -> Result<T, ConnectionError> {
         self.entry.set(ConnectionState::Waiting);
         let mut accepted = pin!(accepted);
         let mut log_wait = pin!(sleep(LOG_WAIT_AFTER));
         let mut logged = false;
+
         loop {
             tokio::select! {
                 biased;
-                () = self.commands.shut_down() => return Err(Loss::Shutdown),
+                () = self.commands.wait_for_shutdown() => return Err(ConnectionError::Shutdown),
                 result = &mut accepted => return result,
                 () = &mut log_wait, if !logged => {
                     logged = true;
                     self.responder.connection_log.waiting();
-                    self.responder.forget_misfit();
+                    self.responder.clear_mismatch();
                 }
             }
         }
     }
 
-    /// Waits for the first request after a handshake. A validator that holds this connection
-    /// without using it must also be let go when nothing can be signed here.
-    async fn accepted(
+    /// Waits for the first request after a handshake. A node that holds this connection without
+    /// using it must also be disconnected when this cosigner cannot sign.
+    async fn wait_for_first_request(
         &mut self,
-        first: impl Future<Output = Result<Vec<u8>, Loss>>,
-    ) -> Result<Vec<u8>, Loss> {
+        first: impl Future<Output = Result<Vec<u8>, ConnectionError>>,
+    ) -> Result<Vec<u8>, ConnectionError> {
         let mut disconnect_validators = self.commands.disconnect_validators.clone();
         // Ignore disconnect requests issued before this connection was accepted.
         disconnect_validators.mark_unchanged();
+
         tokio::select! {
             biased;
-            _ = disconnect_validators.changed() => Err(Loss::Disconnected),
+            _ = disconnect_validators.changed() => Err(ConnectionError::Disconnected),
             first = self.wait_in_backlog(first) => first,
         }
     }
@@ -186,7 +202,7 @@ impl<S: Sign> Link<S> {
         reader: &mut MessageReader<R>,
         writer: &mut W,
         first: Vec<u8>,
-    ) -> Loss
+    ) -> ConnectionError
     where
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
@@ -197,10 +213,10 @@ impl<S: Sign> Link<S> {
     }
 }
 
-/// A new identity for each connection: validators do not check it on `tcp://`.
-fn temporary_identity() -> Result<SigningKey, Loss> {
+/// Creates an identity for a single connection. Nodes do not check it on `tcp://`.
+fn temporary_identity() -> Result<SigningKey, ConnectionError> {
     let mut seed = zeroize::Zeroizing::new([0; 32]);
-    getrandom::fill(seed.as_mut_slice()).map_err(Loss::Random)?;
+    getrandom::fill(seed.as_mut_slice()).map_err(ConnectionError::Random)?;
     Ok(SigningKey::from_bytes(&seed))
 }
 
@@ -208,11 +224,11 @@ fn temporary_identity() -> Result<SigningKey, Loss> {
 mod tests {
     use super::*;
 
-    /// A validator that finds no signer for 3 s at its start exits.
+    /// A starting node exits if it finds no signer within 3 s.
     #[test]
-    fn the_pause_before_redialling_is_flat_and_short() {
+    fn redial_delay_is_between_150_and_300_ms() {
         for _ in 0..1000 {
-            let pause = pause();
+            let pause = redial_delay();
             assert!(pause >= Duration::from_millis(150) && pause < Duration::from_millis(300));
         }
     }

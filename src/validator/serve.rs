@@ -1,4 +1,7 @@
-//! Answers a validator's requests, strictly in order.
+//! Answers a node's requests, strictly in order.
+//!
+//! A request for a chain other than the connection's is refused here. [`Sign`] decides on all other
+//! signing requests.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,7 +13,7 @@ use tracing::trace;
 
 use super::connection_log::ConnectionLog;
 use super::control::Commands;
-use super::loss::{Loss, SILENCE, WRITE};
+use super::loss::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
 use super::{Address, Sign};
 use crate::privval::noise::PeerId;
 use crate::privval::{
@@ -24,29 +27,29 @@ use crate::types::ChainId;
 
 /// CometBFT closes the connection when it has no reply after 5 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
-/// A validator that pins another signer closes the connection within this time. A later close means
-/// that the node stops.
-const UNWANTED: Duration = Duration::from_secs(2);
+/// A node that pins another signer closes the connection within this time. A later close means that
+/// the node is stopping.
+const IDENTITY_REJECTION_WINDOW: Duration = Duration::from_secs(2);
 /// How long a reply may take to arrive before the connection is reset.
-const LINGER: Duration = Duration::from_millis(50);
+const REPLY_LINGER: Duration = Duration::from_millis(50);
 
-/// Answers one validator. It stays the same when the validator is redialled.
+/// Answers one node. It is kept when the node is redialled.
 pub(super) struct Responder<S> {
     pub(super) chain: ChainId,
     pub(super) address: Address,
     pub(super) signer: S,
     pub(super) connection_log: ConnectionLog,
-    /// Kept across connections: a validator does not get a new burst by reconnecting.
+    /// Kept across connections, so that a node does not get a new burst by reconnecting.
     rate_limiter: RateLimiter,
-    /// What in the validator's last request contradicted the settings.
-    misfit: Option<Misfit>,
+    /// How the node's last request contradicted the settings.
+    mismatch: Option<SettingsMismatch>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Misfit {
-    /// The validator belongs to another chain.
+enum SettingsMismatch {
+    /// The node belongs to another chain.
     Chain,
-    /// The validator asks for extensions that are turned off here.
+    /// The node asks for extensions that are disabled in the settings.
     Extension,
     /// The node's votes do not match `vote_encoding`.
     VoteEncoding,
@@ -56,74 +59,81 @@ impl<S: Sign> Responder<S> {
     pub(super) fn new(chain: ChainId, address: Address, signer: S) -> Self {
         let connection_log = ConnectionLog::new(chain.clone(), address.clone());
         let rate_limiter = RateLimiter::default();
-        // That of an earlier connection ends with the first right request of this one.
-        let misfit = Some(Misfit::Chain);
-        Self { chain, address, signer, connection_log, rate_limiter, misfit }
+        // Start with a mismatch, so that the first valid request clears any that an earlier
+        // connection has reported.
+        let mismatch = Some(SettingsMismatch::Chain);
+        Self { chain, address, signer, connection_log, rate_limiter, mismatch }
     }
 
-    /// Another signer has the node's connection, and reports a mismatch if there still is one.
-    pub(super) fn forget_misfit(&mut self) {
-        if self.misfit.take().is_some() {
+    /// Clears a reported mismatch while another signer has the node's connection. That signer
+    /// reports the mismatch if it persists.
+    pub(super) fn clear_mismatch(&mut self) {
+        if self.mismatch.take().is_some() {
             self.signer.misfit(&self.chain, None);
         }
     }
 
-    /// Serves a connection that the validator uses, until it is lost.
+    /// Serves a connection that the node is using, until it is lost.
     pub(super) async fn serve<R, W>(
         &mut self,
         commands: &mut Commands,
         reader: &mut MessageReader<R>,
         writer: &mut W,
         first: Option<Vec<u8>>,
-    ) -> Loss
+    ) -> ConnectionError
     where
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
         // Ignore disconnect requests issued before this connection was accepted.
         commands.disconnect_validators.mark_unchanged();
+
         let mut next = first;
         let mut replied_at = None;
         loop {
-            // Read the next request. At a shutdown give the last reply time to arrive.
+            // Read the next request. On shutdown, give the last reply time to arrive.
             let message = match next.take() {
                 Some(message) => message,
                 None => match read(commands, reader).await {
                     Ok(message) => message,
                     Err(loss) => {
-                        if let (Loss::Shutdown, Some(at)) = (&loss, replied_at) {
-                            sleep_until(at + LINGER).await;
+                        if let (ConnectionError::Shutdown, Some(at)) = (&loss, replied_at) {
+                            sleep_until(at + REPLY_LINGER).await;
                         }
                         return loss;
                     }
                 },
             };
             trace!(target: "cosigner::steps", step = "request read");
-            // Answer it, unless the validator must turn to another signer.
+
+            // Answer it, unless the node must switch to another signer.
             let reply = tokio::select! {
                 biased;
-                _ = commands.disconnect_validators.changed() => return Loss::Disconnected,
+                _ = commands.disconnect_validators.changed() => return ConnectionError::Disconnected,
                 reply = self.answer(message) => reply,
             };
             let reply = match reply {
                 Ok(reply) => reply,
-                Err(error) => return Loss::Malformed(error),
+                Err(error) => return ConnectionError::Malformed(error),
             };
-            // Slow down a validator whose requests are refused.
+
+            // Slow down a node whose requests are refused.
             if matches!(reply, Reply::Error { .. } | Reply::Empty) {
                 self.rate_limiter.refused().await;
             }
+
             let bytes = reply.encode();
-            match timeout(WRITE, write_message(writer, &bytes)).await {
+            match timeout(WRITE_TIMEOUT, write_message(writer, &bytes)).await {
                 Ok(Ok(())) => {
                     trace!(target: "cosigner::steps", step = "reply written");
                     replied_at = Some(Instant::now());
                 }
-                Ok(Err(error)) => return Loss::Write(error),
-                Err(_) => return Loss::WriteTimeout,
+                Ok(Err(error)) => return ConnectionError::Write(error),
+                Err(_) => return ConnectionError::WriteTimeout,
             }
             self.connection_log.answered();
-            // Let the other connections go first, in case this validator asks without pause.
+
+            // Let the other connections run, in case this node sends requests back to back.
             yield_now().await;
         }
     }
@@ -134,6 +144,7 @@ impl<S: Sign> Responder<S> {
         let request = parse_for(&message, &dialect);
         // Free the message, which can have megabytes, before the request is signed.
         drop(message);
+
         // Answer by kind. Each kind that names a chain is first checked against the connection's
         // chain.
         Ok(match request {
@@ -142,8 +153,9 @@ impl<S: Sign> Responder<S> {
                 self.refuse_chain(ReplyKind::PublicKey, &chain)
             }
             Ok(Request::PublicKey { chain }) => {
-                // The chain id was right. That tells nothing about extensions.
-                if self.misfit.take_if(|misfit| *misfit == Misfit::Chain).is_some() {
+                // The chain ID matches. This request says nothing about other mismatches.
+                if self.mismatch.take_if(|mismatch| *mismatch == SettingsMismatch::Chain).is_some()
+                {
                     self.signer.misfit(&self.chain, None);
                 }
                 match self.signer.public_key(&chain) {
@@ -165,7 +177,8 @@ impl<S: Sign> Responder<S> {
                 if matches!(verdict, Ok(Verdict::Repeated(_))) {
                     self.rate_limiter.repeated().await;
                 }
-                let verdict = verdict.unwrap_or_else(|late| Verdict::NotNow(late.to_string()));
+                let verdict =
+                    verdict.unwrap_or_else(|elapsed| Verdict::NotNow(elapsed.to_string()));
                 self.reply(*echo, verdict)
             }
             Ok(Request::Raw { chain: Some(chain), .. }) if chain != self.chain.as_str() => {
@@ -183,17 +196,21 @@ impl<S: Sign> Responder<S> {
 
     /// Refuses a request for another chain, logs it, and shows it in the status.
     fn refuse_chain(&mut self, kind: ReplyKind, chain: &str) -> Reply {
-        let (at, ours) = (&self.address, self.chain.as_str());
+        let at = &self.address;
+        let ours = self.chain.as_str();
         self.connection_log
             .refused(format!("{kind} request for chain {chain:?} on a connection for {ours}"));
-        // A starting node prints this text and exits. No chain id is longer than 50 characters.
+
+        // No chain ID is longer than 50 characters. A starting node prints the reply below and
+        // exits.
         let asked: String = chain.chars().take(50).collect();
-        let why = format!(
+        let reason = format!(
             "the node at {at} is requesting chain {asked:?}, but this signer has that address \
              configured for {ours:?}. Correct the chain ID or the address in cosigner.toml"
         );
-        self.misfit = Some(Misfit::Chain);
-        self.signer.misfit(&self.chain, Some(why));
+
+        self.mismatch = Some(SettingsMismatch::Chain);
+        self.signer.misfit(&self.chain, Some(reason));
         Reply::error(kind, format!("this signer is configured for chain {ours}, not {asked:?}"))
     }
 
@@ -202,24 +219,24 @@ impl<S: Sign> Responder<S> {
         let at = &self.address;
         let has_non_rp = request.extension.as_ref().and_then(Extension::non_rp).is_some();
         let configured = self.signer.vote_encoding(&self.chain);
-        let observed = VoteEncoding::of_request(&request.fields);
+        let observed = VoteEncoding::from_request(&request.fields);
 
         if has_non_rp && !dialect.non_rp_extensions {
-            let why = RawRefused::NonRpExtensions;
-            self.misfit = Some(Misfit::Extension);
-            self.signer.misfit(&self.chain, Some(format!("the node at {at}: {why}")));
+            let reason = RawRefused::NonRpExtensions;
+            self.mismatch = Some(SettingsMismatch::Extension);
+            self.signer.misfit(&self.chain, Some(format!("the node at {at}: {reason}")));
         } else if let Some(observed) = observed.filter(|observed| *observed != configured) {
             let has = if observed == VoteEncoding::Standard { "have a" } else { "have no" };
-            let why = format!(
+            let reason = format!(
                 "votes from the node at {at} {has} timestamp, so the chain will reject their \
                  signatures. Set vote_encoding = \"{observed}\" on every cosigner and run \
                  `cosigner reload`"
             );
-            self.misfit = Some(Misfit::VoteEncoding);
-            self.signer.misfit(&self.chain, Some(why));
-        } else if observed.is_none() && self.misfit == Some(Misfit::VoteEncoding) {
+            self.mismatch = Some(SettingsMismatch::VoteEncoding);
+            self.signer.misfit(&self.chain, Some(reason));
+        } else if observed.is_none() && self.mismatch == Some(SettingsMismatch::VoteEncoding) {
             // A proposal is the same in every encoding, so it does not clear the mismatch.
-        } else if self.misfit.take().is_some() {
+        } else if self.mismatch.take().is_some() {
             self.signer.misfit(&self.chain, None);
         }
     }
@@ -228,8 +245,9 @@ impl<S: Sign> Responder<S> {
     async fn answer_raw(&mut self, message: RawMessage) -> Reply {
         let verdict =
             timeout(ANSWER_TIMEOUT, self.signer.sign_raw(self.chain.clone(), message)).await;
+
         let kind = ReplyKind::Bytes;
-        match verdict.unwrap_or_else(|late| RawVerdict::NotNow(late.to_string())) {
+        match verdict.unwrap_or_else(|elapsed| RawVerdict::NotNow(elapsed.to_string())) {
             RawVerdict::Signed(signature) => Reply::SignedBytes(signature),
             RawVerdict::Refused(reason) => {
                 self.connection_log.refused(format!("{kind}: {reason}"));
@@ -259,89 +277,96 @@ impl<S: Sign> Responder<S> {
     }
 }
 
-/// Waits for the first request without a deadline. It shows that the validator uses this
-/// connection: at some starts CometBFT also accepts a second signer, and keeps it aside until the
-/// first one fails.
+/// Waits for the first request, without a deadline. Only a request shows that the node is using
+/// this connection: at some starts, CometBFT also accepts a second signer, and holds it in reserve
+/// until the first one fails.
 pub(super) async fn first_request<R: AsyncRead + Unpin>(
     reader: &mut MessageReader<R>,
-) -> Result<Vec<u8>, Loss> {
+) -> Result<Vec<u8>, ConnectionError> {
     if !reader.begun().await? {
-        return Err(Loss::Closed);
+        return Err(ConnectionError::Closed);
     }
     // The deadline begins with the first byte of the request.
-    timeout(SILENCE, reader.read()).await.map_err(|_| Loss::Silent)??.ok_or(Loss::Closed)
+    timeout(IDLE_TIMEOUT, reader.read())
+        .await
+        .map_err(|_| ConnectionError::Silent)??
+        .ok_or(ConnectionError::Closed)
 }
 
-/// The same after a noise handshake, in which the validator may have refused our identity.
-pub(super) async fn first_request_if_wanted<R: AsyncRead + Unpin>(
+/// Like [`first_request`], after a Noise handshake. An early close means that the node has rejected
+/// this cosigner's identity.
+pub(super) async fn first_request_after_noise<R: AsyncRead + Unpin>(
     reader: &mut MessageReader<R>,
     ours: PeerId,
     at: SocketAddr,
-) -> Result<Vec<u8>, Loss> {
-    let asked = Instant::now();
+) -> Result<Vec<u8>, ConnectionError> {
+    let started = Instant::now();
     match first_request(reader).await {
-        Err(Loss::Closed | Loss::Framing(FramingError::Io(_))) if asked.elapsed() < UNWANTED => {
-            Err(Loss::Unwanted { ours, at })
+        Err(ConnectionError::Closed | ConnectionError::Framing(FramingError::Io(_)))
+            if started.elapsed() < IDENTITY_REJECTION_WINDOW =>
+        {
+            Err(ConnectionError::IdentityRejected { ours, at })
         }
         other => other,
     }
 }
 
-pub(super) fn requests<R: AsyncRead + Unpin>(reader: R) -> MessageReader<R> {
+pub(super) fn request_reader<R: AsyncRead + Unpin>(reader: R) -> MessageReader<R> {
     MessageReader::new(reader, MAX_REQUEST_BYTES)
 }
 
 async fn read<R: AsyncRead + Unpin>(
     commands: &mut Commands,
     reader: &mut MessageReader<R>,
-) -> Result<Vec<u8>, Loss> {
+) -> Result<Vec<u8>, ConnectionError> {
     let Commands { disconnect_validators, shutdown } = commands;
     tokio::select! {
         biased;
-        _ = shutdown.wait_for(|begun| *begun) => Err(Loss::Shutdown),
-        _ = disconnect_validators.changed() => Err(Loss::Disconnected),
-        message = timeout(SILENCE, reader.read()) => match message {
-            Ok(message) => message?.ok_or(Loss::Closed),
-            Err(_) => Err(Loss::Silent),
+        _ = shutdown.wait_for(|is_requested| *is_requested) => Err(ConnectionError::Shutdown),
+        _ = disconnect_validators.changed() => Err(ConnectionError::Disconnected),
+        message = timeout(IDLE_TIMEOUT, reader.read()) => match message {
+            Ok(message) => message?.ok_or(ConnectionError::Closed),
+            Err(_) => Err(ConnectionError::Silent),
         },
     }
 }
 
-/// Refusals that are sent at once after a quiet second. CometBFT needs fewer when it replays its
-/// log.
-const BURST: u32 = 20;
-/// Delay of each further refusal, which leaves as many in a second.
-const DELAY: Duration = Duration::from_millis(50);
-/// Cost of a repeated signature. The second validator of a chain asks for every vote again, but
-/// needs fewer than 250 a second.
-const REPEAT: Duration = Duration::from_millis(4);
+/// How many refusals are sent without delay after a quiet second. CometBFT needs fewer when it
+/// replays its log.
+const MAX_REFUSAL_BURST: u32 = 20;
+/// The delay of each further refusal, which limits them to 20 a second.
+const REFUSAL_DELAY: Duration = Duration::from_millis(50);
+/// The cost of a repeated signature. A chain's second node asks for every vote again, but needs
+/// fewer than 250 a second.
+const REPEAT_DELAY: Duration = Duration::from_millis(4);
 
-/// Delays refusals and repeated signatures when there are many. A validator that asks as fast as it
-/// can would otherwise take the signing engine's time and the log lines of the others. New
+/// Delays refusals and repeated signatures when there are many. A node that asks as fast as it can
+/// would otherwise use up the signing engine's time and crowd out the other nodes' log lines. New
 /// signatures are never delayed, and CometBFT itself waits 100 ms before it asks again.
 #[derive(Debug, Default)]
 pub(super) struct RateLimiter {
-    /// When the refusals so far have used up their time.
+    /// The time at which the cost of all replies so far is paid off.
     free_at: Option<Instant>,
 }
 
 impl RateLimiter {
     /// Counts a refusal. Send it when this returns.
     pub(super) async fn refused(&mut self) {
-        self.count(DELAY).await;
+        self.count(REFUSAL_DELAY).await;
     }
 
     /// Counts a repeated signature. Send it when this returns.
     pub(super) async fn repeated(&mut self) {
-        self.count(REPEAT).await;
+        self.count(REPEAT_DELAY).await;
     }
 
     async fn count(&mut self, cost: Duration) {
         let now = Instant::now();
         let free_at = self.free_at.map_or(now, |at| at.max(now));
         self.free_at = Some(free_at + cost);
+
         // Sleep only if needed: even a sleep of length zero takes a millisecond.
-        if free_at.duration_since(now) >= DELAY * BURST {
+        if free_at.duration_since(now) >= REFUSAL_DELAY * MAX_REFUSAL_BURST {
             sleep(cost).await;
         }
     }
@@ -360,11 +385,11 @@ mod tests {
     use crate::types::PublicKey;
     use crate::validator::Control;
 
-    /// Knows its key and never comes to a verdict.
+    /// A signer that knows its key but never reaches a verdict.
     #[derive(Clone)]
-    struct Stuck;
+    struct StuckSigner;
 
-    impl Sign for Stuck {
+    impl Sign for StuckSigner {
         fn public_key(&self, _: &str) -> Option<PublicKey> {
             Some(PublicKey::ed25519([7; 32]))
         }
@@ -374,15 +399,17 @@ mod tests {
         }
     }
 
-    fn begin(control: &Control) -> (DuplexStream, JoinHandle<Loss>) {
+    /// Spawns a responder, and returns the node's end of its connection.
+    fn spawn_responder(control: &Control) -> (DuplexStream, JoinHandle<ConnectionError>) {
         let (node, signer) = duplex(4096);
         let chain = ChainId::new("test-chain-1").unwrap();
         let address: Address = "unix:///nowhere".parse().unwrap();
         let mut commands = control.commands(&chain);
-        let mut responder = Responder::new(chain, address, Stuck);
+        let mut responder = Responder::new(chain, address, StuckSigner);
+
         let served = tokio::spawn(async move {
             let (reader, mut writer) = split(signer);
-            let mut reader = requests(reader);
+            let mut reader = request_reader(reader);
             responder.serve(&mut commands, &mut reader, &mut writer, None).await
         });
         (node, served)
@@ -392,10 +419,11 @@ mod tests {
     const PONG: [u8; 3] = [2, 0x42, 0];
 
     #[tokio::test(start_paused = true)]
-    async fn gives_a_connection_up_after_eight_seconds_without_a_ping() {
+    async fn connection_closes_after_eight_seconds_without_a_ping() {
         let control = Control::new();
-        let (mut node, served) = begin(&control);
+        let (mut node, served) = spawn_responder(&control);
         let began = Instant::now();
+
         for _ in 0..10 {
             sleep(Duration::from_secs(7)).await;
             node.write_all(&PING).await.unwrap();
@@ -403,17 +431,19 @@ mod tests {
             node.read_exact(&mut pong).await.unwrap();
             assert_eq!(pong, PONG);
         }
-        assert!(matches!(served.await.unwrap(), Loss::Silent));
+
+        assert!(matches!(served.await.unwrap(), ConnectionError::Silent));
         assert_eq!(began.elapsed().as_secs(), 10 * 7 + 8);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn says_not_now_before_cometbft_loses_patience() {
+    async fn stalled_sign_request_gets_an_empty_reply_at_the_answer_timeout() {
         let control = Control::new();
-        let (mut node, _served) = begin(&control);
+        let (mut node, _served) = spawn_responder(&control);
         // SignVoteRequest for a prevote of nil at height 0.
         let mut request = vec![20, 0x1a, 18, 0x0a, 2, 0x08, 1, 0x12, 12];
         request.extend_from_slice(b"test-chain-1");
+
         let began = Instant::now();
         node.write_all(&request).await.unwrap();
         assert_eq!(node.read_u8().await.unwrap(), 0);
@@ -421,29 +451,32 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn closes_at_once_when_told_to_let_go_while_it_signs() {
+    async fn disconnect_closes_the_connection_during_a_sign_request() {
         let control = Control::new();
-        let (mut node, served) = begin(&control);
+        let (mut node, served) = spawn_responder(&control);
         let mut request = vec![20, 0x1a, 18, 0x0a, 2, 0x08, 1, 0x12, 12];
         request.extend_from_slice(b"test-chain-1");
         node.write_all(&request).await.unwrap();
         sleep(Duration::from_millis(1)).await;
+
         control.disconnect_validators();
-        assert!(matches!(served.await.unwrap(), Loss::Disconnected));
+        assert!(matches!(served.await.unwrap(), ConnectionError::Disconnected));
         assert_eq!(node.read_u8().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn refuses_no_faster_than_twenty_times_a_second_and_answers_the_rest_at_once() {
+    async fn refusals_are_rate_limited_but_pings_are_not() {
         let control = Control::new();
-        let (mut node, _served) = begin(&control);
+        let (mut node, _served) = spawn_responder(&control);
         let began = Instant::now();
-        // Messages of length zero ask for nothing.
+
+        // An empty message is an unknown request, which counts as a refusal.
         for _ in 0..100 {
             node.write_all(&[0]).await.unwrap();
             assert_eq!(node.read_u8().await.unwrap(), 0);
         }
         assert_eq!(began.elapsed(), Duration::from_secs(4));
+
         for _ in 0..100 {
             node.write_all(&PING).await.unwrap();
             let mut pong = [0; 3];
@@ -453,10 +486,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn takes_turns_with_other_connections_request_by_request() {
+    async fn connection_yields_after_each_request() {
         let control = Control::new();
-        let (mut node, _served) = begin(&control);
+        let (mut node, _served) = spawn_responder(&control);
         node.write_all(&PING.repeat(1000)).await.unwrap();
+
         let mut turns = 0;
         let others = async {
             loop {
@@ -465,6 +499,7 @@ mod tests {
             }
         };
         let mut pongs = [0; 3000];
+
         tokio::select! {
             read = node.read_exact(&mut pongs) => assert_eq!(read.unwrap(), 3000),
             () = others => {}
@@ -476,85 +511,91 @@ mod tests {
     async fn the_first_request_has_no_deadline_until_it_has_begun() {
         let (mut node, signer) = duplex(4096);
         let first = tokio::spawn(async move {
-            let mut reader = requests(signer);
+            let mut reader = request_reader(signer);
             first_request(&mut reader).await
         });
+
         sleep(Duration::from_secs(100_000)).await;
         assert!(!first.is_finished());
+
         let began = Instant::now();
         node.write_all(&PING[..1]).await.unwrap();
-        assert!(matches!(first.await.unwrap(), Err(Loss::Silent)));
-        assert_eq!(began.elapsed(), SILENCE);
+        assert!(matches!(first.await.unwrap(), Err(ConnectionError::Silent)));
+        assert_eq!(began.elapsed(), IDLE_TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn lets_the_last_reply_arrive_before_it_closes() {
+    async fn shutdown_lingers_so_the_last_reply_can_arrive() {
         let control = Control::new();
-        let (mut node, served) = begin(&control);
+        let (mut node, served) = spawn_responder(&control);
         node.write_all(&PING).await.unwrap();
         let mut pong = [0; 3];
         node.read_exact(&mut pong).await.unwrap();
+
         let began = Instant::now();
         control.shut_down();
-        assert!(matches!(served.await.unwrap(), Loss::Shutdown));
-        assert!(began.elapsed() >= LINGER);
+        assert!(matches!(served.await.unwrap(), ConnectionError::Shutdown));
+        assert!(began.elapsed() >= REPLY_LINGER);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_validator_that_closes_after_the_handshake_is_told_whom_to_pin() {
+    async fn close_after_the_noise_handshake_reports_the_signer_peer_id() {
         let ours: PeerId = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB".parse().unwrap();
         let at = "10.0.0.1:26659".parse().unwrap();
         let (mut node, signer) = duplex(4096);
-        let mut reader = requests(signer);
+        let mut reader = request_reader(signer);
+
         node.write_all(&PING).await.unwrap();
-        let first = first_request_if_wanted(&mut reader, ours, at).await;
+        let first = first_request_after_noise(&mut reader, ours, at).await;
         assert_eq!(first.unwrap(), PING[1..]);
+
         drop(node);
-        let loss = first_request_if_wanted(&mut reader, ours, at).await.unwrap_err();
+        let loss = first_request_after_noise(&mut reader, ours, at).await.unwrap_err();
         let setting = format!("priv_validator_laddr = \"noise://{ours}@10.0.0.1:26659\"");
         assert!(loss.to_string().contains(&setting), "{loss}");
 
-        // One that had put it aside, and stops.
+        // A node that held the connection in reserve, and then stops.
         let (node, signer) = duplex(4096);
-        let waiting = async move { first_request_if_wanted(&mut requests(signer), ours, at).await };
+        let waiting =
+            async move { first_request_after_noise(&mut request_reader(signer), ours, at).await };
         let waiting = tokio::spawn(waiting);
         sleep(Duration::from_secs(100)).await;
         drop(node);
-        assert!(matches!(waiting.await.unwrap(), Err(Loss::Closed)));
+        assert!(matches!(waiting.await.unwrap(), Err(ConnectionError::Closed)));
     }
 
-    /// How long it takes to count this.
-    async fn took(counted: impl Future<Output = ()>) -> Duration {
+    /// Measures how long a future takes.
+    async fn time_taken(future: impl Future<Output = ()>) -> Duration {
         let began = Instant::now();
-        counted.await;
+        future.await;
         began.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_few_refusals_are_sent_at_once() {
+    async fn small_burst_of_refusals_is_not_delayed() {
         let mut rate_limiter = RateLimiter::default();
-        // The timer's milliseconds begin elsewhere.
+        // Move off the timer's millisecond boundary, where even a zero sleep would take time.
         advance(Duration::from_micros(300)).await;
         for _ in 0..3 {
-            for _ in 0..BURST {
-                assert_eq!(took(rate_limiter.refused()).await, Duration::ZERO);
+            for _ in 0..MAX_REFUSAL_BURST {
+                assert_eq!(time_taken(rate_limiter.refused()).await, Duration::ZERO);
             }
             advance(Duration::from_secs(1)).await;
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_are_held_back_to_twenty_a_second() {
+    async fn refusals_are_limited_to_twenty_per_second() {
         let mut rate_limiter = RateLimiter::default();
         let began = Instant::now();
-        for _ in 0..10 * BURST {
+        for _ in 0..10 * MAX_REFUSAL_BURST {
             rate_limiter.refused().await;
         }
         assert_eq!(began.elapsed(), Duration::from_secs(9));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn repeats_are_held_back_to_two_hundred_and_fifty_a_second() {
+    async fn repeated_requests_are_limited_to_250_per_second() {
         let mut rate_limiter = RateLimiter::default();
         let began = Instant::now();
         for _ in 0..11 * 250 {
@@ -564,12 +605,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn none_is_held_back_for_long_and_a_quiet_second_makes_good() {
+    async fn refusal_delay_is_bounded_and_resets_after_an_idle_second() {
         let mut rate_limiter = RateLimiter::default();
         for _ in 0..10_000 {
-            assert!(took(rate_limiter.refused()).await <= DELAY);
+            assert!(time_taken(rate_limiter.refused()).await <= REFUSAL_DELAY);
         }
         advance(Duration::from_secs(1)).await;
-        assert_eq!(took(rate_limiter.refused()).await, Duration::ZERO);
+        assert_eq!(time_taken(rate_limiter.refused()).await, Duration::ZERO);
     }
 }

@@ -32,6 +32,7 @@ pub fn to_cometbft_state(hrs: Option<Hrs>, signed: Option<(&[u8], &[u8])>) -> St
     let hrs = hrs.filter(|hrs| hrs.height.get() > 0 || signed.is_some());
     let (height, round, step) =
         hrs.map_or((0, 0, 0), |hrs| (hrs.height.get(), hrs.round.get(), hrs.step.number()));
+
     let file = File {
         height: height.to_string(),
         round,
@@ -39,6 +40,7 @@ pub fn to_cometbft_state(hrs: Option<Hrs>, signed: Option<(&[u8], &[u8])>) -> St
         signature: signed.map(|(_, signature)| BASE64.encode(signature)),
         signbytes: signed.map(|(sign_bytes, _)| hex::encode_upper(sign_bytes)),
     };
+
     // Strings and numbers can always be encoded.
     let mut text = serde_json::to_string_pretty(&file).unwrap_or_default();
     text.push('\n');

@@ -1,7 +1,7 @@
 //! Imports watermarks from the state files of other programs.
 //!
-//! Each program has its own module below; this one has the common part. An unknown field is
-//! refused, because it could matter. A file cannot be taken for that of another program where this
+//! `formats` defines each program's file, and this module has the common checks. An unknown field
+//! is refused, because it could matter. A file cannot be mistaken for another program's where that
 //! would lower its step: tmkms counts steps from 0 and writes its round as a string.
 
 mod formats;
@@ -44,14 +44,14 @@ pub type Verify<'a> = &'a dyn Fn(&[u8], &[u8]) -> bool;
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The file is not JSON, or the program does not write such a file.
-    #[error("not a valid {dialect} state file ({}): {source}", dialect.file())]
+    #[error("not a valid {dialect} state file ({}): {source}", dialect.file_names())]
     Json {
         /// The program.
         dialect: Dialect,
-        /// What is wrong.
+        /// The parse error.
         source: serde_json::Error,
     },
-    /// A string is no number, or the number is too high for its field.
+    /// A string is not a number, or the number is too large for its field.
     #[error("{text:?} is not a valid {field}")]
     Number {
         /// The field.
@@ -62,7 +62,7 @@ pub enum ImportError {
     /// A number is out of range.
     #[error(transparent)]
     Hrs(#[from] HrsError),
-    /// The step is none that tmkms writes.
+    /// tmkms never writes this step.
     #[error("invalid tmkms step {0}, expected 0 (proposal), 1 (prevote) or 2 (precommit)")]
     TmkmsStep(i64),
     /// A height of 0 means that nothing was signed, but the rest of the file contradicts this.
@@ -74,10 +74,10 @@ pub enum ImportError {
     /// `signbytes` is not hexadecimal.
     #[error("the sign bytes are not hexadecimal: {0}")]
     Hex(#[from] hex::FromHexError),
-    /// `signature` is not base64, or the `signbytes` of gno.land.
+    /// `signature`, or gno.land's `signbytes`, is not base64.
     #[error("the signature (or gno.land's `signbytes`) is not base64: {0}")]
     Base64(#[from] base64::DecodeError),
-    /// `signbytes` are no canonical vote or proposal.
+    /// `signbytes` is not a canonical vote or proposal.
     #[error(
         "{0}. If you are sure of the height, round and step, remove `signbytes` from a copy of the \
          file and import the copy. That exact step will then never be signed again"
@@ -105,7 +105,7 @@ pub enum ImportError {
          belongs to another key or is damaged"
     )]
     OtherKey(Hrs),
-    /// The name does not tell which of Horcrux's two files this is.
+    /// The file name does not show which of Horcrux's two files this is.
     #[error(
         "a Horcrux state file must keep its original name, …_priv_validator_state.json or \
          …_share_sign_state.json. The name shows whether the file has a full signature or a \
@@ -133,8 +133,9 @@ pub fn read_state(
     chain: &ChainId,
     verify: Verify<'_>,
 ) -> Result<Option<Mark>, ImportError> {
-    // The file of a share has only a signature share, which cannot be verified with the public key.
-    let of_key = dialect != Dialect::Horcrux || formats::holds_signature_of_key(name)?;
+    // Horcrux's share file has only a signature share, which the public key cannot verify.
+    let has_full_signature = dialect != Dialect::Horcrux || formats::holds_signature_of_key(name)?;
+
     let state = match dialect {
         Dialect::CometBft | Dialect::Kms => parse::<formats::CometBftFile>(dialect, json)?.state(),
         Dialect::CometKms => parse::<formats::CometKmsFile>(dialect, json)?.state(),
@@ -142,25 +143,29 @@ pub fn read_state(
         Dialect::Tmkms => parse::<formats::TmkmsFile>(dialect, json)?.state(),
         Dialect::Horcrux => parse::<formats::HorcruxFile>(dialect, json)?.state(),
     };
-    state?.mark(chain, of_key.then_some(verify))
+
+    state?.mark(chain, has_full_signature.then_some(verify))
 }
 
 fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, ImportError> {
-    // Serde would repeat a string in its error, and this one may be a key.
+    // Serde would quote a string in its error, and this string may be a private key.
     if json.trim_start().starts_with('"') {
         let source = serde_json::Error::custom("expected a JSON object, found a string");
         return Err(ImportError::Json { dialect, source });
     }
+
     serde_json::from_str(json).map_err(|source| {
-        let quotes = matches!(dialect, Dialect::Horcrux | Dialect::Tmkms | Dialect::Gno);
-        let of_another = !quotes && serde_json::from_str::<QuotedRound>(json).is_ok();
-        let source = if of_another { serde_json::Error::custom(OF_ANOTHER) } else { source };
+        let quotes_round = matches!(dialect, Dialect::Horcrux | Dialect::Tmkms | Dialect::Gno);
+        let is_other_dialect = !quotes_round && serde_json::from_str::<QuotedRound>(json).is_ok();
+        let source =
+            if is_other_dialect { serde_json::Error::custom(QUOTED_ROUND_MESSAGE) } else { source };
         ImportError::Json { dialect, source }
     })
 }
 
-/// The file of a program that counts steps differently could be imported one step too low.
-const OF_ANOTHER: &str = "the round is in quotes, so this looks like a tmkms, gno.land or Horcrux \
+/// Such a file is refused, because a program that counts steps differently could have written it.
+/// It would then be imported one step too low.
+const QUOTED_ROUND_MESSAGE: &str = "the round is in quotes, so this looks like a tmkms, gno.land or Horcrux \
      state file. With `cosigner begin` or `cosigner state import`, set the format with `--from \
      tmkms`, `--from gno` or `--from horcrux` (also for Tendermint before v0.34). If the command \
      has no --from, use --state-later instead of the file, then pass the file to `cosigner begin`";
@@ -204,24 +209,29 @@ impl State {
     ) -> Result<Option<Mark>, ImportError> {
         let out_of_range = |_| ImportError::Number { field: "round", text: self.round.to_string() };
         let round = i32::try_from(self.round).map_err(out_of_range)?;
-        let (height, round) = (Height::new(self.height)?, Round::new(round)?);
+        let height = Height::new(self.height)?;
+        let round = Round::new(round)?;
+
         if self.height == 0 {
-            let nothing = self.round == 0 && self.step == 0 && self.sign_bytes.is_empty();
-            return if nothing { Ok(None) } else { Err(ImportError::SignedAtZero) };
+            let nothing_signed = self.round == 0 && self.step == 0 && self.sign_bytes.is_empty();
+            return if nothing_signed { Ok(None) } else { Err(ImportError::SignedAtZero) };
         }
         if self.sign_bytes.is_empty() {
             return Ok(Some(Mark::bytes_unknown(last_possible(height, round, self.step)?)));
         }
+
         let (found, fields) = VoteEncoding::parse_any(&self.sign_bytes)?;
         if found != *chain {
             return Err(ImportError::OtherChain { expected: chain.clone(), found });
         }
+
         let hrs = fields.hrs();
-        let same = (hrs.height, hrs.round) == (height, round);
-        if !same || i64::from(hrs.step.number()) != self.step {
+        let same_height_and_round = (hrs.height, hrs.round) == (height, round);
+        if !same_height_and_round || i64::from(hrs.step.number()) != self.step {
             let file = format!("{height}/{round}/{}", self.step);
             return Err(ImportError::OtherHrs { file, sign_bytes: hrs });
         }
+
         match verify {
             // Without a signature, these may not be the bytes that were signed.
             Some(_) if self.signature.is_empty() => Ok(Some(Mark::bytes_unknown(hrs))),
@@ -240,6 +250,7 @@ fn last_possible(height: Height, round: Round, step: i64) -> Result<Hrs, HrsErro
     if step != 0 {
         return Ok(Hrs { height, round, step: Step::from_number(step)? });
     }
+
     let (height, round) = match round.get().checked_sub(1).map(Round::new) {
         Some(Ok(before)) => (height, before),
         _ => (Height::new(height.get().saturating_sub(1))?, Round::MAX),
@@ -248,8 +259,8 @@ fn last_possible(height: Height, round: Round, step: i64) -> Result<Hrs, HrsErro
 }
 
 impl Dialect {
-    /// The names of its files.
-    const fn file(self) -> &'static str {
+    /// The names of the program's state files.
+    const fn file_names(self) -> &'static str {
         match self {
             Self::Horcrux => "priv_validator_state.json or share_sign_state.json",
             Self::CometBft | Self::Tmkms | Self::CometKms | Self::Kms | Self::Gno => {

@@ -1,36 +1,35 @@
-//! System calls of a cluster, as `strace` has seen them, and what one vote needs of them.
+//! Parses a cluster's system calls from `strace` output, and counts those that one vote needs.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// The member that a thread belongs to, and the thread's name, by its number.
+/// The member ID and name of each thread, by thread ID.
 pub type Threads = BTreeMap<String, (usize, String)>;
 
-/// One call.
+/// One system call.
 #[derive(Debug)]
 pub struct Call {
     member: usize,
     thread: String,
-    /// When it began, in µs.
+    /// When the call began, in µs.
     at: u64,
-    /// With its arguments and what it returned.
+    /// The call with its arguments and return value.
     text: String,
 }
 
-/// What a call is to a vote.
+/// The category in which a call is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Returns when something is on disk.
+    /// Blocks until data is on disk.
     Sync,
     /// Reads from a socket.
     Read,
     /// Writes to a socket.
     Write,
-    /// Asks what has happened; perhaps sleeps until something does.
+    /// Polls for events, and may sleep until one arrives.
     Wait,
     /// Wakes a thread.
     Wake,
-    /// None of these.
     Other,
 }
 
@@ -50,49 +49,51 @@ pub struct Counts {
 }
 
 impl Call {
-    /// The thread that made it.
+    /// The name of the thread that made the call.
     pub fn thread(&self) -> &str {
         &self.thread
     }
 
-    /// With its arguments and what it returned.
+    /// The call with its arguments and return value.
     pub fn text(&self) -> &str {
         &self.text
     }
 
     fn kind(&self) -> Kind {
-        let on = |what: &str| self.text.contains(what);
+        let mentions = |fragment: &str| self.text.contains(fragment);
         match self.text.split('(').next().unwrap_or_default() {
             "fsync" | "fdatasync" => Kind::Sync,
-            "pwritev2" if on("DSYNC") => Kind::Sync,
-            "futex" if on("FUTEX_WAKE") => Kind::Wake,
-            "write" if on("eventfd") => Kind::Wake,
-            "read" | "readv" | "recvfrom" | "recvmsg" if on("<TCP") => Kind::Read,
-            "write" | "writev" | "sendto" | "sendmsg" if on("<TCP") => Kind::Write,
+            "pwritev2" if mentions("DSYNC") => Kind::Sync,
+            "futex" if mentions("FUTEX_WAKE") => Kind::Wake,
+            "write" if mentions("eventfd") => Kind::Wake,
+            "read" | "readv" | "recvfrom" | "recvmsg" if mentions("<TCP") => Kind::Read,
+            "write" | "writev" | "sendto" | "sendmsg" if mentions("<TCP") => Kind::Write,
             name if name.starts_with("epoll_") => Kind::Wait,
             _ => Kind::Other,
         }
     }
 }
 
-/// Reads what `strace -f -ttt -yy` has written: the calls of these threads, in the order in which they began.
+/// Parses the output of `strace -f -ttt -yy` into the calls of these threads, in the order in which
+/// they began.
 pub fn parse(text: &str, threads: &Threads) -> Vec<Call> {
     let mut calls: Vec<Call> = Vec::new();
-    // The last one of each thread.
+    // The index of each thread's latest call.
     let mut last: BTreeMap<&str, usize> = BTreeMap::new();
     for line in text.lines() {
-        let Some((number, rest)) = line.split_once(' ') else { continue };
-        let Some((at, what)) = rest.trim_start().split_once(' ') else { continue };
-        let Some((member, thread)) = threads.get(number) else { continue };
-        if what.starts_with("<... ") {
-            // What a call returned that lines of other threads have interrupted.
-            let call = last.get(number).and_then(|&call| calls.get_mut(call));
-            if let (Some(call), Some((_, end))) = (call, what.split_once(" resumed>")) {
+        let Some((thread_id, rest)) = line.split_once(' ') else { continue };
+        let Some((at, entry)) = rest.trim_start().split_once(' ') else { continue };
+        let Some((member, thread)) = threads.get(thread_id) else { continue };
+
+        if entry.starts_with("<... ") {
+            // The rest of a call whose line was interrupted by other threads.
+            let call = last.get(thread_id).and_then(|&call| calls.get_mut(call));
+            if let (Some(call), Some((_, end))) = (call, entry.split_once(" resumed>")) {
                 call.text.push_str(end);
             }
-        } else if !what.starts_with(['+', '-']) {
-            last.insert(number, calls.len());
-            let text = what.trim_end_matches("<unfinished ...>").to_owned();
+        } else if !entry.starts_with(['+', '-']) {
+            last.insert(thread_id, calls.len());
+            let text = entry.trim_end_matches("<unfinished ...>").to_owned();
             let at = at.replace('.', "").parse().unwrap();
             calls.push(Call { member: *member, thread: thread.clone(), at, text });
         }
@@ -100,10 +101,10 @@ pub fn parse(text: &str, threads: &Threads) -> Vec<Call> {
     calls
 }
 
-/// The calls of each vote: from the one that reads a request of the validator that listens there, to the one
-/// that writes the reply.
-pub fn votes(calls: Vec<Call>, validator: &str) -> Vec<Vec<Call>> {
-    let connection = format!("->{validator}]");
+/// Groups the calls by vote. A vote starts with the read of a request from the node at
+/// `node_address`, and ends with the write of the reply.
+pub fn votes(calls: Vec<Call>, node_address: &str) -> Vec<Vec<Call>> {
+    let connection = format!("->{node_address}]");
     let mut votes = Vec::new();
     let mut vote: Option<Vec<Call>> = None;
     for call in calls {
@@ -111,11 +112,11 @@ pub fn votes(calls: Vec<Call>, validator: &str) -> Vec<Vec<Call>> {
         if vote.is_none() && kind == Some(Kind::Read) && !call.text.contains("EAGAIN") {
             vote = Some(Vec::new());
         }
-        if let Some(mut begun) = vote.take() {
-            begun.push(call);
+        if let Some(mut vote_calls) = vote.take() {
+            vote_calls.push(call);
             match kind {
-                Some(Kind::Write) => votes.push(begun),
-                _ => vote = Some(begun),
+                Some(Kind::Write) => votes.push(vote_calls),
+                _ => vote = Some(vote_calls),
             }
         }
     }
@@ -123,30 +124,30 @@ pub fn votes(calls: Vec<Call>, validator: &str) -> Vec<Vec<Call>> {
 }
 
 impl Counts {
-    /// What these members need for a vote: a quarter of the votes need no more of each kind.
+    /// The typical cost of a vote for these members: the first quartile of each kind of call.
     ///
-    /// Nearly all that comes between by chance adds to it: heartbeats, pings, a second signing set because
-    /// `strace` makes a member late. That two things happen at once and are seen by one call is rare.
+    /// Noise almost always adds calls: heartbeats, pings, or a second signing set because `strace`
+    /// has slowed a cosigner down. Only rarely does one call handle two simultaneous events.
     pub fn usual(votes: &[Vec<Call>], members: &[usize]) -> Self {
-        let usual = |kind: Kind| {
-            let counts = |call: &&Call| members.contains(&call.member) && call.kind() == kind;
-            let mut found: Vec<usize> =
-                votes.iter().map(|vote| vote.iter().filter(counts).count()).collect();
-            found.sort_unstable();
-            found[found.len() / 4]
+        let quartile = |kind: Kind| {
+            let is_counted = |call: &&Call| members.contains(&call.member) && call.kind() == kind;
+            let mut per_vote: Vec<usize> =
+                votes.iter().map(|vote| vote.iter().filter(is_counted).count()).collect();
+            per_vote.sort_unstable();
+            per_vote[per_vote.len() / 4]
         };
         Self {
-            syncs: usual(Kind::Sync),
-            reads: usual(Kind::Read),
-            writes: usual(Kind::Write),
-            waits: usual(Kind::Wait),
-            wakes: usual(Kind::Wake),
+            syncs: quartile(Kind::Sync),
+            reads: quartile(Kind::Read),
+            writes: quartile(Kind::Write),
+            waits: quartile(Kind::Wait),
+            wakes: quartile(Kind::Wake),
         }
     }
 }
 
-/// The shortest vote, call by call. Its times are those of a process under `strace`, which is several times
-/// slower.
+/// Formats the vote with the fewest calls as a table. The times are several times longer than
+/// without `strace`.
 pub fn table(votes: &[Vec<Call>]) -> String {
     let vote = votes.iter().min_by_key(|vote| vote.len()).expect("no vote was seen");
     let began = vote.first().map_or(0, |call| call.at);
@@ -159,7 +160,7 @@ pub fn table(votes: &[Vec<Call>]) -> String {
 }
 
 #[test]
-fn calls_between_a_request_and_its_reply_are_counted_and_no_others() {
+fn only_system_calls_between_request_and_reply_are_counted() {
     let text = "\
 7     100.000001 epoll_wait(16<anon_inode:[eventpoll]>, [...], 1024, 59) = 1
 7     100.000002 recvfrom(20<TCP:[127.0.0.1:5->127.0.0.1:9]>, \"\"..., 32768, 0, NULL, NULL) = 1044
@@ -175,10 +176,12 @@ fn calls_between_a_request_and_its_reply_are_counted_and_no_others() {
 7     100.000012 epoll_wait(16<anon_inode:[eventpoll]>,  <detached ...>
 8     100.000013 +++ exited with 0 +++
 ";
+
     let thread = |number: &str, member, name: &str| (number.to_owned(), (member, name.to_owned()));
     let threads = Threads::from([thread("7", 1, "signing"), thread("8", 2, "watermark-a")]);
     let votes = votes(parse(text, &threads), "127.0.0.1:9");
     assert_eq!(votes.len(), 1);
+
     let counts = |syncs, reads, writes, waits, wakes| Counts { syncs, reads, writes, waits, wakes };
     assert_eq!(Counts::usual(&votes, &[1]), counts(0, 1, 2, 1, 0));
     assert_eq!(Counts::usual(&votes, &[2]), counts(1, 0, 0, 0, 1));

@@ -1,5 +1,5 @@
-//! Votes of a cluster under `strace`, so far apart that nothing else is in their way: log lines, metrics, Raft's
-//! entries and fresh nonces come after a reply.
+//! Traces a cluster's votes with `strace`. The votes are spaced so that the work after one reply
+//! (log lines, metrics, Raft entries and fresh nonces) does not overlap the next vote.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,97 +8,104 @@ use std::thread;
 use std::time::Duration;
 
 use super::calls::{self, Call, Counts, Threads};
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::process::Process;
 use crate::support::trace;
 use crate::support::wait;
 
-/// The machine may be busy with other work.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Generous, because the machine may be busy.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Of a cluster.
+/// The size of the cluster.
 const MEMBERS: usize = 3;
 
-/// Votes before those that count: the leader learns how fast the others are.
-const WARM_UP: usize = 20;
+/// The number of uncounted votes from which the leader learns how fast its peers are.
+const WARM_UP_VOTES: usize = 20;
 
 const VOTES: u32 = 20;
 
-/// Before a vote.
-const PAUSE: Duration = Duration::from_millis(300);
+/// The minimum delay before a vote.
+const MIN_VOTE_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Each pause is so much longer than the one before: Raft's heartbeats follow its entries at a steady pace, and
-/// would else come into every vote.
-const LONGER: Duration = Duration::from_millis(7);
+/// Each delay is this much longer than the previous one. Raft's heartbeats follow its entries at a
+/// fixed interval, and could otherwise fall into every vote.
+const VOTE_INTERVAL_STEP: Duration = Duration::from_millis(7);
 
-/// What a thread can do to the disk, to sockets and to other threads. Not every machine has those with a `?`.
+/// The calls that affect the disk, sockets and other threads. A `?` marks a call that not every
+/// machine has.
 const CALLS: &str = "trace=read,readv,recvfrom,recvmsg,write,writev,sendto,sendmsg,?epoll_wait,epoll_pwait,\
      ?epoll_pwait2,futex,pwritev2,fsync,fdatasync";
 
-/// Raft, metrics and `/status`: no vote waits for them, and they have a pace of their own.
-const BESIDE: &str = "background";
+/// The thread for Raft, metrics and `/status`. It is not counted, because no vote waits for it.
+const BACKGROUND_THREAD: &str = "background";
 
-/// Where the validator is that asks.
+/// The cosigner to which the requesting node is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum At {
-    /// At the member that leads.
+pub enum EntryPoint {
+    /// The leader.
     Leader,
-    /// At one that forwards its requests.
+    /// A follower, which forwards the requests.
     Follower,
-    /// At a node alone, whose key is in a file.
+    /// A standalone signer with a key file.
     Alone,
 }
 
-/// What was seen.
-pub struct Seen {
-    /// Who leads.
+/// The system calls of a series of votes.
+pub struct TracedVotes {
+    /// The member ID of the leader.
     pub leader: usize,
-    /// The member whose validator has asked.
+    /// The member ID of the cosigner whose node sent the requests.
     pub holder: usize,
     votes: Vec<Vec<Call>>,
 }
 
-impl Seen {
-    /// `None` if `strace` is missing or may not trace; says so.
-    pub fn of(at: At) -> Option<Self> {
+impl TracedVotes {
+    /// Starts a cluster and traces its votes. Prints a notice and returns `None` if `strace` is
+    /// missing or not permitted.
+    pub fn record(at: EntryPoint) -> Option<Self> {
         if !trace::is_possible("the system calls of a vote") {
             return None;
         }
+
         let mut shape = match at {
-            At::Leader | At::Follower => Shape::new(2, MEMBERS),
-            At::Alone => Shape::file(1),
+            EntryPoint::Leader | EntryPoint::Follower => ClusterSpec::new(2, MEMBERS),
+            EntryPoint::Alone => ClusterSpec::file(1),
         };
-        let mut askers: Vec<Asker> = (0..shape.members).map(|_| Asker::listen()).collect();
-        for (index, asker) in askers.iter().enumerate() {
-            shape = shape.validator(index + 1, asker.address());
+        let mut nodes: Vec<MockNode> = (0..shape.members).map(|_| MockNode::listen()).collect();
+        for (index, node) in nodes.iter().enumerate() {
+            shape = shape.validator(index + 1, node.address());
         }
         let mut cluster = Cluster::new(shape);
         cluster.start_all();
-        let leads = || if at == At::Alone { 1 } else { cluster.wait_leader() };
-        let leader = leads();
+
+        let current_leader = || if at == EntryPoint::Alone { 1 } else { cluster.wait_leader() };
+        let leader = current_leader();
         let holder = match at {
-            At::Leader | At::Alone => leader,
-            At::Follower => leader % MEMBERS + 1,
+            EntryPoint::Leader | EntryPoint::Alone => leader,
+            EntryPoint::Follower => leader % MEMBERS + 1,
         };
-        let asker = &mut askers[holder - 1];
-        asker.verify_with(cluster.public_key());
+        let node = &mut nodes[holder - 1];
+        node.verify_with(cluster.public_key());
+
         let mut heights = 1..;
-        for height in heights.by_ref().take(WARM_UP) {
-            vote(asker, height);
+        for height in heights.by_ref().take(WARM_UP_VOTES) {
+            vote(node, height);
         }
+
         let tracer = Tracer::attach(&cluster, CALLS)?;
         for (number, height) in (0..VOTES).zip(heights) {
-            thread::sleep(PAUSE + LONGER * number);
-            vote(asker, height);
+            thread::sleep(MIN_VOTE_INTERVAL + VOTE_INTERVAL_STEP * number);
+            vote(node, height);
         }
         let calls = tracer.finish();
-        assert_eq!(leads(), leader, "another member leads than when this began");
-        let votes = calls::votes(calls, asker.address().trim_start_matches("tcp://"));
+
+        assert_eq!(current_leader(), leader, "another member leads than when this began");
+        let votes = calls::votes(calls, node.address().trim_start_matches("tcp://"));
         assert!(votes.len() >= VOTES as usize, "strace has seen only {} votes", votes.len());
-        let seen = Self { leader, holder, votes };
-        println!("{at:?}, member {leader} leads:\n{}", seen.table());
-        Some(seen)
+        let traced = Self { leader, holder, votes };
+        println!("{at:?}, member {leader} leads:\n{}", traced.table());
+        Some(traced)
     }
 
     /// All members but the leader.
@@ -106,23 +113,23 @@ impl Seen {
         (1..=MEMBERS).filter(|id| *id != self.leader).collect()
     }
 
-    /// What these members need for a vote.
+    /// The typical cost of a vote for these members.
     pub fn usual(&self, members: &[usize]) -> Counts {
         Counts::usual(&self.votes, members)
     }
 
-    /// The calls of one vote.
+    /// The calls of one vote, as a table.
     pub fn table(&self) -> String {
         calls::table(&self.votes)
     }
 }
 
-fn vote(asker: &mut Asker, height: i64) {
-    let ending = asker.ask(&Ask::new(Kind::Prevote, height, [9; 32]), PATIENCE);
-    assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
+fn vote(node: &mut MockNode, height: i64) {
+    let outcome = node.ask(&NodeRequest::new(Kind::Prevote, height, [9; 32]), STEP_TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
 }
 
-/// `strace`, attached to all members.
+/// An `strace` process that is attached to all cosigners.
 struct Tracer {
     strace: Process,
     output: PathBuf,
@@ -130,31 +137,34 @@ struct Tracer {
 }
 
 impl Tracer {
-    /// Every call of these is seen when this returns.
+    /// Returns once `strace` is attached, so that it sees every later call.
     fn attach(cluster: &Cluster, calls: &str) -> Option<Self> {
-        let (output, log) =
-            (cluster.directory().join("calls"), cluster.directory().join("strace.log"));
+        let output = cluster.directory().join("calls");
+        let log = cluster.directory().join("strace.log");
         let mut strace = Command::new("strace");
         strace.args(["-f", "-ttt", "-yy", "-s", "0", "-e", calls, "-o"]).arg(&output);
         let pids: Vec<String> =
             cluster.ids().into_iter().map(|id| cluster.pid(id).to_string()).collect();
         strace.args(pids.iter().flat_map(|pid| ["-p", pid]));
         let strace = Process::start(strace, &log);
+
         let may_attach = wait::some(
-            PATIENCE,
+            STEP_TIMEOUT,
             || format!("strace to be attached, see {}", log.display()),
             || {
-                let said = fs::read_to_string(&log).unwrap();
-                let is_refused = said.contains("Operation not permitted");
-                let is_attached = |pid: &String| said.contains(&format!("Process {pid} attached"));
+                let messages = fs::read_to_string(&log).unwrap();
+                let is_refused = messages.contains("Operation not permitted");
+                let is_attached =
+                    |pid: &String| messages.contains(&format!("Process {pid} attached"));
                 (is_refused || pids.iter().all(is_attached)).then_some(!is_refused)
             },
         );
+
         if !may_attach {
             println!("LEFT OUT: the system calls of a vote, because strace may not attach");
             return None;
         }
-        Some(Self { strace, output, threads: threads(cluster, |name| name != BESIDE) })
+        Some(Self { strace, output, threads: threads(cluster, |name| name != BACKGROUND_THREAD) })
     }
 
     fn finish(mut self) -> Vec<Call> {
@@ -163,26 +173,26 @@ impl Tracer {
     }
 }
 
-/// All that the threads of all members do meanwhile.
-pub fn calls_while(cluster: &Cluster, happens: impl FnOnce()) -> Option<Vec<Call>> {
+/// Returns all system calls that the cosigners' threads make while `action` runs.
+pub fn calls_while(cluster: &Cluster, action: impl FnOnce()) -> Option<Vec<Call>> {
     let mut tracer = Tracer::attach(cluster, "trace=all")?;
-    happens();
-    // Some have begun since.
+    action();
+    // Include the threads that were started meanwhile.
     tracer.threads = threads(cluster, |_| true);
     Some(tracer.finish())
 }
 
-/// The threads of all members that have such a name.
-fn threads(cluster: &Cluster, counts: impl Fn(&str) -> bool) -> Threads {
+/// The threads of all cosigners whose name passes `is_counted`.
+fn threads(cluster: &Cluster, is_counted: impl Fn(&str) -> bool) -> Threads {
     let mut threads = Threads::new();
     for id in cluster.ids() {
         let tasks = fs::read_dir(format!("/proc/{}/task", cluster.pid(id))).unwrap();
         for task in tasks.map(Result::unwrap) {
-            // It may have ended since.
+            // The thread may have exited meanwhile.
             let name = fs::read_to_string(task.path().join("comm")).unwrap_or_default();
-            if counts(name.trim_end()) {
-                let number = task.file_name().into_string().unwrap();
-                threads.insert(number, (id, name.trim_end().to_owned()));
+            if is_counted(name.trim_end()) {
+                let thread_id = task.file_name().into_string().unwrap();
+                threads.insert(thread_id, (id, name.trim_end().to_owned()));
             }
         }
     }

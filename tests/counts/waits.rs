@@ -1,4 +1,5 @@
-//! What each thread of a running node may have to wait for: only what the table of `docs/internals/design.md` says.
+//! Checks that each thread of a running cosigner blocks only on what the table in
+//! `docs/internals/design.md` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,14 +8,14 @@ use std::time::Duration;
 
 use super::calls::Call;
 use super::traced::calls_while;
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::trace;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const SIGN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The page's names of what a call can wait for, by a part of its path. The first that fits counts.
-const THINGS: [(&str, &str); 9] = [
+/// Maps a fragment of a path to the table's name for that resource. The first match wins.
+const RESOURCES: [(&str, &str); 9] = [
     (".watermark", "watermark file"),
     ("/state/watermarks", "watermark file"),
     (".witness", "boot record"),
@@ -26,37 +27,46 @@ const THINGS: [(&str, &str); 9] = [
     ("/etc/", "names"),
 ];
 
-/// Sockets that nobody waits for, queues between threads, and memory.
-const NEVER_WAITS: [&str; 7] =
+/// Descriptors that never block: non-blocking sockets, queues between threads, and memory.
+const NON_BLOCKING_DESCRIPTORS: [&str; 7] =
     ["<TCP", "<UNIX-STREAM", "<UDP", "<NETLINK", "<anon_inode", "<socket:", "<pipe:"];
 
-/// What a call may wait for. `None` if it does not concern files.
-fn thing(call: &Call) -> Option<String> {
+/// The resource on which a call may block, or `None` if the call does not concern a file.
+fn blocking_resource(call: &Call) -> Option<String> {
     let (name, arguments) = call.text().split_once('(')?;
     let first = arguments.split(", ").next().unwrap_or_default();
     let has_descriptor =
         first.starts_with(|first: char| first.is_ascii_digit()) && first.contains('<');
     let has_file = has_descriptor || arguments.contains("\"/");
-    if !has_file || name == "futex" || NEVER_WAITS.iter().any(|it| first.contains(it)) {
+    if !has_file
+        || name == "futex"
+        || NON_BLOCKING_DESCRIPTORS.iter().any(|marker| first.contains(marker))
+    {
         return None;
     }
-    let found = THINGS.iter().find(|(part, _)| arguments.contains(part));
-    Some(found.map_or_else(|| call.text().to_owned(), |(_, thing)| (*thing).to_owned()))
+
+    let found = RESOURCES.iter().find(|(part, _)| arguments.contains(part));
+    Some(found.map_or_else(|| call.text().to_owned(), |(_, resource)| (*resource).to_owned()))
 }
 
-/// By the beginning of a thread's name: what it may wait for.
+/// The resources on which a thread may block, by the prefix of its name.
 fn table() -> BTreeMap<String, BTreeSet<String>> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/design.md");
     let page = fs::read_to_string(page).unwrap();
     let (_, section) = page.split_once("## What a running cosigner waits for").unwrap();
     let rows = section.lines().skip_while(|line| !line.starts_with("| `"));
+
     let mut table = BTreeMap::new();
     for row in rows.take_while(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         for thread in cells[1].split(", ") {
             let name = thread.trim_matches('`').trim_end_matches(char::is_uppercase);
-            let things = cells[2].split(", ").filter(|it| *it != "–").map(str::to_owned).collect();
-            table.insert(name.to_owned(), things);
+            let resources = cells[2]
+                .split(", ")
+                .filter(|resource| *resource != "–")
+                .map(str::to_owned)
+                .collect();
+            table.insert(name.to_owned(), resources);
         }
     }
     table
@@ -64,30 +74,34 @@ fn table() -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 #[ignore = "needs strace and the release binary; step: traced-counts"]
-fn no_thread_waits_for_anything_that_the_page_does_not_name() {
+fn threads_wait_only_for_documented_resources() {
     if !trace::is_possible("what threads wait for") {
         return;
     }
-    let mut asker = Asker::listen();
-    let named = asker.address().replace("127.0.0.1", "localhost");
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&named));
-    asker.verify_with(cluster.public_key());
+    let mut node = MockNode::listen();
+    let named = node.address().replace("127.0.0.1", "localhost");
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&named));
+    node.verify_with(cluster.public_key());
     cluster.start_all();
+
     let calls = calls_while(&cluster, || {
         for height in 1..20 {
-            let ending = asker.ask(&Ask::new(Kind::Precommit, height, [7; 32]), PATIENCE);
-            assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
+            let outcome =
+                node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), SIGN_TIMEOUT);
+            assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
             for (id, page) in cluster.ids().into_iter().zip(["/status", "/metrics", "/readyz"]) {
                 assert!(cluster.get(id, page).is_some());
             }
         }
     });
     let Some(calls) = calls else { return };
-    let (table, mut seen) = (table(), BTreeSet::new());
+
+    let table = table();
+    let mut seen = BTreeSet::new();
     for call in &calls {
-        let Some(thing) = thing(call) else { continue };
-        let may = table.iter().find(|(thread, _)| call.thread().starts_with(thread.as_str()));
-        let is_named = may.is_some_and(|(_, things)| things.contains(&thing));
+        let Some(thing) = blocking_resource(call) else { continue };
+        let row = table.iter().find(|(thread, _)| call.thread().starts_with(thread.as_str()));
+        let is_named = row.is_some_and(|(_, resources)| resources.contains(&thing));
         assert!(
             is_named,
             "{} waits for what the page does not name: {}",
@@ -96,6 +110,7 @@ fn no_thread_waits_for_anything_that_the_page_does_not_name() {
         );
         seen.insert(format!("{} waits for {thing}", call.thread()));
     }
+
     println!("{seen:#?}");
-    assert!(seen.iter().any(|it| it.ends_with(" watermark file")), "nothing was signed");
+    assert!(seen.iter().any(|line| line.ends_with(" watermark file")), "nothing was signed");
 }

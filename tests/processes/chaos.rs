@@ -1,7 +1,9 @@
-//! Real processes that die, hang, forget and are lied to by their clocks and disks, while validators ask
-//! for blocks in conflict. `scripts/chaos` runs this for as long as wanted; the choices come from a seed.
+//! Chaos tests. Real cosigners are killed, paused and rolled back, and get wrong clocks and faulty
+//! disks, while nodes request signatures for conflicting blocks. All random choices come from a
+//! seed. `scripts/chaos` runs these tests for any length of time.
 //!
-//! The oracle: what validators got, what every process says that it gave, and the watermark files.
+//! The oracle checks three sources: the signatures that the nodes received, the shares and
+//! approvals that each cosigner logged, and the watermark files.
 
 pub mod bad_disk;
 pub mod beside;
@@ -19,190 +21,227 @@ pub mod trouble;
 use std::time::Duration;
 
 use self::bad_disk::FAULTS;
-use self::beside::Beside;
+use self::beside::PeripheralFaults;
 use self::figures::Figures;
 use self::full_disk::SmallDisk;
-use self::limits::{Limits, number};
-use self::load::{Load, Seen, Validators};
+use self::limits::{RunLimits, env_number};
+use self::load::{IdleNodes, Load, LoadResults};
 use self::oracle::Eras;
 use self::power_cut::Recording;
-use self::trouble::Trouble;
-use crate::support::asker::Asker;
-use crate::support::cluster::{Cluster, Shape};
+use self::trouble::FaultInjector;
+use crate::support::asker::MockNode;
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::rng::Rng;
 use crate::support::trace;
 use crate::support::wait::TIMEOUT;
 use crate::support::{gave, wait};
 
-/// One height in so much time.
-const PACE: Duration = Duration::from_millis(100);
+/// The block time of the simulated chain.
+const BLOCK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Kills, stops, reboots, disks of the past and wrong clocks, as long as the limits say.
-fn survives(title: &'static str, shape: Shape) {
+/// Injects kills, pauses, reboots, disk rollbacks and wrong clocks until the [`RunLimits`] are
+/// reached, then runs the oracle.
+fn assert_survives_faults(title: &'static str, shape: ClusterSpec) {
     let mut rng = Rng::from_environment();
-    let (validators, shape) = Validators::of(shape.log_level(gave::LOG_LEVEL));
+    let (validators, shape) = IdleNodes::for_cluster(shape.log_level(gave::LOG_LEVEL));
     let mut cluster = Cluster::new(shape);
     cluster.start_all();
-    let load = validators.ask_on(&cluster, &mut rng, PACE);
-    let mut trouble = Trouble::new(cluster, &load, Figures::of(title), rng);
-    trouble.run(&Limits::from_environment());
 
-    let Trouble { cluster, mut figures, eras, .. } = trouble;
-    let seen = judge(cluster, load, &eras, &mut figures);
+    let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
+    let mut injector = FaultInjector::new(cluster, &load, Figures::new(title), rng);
+    injector.run(&RunLimits::from_environment());
+
+    let FaultInjector { cluster, mut figures, eras, .. } = injector;
+    let results = stop_and_check(cluster, load, &eras, &mut figures);
     figures.print();
-    // Else nothing was tested.
-    assert!(seen.signed * 5 >= seen.asked, "only {} of {} votes signed", seen.signed, seen.asked);
+
+    // A run in which almost nothing is signed proves nothing.
+    assert!(
+        results.signed * 5 >= results.asked,
+        "only {} of {} votes signed",
+        results.signed,
+        results.asked
+    );
 }
 
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn shares_of_three_survive_kills_stops_reboots_old_disks_and_wrong_clocks() {
-    survives("2-of-3", Shape::new(2, 3));
+fn two_of_three_cluster_survives_crashes_rollbacks_and_clock_skew() {
+    assert_survives_faults("2-of-3", ClusterSpec::new(2, 3));
 }
 
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn shares_of_five_survive_kills_stops_reboots_old_disks_and_wrong_clocks() {
-    survives("3-of-5", Shape::new(3, 5));
+fn three_of_five_cluster_survives_crashes_rollbacks_and_clock_skew() {
+    assert_survives_faults("3-of-5", ClusterSpec::new(3, 5));
 }
 
+/// Three cosigners that use one whole key survive the same faults as a cluster with shares.
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn three_around_a_whole_key_survive_kills_stops_reboots_old_disks_and_wrong_clocks() {
-    survives("whole key of 3", Shape::file(3));
+fn whole_key_cluster_survives_crashes_rollbacks_and_clock_skew() {
+    assert_survives_faults("whole key of 3", ClusterSpec::file(3));
 }
 
-/// What came back, and the end of a cluster that is as it should be.
-fn judge(mut cluster: Cluster, load: Load, eras: &Eras, figures: &mut Figures) -> Seen {
-    let seen = load.finish();
+/// Stops the load and the cluster, runs the oracle, and adds the totals to `figures`.
+fn stop_and_check(
+    mut cluster: Cluster,
+    load: Load,
+    eras: &Eras,
+    figures: &mut Figures,
+) -> LoadResults {
+    let results = load.finish();
     for id in cluster.ids() {
         cluster.terminate(id);
     }
-    let given = oracle::judge(&cluster, eras, &seen);
-    figures.add("votes asked", seen.asked);
-    figures.add("votes signed", seen.signed);
-    figures.add("votes denied", seen.denied);
-    figures.add("votes failed", seen.failed);
-    figures.add("votes not answered in 1 s", seen.silent);
-    figures.add("shares or approvals given", u64::try_from(given).unwrap());
+
+    let released = oracle::assert_safety(&cluster, eras, &results);
+
+    figures.add("votes asked", results.asked);
+    figures.add("votes signed", results.signed);
+    figures.add("votes denied", results.denied);
+    figures.add("votes failed", results.failed);
+    figures.add("votes not answered in 1 s", results.timed_out);
+    figures.add("shares or approvals given", u64::try_from(released).unwrap());
     figures.add("double signs", 0);
-    seen
+    results
 }
 
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn a_member_whose_disk_is_slow_stuck_failing_or_full_costs_the_others_nothing() {
+fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
     if !trace::is_possible("disks that are slow, stuck or failing") {
         return;
     }
+
     let mut rng = Rng::from_environment();
-    let (validators, shape) = Validators::of(Shape::new(2, 3).log_level(gave::LOG_LEVEL));
+    let (validators, shape) =
+        IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(gave::LOG_LEVEL));
     let mut cluster = Cluster::new(shape);
     cluster.start_all();
-    let load = validators.ask_on(&cluster, &mut rng, PACE);
-    let mut figures = Figures::of("2-of-3");
-    let lasting = Duration::from_millis(700);
-    for _ in 0..number("COSIGNER_CHAOS_ROUNDS", 1) {
+    let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
+
+    let mut figures = Figures::new("2-of-3");
+    let duration = Duration::from_millis(700);
+    for _ in 0..env_number("COSIGNER_CHAOS_ROUNDS", 1) {
         for fault in FAULTS {
-            let with = (&mut rng, &mut figures);
-            bad_disk::meet(&mut cluster, &load, fault, lasting, with);
+            let context = (&mut rng, &mut figures);
+            bad_disk::inject(&mut cluster, &load, fault, duration, context);
         }
     }
+
     cluster.wait_all_ready();
-    judge(cluster, load, &Eras::new(), &mut figures);
+    stop_and_check(cluster, load, &Eras::new(), &mut figures);
     figures.print();
 }
 
-/// All three disks are full: nothing but watermarks can be written.
+/// With all three disks full, only the watermarks can be written, which is enough to keep signing.
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn members_sign_on_full_disks_and_go_on_when_there_is_room_again() {
+fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     let mut rng = Rng::from_environment();
-    let (validators, shape) = Validators::of(Shape::new(2, 3).log_level(gave::LOG_LEVEL));
+    let (validators, shape) =
+        IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(gave::LOG_LEVEL));
     let mut cluster = Cluster::new(shape);
     let disks: Vec<_> =
-        cluster.ids().iter().map_while(|id| SmallDisk::under(&cluster, *id)).collect();
+        cluster.ids().iter().map_while(|id| SmallDisk::for_state(&cluster, *id)).collect();
     if disks.len() < cluster.ids().len() {
         return;
     }
+
     cluster.start_all();
-    let load = validators.ask_on(&cluster, &mut rng, PACE);
-    let mut figures = Figures::of("2-of-3");
-    let signs = |why: &str, more: u64| {
-        let before = load.seen().signed;
-        let signed = || load.seen().signed >= before + more;
-        wait::until(TIMEOUT, || format!("{more} signatures {why}"), signed);
+    let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
+    let mut figures = Figures::new("2-of-3");
+
+    let wait_for_signatures = |phase: &str, more: u64| {
+        let before = load.results().signed;
+        let signed = || load.results().signed >= before + more;
+        wait::until(TIMEOUT, || format!("{more} signatures {phase}"), signed);
     };
-    signs("before", 5);
+
+    wait_for_signatures("before", 5);
     for disk in &disks {
         disk.fill();
-        figures.count("disks filled");
+        figures.increment("disks filled");
     }
-    let before = load.seen().signed;
-    signs("on full disks", 100);
-    figures.add("votes signed on full disks", load.seen().signed - before);
 
-    // A start needs room for its database, and says so.
+    let before = load.results().signed;
+    wait_for_signatures("on full disks", 100);
+    figures.add("votes signed on full disks", load.results().signed - before);
+
+    // A starting cosigner needs space for its database, so it exits and reports the full disk.
     cluster.restart(1);
-    let ended = cluster.wait_ended(1);
-    println!("a start on a full disk: {ended}\n{}", tail(&cluster.log(1)));
-    assert!(full_disk::says_full(&cluster.log(1)), "{}", tail(&cluster.log(1)));
-    signs("of the two others", 20);
+    let exit_status = cluster.wait_ended(1);
+    println!("a start on a full disk: {exit_status}\n{}", last_line(&cluster.log(1)));
+    assert!(full_disk::reports_full_disk(&cluster.log(1)), "{}", last_line(&cluster.log(1)));
+    wait_for_signatures("of the two others", 20);
+
     disks.iter().for_each(SmallDisk::free);
     cluster.start(1);
     cluster.wait_all_ready();
-    signs("with room again", 20);
-    judge(cluster, load, &Eras::new(), &mut figures);
+    wait_for_signatures("with room again", 20);
+
+    stop_and_check(cluster, load, &Eras::new(), &mut figures);
     figures.print();
 }
 
-/// Whatever happens to logs, memory and large packets: two healthy members sign every vote.
+/// Faults in logging, the boot record's memory and the network, and stray signals, cost no vote
+/// while two cosigners are healthy.
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn nothing_beside_the_signing_costs_a_vote() {
-    let mut asker = Asker::listen();
+fn peripheral_faults_cause_no_missed_votes() {
+    let mut asker = MockNode::listen();
     let cluster = Cluster::new(
-        Shape::new(2, 3)
+        ClusterSpec::new(2, 3)
             .validator_of_all(&asker.address())
             .log_level(gave::LOG_LEVEL)
             .give_up_after("never"),
     );
     asker.verify_with(cluster.public_key());
-    let Some(beside) = Beside::start(cluster) else { return };
-    let lasting = Duration::from_secs(number("COSIGNER_CHAOS_SECONDS", 6));
-    beside.try_out(&mut asker, lasting, &mut Rng::from_environment()).print();
+
+    let Some(faults) = PeripheralFaults::start(cluster) else { return };
+    let duration = Duration::from_secs(env_number("COSIGNER_CHAOS_SECONDS", 6));
+    faults.run(&mut asker, duration, &mut Rng::from_environment()).print();
 }
 
-fn tail(log: &str) -> &str {
+fn last_line(log: &str) -> &str {
     log.lines().last().unwrap_or_default()
 }
 
-/// `COSIGNER_CHAOS_IMAGES` power cuts in all, 100 if absent.
-fn survives_power_cuts(title: &'static str, shape: Shape) {
+/// Checks the cosigner on disk images after simulated power cuts. `COSIGNER_CHAOS_IMAGES` (default
+/// 100) is the total for both tests that call this function.
+fn assert_survives_power_cuts(title: &'static str, shape: ClusterSpec) {
     if !trace::is_possible("power cuts") {
         return;
     }
-    let images = number("COSIGNER_CHAOS_IMAGES", 100).div_ceil(2);
+
+    let images = env_number("COSIGNER_CHAOS_IMAGES", 100).div_ceil(2);
     let mut rng = Rng::from_environment();
-    // So that a longer run has more different instants, too.
+    // A run with more images records for longer, so that it has more distinct instants to cut at.
     let seconds = 4 + (images / 100).min(30);
-    let recording = Recording::make(shape, Duration::from_secs(seconds), &mut rng);
-    let mut figures = Figures::of(title);
-    recording.look_at_every_share(&mut rng, &mut figures);
-    recording.cut(images, &mut rng, &mut figures);
-    let lost = recording.lost_by_a_lying_drive(30, &mut rng);
+    let recording = Recording::record(shape, Duration::from_secs(seconds), &mut rng);
+
+    let mut figures = Figures::new(title);
+    recording.assert_durable_before_release(&mut rng, &mut figures);
+    recording.check_power_cuts(images, &mut rng, &mut figures);
+
+    let lost = recording.count_losses_without_sync(30, &mut rng);
     assert!(lost > 10, "a drive that keeps nothing has lost a watermark only {lost} times");
     figures.print();
 }
 
+/// After a power cut at any instant, a cosigner starts, and its watermark covers every share that
+/// it released.
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn a_member_starts_after_a_power_cut_at_any_instant_with_all_that_it_gave() {
-    survives_power_cuts("2-of-3", Shape::new(2, 3));
+fn watermark_covers_every_released_share_after_a_power_cut() {
+    assert_survives_power_cuts("2-of-3", ClusterSpec::new(2, 3));
 }
 
+/// After a power cut, a cosigner with a whole key starts, and its watermark covers every approval
+/// that it released.
 #[test]
 #[ignore = "needs a minute; step: chaos"]
-fn around_a_whole_key_a_member_starts_after_a_power_cut_with_all_that_it_gave() {
-    survives_power_cuts("whole key of 3", Shape::file(3));
+fn whole_key_watermark_covers_every_approval_after_a_power_cut() {
+    assert_survives_power_cuts("whole key of 3", ClusterSpec::file(3));
 }

@@ -1,4 +1,5 @@
-//! Tests with real processes, in one binary, because linking takes longer than compiling.
+//! Tests that run real processes. They share one binary, because linking takes longer than
+//! compiling.
 //!
 //! `cargo test --test processes -- cli::state::` runs one file. See `tests/README.md`.
 
@@ -14,7 +15,7 @@ mod backends {
     pub mod signer_service_backends;
 }
 
-/// Another signer of the key, or a stale state, as the chain shows them.
+/// Detecting another signer of the key, or a stale state, from the chain's blocks.
 mod chain_check {
     pub mod cutover;
     pub mod first_look;

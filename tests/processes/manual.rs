@@ -1,7 +1,8 @@
-//! The commands of the manual, run as they stand on its pages.
+//! Runs the commands of the manual as they appear on its pages.
 //!
-//! A test goes through a page block by block, as its reader would. What no test runs says why; its commands and flags,
-//! and those within sentences, at least exist.
+//! Each test works through a page block by block, as a reader would. A block that no test runs must
+//! state why. For such blocks, and for inline code, `checks` verifies that the commands and flags
+//! exist.
 
 mod checks;
 mod machines;
@@ -18,9 +19,9 @@ use cosigner::types::{PublicKey, Threshold};
 use getrandom::SysRng;
 use serde_json::Value;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::key_file;
-use crate::support::kms_fault::KmsFault;
+use crate::support::kms_fault::MockKms;
 use crate::support::states::{Precommit, horcrux_shard, tmkms};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};
@@ -31,122 +32,132 @@ use page::Page;
 const RESHARE: &str = "sudo -u cosigner cosigner reshare";
 const CHAIN: &str = "cosmoshub-4";
 const COSIGNERS: [&str; 3] = ["10.0.0.11", "10.0.0.12", "10.0.0.13"];
-/// The last height that another signer has signed.
-const LAST: i64 = 20_000_000;
-/// What is typed for the PIN that the page about tokens sets.
+/// The last height that the old signer has signed.
+const LAST_HEIGHT: i64 = 20_000_000;
+/// The input for the PIN prompt. It matches the PIN that `docs/pkcs11.md` sets.
 const PIN: &str = "4711-trial\n";
 
-/// Listens where the pages say that a validator does.
-fn validator(machines: &mut Machines, address: &str, chain: &str, key: PublicKey) -> Asker {
-    let mut validator = Asker::listen_for(chain);
+/// Starts a mock node, and maps `address` in the manual to it.
+fn mock_node(machines: &mut Machines, address: &str, chain: &str, key: PublicKey) -> MockNode {
+    let mut validator = MockNode::listen_for(chain);
     validator.verify_with(key);
-    machines.stands_for(address, validator.address().trim_start_matches("tcp://"));
+    machines.map_address(address, validator.address().trim_start_matches("tcp://"));
     validator
 }
 
-/// The only validator of most pages, with the key that is moved there.
-fn the_validator(machines: &mut Machines) -> Asker {
+/// Writes the test key to `desk`, and starts the mock node that most pages use.
+fn default_mock_node(machines: &mut Machines) -> MockNode {
     machines.write("desk", "key.json", &key_file());
     let key = key::public_of(&machines.path("desk", "key.json"));
-    validator(machines, "10.0.0.1:26659", CHAIN, key)
+    mock_node(machines, "10.0.0.1:26659", CHAIN, key)
 }
 
-/// Of the key that `key_file` has.
+/// The seed of the key in `key_file()`.
 fn seed() -> [u8; 32] {
-    std::array::from_fn(|at| u8::try_from(at).unwrap())
+    std::array::from_fn(|index| u8::try_from(index).unwrap())
 }
 
-/// What the key has signed last.
+/// The old signer's last vote.
 fn last_signed() -> Precommit {
-    Precommit::new(CHAIN, LAST, 1)
+    Precommit::new(CHAIN, LAST_HEIGHT, 1)
 }
 
-/// Signs the next height, and no other block at a height that was signed already.
+/// Asserts that height `last + 1` is signed, and that another block at `last` is refused.
 #[track_caller]
-fn assert_signs_after(validator: &mut Asker, last: i64) {
-    let next = validator.ask(&Ask::new(Kind::Precommit, last + 1, [2; 32]), TIMEOUT);
-    assert!(matches!(next, Ending::Signed(_)), "{next:?}");
-    let again = validator.ask(&Ask::new(Kind::Precommit, last, [3; 32]), TIMEOUT);
-    assert!(matches!(again, Ending::Refused(_)), "{again:?}");
+fn assert_signs_after(validator: &mut MockNode, last: i64) {
+    let next = validator.ask(&NodeRequest::new(Kind::Precommit, last + 1, [2; 32]), TIMEOUT);
+    assert!(matches!(next, SignOutcome::Signed(_)), "{next:?}");
+    let again = validator.ask(&NodeRequest::new(Kind::Precommit, last, [3; 32]), TIMEOUT);
+    assert!(matches!(again, SignOutcome::Refused(_)), "{again:?}");
 }
 
-/// A node's own files, where the pages expect them.
-fn node_that_signed(machines: &Machines) {
+/// Writes the key and state files of a node that has signed, where the manual expects them.
+fn write_node_files(machines: &Machines) {
     machines.write("10.0.0.1", "root/.gaia/config/priv_validator_key.json", &key_file());
     let state = last_signed().cometbft();
     machines.write("10.0.0.1", "root/.gaia/data/priv_validator_state.json", &state);
 }
 
-/// Three machines that hold the key of a node that still signs, made as the page about it says.
-fn prepared() -> (Machines, Asker) {
-    let (mut page, mut machines) = (Page::open("docs/setup.md"), Machines::new());
-    let validator = the_validator(&mut machines);
-    node_that_signed(&machines);
+/// Follows `docs/setup.md` until three cosigners are running with a staged key.
+fn staged_cluster() -> (Machines, MockNode) {
+    let mut page = Page::open("docs/setup.md");
+    let mut machines = Machines::new();
+    let validator = default_mock_node(&mut machines);
+    write_node_files(&machines);
+
     machines.write("desk", "passphrase", "correct horse battery staple");
-    for begins in ["scp -p", "umask 077"] {
-        machines.run("desk", &with_passphrase(&page.take(begins)));
+    for prefix in ["scp -p", "umask 077"] {
+        machines.run("desk", &with_passphrase(&page.take(prefix)));
     }
     let backup = fs::metadata(machines.path("desk", "root/cosigner-1.backup")).unwrap();
     assert_eq!(backup.permissions().mode() & 0o77, 0, "a backup holds a share");
+
     let start = page.take("chown");
     for machine in COSIGNERS {
         assert!(machines.run(machine, &start).contains("is ready to start"));
     }
+
     COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
     (machines, validator)
 }
 
-/// A block whose commands read the passphrase from a file, because the test has no terminal.
+/// Makes `block` read the passphrase from a file, because the test has no terminal.
 fn with_passphrase(block: &str) -> String {
     format!("export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase\n{block}")
 }
 
-/// The move from a node's own key file to these machines.
-fn move_in(machines: &mut Machines, cosigners: &[&'static str]) {
+/// Follows `docs/migrate.md`: the cutover from the node's key file to `cosigners`.
+fn run_cutover(machines: &mut Machines, cosigners: &[&'static str]) {
     let mut page = Page::open("docs/migrate.md");
     let [stop, begin, approve, start] =
-        ["systemctl", "ssh", APPROVE, "rm"].map(|begins| page.take(begins));
+        ["systemctl", "ssh", APPROVE, "rm"].map(|prefix| page.take(prefix));
+
     cosigners.iter().for_each(|machine| machines.wait_for_begin(machine));
     machines.run("10.0.0.1", &stop);
-    assert!(machines.run(cosigners[0], &begin).contains(&format!("after {LAST}/0/3")));
+    assert!(machines.run(cosigners[0], &begin).contains(&format!("after {LAST_HEIGHT}/0/3")));
     if let Some(second) = cosigners.get(1) {
         machines.run(second, &approve);
     }
+
     cosigners.iter().for_each(|machine| machines.wait_ready(machine));
     machines.run("10.0.0.1", &start);
 }
 
-/// Member 2 approves what member 1 has begun with.
+/// Approves on cosigner 2 the activation that cosigner 1 has proposed.
 fn approve_begin(machines: &mut Machines) {
     machines.run("10.0.0.12", &page::block("docs/migrate.md", APPROVE));
 }
 
-/// Three machines that sign for a validator.
-fn set_up() -> (Machines, Asker) {
-    let (mut machines, validator) = prepared();
-    move_in(&mut machines, &COSIGNERS);
+/// Sets up three cosigners with an active key.
+fn active_cluster() -> (Machines, MockNode) {
+    let (mut machines, validator) = staged_cluster();
+    run_cutover(&mut machines, &COSIGNERS);
     (machines, validator)
 }
 
 #[test]
-fn the_setup_leads_to_three_machines_that_sign() {
-    let (_machines, mut validator) = set_up();
-    assert_signs_after(&mut validator, LAST);
+fn documented_setup_yields_three_cosigners_that_sign() {
+    let (_machines, mut validator) = active_cluster();
+    assert_signs_after(&mut validator, LAST_HEIGHT);
 }
 
-/// Three machines with members of several people, as the page about them says.
-fn members_first() -> (Page, Machines) {
-    let (mut page, mut machines) = (Page::open("docs/members-first.md"), Machines::new());
+/// Follows `docs/members-first.md` until three cosigners are running without a key.
+fn keyless_cluster() -> (Page, Machines) {
+    let mut page = Page::open("docs/members-first.md");
+    let mut machines = Machines::new();
     machines.run("desk", &page.take("cosigner init --members-only"));
+
     let [new, list] =
-        ["install -d", "sudo -u cosigner cosigner member list"].map(|begins| page.take(begins));
+        ["install -d", "sudo -u cosigner cosigner member list"].map(|prefix| page.take(prefix));
     let start = page::block("docs/setup.md", "chown");
+
     let mut lines = String::new();
     for machine in COSIGNERS {
-        let said = machines.run(machine, &new.replace("10.0.0.11", machine));
-        lines += said.lines().next().unwrap();
+        let output = machines.run(machine, &new.replace("10.0.0.11", machine));
+        lines += output.lines().next().unwrap();
         lines += "\n";
     }
+
     for machine in COSIGNERS {
         machines.write(machine, "root/lines.txt", &lines);
         assert!(machines.run(machine, &list).contains("number    "));
@@ -155,16 +166,19 @@ fn members_first() -> (Page, Machines) {
     (page, machines)
 }
 
+/// A key that is generated by DKG signs once the node is added to the settings.
 #[test]
-fn members_make_a_key_that_no_machine_ever_holds() {
-    let (mut page, mut machines) = members_first();
+fn documented_dkg_steps_yield_a_key_that_signs() {
+    let (mut page, mut machines) = keyless_cluster();
     COSIGNERS.iter().for_each(|machine| machines.wait_without_key(machine));
-    let said = machines.run("10.0.0.12", &page.take("sudo -u cosigner cosigner keygen"));
-    let number = said.lines().find(|line| line.starts_with("number")).unwrap();
+
+    let output = machines.run("10.0.0.12", &page.take("sudo -u cosigner cosigner keygen"));
+    let number = output.lines().find(|line| line.starts_with("number")).unwrap();
     let number = number.split(':').next().unwrap().trim_start_matches("number").trim();
-    let key = said.split("\"key\":\"").nth(1).unwrap().split('"').next().unwrap();
+    let key = output.split("\"key\":\"").nth(1).unwrap().split('"').next().unwrap();
     let key = PublicKey::ed25519(BASE64.decode(key).unwrap().try_into().unwrap());
-    let mut validator = validator(&mut machines, "10.0.0.1:26659", CHAIN, key);
+
+    let mut validator = mock_node(&mut machines, "10.0.0.1:26659", CHAIN, key);
     let settings = page::block("docs/members-first.md", "[[validator]]");
     for machine in COSIGNERS {
         let list = "sudo -u cosigner cosigner member list --home /var/lib/cosigner";
@@ -174,152 +188,171 @@ fn members_make_a_key_that_no_machine_ever_holds() {
         machines.run(machine, &format!("{append}systemctl reload cosigner"));
         machines.wait_ready(machine);
     }
+
     assert_signs_after(&mut validator, 1);
 }
 
 #[test]
-fn members_run_before_there_is_a_key_and_get_one() {
-    let (mut page, mut machines) = members_first();
+fn documented_keyless_cluster_imports_a_key_and_signs() {
+    let (mut page, mut machines) = keyless_cluster();
     drop(page.take("sudo -u cosigner cosigner keygen"));
-    let mut validator = the_validator(&mut machines);
-    // Then the page about chains.
+    let mut validator = default_mock_node(&mut machines);
+
+    // Continue with `docs/chains.md` to split and import a key.
     machines.write("desk", "passphrase", "correct horse battery staple");
     for machine in ["desk"].into_iter().chain(COSIGNERS) {
         machines.run(machine, "export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase");
     }
     machines.write("desk", "root/osmosis_key.json", &key_file());
-    node_that_signed(&machines);
+    write_node_files(&machines);
+
     machines.run("desk", "scp root@10.0.0.11:/var/lib/cosigner/cluster.toml .");
     let split = page::block("docs/chains.md", "cosigner split-key");
     let split = split.replace("osmosis-1", CHAIN).replace("10.0.0.4", "10.0.0.1");
     machines.run("desk", &split);
     machines.run("desk", "for i in 1 2 3; do scp osmosis/cosigner-$i.share root@10.0.0.1$i:; done");
+
     let import = page::block("docs/chains.md", IMPORT);
     COSIGNERS.iter().for_each(|machine| machines.wait_linked(machine));
     for (machine, file) in COSIGNERS.into_iter().zip(["cosigner-1", "cosigner-2", "cosigner-3"]) {
         machines.run(machine, &import.replace("cosigner-1", file));
     }
-    move_in(&mut machines, &COSIGNERS);
-    assert_signs_after(&mut validator, LAST);
+
+    run_cutover(&mut machines, &COSIGNERS);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
 }
 
 #[test]
 #[ignore = "needs curl; step: tools"]
-fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certificate() {
-    let (mut machines, mut validator) = set_up();
+fn documented_upgrade_address_change_and_certificate_rotation_work() {
+    let (mut machines, mut validator) = active_cluster();
     let mut page = Page::open("docs/operation.md");
+
     machines.write("10.0.0.11", "root/cosigner", "the new program");
     let upgrade = page.take("sudo -u cosigner cosigner drain");
     assert!(machines.run("10.0.0.11", &upgrade).contains("stopped"));
     machines.wait_ready("10.0.0.11");
     assert!(machines.path("10.0.0.11", "usr/local/bin/cosigner").exists());
+
     assert!(machines.run("10.0.0.11", &page.take("curl")).contains("200 OK"));
     let reload = page.take("sudo -u cosigner cosigner reload");
     assert!(machines.run("10.0.0.11", &reload).contains("nothing has changed"));
+
     let moved =
         page.take("sudo -u cosigner cosigner member address").replace("10.0.0.99", "10.0.0.12");
     machines.wait_linked("10.0.0.12");
     assert!(machines.run("10.0.0.12", &moved).contains("All cosigners now use"));
-    let said = machines.run_typing("10.0.0.12", &page.take(PROPOSE), "y\n");
+
+    let output = machines.run_typing("10.0.0.12", &page.take(PROPOSE), "y\n");
     let approve = page::block("docs/membership.md", APPROVE);
     for machine in ["10.0.0.11", "10.0.0.13"] {
-        machines.run_typing(machine, &approve, shown(&said, "number"));
+        machines.run_typing(machine, &approve, value_after(&output, "number"));
     }
-    wait_done(&machines, "10.0.0.12", 1);
+    wait_for_changes(&machines, "10.0.0.12", 1);
     machines.wait_ready("10.0.0.12");
-    assert_signs_after(&mut validator, LAST);
+
+    assert_signs_after(&mut validator, LAST_HEIGHT);
 }
 
+/// The `status` command in `docs/alerts.md` works on a running cluster.
 #[test]
-fn the_first_command_of_each_alert_answers() {
-    let (mut machines, _validator) = set_up();
+fn documented_alert_status_command_works() {
+    let (mut machines, _validator) = active_cluster();
     let mut page = Page::open("docs/alerts.md");
     let status = page.take("sudo -u cosigner cosigner status");
     assert!(machines.run("10.0.0.12", &status).contains("2-of-3"));
 }
 
 #[test]
-fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
-    let (mut machines, mut validator) = set_up();
+fn documented_reshare_and_membership_changes_keep_the_cluster_signing() {
+    let (mut machines, mut validator) = active_cluster();
     let mut page = Page::open("docs/membership.md");
     let renew = page.take(RESHARE);
     assert!(machines.run("10.0.0.12", &renew).contains("2-of-3, generation 2"));
-    assert_signs_after(&mut validator, LAST);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
 
     let begins = [APPROVE, "sudo -u cosigner cosigner invite", "cosigner join", PROPOSE];
     let [approve, invite, join, add] = begins.map(|begins| page.take(begins));
-    let [remove, replace, threshold] = [PROPOSE; 3].map(|begins| page.take(begins));
-    // Member 1 proposes, and these approve.
+    let [remove, replace, threshold] = [PROPOSE; 3].map(|prefix| page.take(prefix));
+
+    // Cosigner 1 proposes a change, and `others` approve it.
     let change = |machines: &mut Machines, propose: &str, others: &[&'static str], typed: &str| {
         machines.run_typing("10.0.0.11", propose, typed);
         others.iter().for_each(|machine| drop(machines.run_typing(machine, &approve, typed)));
     };
-    let bring_in = |machines: &mut Machines,
-                    new: &'static str,
-                    propose: &str,
-                    others: &[&'static str]| {
-        let invitation = machines.run("10.0.0.11", &invite);
-        let join = join
-            .trim_end()
-            .replace("10.0.0.14", new)
-            .replace("INVITATION", invitation.lines().next().unwrap());
-        // In a terminal of its own.
-        machines.run(new, &format!("timeout 120 {join} >screen 2>&1 </dev/null &"));
-        let screen = |machines: &mut Machines, word: &str| {
-            let look =
-                || Some(machines.run(new, "cat screen || true")).filter(|it| it.contains(word));
-            wait::some(Duration::from_secs(60), || format!("{word} on {new}"), look)
-        };
-        let said = screen(machines, "Waiting");
-        let certificate = shown(&said, "line").split(' ').nth(1).unwrap();
-        change(machines, &propose.replace("sha256:…", certificate), others, shown(&said, "number"));
-        screen(machines, "Start it");
-        machines.start(new);
-    };
 
-    // A machine is gone, and another one takes its place.
+    let add_machine =
+        |machines: &mut Machines, new: &'static str, propose: &str, others: &[&'static str]| {
+            let invitation = machines.run("10.0.0.11", &invite);
+            let join = join
+                .trim_end()
+                .replace("10.0.0.14", new)
+                .replace("INVITATION", invitation.lines().next().unwrap());
+
+            // `join` blocks, so it runs in the background, as if in a second terminal.
+            machines.run(new, &format!("timeout 120 {join} >screen 2>&1 </dev/null &"));
+            let screen = |machines: &mut Machines, word: &str| {
+                let poll = || {
+                    Some(machines.run(new, "cat screen || true")).filter(|text| text.contains(word))
+                };
+                wait::some(Duration::from_secs(60), || format!("{word} on {new}"), poll)
+            };
+
+            let output = screen(machines, "Waiting");
+            let certificate = value_after(&output, "line").split(' ').nth(1).unwrap();
+            change(
+                machines,
+                &propose.replace("sha256:…", certificate),
+                others,
+                value_after(&output, "number"),
+            );
+            screen(machines, "Start it");
+            machines.start(new);
+        };
+
+    // Cosigner 3 is lost, and a new machine replaces it.
     machines.reboot("10.0.0.13");
     fs::remove_dir_all(machines.path("10.0.0.13", "var/lib/cosigner")).unwrap();
-    bring_in(&mut machines, "10.0.0.13", &replace, &["10.0.0.12"]);
-    COSIGNERS.iter().for_each(|machine| wait_done(&machines, machine, 1));
+    add_machine(&mut machines, "10.0.0.13", &replace, &["10.0.0.12"]);
+    COSIGNERS.iter().for_each(|machine| wait_for_changes(&machines, machine, 1));
     machines.stop("10.0.0.11");
-    assert_signs_after(&mut validator, LAST + 1);
+    assert_signs_after(&mut validator, LAST_HEIGHT + 1);
     machines.start("10.0.0.11");
     COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
     machines.wait_linked("10.0.0.11");
 
-    // A fourth one joins, and leaves again.
+    // A fourth cosigner joins, and is then removed.
     let others = ["10.0.0.12", "10.0.0.13"];
-    bring_in(&mut machines, "10.0.0.14", &add, &others);
-    COSIGNERS.iter().for_each(|machine| wait_done(&machines, machine, 2));
+    add_machine(&mut machines, "10.0.0.14", &add, &others);
+    COSIGNERS.iter().for_each(|machine| wait_for_changes(&machines, machine, 2));
     machines.wait_ready("10.0.0.14");
-    assert_signs_after(&mut validator, LAST + 2);
+    assert_signs_after(&mut validator, LAST_HEIGHT + 2);
     change(&mut machines, &remove, &others, "y");
-    COSIGNERS.iter().for_each(|machine| wait_done(&machines, machine, 3));
+    COSIGNERS.iter().for_each(|machine| wait_for_changes(&machines, machine, 3));
     machines.stop("10.0.0.14");
-    assert_signs_after(&mut validator, LAST + 3);
+    assert_signs_after(&mut validator, LAST_HEIGHT + 3);
 
     change(&mut machines, &threshold, &others, "y");
-    wait_done(&machines, "10.0.0.11", 4);
+    wait_for_changes(&machines, "10.0.0.11", 4);
     assert!(
         machines
             .run("10.0.0.11", "cosigner member list --home /var/lib/cosigner")
             .contains("3-of-3")
     );
-    assert_signs_after(&mut validator, LAST + 4);
+    assert_signs_after(&mut validator, LAST_HEIGHT + 4);
 }
 
 #[test]
-fn disks_that_are_trusted_lost_or_restored_sign_again() {
-    let (mut machines, mut validator) = set_up();
+fn documented_disk_recovery_steps_restore_signing() {
+    let (mut machines, mut validator) = active_cluster();
     let mut page = Page::open("docs/restarts.md");
-    assert_signs_after(&mut validator, LAST);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
 
     machines.stop("10.0.0.13");
     machines.reboot("10.0.0.12");
     machines.run("10.0.0.12", &page.take("systemctl stop cosigner"));
     machines.wait_ready("10.0.0.12");
-    assert_signs_after(&mut validator, LAST + 1);
+    assert_signs_after(&mut validator, LAST_HEIGHT + 1);
 
     machines.start("10.0.0.13");
     machines.wait_ready("10.0.0.13");
@@ -337,18 +370,19 @@ fn disks_that_are_trusted_lost_or_restored_sign_again() {
     machines.run("10.0.0.12", &page.take("chown"));
     machines.wait_ready("10.0.0.12");
     machines.stop("10.0.0.11");
-    assert_signs_after(&mut validator, LAST + 2);
+    assert_signs_after(&mut validator, LAST_HEIGHT + 2);
 
-    // `chains_are_added_to_a_cluster_that_runs` carries a share.
-    drop(["cosigner share export", "cosigner share import"].map(|begins| page.take(begins)));
+    // `documented_steps_add_chains_to_a_running_cluster` runs these two blocks.
+    drop(["cosigner share export", "cosigner share import"].map(|prefix| page.take(prefix)));
     machines.run("desk", &page.take("cosigner split-key"));
     machines.run("desk", &page::block("docs/whole-keys.md", "install -d"));
     machines.run("desk", &page.take("cosigner state raise"));
 }
 
 #[test]
-fn keys_of_berachain_and_gno_land_are_split() {
-    let (mut machines, mut page) = (Machines::new(), Page::open("docs/networks.md"));
+fn documented_split_works_for_berachain_and_gno_land_keys() {
+    let mut machines = Machines::new();
+    let mut page = Page::open("docs/networks.md");
     key::write_throwaway_of(
         cosigner::types::Algorithm::Bls12381,
         &machines.path("desk", "root/priv_validator_key.json"),
@@ -366,8 +400,9 @@ fn keys_of_berachain_and_gno_land_are_split() {
 
 #[test]
 #[ignore = "needs jq; step: tools"]
-fn a_signer_is_tested_in_ci() {
-    let (mut machines, mut page) = (Machines::new(), Page::open("docs/reference/conformance.md"));
+fn documented_conformance_run_writes_a_report() {
+    let mut machines = Machines::new();
+    let mut page = Page::open("docs/reference/conformance.md");
     key::write_throwaway(&machines.path("desk", "root/key.json"));
     machines.run("desk", &page.take("cosigner init"));
     assert!(
@@ -377,27 +412,30 @@ fn a_signer_is_tested_in_ci() {
     );
 }
 
-/// Gives a whole key to each cosigner, and waits until all of them serve its chain.
-fn name_on_all(machines: &mut Machines, command: &str) {
+/// Adds the whole key of `juno-1` on each cosigner, and waits until all of them serve that chain.
+fn add_whole_key_on_all(machines: &mut Machines, command: &str) {
     let reports = ["10.0.0.12", "10.0.0.13", "desk"].map(|machine| machines.run(machine, command));
     assert!(reports[2].contains("All cosigners have the key"), "{reports:#?}");
-    // They start anew one after the other.
+
+    // The cosigners restart one at a time.
     for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
         machines.wait_serving(machine, "juno-1");
     }
 }
 
 #[test]
-fn chains_are_added_to_a_cluster_that_runs() {
-    let (mut machines, mut hub) = set_up();
+fn documented_steps_add_chains_to_a_running_cluster() {
+    let (mut machines, mut hub) = active_cluster();
     let mut page = Page::open("docs/chains.md");
     let key = key::write_throwaway(&machines.path("desk", "root/osmosis_key.json"));
     let key = PublicKey::ed25519(key);
-    let mut osmosis = validator(&mut machines, "10.0.0.4:26659", "osmosis-1", key);
+    let mut osmosis = mock_node(&mut machines, "10.0.0.4:26659", "osmosis-1", key);
+
     machines.write("desk", "passphrase", "correct horse battery staple");
     for machine in ["desk"].into_iter().chain(COSIGNERS) {
         machines.run(machine, "export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase");
     }
+
     let members = "scp root@10.0.0.11:/var/lib/cosigner/cluster.toml .";
     machines.run("desk", members);
     machines.run("desk", &page.take("cosigner split-key"));
@@ -406,6 +444,7 @@ fn chains_are_added_to_a_cluster_that_runs() {
     for (machine, file) in COSIGNERS.into_iter().zip(["cosigner-1", "cosigner-2", "cosigner-3"]) {
         machines.run(machine, &import.replace("cosigner-1", file));
     }
+
     let begin = |machines: &mut Machines| {
         COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
         machines.run(
@@ -417,18 +456,19 @@ fn chains_are_added_to_a_cluster_that_runs() {
     };
     begin(&mut machines);
     assert_signs_after(&mut osmosis, 500);
-    assert_signs_after(&mut hub, LAST);
+    assert_signs_after(&mut hub, LAST_HEIGHT);
 
-    // `a_chain_is_listed_paused_resumed_and_removed` runs these.
-    drop([CHAIN_COMMAND; 4].map(|begins| page.take(begins)));
+    // `documented_chain_list_pause_resume_and_remove_work` runs these.
+    drop([CHAIN_COMMAND; 4].map(|prefix| page.take(prefix)));
 
-    // Another machine gets the backup from before that chain, and then its share.
+    // A replacement machine restores a backup from before that chain, and then imports its share.
     machines.stop("10.0.0.11");
     machines.run("10.0.0.11", &page::block("docs/restarts.md", "cosigner share export"));
     let restore = page::block("docs/backups.md", "cosigner restore");
     machines.run("desk", &with_passphrase(&restore.replace("cosigner-2", "cosigner-1")));
     machines.wait_ready("desk");
     machines.stop("desk");
+
     machines.run("desk", "scp root@10.0.0.11:osmosis-1.share .");
     machines.run(
         "desk",
@@ -436,28 +476,30 @@ fn chains_are_added_to_a_cluster_that_runs() {
     );
     machines.start("desk");
     machines.wait_ready("desk");
+
     // Until the chain passes that height, the other two cosigners are both needed for it. Neither
     // would restart to load the next chain, and that chain would never sign.
     assert_signs_after(&mut osmosis, 600);
 
     let key =
         PublicKey::ed25519(key::write_throwaway(&machines.path("desk", "root/juno_key.json")));
-    let mut juno = validator(&mut machines, "10.0.0.5:26659", "juno-1", key);
+    let mut juno = mock_node(&mut machines, "10.0.0.5:26659", "juno-1", key);
     let whole =
         page.take("sudo -u cosigner cosigner init").replace("--state-later", "--state-height 70");
     for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
         machines.wait_linked(machine);
         machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
     }
-    name_on_all(&mut machines, &whole);
+
+    add_whole_key_on_all(&mut machines, &whole);
     assert_signs_after(&mut juno, 70);
 
-    // A node alone, whose settings are changed by hand.
-    key_alone(&machines, "10.0.0.1");
+    // A standalone signer gets another chain by a manual edit of its settings.
+    write_whole_key_files(&machines, "10.0.0.1");
     machines.run("10.0.0.1", &page::block("docs/whole-keys.md", "install -d"));
     let settings = machines.path("10.0.0.1", "var/lib/cosigner/cosigner.toml");
-    let (before, file) =
-        (fs::read_to_string(&settings).unwrap(), machines.path("desk", "root/osmosis_key.json"));
+    let before = fs::read_to_string(&settings).unwrap();
+    let file = machines.path("desk", "root/osmosis_key.json");
     let key = format!(
         "{{ backend = \"file\", path = {file:?} }}\npublic_key = {:?}",
         key::public_of(&file).base64()
@@ -467,23 +509,25 @@ fn chains_are_added_to_a_cluster_that_runs() {
     machines.run("10.0.0.1", &page.take("cosigner state init"));
 }
 
-/// A key file and its state, where a whole key is to be used.
-fn key_alone(machines: &Machines, machine: &str) {
+/// Writes the key and state files that the pages about whole keys start from.
+fn write_whole_key_files(machines: &Machines, machine: &str) {
     machines.write(machine, "root/priv_validator_key.json", &key_file());
     machines.write(machine, "root/priv_validator_state.json", &last_signed().cometbft());
 }
 
 #[test]
 #[ignore = "needs softhsm2 and opensc; step: tools"]
-fn one_whole_key_signs_from_a_file_a_token_and_a_kms() {
-    let (mut page, mut machines) = (Page::open("docs/whole-keys.md"), Machines::new());
-    let mut validator = the_validator(&mut machines);
-    key_alone(&machines, "10.0.0.11");
+fn documented_whole_key_setup_works_for_file_token_and_kms() {
+    let mut page = Page::open("docs/whole-keys.md");
+    let mut machines = Machines::new();
+    let mut validator = default_mock_node(&mut machines);
+    write_whole_key_files(&machines, "10.0.0.11");
+
     machines.run("10.0.0.11", &page.take("install -d"));
     machines.start("10.0.0.11");
-    node_that_signed(&machines);
-    move_in(&mut machines, &["10.0.0.11"]);
-    assert_signs_after(&mut validator, LAST);
+    write_node_files(&machines);
+    run_cutover(&mut machines, &["10.0.0.11"]);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
     machines.stop("10.0.0.11");
 
     let mut tokens = Page::open("docs/pkcs11.md");
@@ -493,21 +537,23 @@ fn one_whole_key_signs_from_a_file_a_token_and_a_kms() {
     machines.run_typing("10.0.0.12", &page.take("read -rs PIN"), PIN);
     machines.start_by("10.0.0.12", &tokens.take("PIN="));
     machines.wait_ready("10.0.0.12");
-    // The first try finds that the other signer has gone.
-    let made = (0..2).find_map(|_| validator.ask_public_key(TIMEOUT)).unwrap();
-    validator.verify_with(made);
-    // The page begins there.
+
+    // The first attempt only discovers that the previous signer has disconnected.
+    let generated_key = (0..2).find_map(|_| validator.ask_public_key(TIMEOUT)).unwrap();
+    validator.verify_with(generated_key);
+    // The page initialises the watermark at this height.
     assert_signs_after(&mut validator, 21_000_000);
-    key_alone(&machines, "10.0.0.12");
+
+    write_whole_key_files(&machines, "10.0.0.12");
     machines.run("10.0.0.12", &tokens.take("( umask 077"));
 
-    let _kms = reach_kms(&mut machines, "desk");
+    let _kms = start_mock_kms(&mut machines, "desk");
     machines.run("desk", &page.take("cosigner init"));
 }
 
-/// A KMS with the key, and what leads a cosigner on this machine there.
-fn reach_kms(machines: &mut Machines, machine: &'static str) -> KmsFault {
-    let kms = KmsFault::start(seed());
+/// Starts a mock KMS that holds the test key, and points the environment of `machine` to it.
+fn start_mock_kms(machines: &mut Machines, machine: &'static str) -> MockKms {
+    let kms = MockKms::start(seed());
     let endpoint = kms.endpoint();
     let credentials = "AWS_ACCESS_KEY_ID=AKIAIOSFODNN7EXAMPLE AWS_SECRET_ACCESS_KEY=any";
     machines.run(machine, &format!("export AWS_ENDPOINT_URL_KMS={endpoint} {credentials}"));
@@ -516,12 +562,15 @@ fn reach_kms(machines: &mut Machines, machine: &'static str) -> KmsFault {
 }
 
 #[test]
-fn peer_ids_are_printed_and_made() {
-    let (mut page, mut machines) = (Page::open("docs/nodes.md"), Machines::new());
+fn documented_peer_id_commands_print_and_create_identities() {
+    let mut page = Page::open("docs/nodes.md");
+    let mut machines = Machines::new();
+
     machines.write("10.0.0.1", "root/.simapp/config/node_key.json", &identity());
     let id = machines.run("10.0.0.1", &page.take("cosigner peer-id --node-key"));
     assert!(id.contains("12D3KooW"), "{id}");
-    key_alone(&machines, "10.0.0.11");
+
+    write_whole_key_files(&machines, "10.0.0.11");
     machines.run("10.0.0.11", &page::block("docs/whole-keys.md", "install -d"));
     let before = machines.run("10.0.0.11", &page.take("cosigner peer-id --home"));
     fs::remove_file(machines.path("10.0.0.11", "var/lib/cosigner/identity.json")).unwrap();
@@ -535,15 +584,17 @@ fn identity() -> String {
     serde_json::json!({ "priv_key": key["priv_key"] }).to_string()
 }
 
+/// The certificates from the manual's `openssl` commands pass `config check`.
 #[test]
 #[ignore = "needs openssl; step: tools"]
-fn certificates_for_grpc_are_taken() {
-    let (mut page, mut machines) =
-        (Page::open("docs/reference/signer-service.md"), Machines::new());
+fn documented_grpc_certificates_pass_config_check() {
+    let mut page = Page::open("docs/reference/signer-service.md");
+    let mut machines = Machines::new();
     let certificate = page.take("openssl req");
     let caller = machines.run("10.0.0.1", &page.take("openssl req"));
     let hash = caller.lines().find_map(|line| line.strip_suffix("  -")).unwrap();
-    // A home for this service alone, as the page has it made by hand.
+
+    // Write a home for the gRPC service alone by hand, as the page describes.
     let service =
         page::block("docs/reference/signer-service.md", "[service]\nlisten = \"10.0.0.11:2224\"");
     let service = service.replace("10.0.0.11:2224", "127.0.0.1:0").replace("c11a26c2…", hash);
@@ -552,33 +603,37 @@ fn certificates_for_grpc_are_taken() {
     let key = "key = { backend = \"file\", path = \"key.json\" }";
     machines.write("10.0.0.11", "root/cosigner.toml", &format!("{before}{key}\n{after}"));
     machines.write("10.0.0.11", "root/key.json", &key_file());
+
     machines.run("10.0.0.11", &certificate);
     machines.run("10.0.0.11", "chmod 0700 . && mkdir -m 0700 state");
     machines.run("10.0.0.11", "cosigner config check --home .");
 }
 
 #[test]
-fn a_key_moves_in_from_cometkms() {
-    let (mut machines, mut validator) = prepared();
+fn documented_migration_from_cometkms_works() {
+    let (mut machines, mut validator) = staged_cluster();
     let mut page = Page::open("docs/migrate/cometkms.md");
     let stop = page.take("systemctl");
     for (machine, behind) in COSIGNERS.into_iter().zip([2, 0, 1]) {
-        let state = Precommit::new(CHAIN, LAST - behind, 1).cometbft();
+        let state = Precommit::new(CHAIN, LAST_HEIGHT - behind, 1).cometbft();
         machines.write(machine, "root/.cmkms/priv/priv_validator_state.json", &state);
         machines.run(machine, &stop);
     }
+
     machines.run("10.0.0.11", &page.take("for i in"));
     approve_begin(&mut machines);
-    assert_signs_after(&mut validator, LAST);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
 }
 
 #[test]
-fn a_key_moves_in_from_horcrux() {
-    let (mut page, mut machines) = (Page::open("docs/migrate/horcrux.md"), Machines::new());
-    let mut validator = the_validator(&mut machines);
+fn documented_migration_from_horcrux_works() {
+    let mut page = Page::open("docs/migrate/horcrux.md");
+    let mut machines = Machines::new();
+    let mut validator = default_mock_node(&mut machines);
     for machine in COSIGNERS {
-        machines.stands_for(&format!("{machine}:2224"), &format!("127.0.0.1:{}", ports::free()));
+        machines.map_address(&format!("{machine}:2224"), &format!("127.0.0.1:{}", ports::free()));
     }
+
     machines.run("desk", &page.take("cosigner init"));
     let [start, import, name, stop, begin, export] = [
         "chown",
@@ -588,13 +643,14 @@ fn a_key_moves_in_from_horcrux() {
         "for i in",
         "systemctl",
     ]
-    .map(|begins| page.take(begins));
+    .map(|prefix| page.take(prefix));
     for machine in COSIGNERS {
         machines.run(machine, &start);
     }
+
     let dealt = deal(&seed(), Threshold::new(2, 3).unwrap(), &mut SysRng).unwrap();
     for (machine, behind) in COSIGNERS.into_iter().zip([1, 0, 9]) {
-        let last = Precommit::new(CHAIN, LAST - behind, 1);
+        let last = Precommit::new(CHAIN, LAST_HEIGHT - behind, 1);
         let state = |kind: &str| format!("root/.horcrux/state/{CHAIN}_{kind}_state.json");
         machines.write(machine, &state("priv_validator"), &last.horcrux());
         machines.write(machine, &state("share_sign"), &last.share());
@@ -602,14 +658,17 @@ fn a_key_moves_in_from_horcrux() {
         let shard = format!("root/.horcrux/{CHAIN}_shard.json");
         machines.write(machine, &shard, &horcrux_shard(&dealt, number));
     }
+
     for machine in COSIGNERS {
         machines.wait_linked(machine);
     }
-    let said = COSIGNERS.map(|machine| machines.run(machine, &import));
+    let output = COSIGNERS.map(|machine| machines.run(machine, &import));
     assert!(
-        said[0].contains("cosigner 2 has not imported the key yet") && said[2].contains("2-of-3"),
-        "{said:?}"
+        output[0].contains("cosigner 2 has not imported the key yet")
+            && output[2].contains("2-of-3"),
+        "{output:?}"
     );
+
     for machine in COSIGNERS {
         machines.run(machine, &name);
         machines.run(machine, &stop);
@@ -617,49 +676,57 @@ fn a_key_moves_in_from_horcrux() {
     COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
     machines.run("10.0.0.11", &begin);
     approve_begin(&mut machines);
-    assert_signs_after(&mut validator, LAST);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
+
     for machine in COSIGNERS {
-        let said = machines.run(machine, &export);
-        assert!(said.contains(&format!("horcrux state set {CHAIN} ")), "{said}");
+        let output = machines.run(machine, &export);
+        assert!(output.contains(&format!("horcrux state set {CHAIN} ")), "{output}");
     }
 }
 
 #[test]
-fn a_key_moves_in_from_tmkms() {
-    let (mut page, mut machines) = (Page::open("docs/migrate/tmkms.md"), Machines::new());
-    let mut validator = the_validator(&mut machines);
+fn documented_migration_from_tmkms_works() {
+    let mut page = Page::open("docs/migrate/tmkms.md");
+    let mut machines = Machines::new();
+    let mut validator = default_mock_node(&mut machines);
     machines.write("desk", "root/validator.key", &BASE64.encode(seed()));
-    // Its steps begin at 0.
-    machines.write("desk", "root/state.json", &tmkms(LAST, 2));
+    // tmkms counts steps from 0, so 2 is a precommit.
+    machines.write("desk", "root/state.json", &tmkms(LAST_HEIGHT, 2));
+
     machines.run("desk", &page.take("install -d"));
     machines.wait_for_begin("desk");
-    assert!(machines.run("desk", &page.take("systemctl")).contains(&format!("{LAST}/0/3")));
-    assert_signs_after(&mut validator, LAST);
+    assert!(machines.run("desk", &page.take("systemctl")).contains(&format!("{LAST_HEIGHT}/0/3")));
+    assert_signs_after(&mut validator, LAST_HEIGHT);
+
     let address = hex::encode_upper(key::public_of(&machines.path("desk", "key.json")).address());
     assert!(machines.run("desk", &page.take("cosigner split-key")).contains(&address));
 }
 
 #[test]
-fn a_key_moves_in_from_cosmos_kms() {
-    let (mut page, mut machines) = (Page::open("docs/migrate/cosmos-kms.md"), Machines::new());
-    let mut validator = the_validator(&mut machines);
+fn documented_migration_from_cosmos_kms_works() {
+    let mut page = Page::open("docs/migrate/cosmos-kms.md");
+    let mut machines = Machines::new();
+    let mut validator = default_mock_node(&mut machines);
     machines.write("desk", "root/.kms/identity.json", &identity());
     machines.write("desk", "root/.kms/priv_validator_key.json", &key_file());
     machines.write("desk", &format!("root/.kms/state/{CHAIN}.json"), &last_signed().cometbft());
+
     machines.run("desk", &page.take("install -d"));
     machines.wait_for_begin("desk");
     machines.run("desk", &page.take("systemctl"));
-    assert_signs_after(&mut validator, LAST);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
 }
 
-/// Stops all cosigners, and exports their watermarks; the highest becomes `state.json`.
-fn export(machines: &mut Machines, page: &mut Page, to: &str) {
+/// Exports the watermark of each stopped cosigner, and writes the highest to `state.json` on `to`.
+fn export_highest_state(machines: &mut Machines, page: &mut Page, to: &str) {
     let export = page.take("sudo -u cosigner cosigner state export");
     let exported = COSIGNERS.map(|machine| {
-        let said = machines.run(machine, &export);
-        let (begin, end) = (said.find('{').unwrap(), said.rfind('}').unwrap());
-        serde_json::from_str::<Value>(&said[begin..=end]).unwrap()
+        let output = machines.run(machine, &export);
+        let begin = output.find('{').unwrap();
+        let end = output.rfind('}').unwrap();
+        serde_json::from_str::<Value>(&output[begin..=end]).unwrap()
     });
+
     let height = |state: &&Value| state["height"].as_str().unwrap().parse::<i64>().unwrap();
     let highest = exported.iter().max_by_key(height).unwrap();
     machines.write(to, "root/state.json", &highest.to_string());
@@ -667,45 +734,48 @@ fn export(machines: &mut Machines, page: &mut Page, to: &str) {
 
 #[test]
 #[ignore = "needs jq; step: tools"]
-fn a_key_moves_to_other_cosigners_and_back_to_its_node() {
-    let (mut machines, mut validator) = set_up();
-    assert_signs_after(&mut validator, LAST);
+fn documented_migration_to_other_cosigners_and_back_to_the_node_works() {
+    let (mut machines, mut validator) = active_cluster();
+    assert_signs_after(&mut validator, LAST_HEIGHT);
+
     let export_state = Page::open("docs/migrate/cosigner.md").take("systemctl");
     let states = COSIGNERS.map(|machine| {
         machines.run(machine, &export_state);
         machines.path(machine, "root/state.json").display().to_string()
     });
-    let (mut next, mut its_validator) = prepared();
+
+    let (mut next, mut next_validator) = staged_cluster();
     let states = states.map(|path| format!("'{path}'")).join(" ");
     next.run(
         "10.0.0.11",
         &format!("cosigner begin --home /var/lib/cosigner --state-file {states}"),
     );
     approve_begin(&mut next);
-    assert_signs_after(&mut its_validator, LAST + 1);
+    assert_signs_after(&mut next_validator, LAST_HEIGHT + 1);
     COSIGNERS.iter().for_each(|machine| next.stop(machine));
 
     let mut machines = next;
     let mut page = Page::open("docs/migrate/back.md");
     machines.run("10.0.0.1", &page.take("systemctl"));
-    export(&mut machines, &mut page, "10.0.0.1");
+    export_highest_state(&mut machines, &mut page, "10.0.0.1");
+
     machines.write("10.0.0.1", "root/priv_validator_key.json", &key_file());
     for directory in ["config", "data"] {
         machines.write("10.0.0.1", &format!("root/.gaia/{directory}/made_by_the_node"), "");
     }
-    let said = machines.run("10.0.0.1", &page.take("install -m 0600"));
-    assert!(said.contains(&(LAST + 2).to_string()), "{said}");
+    let output = machines.run("10.0.0.1", &page.take("install -m 0600"));
+    assert!(output.contains(&(LAST_HEIGHT + 2).to_string()), "{output}");
 }
 
 #[test]
-fn a_chain_is_listed_paused_resumed_and_removed() {
-    let (mut machines, mut validator) = set_up();
+fn documented_chain_list_pause_resume_and_remove_work() {
+    let (mut machines, mut validator) = active_cluster();
     let block = |command: &str| {
         let block = page::block("docs/chains.md", &format!("{CHAIN_COMMAND} {command}"));
         block.replace("osmosis-1", CHAIN)
     };
     let approve = page::block("docs/migrate/out.md", APPROVE);
-    assert_signs_after(&mut validator, LAST);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
     assert!(machines.run("10.0.0.11", &block("list")).contains("3, need 2"));
 
     for (command, outcome) in
@@ -717,13 +787,13 @@ fn a_chain_is_listed_paused_resumed_and_removed() {
 }
 
 #[test]
-fn a_chain_moves_out_to_the_key_file_of_its_node() {
-    let (mut machines, mut validator) = set_up();
+fn documented_migration_to_the_nodes_key_file_works() {
+    let (mut machines, mut validator) = active_cluster();
     let mut page = Page::open("docs/migrate/out.md");
-    assert_signs_after(&mut validator, LAST);
+    assert_signs_after(&mut validator, LAST_HEIGHT);
     machines.write("10.0.0.1", "root/priv_validator_key.json", &key_file());
 
-    // In a terminal of its own.
+    // `chain export` blocks, so it runs in the background, as if in a second terminal.
     let export =
         page.take("ssh").replace("chain export", "chain export --home ../var/lib/cosigner");
     machines.run("10.0.0.1", &format!("( {} ) >screen 2>&1 </dev/null &", export.trim_end()));
@@ -738,7 +808,7 @@ fn a_chain_moves_out_to_the_key_file_of_its_node() {
 
     let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");
     let state: Value = serde_json::from_slice(&fs::read(state).unwrap()).unwrap();
-    assert_eq!(state["height"], (LAST + 1).to_string());
+    assert_eq!(state["height"], (LAST_HEIGHT + 1).to_string());
 }
 
 const CHAIN_COMMAND: &str = "sudo -u cosigner cosigner chain";
@@ -746,13 +816,13 @@ const PROPOSE: &str = "sudo -u cosigner cosigner propose";
 const IMPORT: &str = "sudo -u cosigner cosigner share import";
 const APPROVE: &str = "sudo -u cosigner cosigner approve";
 
-/// What a command has printed behind this word.
-fn shown<'s>(said: &'s str, word: &str) -> &'s str {
-    said.lines().find_map(|line| line.strip_prefix(word)).unwrap().trim()
+/// Returns the rest of the first line that starts with `label`.
+fn value_after<'s>(output: &'s str, label: &str) -> &'s str {
+    output.lines().find_map(|line| line.strip_prefix(label)).unwrap().trim()
 }
 
-/// Waits until so many approved changes are done on a machine.
-fn wait_done(machines: &Machines, machine: &str, changes: usize) {
+/// Waits until the machine's log reports `changes` completed changes.
+fn wait_for_changes(machines: &Machines, machine: &str, changes: usize) {
     let log = || fs::read_to_string(machines.path(machine, "log")).unwrap();
     wait::until(Duration::from_secs(120), log, || {
         log().matches("the approved change is complete").count() >= changes

@@ -1,7 +1,7 @@
-//! The borders of this code base, checked: which module may use which, and that every invariant
-//! has its rows, with code and tests that exist.
+//! Enforces the architecture: which module may use which, and that every invariant is documented
+//! with code and tests that exist.
 //!
-//! The table here is the architecture document; docs/internals/design.md prints the same one.
+//! The tables in this file are authoritative. docs/internals/design.md must show the same ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -11,16 +11,16 @@ use std::process::Command;
 
 use crate::code::{root, rust_code};
 
-/// A module of a crate, in the order in which they stand on each other.
+/// A top-level module of a crate. The tables list modules in dependency order.
 struct Module {
     name: &'static str,
     holds: &'static str,
-    /// The modules that it uses, all of them above it.
+    /// The modules that this module uses. All of them must be listed above it.
     uses: &'static [&'static str],
 }
 
-/// `core/src/`.
-const CORE: [Module; 16] = [
+/// The modules of `core/src/`.
+const CORE: [Module; 17] = [
     Module {
         name: "types",
         holds: "chain ID, height, round, step, member, threshold and incarnation",
@@ -105,10 +105,15 @@ const CORE: [Module; 16] = [
         holds: "the decisions of state recovery",
         uses: &["types", "watermark", "protocol", "state_current", "participant"],
     },
+    Module {
+        name: "deprecated",
+        holds: "methods under the names that earlier releases gave them",
+        uses: &["types", "privval", "frost", "watermark"],
+    },
 ];
 
-/// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
-const PROGRAM: [Module; 25] = [
+/// The modules of `src/`. Each may also use the core and the modules that re-export it.
+const BINARY: [Module; 25] = [
     Module { name: "backoff", holds: "exponential backoff", uses: &[] },
     Module { name: "wire_text", holds: "fixed strings that other releases parse", uses: &[] },
     Module {
@@ -242,17 +247,17 @@ const PROGRAM: [Module; 25] = [
     },
 ];
 
-const CRATES: [(&str, &[Module]); 2] = [("core/src/", &CORE), ("src/", &PROGRAM)];
+const CRATES: [(&str, &[Module]); 2] = [("core/src/", &CORE), ("src/", &BINARY)];
 
-/// The core, and what the program passes on of it under its own name.
-const PASSED_ON: [&str; 8] =
+/// The core's modules that the `cosigner` crate re-exports under the same name.
+const REEXPORTED: [&str; 8] =
     ["types", "access", "fs", "privval", "frost", "bls", "key_share", "watermark"];
 
-/// What the core must not need, not even through another package.
-const NOT_IN_THE_CORE: [&str; 8] =
+/// Packages that the core must not depend on, even transitively.
+const FORBIDDEN_CORE_DEPENDENCIES: [&str; 8] =
     ["tokio", "mio", "socket2", "tonic", "openraft", "sled", "rustls", "aws-config"];
 
-/// Modules that are given time and messages, and never take them.
+/// Modules that receive the time and their messages as input, and do no I/O themselves.
 const WITHOUT_IO: [&str; 12] = [
     "types",
     "provenance",
@@ -267,55 +272,57 @@ const WITHOUT_IO: [&str; 12] = [
     "custody",
     "signing",
 ];
-const IO: [&str; 6] =
+const IO_MARKERS: [&str; 6] =
     ["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"];
 
 const BANNED: [&str; 3] = ["TODO", "FIXME", "dbg!"];
 
-/// One file of `src/`, without tests.
+/// One source file of the product, without its tests.
 struct Source {
     path: String,
     text: String,
 }
 
-/// Has the modules, and the invariants with promise and code.
+/// The page that lists the modules, and each invariant with its promise and code.
 const DESIGN: &str = "docs/internals/design.md";
 
-/// Has the invariants with tests and guards.
+/// The page that lists each invariant with its tests and guards.
 const TESTS: &str = "tests/invariants.md";
 
 fn page(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap()
 }
 
-/// Every file that the product is made of: what `lib.rs` and its modules declare outside tests.
+/// Every file of the product, found by following non-test `mod` declarations from the crate roots.
 fn sources() -> Vec<Source> {
     let mut sources = Vec::new();
-    let mut waiting =
+    let mut pending =
         Vec::from(["src/lib.rs", "src/main.rs", "core/src/lib.rs"].map(PathBuf::from));
-    while let Some(path) = waiting.pop() {
+    while let Some(path) = pending.pop() {
         let text = fs::read_to_string(root().join(&path)).unwrap();
         let text = without_tests(&text);
         let directory = match path.file_stem().unwrap().to_str().unwrap() {
             "lib" | "main" => path.parent().unwrap().to_owned(),
             stem => path.with_file_name(stem),
         };
+
         for line in text.lines() {
             let visible = line.strip_prefix("pub").and_then(|rest| rest.split_once(' '));
             let declared = visible.map_or(line, |(_, rest)| rest).strip_prefix("mod ");
             // Generated code is declared with braces.
             if let Some(name) = declared.and_then(|rest| rest.strip_suffix(';')) {
-                waiting.push(directory.join(format!("{name}.rs")));
+                pending.push(directory.join(format!("{name}.rs")));
             }
         }
         sources.push(Source { path: path.to_str().unwrap().to_owned(), text });
     }
+
     assert!(sources.len() > 50, "the walk over src/ lost its way");
     sources
 }
 
-/// Takes out what `#[cfg(test)]` stands over. Relies on rustfmt: an item ends where its indentation
-/// comes back.
+/// Removes the items marked `#[cfg(test)]`. It relies on rustfmt: an item ends at the first closing
+/// bracket with the item's own indentation.
 fn without_tests(text: &str) -> String {
     let mut kept = String::new();
     let mut lines = text.lines();
@@ -325,6 +332,7 @@ fn without_tests(text: &str) -> String {
             kept.push('\n');
             continue;
         }
+
         let indent = &line[..line.len() - line.trim_start().len()];
         let ends = [format!("{indent}}}"), format!("{indent}}};"), format!("{indent}];")];
         let mut item = lines.next().unwrap();
@@ -338,7 +346,7 @@ fn without_tests(text: &str) -> String {
     kept
 }
 
-/// Code without lines that are comments.
+/// Removes the lines that contain only a comment.
 fn without_comments(text: &str) -> String {
     let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     code.flat_map(|line| [line, "\n"]).collect()
@@ -355,42 +363,46 @@ fn modules_used(code: &str) -> BTreeSet<String> {
     let name = |text: &str| -> String {
         text.trim_start().chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect()
     };
+
     let mut used = BTreeSet::new();
     for (_, rest) in
-        code.match_indices("crate::").map(|(at, found)| (at, &code[at + found.len()..]))
+        code.match_indices("crate::").map(|(index, found)| (index, &code[index + found.len()..]))
     {
         let Some(group) = rest.strip_prefix('{') else {
             used.insert(name(rest));
             continue;
         };
-        let (mut depth, mut start) = (0, 0);
-        for (at, c) in group.char_indices() {
+
+        let mut depth = 0;
+        let mut start = 0;
+        for (index, c) in group.char_indices() {
             match c {
                 '{' => depth += 1,
                 '}' if depth > 0 => depth -= 1,
                 ',' if depth == 0 => {
-                    used.insert(name(&group[start..at]));
-                    start = at + 1;
+                    used.insert(name(&group[start..index]));
+                    start = index + 1;
                 }
                 '}' => {
-                    used.insert(name(&group[start..at]));
+                    used.insert(name(&group[start..index]));
                     break;
                 }
                 _ => {}
             }
         }
     }
+
     used.remove("");
     used
 }
 
-/// Module → modules used → a file that does so.
+/// Maps each module to the modules that it uses, each with one file in which it does so.
 fn edges(directory: &str) -> BTreeMap<String, BTreeMap<String, String>> {
     let mut edges: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
-    for source in sources().into_iter().filter(|it| it.path.starts_with(directory)) {
+    for source in sources().into_iter().filter(|source| source.path.starts_with(directory)) {
         let Some(module) = module_of(&source.path) else { continue };
         for used in modules_used(&without_comments(&source.text)) {
-            if used != module && !(directory == "src/" && PASSED_ON.contains(&used.as_str())) {
+            if used != module && !(directory == "src/" && REEXPORTED.contains(&used.as_str())) {
                 edges.entry(module.to_owned()).or_default().insert(used, source.path.clone());
             }
         }
@@ -399,13 +411,15 @@ fn edges(directory: &str) -> BTreeMap<String, BTreeMap<String, String>> {
 }
 
 #[test]
-fn every_module_is_in_the_table_and_uses_only_modules_above_it() {
+fn every_module_is_listed_and_depends_only_on_earlier_ones() {
     for (directory, modules) in CRATES {
         let lib = page(&format!("{directory}lib.rs"));
-        let declared =
-            lib.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
+        let declared = lib.lines().filter_map(|line| {
+            line.trim_start_matches("pub ").strip_prefix("mod ")?.strip_suffix(';')
+        });
         let listed: BTreeSet<&str> = modules.iter().map(|module| module.name).collect();
         assert_eq!(declared.collect::<BTreeSet<&str>>(), listed);
+
         let mut above = BTreeSet::new();
         for Module { name, uses, .. } in modules {
             for used in *uses {
@@ -420,22 +434,25 @@ fn every_module_is_in_the_table_and_uses_only_modules_above_it() {
 }
 
 #[test]
-fn modules_use_what_the_table_says_and_nothing_else() {
-    let mut wrong = String::new();
+fn module_dependencies_match_the_table() {
+    let mut problems = String::new();
     for (directory, modules) in CRATES {
         let found = edges(directory);
         for Module { name, uses, .. } in modules {
             let found = found.get(*name).cloned().unwrap_or_default();
             for (used, file) in found.iter().filter(|(used, _)| !uses.contains(&used.as_str())) {
-                let _ =
-                    writeln!(wrong, "{file}: {name} uses {used}, which the table does not allow");
+                let _ = writeln!(
+                    problems,
+                    "{file}: {name} uses {used}, which the table does not allow"
+                );
             }
             for used in uses.iter().filter(|used| !found.contains_key(**used)) {
-                let _ = writeln!(wrong, "the table says that {name} uses {used}, and it does not");
+                let _ =
+                    writeln!(problems, "the table says that {name} uses {used}, and it does not");
             }
         }
     }
-    assert!(wrong.is_empty(), "\n{wrong}");
+    assert!(problems.is_empty(), "\n{problems}");
 }
 
 #[test]
@@ -443,42 +460,52 @@ fn the_core_needs_no_runtime_socket_or_database_and_has_no_features() {
     let tree = ["tree", "--locked", "--offline", "--package", "cosigner-core", "--prefix", "none"];
     let tree = Command::new(env!("CARGO")).args(tree).current_dir(root()).output().unwrap();
     let tree = String::from_utf8(tree.stdout).unwrap();
+
     let packages: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
     assert!(packages.contains("curve25519-dalek"), "{tree}");
-    assert_eq!(NOT_IN_THE_CORE.iter().find(|name| packages.contains(**name)), None);
+    assert_eq!(FORBIDDEN_CORE_DEPENDENCIES.iter().find(|name| packages.contains(**name)), None);
+    // A feature could expose the constructor of a write receipt.
     assert!(!page("core/Cargo.toml").contains("[features]"), "a feature could open a receipt");
 }
 
+/// `core/README.md` lists each guard of the core next to its file, and names no unknown file or
+/// guard.
 #[test]
-fn the_front_page_of_the_core_names_each_of_its_guards_with_the_file() {
+fn core_readme_lists_each_guard_with_its_file() {
     let sources = sources();
     let core: BTreeSet<&str> =
         sources.iter().filter_map(|source| source.path.strip_prefix("core/src/")).collect();
-    // Rows of the tables: files, what they decide, guards.
-    let front = page("core/README.md");
+
+    // The table rows have three cells: files, what they decide, and guards.
+    let readme = page("core/README.md");
     let quoted =
         |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
     let row = |line: &str| match line.split('|').collect::<Vec<_>>()[..] {
         ["", files, _, guards, ""] => Some((quoted(files), quoted(guards))),
         _ => None,
     };
-    let (_, tables) = front.split_once("\n## Read first").unwrap();
+    let (_, tables) = readme.split_once("\n## Read first").unwrap();
     let rows: Vec<_> = tables.lines().filter_map(row).collect();
+
     let guards = crate::guards::guards();
     for guard in &guards {
         let Some(file) = guard.file.strip_prefix("core/src/") else { continue };
         let is_named = rows.iter().any(|(files, guards)| {
-            files.iter().any(|it| it == file) && guards.contains(&guard.name)
+            files.iter().any(|listed| listed == file) && guards.contains(&guard.name)
         });
         assert!(is_named, "core/README.md has no row with {file} and {}", guard.name);
     }
+
     for (files, named) in &rows {
         assert_eq!(files.iter().find(|file| !core.contains(file.as_str())), None);
-        assert_eq!(named.iter().find(|name| !guards.iter().any(|it| it.name == **name)), None);
+        assert_eq!(
+            named.iter().find(|name| !guards.iter().any(|guard| guard.name == **name)),
+            None
+        );
     }
 }
 
-/// `super::` leads out of a module only from its own file, where `crate::` says so better.
+/// A path that leaves a top-level module must use `crate::`, which the dependency scan can see.
 #[test]
 fn super_stays_inside_its_module() {
     for source in sources() {
@@ -493,12 +520,13 @@ fn super_stays_inside_its_module() {
     }
 }
 
+/// The modules in [`WITHOUT_IO`] use no clock, file, socket or thread.
 #[test]
-fn modules_that_decide_read_no_clock_and_open_nothing() {
+fn decision_modules_use_no_clock_or_io() {
     for source in sources() {
         if module_of(&source.path).is_some_and(|module| WITHOUT_IO.contains(&module)) {
             let code = without_comments(&source.text);
-            for word in IO {
+            for word in IO_MARKERS {
                 assert!(
                     !code.contains(word),
                     "{}: {word} has no place in this module",
@@ -524,13 +552,13 @@ fn the_design_page_shows_the_same_modules() {
     }
 }
 
-/// What the two pages say of one invariant.
+/// The code and tests that the two pages list for one invariant.
 struct Invariant {
     code: Vec<String>,
     tests: Vec<String>,
 }
 
-/// Rows of a page that begin with `| I1 |`: their number, and their other two cells.
+/// The table rows of a page that begin with a tag such as `| I1 |`: the other two cells, by tag.
 fn rows(name: &str) -> BTreeMap<String, [String; 2]> {
     let mut rows = BTreeMap::new();
     for line in page(name).lines() {
@@ -547,7 +575,8 @@ fn rows(name: &str) -> BTreeMap<String, [String; 2]> {
 
 fn invariants() -> BTreeMap<String, Invariant> {
     let quoted = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect();
-    let (design, tested) = (rows(DESIGN), rows(TESTS));
+    let design = rows(DESIGN);
+    let tested = rows(TESTS);
     assert!(design.keys().eq(tested.keys()), "{DESIGN} and {TESTS} have different invariants");
     let both = design.into_iter().zip(tested.into_values());
     both.map(|((tag, [_, code]), [tests, _])| {
@@ -556,7 +585,7 @@ fn invariants() -> BTreeMap<String, Invariant> {
     .collect()
 }
 
-/// `I1` to `I8` as words of their own.
+/// The tags `I1` to `I8` that occur in `text` as whole words.
 fn tags(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let is_tag = |word: &&str| matches!(word.as_bytes(), [b'I', b'1'..=b'8']);
@@ -564,7 +593,7 @@ fn tags(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_tag_in_a_comment_has_its_row() {
+fn every_invariant_tag_in_a_comment_is_documented() {
     let rows = invariants();
     for source in sources() {
         let comments = source.text.lines().filter_map(|line| line.split_once("//"));
@@ -579,6 +608,7 @@ fn every_invariant_names_code_and_tests_that_exist() {
     let code = rust_code(&["src", "core/src", "tests"]);
     let rows = invariants();
     assert!(!rows.is_empty(), "{DESIGN} has no table of invariants");
+
     for (tag, row) in rows {
         assert!(!row.code.is_empty() && !row.tests.is_empty(), "{tag}: code or tests are missing");
         for file in &row.code {
@@ -587,7 +617,7 @@ fn every_invariant_names_code_and_tests_that_exist() {
         }
         for test in &row.tests {
             let exists = if test.ends_with(".rs") {
-                // Code that must not compile.
+                // A file name stands for its `compile_fail` doc tests.
                 code.get(test).is_some_and(|text| text.contains("```compile_fail"))
             } else {
                 code.values().any(|text| text.contains(&format!("fn {test}(")))
@@ -597,7 +627,7 @@ fn every_invariant_names_code_and_tests_that_exist() {
     }
 }
 
-/// The type of an inherent `impl`, at the beginning of a line.
+/// The name of the type, if `line` starts an inherent `impl`.
 fn type_of_impl(line: &str) -> Option<&str> {
     let mut rest = line.strip_prefix("impl")?;
     if rest.starts_with('<') {
@@ -607,18 +637,20 @@ fn type_of_impl(line: &str) -> Option<&str> {
     (!line.contains(" for ")).then(|| head.rsplit("::").next()).flatten()
 }
 
-/// Whoever looks for what a type can do finds it where the type is, and not in ten places.
+/// Keeps a type's methods near its declaration, where readers expect them.
 #[test]
 fn the_methods_of_a_type_are_in_its_file_or_in_the_folder_of_that_file() {
     let sources = sources();
     let texts: BTreeMap<&str, &str> =
-        sources.iter().map(|it| (it.path.as_str(), it.text.as_str())).collect();
-    let mut wrong = String::new();
-    for (path, text) in &texts {
+        sources.iter().map(|source| (source.path.as_str(), source.text.as_str())).collect();
+
+    let mut problems = String::new();
+    // The deprecated methods of all types are kept together, out of the way of readers.
+    for (path, text) in texts.iter().filter(|(path, _)| **path != "core/src/deprecated.rs") {
         let folder = path.rsplit_once('/').map(|(folder, _)| format!("{folder}.rs"));
         let parent = folder.as_deref().and_then(|folder| texts.get(folder)).copied();
         for name in text.lines().filter_map(type_of_impl) {
-            let has = |text: &str| {
+            let declares = |text: &str| {
                 ["struct", "enum"].iter().any(|kind| {
                     text.lines().any(|line| {
                         let rest = line.split_once(&format!("{kind} {name}")).map(|(_, rest)| rest);
@@ -628,16 +660,20 @@ fn the_methods_of_a_type_are_in_its_file_or_in_the_folder_of_that_file() {
             };
             let inner = format!("{}/", path.trim_end_matches(".rs"));
             let mut children = texts.iter().filter(|(path, _)| path.starts_with(&inner));
-            if !has(text) && !parent.is_some_and(has) && !children.any(|(_, text)| has(text)) {
-                let _ = writeln!(wrong, "{path}: methods of {name}, which is elsewhere");
+            if !declares(text)
+                && !parent.is_some_and(declares)
+                && !children.any(|(_, text)| declares(text))
+            {
+                let _ = writeln!(problems, "{path}: methods of {name}, which is elsewhere");
             }
         }
     }
-    assert!(wrong.is_empty(), "\n{wrong}");
+    assert!(problems.is_empty(), "\n{problems}");
 }
 
+/// No source file contains one of the [`BANNED`] markers of unfinished work.
 #[test]
-fn nothing_is_left_for_later() {
+fn sources_contain_no_unfinished_work_markers() {
     for (path, text) in rust_code(&["src", "core/src", "tests"]) {
         if path == "tests/project/architecture.rs" {
             continue;
@@ -655,14 +691,17 @@ fn unsafe_code_is_forbidden() {
     assert_eq!(manifest["workspace"]["lints"]["rust"]["unsafe_code"].as_str(), Some("forbid"));
 }
 
+/// Tests the text scanners that the other tests in this file rely on.
 #[test]
-fn the_scan_sees_what_it_is_meant_to_see() {
+fn source_scanners_parse_sample_code_correctly() {
     let code =
         "use crate::a::{b, c};\nuse crate::{\n    d::{e, f},\n    g,\n};\nlet x = crate::h::i();";
     let used: Vec<String> = modules_used(code).into_iter().collect();
     assert_eq!(used, ["a", "d", "g", "h"]);
+
     let text = "a\n#[cfg(test)]\nmod x;\nb\n    #[cfg(test)]\n    #[rustfmt::skip]\n    fn c() {\n        d\n    }\ne\n#[cfg(test)]\nmod tests {\n    f\n}\n";
     assert_eq!(without_tests(text), "a\nb\ne\n");
+
     assert_eq!(module_of("src/peer/wire/decode.rs"), Some("peer"));
     assert_eq!(module_of("src/lib.rs"), None);
     assert_eq!(

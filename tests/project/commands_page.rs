@@ -16,12 +16,13 @@ const PAGE: &str = "docs/reference/commands.md";
 const WRITE: &str = "COSIGNER_TEST_WRITE_PAGES";
 
 #[test]
-fn the_page_about_commands_says_what_help_says() {
+fn commands_page_matches_the_help_output() {
     let path = root().join(PAGE);
     let page = page(&cosigner::cli::program());
     if std::env::var_os(WRITE).is_some() {
         fs::write(&path, &page).unwrap();
     }
+
     let found = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == page,

@@ -1,8 +1,8 @@
-//! The guards of the invariants: `tests/guards/guards.toml` lists each with the code that it is, what
-//! the code is without it, and the tests that fail then.
+//! Mutation tests for the guards, the conditions that enforce the invariants.
 //!
-//! Here: that the list is true of the code as it stands, which costs nothing. That each guard is missed when it
-//! is taken out takes minutes: `scripts/guards`.
+//! `tests/guards/guards.toml` lists each guard with its code, the replacement that disables it, and
+//! the tests that must then fail. The fast tests in this file check that the list matches the code.
+//! `scripts/guards` disables each guard and runs its tests, which takes minutes.
 
 pub mod list;
 pub mod run;
@@ -16,29 +16,35 @@ use crate::code::{root, rust_code};
 pub use crate::guards::list::guards;
 use crate::guards::list::{Edit, Test};
 
-/// Fewer, and somebody has taken guards off the list.
-const LEAST: usize = 90;
+/// A lower count means that guards have been removed from the list.
+const MIN_GUARDS: usize = 90;
 
+/// The code of each guard occurs exactly once in the file that the list names.
 #[test]
-fn every_guard_stands_exactly_once_where_the_list_says() {
-    let mut wrong = String::new();
+fn every_guard_occurs_exactly_once_in_its_listed_file() {
+    let mut problems = String::new();
     for guard in guards() {
         for Edit { file, old, .. } in guard.edits() {
             let text = fs::read_to_string(root().join(&file)).unwrap_or_default();
-            let found = text.matches(&old).count();
-            if found != 1 {
-                let _ = writeln!(wrong, "{}: `old` stands {found} times in {file}", guard.name);
+            let occurrences = text.matches(&old).count();
+            if occurrences != 1 {
+                let _ = writeln!(
+                    problems,
+                    "{}: `old` stands {occurrences} times in {file}",
+                    guard.name
+                );
             }
         }
     }
-    assert!(wrong.is_empty(), "tests/guards/guards.toml is not up to date:\n{wrong}");
+    assert!(problems.is_empty(), "tests/guards/guards.toml is not up to date:\n{problems}");
 }
 
+/// Every test that the list expects to fail without a guard exists.
 #[test]
-fn every_test_that_misses_a_guard_exists() {
+fn every_test_listed_for_a_guard_exists() {
     let mut code: BTreeMap<String, String> = BTreeMap::new();
     let mut text_of = |file: &str| {
-        let all = || match file {
+        let read_sources = || match file {
             "lib" => rust_code(&["src", "core/src"]).into_values().collect(),
             name => {
                 let mut files = rust_code(&["tests/processes"]);
@@ -46,8 +52,9 @@ fn every_test_that_misses_a_guard_exists() {
                 files.into_values().collect()
             }
         };
-        code.entry(file.to_owned()).or_insert_with(all).clone()
+        code.entry(file.to_owned()).or_insert_with(read_sources).clone()
     };
+
     for guard in guards() {
         assert!(!guard.tests.is_empty(), "{}: no test", guard.name);
         for Test { file, name } in &guard.tests {
@@ -58,11 +65,16 @@ fn every_test_that_misses_a_guard_exists() {
 }
 
 #[test]
-fn every_invariant_has_guards_and_no_name_is_there_twice() {
+fn every_invariant_has_guards_and_guard_names_are_unique() {
     let guards = guards();
     let names: BTreeSet<&str> = guards.iter().map(|guard| guard.name.as_str()).collect();
     assert_eq!(names.len(), guards.len(), "a name is there twice");
-    assert!(guards.len() >= LEAST, "{} guards, at least {LEAST} were there", guards.len());
+    assert!(
+        guards.len() >= MIN_GUARDS,
+        "{} guards, at least {MIN_GUARDS} were there",
+        guards.len()
+    );
+
     for number in 1..=8 {
         let tag = format!("I{number}");
         assert!(guards.iter().any(|guard| guard.keeps == tag), "{tag} has no guard");

@@ -1,4 +1,4 @@
-//! No test is left out silently.
+//! Checks that no test is skipped silently.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The project's own files, held against each other: modules, guards, pages.
+//! Checks the project's own files against each other: modules, guards and documentation.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 #![allow(clippy::string_slice)]
@@ -9,6 +9,7 @@ mod architecture;
 mod code;
 mod commands_page;
 mod guards;
+mod layers;
 mod layout;
 mod links;
 mod model_conditions;

@@ -1,5 +1,8 @@
-//! The model and the code are held to one list, `tests/model/conditions.toml`: what the model cannot do without, a guard
-//! keeps in the code, and what a guard keeps, the model has. The model itself checks that all its conditions are there.
+//! Ties the model to the code through `tests/model/conditions.toml`.
+//!
+//! Each condition that the model needs must have a guard in the code, or a reason why it has none.
+//! Each guard of I1 and I8 must be in the model, or have a reason why it is not. The model itself
+//! checks that the file lists all its conditions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,26 +15,26 @@ use crate::guards::list::guards;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct Conditions {
-    fence: BTreeMap<String, Kept>,
-    handover: BTreeMap<String, Kept>,
-    another_signer: BTreeMap<String, Kept>,
-    approval: BTreeMap<String, Kept>,
-    begin: BTreeMap<String, Kept>,
-    removal: BTreeMap<String, Kept>,
-    epochs: BTreeMap<String, Kept>,
-    chain_check: BTreeMap<String, Kept>,
+    fence: BTreeMap<String, Enforcement>,
+    handover: BTreeMap<String, Enforcement>,
+    another_signer: BTreeMap<String, Enforcement>,
+    approval: BTreeMap<String, Enforcement>,
+    begin: BTreeMap<String, Enforcement>,
+    removal: BTreeMap<String, Enforcement>,
+    epochs: BTreeMap<String, Enforcement>,
+    chain_check: BTreeMap<String, Enforcement>,
     outside: Vec<Outside>,
 }
 
-/// What keeps a condition in the code.
+/// The guards that enforce a condition in the code, or the reason why there is none.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Kept {
+enum Enforcement {
     By(Vec<String>),
     ByNoGuard(String),
 }
 
-/// Guards that keep no condition of the model.
+/// Guards that enforce no condition of the model.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Outside {
@@ -57,29 +60,34 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.epochs,
         &list.chain_check,
     ];
-    for (condition, kept) in parts.into_iter().flatten() {
-        match kept {
-            Kept::By(guards) => {
+    for (condition, enforcement) in parts.into_iter().flatten() {
+        match enforcement {
+            Enforcement::By(guards) => {
                 assert!(!guards.is_empty(), "{condition}: no guard, and no reason");
                 in_model.extend(guards.iter().map(String::as_str));
             }
-            Kept::ByNoGuard(why) => assert!(!why.is_empty(), "{condition}: no reason"),
+            Enforcement::ByNoGuard(reason) => assert!(!reason.is_empty(), "{condition}: no reason"),
         }
     }
+
     let mut outside = BTreeSet::new();
-    for Outside { why, guards } in &list.outside {
-        assert!(!why.is_empty(), "{guards:?}: no reason");
+    for Outside { why: reason, guards } in &list.outside {
+        assert!(!reason.is_empty(), "{guards:?}: no reason");
         outside.extend(guards.iter().map(String::as_str));
     }
 
     let named: BTreeSet<&str> = in_model.union(&outside).copied().collect();
-    let gone: Vec<_> = named.difference(&known).collect();
-    assert!(gone.is_empty(), "conditions.toml names guards that are not in guards.toml: {gone:?}");
+    let unknown: Vec<_> = named.difference(&known).collect();
+    assert!(
+        unknown.is_empty(),
+        "conditions.toml names guards that are not in guards.toml: {unknown:?}"
+    );
     let both: Vec<_> = in_model.intersection(&outside).collect();
     assert!(both.is_empty(), "in the model and outside of it: {both:?}");
-    let is_kept = |keeps: &str| matches!(keeps, "I1" | "I8");
+
+    let must_be_listed = |keeps: &str| matches!(keeps, "I1" | "I8");
     let missing =
-        guards.iter().filter(|guard| is_kept(&guard.keeps) && !named.contains(&*guard.name));
+        guards.iter().filter(|guard| must_be_listed(&guard.keeps) && !named.contains(&*guard.name));
     let missing: Vec<_> = missing.map(|guard| &guard.name).collect();
     assert!(
         missing.is_empty(),

@@ -1,5 +1,5 @@
-//! `deploy/monitoring` against the program's metrics and the page about alerts. `tests/processes/ops/monitoring.rs` has a real
-//! Prometheus read both files.
+//! Checks `deploy/monitoring` against the exported metrics and the page about alerts.
+//! `tests/processes/ops/monitoring.rs` tests both files with a real Prometheus.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,8 +19,9 @@ fn text(path: &str) -> String {
 #[test]
 fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
     let known: BTreeSet<&str> =
-        descriptions().map(|it| it.name.trim_start_matches("cosigner_")).collect();
+        descriptions().map(|metric| metric.name.trim_start_matches("cosigner_")).collect();
     let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
+
     for path in [ALERTS, "deploy/monitoring/dashboard.json"] {
         let text = text(path);
         let words = text.split(|c| !is_name(c)).filter_map(|word| word.strip_prefix("cosigner_"));
@@ -31,52 +32,58 @@ fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
     }
 }
 
+/// The dashboard's panels fit the grid, have unique IDs and do not overlap.
 #[test]
-fn panels_of_the_dashboard_have_places_of_their_own() {
+fn dashboard_panels_have_unique_ids_and_do_not_overlap() {
     let dashboard: Value = serde_json::from_str(&text("deploy/monitoring/dashboard.json")).unwrap();
-    let (mut taken, mut ids) = (BTreeSet::new(), BTreeSet::new());
+    let mut taken = BTreeSet::new();
+    let mut ids = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {
-        let [x, y, w, h] = ["x", "y", "w", "h"].map(|it| panel["gridPos"][it].as_u64().unwrap());
+        let [x, y, w, h] =
+            ["x", "y", "w", "h"].map(|field| panel["gridPos"][field].as_u64().unwrap());
         let title = &panel["title"];
         assert!(x + w <= 24 && ids.insert(panel["id"].as_u64().unwrap()), "{title}");
-        for place in (x..x + w).flat_map(|x| (y..y + h).map(move |y| (x, y))) {
-            assert!(taken.insert(place), "{title} covers another panel");
+        for cell in (x..x + w).flat_map(|x| (y..y + h).map(move |y| (x, y))) {
+            assert!(taken.insert(cell), "{title} covers another panel");
         }
     }
 }
 
-/// The name, the command and the section of each alert, as its rule has them.
+/// The name, command and runbook link of each alert rule.
 fn alerts() -> Vec<[String; 3]> {
     let text = text(ALERTS);
     let rules = text.split("- alert: ").skip(1);
-    let of = |rule: &str| {
+    let parse_rule = |rule: &str| {
         let value = |key: &str| {
             let found = rule.lines().find_map(|line| line.trim_start().strip_prefix(key));
             found.unwrap_or_else(|| panic!("no {key} in {rule}")).to_owned()
         };
         [rule.lines().next().unwrap().to_owned(), value("command: "), value("runbook: ")]
     };
-    rules.map(of).collect()
+    rules.map(parse_rule).collect()
 }
 
-/// A section without a command of its own begins with the last one above the sections.
+/// A section without a command of its own uses the last command of the introduction.
 #[test]
 fn each_alert_has_a_section_that_begins_with_its_command() {
     let page = text(PAGE);
     let (introduction, _) = page.split_once("\n### ").unwrap();
     let common = introduction.rsplit_once("```sh\n").and_then(|(_, block)| block.lines().next());
     let sections: Vec<&str> = page.split("\n### ").skip(1).collect();
+
     let alerts = alerts();
     for [name, command, runbook] in &alerts {
         assert_eq!(*runbook, format!("{PAGE}#{}", name.to_lowercase()));
-        let of_it = |it: &&&str| it.lines().next() == Some(name);
-        let section = sections.iter().find(of_it).unwrap_or_else(|| panic!("{PAGE} lacks {name}"));
+        let has_name = |candidate: &&&str| candidate.lines().next() == Some(name);
+        let section =
+            sections.iter().find(has_name).unwrap_or_else(|| panic!("{PAGE} lacks {name}"));
         let mut lines = section.lines().skip(1);
         let first = lines.find(|line| !line.is_empty() && !line.starts_with("<!--"));
         let shown = if first == Some("```sh") { lines.next() } else { common };
         // The manual leaves out the default home directory.
         assert_eq!(shown, Some(command.trim_end_matches(" --home /var/lib/cosigner")), "{name}");
     }
+
     let named: BTreeSet<&str> = alerts.iter().map(|[name, ..]| name.as_str()).collect();
     let described = sections.iter().filter_map(|section| section.lines().next()).collect();
     assert_eq!(named, described);

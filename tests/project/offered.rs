@@ -1,4 +1,5 @@
-//! What the crate offers to other programs, by the names of version 0.1.0: that this compiles is the test.
+//! Checks that the public API of version 0.1.0 still exists. The test is that these imports
+//! compile.
 
 #![allow(unused_imports)]
 
@@ -28,8 +29,9 @@ use cosigner::watermark::{
     file_name, highest, list, peek, read_state, to_cometbft_state,
 };
 
+/// The public methods of version 0.1.0 still work under their old names.
 #[test]
-fn methods_answer_by_the_names_of_0_1_0() {
+fn methods_keep_their_0_1_0_names() {
     let vote = Fields::Vote(Vote {
         kind: VoteKind::Prevote,
         height: Height::new(1).unwrap(),
@@ -41,7 +43,8 @@ fn methods_answer_by_the_names_of_0_1_0() {
     assert_eq!(vote.likeness(&later), Likeness::TimestampOnly);
 
     let home = tempfile::tempdir().unwrap();
-    let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+    let chain = ChainId::new("c").unwrap();
+    let key = KeyId::from_bytes([1; 32]);
     let record = Record::never_signed(UnixMillis(0));
     WatermarkFile::create(home.path(), &chain, &key, &record).unwrap();
     let mended = WatermarkFile::mend(home.path(), &chain, &key, &record);
@@ -50,4 +53,23 @@ fn methods_answer_by_the_names_of_0_1_0() {
         Opened::Whole(file) => assert_eq!(*file.record(), record),
         Opened::Damaged { best, mend } => panic!("{best:?} {mend:?}"),
     }
+}
+
+/// The names of 0a6145b that have been replaced since.
+#[test]
+#[allow(deprecated)]
+fn renamed_items_keep_their_released_names() {
+    use cosigner::types::{CheckNumber, always_meet, without_mark};
+    use cosigner::watermark::{Elsewhere, Told};
+
+    let staged = Record::before_begin(UnixMillis(0));
+
+    assert!(staged.awaits_begin());
+    assert_eq!(staged, Record::staged(UnixMillis(0)));
+    assert_eq!(staged.set_ceiling(), staged.configured_ceiling());
+    assert_eq!(staged.elsewhere(), staged.inactive_reason());
+    assert_eq!(staged.lowest(), staged.min_generation());
+    assert_eq!((Tag::NOBODYS, Tag::ALONE), (Tag::NONE, Tag::STANDALONE));
+    assert_eq!(Threshold::ALONE, Threshold::STANDALONE);
+    assert_eq!(CheckNumber::of(&[1; 32]).unwrap(), CheckNumber::from_hash(&[1; 32]).unwrap());
 }

@@ -1,4 +1,4 @@
-//! SECURITY.md and the pages of its tests say only what is there: every test, file and guard that they name exists.
+//! Checks that every test, file and guard named by SECURITY.md and its two test pages exists.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,12 +11,13 @@ fn page(name: &str) -> String {
     fs::read_to_string(root().join(name)).unwrap()
 }
 
-/// What stands in backticks on one line.
+/// The texts in backticks that do not span lines.
 fn quoted(text: &str) -> BTreeSet<&str> {
     text.lines().flat_map(|line| line.split('`').skip(1).step_by(2)).collect()
 }
 
-/// A sentence of at least four words, as the names of tests are, and of nothing else here.
+/// Whether `word` looks like a test name. On these pages, only tests have snake-case names of four
+/// or more words, apart from the two excluded prefixes.
 fn is_test(word: &str) -> bool {
     let is_word = |part: &str| {
         !part.is_empty() && part.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
@@ -42,27 +43,30 @@ fn every_test_that_a_page_names_exists() {
 #[test]
 fn every_file_and_script_that_the_security_page_names_exists() {
     let text = page("SECURITY.md");
-    let begins = ["src/", "core/", "tests/", "scripts/", "docs/"];
+    let prefixes = ["src/", "core/", "tests/", "scripts/", "docs/"];
     let files = quoted(&text);
-    let files: Vec<_> =
-        files.iter().filter(|word| begins.iter().any(|it| word.starts_with(it))).collect();
+    let files: Vec<_> = files
+        .iter()
+        .filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
+        .collect();
     assert!(files.len() > 15);
     for file in files {
-        // A script may stand there with its arguments.
+        // A script may be quoted with its arguments.
         let file = file.split(' ').next().unwrap();
         assert!(root().join(file).exists(), "there is no {file}");
     }
 }
 
-/// The cells of the row that begins like this.
-fn row<'p>(text: &'p str, begins: &str) -> Vec<&'p str> {
-    let row = text.lines().find(|line| line.starts_with(begins));
-    row.unwrap_or_else(|| panic!("no row begins with {begins:?}")).split('|').collect()
+/// The cells of the table row that starts with `prefix`.
+fn row<'p>(text: &'p str, prefix: &str) -> Vec<&'p str> {
+    let row = text.lines().find(|line| line.starts_with(prefix));
+    row.unwrap_or_else(|| panic!("no row begins with {prefix:?}")).split('|').collect()
 }
 
 #[test]
 fn every_invariant_has_its_row_with_code_tests_and_guards() {
-    let (promises, tests) = (page("SECURITY.md"), page("tests/invariants.md"));
+    let promises = page("SECURITY.md");
+    let tests = page("tests/invariants.md");
     for number in 1..=8 {
         let tag = format!("| I{number} |");
         let [_, _, _, files, _] = row(&promises, &tag)[..] else { panic!("{tag}") };
@@ -70,19 +74,22 @@ fn every_invariant_has_its_row_with_code_tests_and_guards() {
         for file in quoted(files) {
             assert!(root().join(file).exists(), "{tag}: there is no {file}");
         }
+
         let [_, _, tests, guards, _] = row(&tests, &tag)[..] else { panic!("{tag}") };
-        assert!(quoted(tests).into_iter().filter(|it| is_test(it)).count() >= 3, "{tag}");
+        assert!(quoted(tests).into_iter().filter(|word| is_test(word)).count() >= 3, "{tag}");
         assert!(quoted(guards).len() >= 3, "{tag}: guards");
     }
 }
 
-/// So that a threat that is added gets its test.
+/// Ensures that a newly added threat gets a test.
 #[test]
 fn every_threat_has_its_row_with_tests() {
-    let (threats, tests) = (page("SECURITY.md"), page("tests/threats.md"));
+    let threats = page("SECURITY.md");
+    let tests = page("tests/threats.md");
     let threats = threats.split("## Threats").nth(1).unwrap();
     let threats = threats.split("### The supply chain").next().unwrap();
     let is_row = |line: &&str| line.starts_with("| ") && !line.contains("| what happens |");
+
     let mut seen = 0;
     for line in threats.lines().filter(is_row) {
         let threat = line.split('|').nth(1).unwrap();
@@ -93,8 +100,9 @@ fn every_threat_has_its_row_with_tests() {
     assert!(seen > 30, "{seen}");
 }
 
+/// `tests/invariants.md` lists exactly the guards of `guards.toml`, each under its own invariant.
 #[test]
-fn the_page_of_invariants_names_every_guard_where_it_belongs() {
+fn invariants_page_lists_every_guard_under_its_invariant() {
     let guards: toml::Table = toml::from_str(&page("tests/guards/guards.toml")).unwrap();
     let text = page("tests/invariants.md");
     let mut listed = BTreeSet::new();
@@ -103,6 +111,7 @@ fn the_page_of_invariants_names_every_guard_where_it_belongs() {
         let [_, tag, _, named, _] = cells[..] else { panic!("{row}") };
         listed.extend(quoted(named).into_iter().map(|name| (tag, name)));
     }
+
     let guards = guards["guard"].as_array().unwrap().iter().map(|guard| {
         let keeps = guard["keeps"].as_str().unwrap();
         let is_invariant = matches!(keeps.as_bytes(), [b'I', b'1'..=b'8']);

@@ -1,7 +1,9 @@
-//! docs/reference/settings.md has every setting that `cosigner.toml` takes, with its default, and no other.
+//! Checks that docs/reference/settings.md lists exactly the settings of `cosigner.toml`, with their
+//! defaults.
 //!
-//! What the program takes is asked of the program: it answers an unknown name with those that it knows, and
-//! `config show` lists the defaults. The page is written by hand; a test that fails says which row to change.
+//! The parser is the source of truth: its error for an unknown name lists the known names, and
+//! `config show` lists the defaults. The page is written by hand, and a failing test says which row
+//! to change.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,25 +16,26 @@ use crate::code::root;
 
 const PAGE: &str = "docs/reference/settings.md";
 
-const ALONE: &str = "[[chain]]\nid = \"c\"\nkey = { backend = \"file\", path = \"k\" }\n";
-const SHARE: &str = "[[chain]]\nid = \"c\"\nkey = { backend = \"threshold\" }\n";
+const FILE_KEY_CHAIN: &str = "[[chain]]\nid = \"c\"\nkey = { backend = \"file\", path = \"k\" }\n";
+const THRESHOLD_CHAIN: &str = "[[chain]]\nid = \"c\"\nkey = { backend = \"threshold\" }\n";
 const KEY: &str = "{ backend = \"file\", path = \"k\" }";
 
-/// A value that is taken only together with another setting.
-const TOGETHER: [(&str, &str); 2] = [
+/// Values that are valid only together with another setting.
+const DEPENDENT_SETTINGS: [(&str, &str); 2] = [
     ("non_rp_extensions = true", "privval_version = \"v2\""),
     ("chain_check = \"required\"", "rpc = \"http://node\""),
 ];
 
-/// A table of `cosigner.toml`, and the least that can stand in it.
+/// A table of `cosigner.toml`, and a template for a minimal valid file that contains it.
 struct Table {
-    /// The heading that its settings stand below.
+    /// The page's heading for this table.
     heading: &'static str,
-    /// As `config show` names it.
+    /// The table's name in `config show`.
     path: &'static str,
     before: &'static str,
-    least: &'static [(&'static str, &'static str)],
-    /// Between two settings.
+    /// The smallest valid set of settings.
+    minimal: &'static [(&'static str, &'static str)],
+    /// The separator between two settings.
     between: &'static str,
     after: &'static str,
 }
@@ -42,39 +45,39 @@ const TABLES: [Table; 12] = [
         heading: "## `[node]`",
         path: "node",
         before: "[node]\n",
-        least: &[("id", "1"), ("listen", "\"0.0.0.0:2222\"")],
+        minimal: &[("id", "1"), ("listen", "\"0.0.0.0:2222\"")],
         between: "\n",
-        after: SHARE,
+        after: THRESHOLD_CHAIN,
     },
     Table {
         heading: "## `[ops]`",
         path: "ops",
         before: "[ops]\n",
-        least: &[],
+        minimal: &[],
         between: "\n",
-        after: ALONE,
+        after: FILE_KEY_CHAIN,
     },
     Table {
         heading: "## `[log]`",
         path: "log",
         before: "[log]\n",
-        least: &[],
+        minimal: &[],
         between: "\n",
-        after: ALONE,
+        after: FILE_KEY_CHAIN,
     },
     Table {
         heading: "## `[noise]`",
         path: "noise",
         before: "[noise]\n",
-        least: &[],
+        minimal: &[],
         between: "\n",
-        after: ALONE,
+        after: FILE_KEY_CHAIN,
     },
     Table {
         heading: "## `[[chain]]`",
         path: "chain",
         before: "[[chain]]\n",
-        least: &[("id", "\"c\""), ("key", KEY)],
+        minimal: &[("id", "\"c\""), ("key", KEY)],
         between: "\n",
         after: "",
     },
@@ -82,7 +85,7 @@ const TABLES: [Table; 12] = [
         heading: "### `height_jump`",
         path: "chain.height_jump",
         before: "[[chain]]\nid = \"c\"\nkey = { backend = \"file\", path = \"k\" }\nheight_jump = { ",
-        least: &[],
+        minimal: &[],
         between: ", ",
         after: " }",
     },
@@ -90,7 +93,7 @@ const TABLES: [Table; 12] = [
         heading: "### `backend = \"file\"`",
         path: "chain.key",
         before: "[[chain]]\nid = \"c\"\nkey = { backend = \"file\", ",
-        least: &[("path", "\"k\"")],
+        minimal: &[("path", "\"k\"")],
         between: ", ",
         after: " }",
     },
@@ -98,7 +101,7 @@ const TABLES: [Table; 12] = [
         heading: "### `backend = \"pkcs11\"`",
         path: "chain.key",
         before: "[[chain]]\nid = \"c\"\nkey = { backend = \"pkcs11\", ",
-        least: &[
+        minimal: &[
             ("module", "\"m\""),
             ("slot", "0"),
             ("key_label", "\"k\""),
@@ -111,7 +114,7 @@ const TABLES: [Table; 12] = [
         heading: "### `backend = \"awskms\"`",
         path: "chain.key",
         before: "[[chain]]\nid = \"c\"\nkey = { backend = \"awskms\", ",
-        least: &[("key_id", "\"k\"")],
+        minimal: &[("key_id", "\"k\"")],
         between: ", ",
         after: " }",
     },
@@ -119,42 +122,43 @@ const TABLES: [Table; 12] = [
         heading: "## `[[validator]]`",
         path: "validator",
         before: "[[validator]]\n",
-        least: &[("chain_id", "\"c\""), ("address", "\"tcp://127.0.0.1:1\"")],
+        minimal: &[("chain_id", "\"c\""), ("address", "\"tcp://127.0.0.1:1\"")],
         between: "\n",
-        after: ALONE,
+        after: FILE_KEY_CHAIN,
     },
     Table {
         heading: "## `[service]`",
         path: "service",
         before: "[service]\n",
-        least: &[("key", "[{ id = \"s\", key = { backend = \"file\", path = \"k\" } }]")],
+        minimal: &[("key", "[{ id = \"s\", key = { backend = \"file\", path = \"k\" } }]")],
         between: "\n",
-        after: ALONE,
+        after: FILE_KEY_CHAIN,
     },
     Table {
         heading: "### `[[service.key]]`",
         path: "service.key",
         before: "[[service.key]]\n",
-        least: &[("id", "\"s\""), ("key", KEY)],
+        minimal: &[("id", "\"s\""), ("key", KEY)],
         between: "\n",
-        after: ALONE,
+        after: FILE_KEY_CHAIN,
     },
 ];
 
 impl Table {
-    /// A whole `cosigner.toml`: the least of this table but what `without` names, and one line more.
-    fn text(&self, without: &[&str], more: Option<&str>) -> String {
-        let least = self.least.iter().filter(|(name, _)| !without.contains(name));
-        let least = least.map(|(name, value)| format!("{name} = {value}"));
-        let lines: Vec<String> = least.chain(more.map(str::to_owned)).collect();
+    /// Builds a complete `cosigner.toml` from the minimal settings, minus `without`, plus the
+    /// `extra` line.
+    fn text(&self, without: &[&str], extra: Option<&str>) -> String {
+        let minimal = self.minimal.iter().filter(|(name, _)| !without.contains(name));
+        let minimal = minimal.map(|(name, value)| format!("{name} = {value}"));
+        let lines: Vec<String> = minimal.chain(extra.map(str::to_owned)).collect();
         let Self { before, between, after, .. } = self;
         let end = if *between == "\n" { "\n" } else { "" };
-        // An inline table takes no comma behind its last setting.
+        // An inline table does not allow a trailing comma.
         let before = if lines.is_empty() { before.trim_end_matches([',', ' ']) } else { before };
         format!("{before}{}{end}{after}\n", lines.join(between))
     }
 
-    /// The names that the program says it takes here.
+    /// The names that the parser accepts in this table.
     fn known(&self) -> BTreeSet<String> {
         let error = parse(&self.text(&[], Some("no_such_name = 1"))).unwrap_err();
         let (_, known) = error
@@ -191,7 +195,7 @@ fn rows<'p>(page: &'p str, heading: &str) -> Vec<Row<'p>> {
     .collect()
 }
 
-/// What stands in backticks.
+/// The texts in backticks.
 fn quoted(text: &str) -> Vec<&str> {
     text.split('`').skip(1).step_by(2).collect()
 }
@@ -207,7 +211,7 @@ fn accepted(text: &str) -> String {
 }
 
 #[test]
-fn the_page_about_settings_has_every_name_that_the_program_takes_and_no_other() {
+fn settings_page_lists_exactly_the_accepted_settings() {
     let page = page();
     for table in &TABLES {
         let heading = table.heading;
@@ -216,12 +220,14 @@ fn the_page_about_settings_has_every_name_that_the_program_takes_and_no_other() 
         assert_eq!(names.len(), named.len(), "{PAGE}, {heading}: a name stands there twice");
         assert_eq!(names, table.known(), "{PAGE}, {heading}: left the page, right the program");
     }
+
     let error = parse("no_such_name = 1").unwrap_err();
     let (_, tables) = error.split_once("expected ").unwrap();
     for name in quoted(tables.split("; did you mean").next().unwrap()) {
         let found = TABLES.iter().any(|table| table.path == name);
         assert!(found, "there is a table {name}: add it to {PAGE} and to this test");
     }
+
     let error = parse("[[chain]]\nid = \"c\"\nkey = {}").unwrap_err();
     let (_, backends) = error.split_once("`backend`: ").unwrap();
     for backend in backends.replace(" or ", ", ").split(", ") {
@@ -230,42 +236,44 @@ fn the_page_about_settings_has_every_name_that_the_program_takes_and_no_other() 
 }
 
 #[test]
-fn the_page_about_settings_says_every_default_and_what_is_required() {
+fn settings_page_has_correct_defaults_and_required_settings() {
     let page = page();
     for table in &TABLES {
-        let least = accepted(&table.text(&[], None));
+        let baseline = accepted(&table.text(&[], None));
         for Row { name, default, .. } in rows(&page, table.heading) {
             let place = format!("{PAGE}, {}, {name}", table.heading);
             if default.starts_with('`') {
                 let text = table.text(&[], Some(&format!("{name} = {}", quoted(default)[0])));
-                assert_eq!(accepted(&text), least, "{place}: another default");
+                assert_eq!(accepted(&text), baseline, "{place}: another default");
             } else if default.starts_with("required") {
                 let without = [quoted(default), vec![name]].concat();
                 let text = table.text(&without, None);
                 assert!(parse(&text).is_err(), "{place} is not required:\n{text}");
             } else {
                 assert_eq!(default, "–", "{place}: a default in backticks, `required` or –");
-                assert!(table.least.iter().all(|(needed, _)| *needed != name), "{place}");
+                assert!(table.minimal.iter().all(|(needed, _)| *needed != name), "{place}");
             }
         }
     }
 }
 
-/// The other way round: a default that the page leaves out.
+/// The reverse check: catches a default that the page omits.
 #[test]
-fn every_default_that_config_show_prints_stands_on_the_page_about_settings() {
+fn settings_page_lists_every_default_that_config_show_prints() {
     let home = tempfile::tempdir().unwrap();
     let text = format!(
-        "[node]\nid = 1\nlisten = \"0.0.0.0:2222\"\n{SHARE}[[service.key]]\nid = \"s\"\nkey = {KEY}\n"
+        "[node]\nid = 1\nlisten = \"0.0.0.0:2222\"\n{THRESHOLD_CHAIN}[[service.key]]\nid = \"s\"\nkey = {KEY}\n"
     );
     fs::write(home.path().join("cosigner.toml"), text).unwrap();
+
     let page = page();
     let mut seen = 0;
     for setting in Home::new(home.path()).effective_settings(&Overrides::default()).unwrap() {
-        // The list of validators is empty where there is none.
+        // `validator` is shown as an empty list if no node is configured.
         if setting.in_file || setting.key == "validator" {
             continue;
         }
+
         let key = setting.key.split('.').filter(|part| !part.starts_with('"'));
         let key = key.collect::<Vec<_>>().join(".");
         let (path, name) = key.rsplit_once('.').unwrap();
@@ -279,7 +287,7 @@ fn every_default_that_config_show_prints_stands_on_the_page_about_settings() {
 }
 
 #[test]
-fn every_value_and_example_of_the_page_about_settings_is_accepted() {
+fn every_value_and_example_on_the_settings_page_is_accepted() {
     let page = page();
     for table in &TABLES {
         for Row { name, values, default } in rows(&page, table.heading) {
@@ -287,7 +295,8 @@ fn every_value_and_example_of_the_page_about_settings_is_accepted() {
                 |text: &&str| text.starts_with(['"', '{']) || ["true", "false"].contains(text);
             for value in quoted(values).into_iter().filter(is_value) {
                 let mut line = format!("{name} = {value}");
-                if let Some((_, other)) = TOGETHER.iter().find(|(with, _)| *with == line) {
+                if let Some((_, other)) = DEPENDENT_SETTINGS.iter().find(|(with, _)| *with == line)
+                {
                     line = format!("{line}{}{other}", table.between);
                 }
                 let without = [quoted(default), vec![name]].concat();
@@ -295,6 +304,7 @@ fn every_value_and_example_of_the_page_about_settings_is_accepted() {
             }
         }
     }
+
     let examples: Vec<&str> = page.split("```toml\n").skip(1).collect();
     assert!(examples.len() >= 2, "{}", examples.len());
     for example in examples {
@@ -303,7 +313,7 @@ fn every_value_and_example_of_the_page_about_settings_is_accepted() {
 }
 
 #[test]
-fn the_page_about_settings_names_the_variables_that_there_are() {
+fn settings_page_lists_exactly_the_environment_variables() {
     let page = page();
     let mut variables = BTreeSet::new();
     let mut commands = vec![cosigner::cli::program()];
@@ -312,6 +322,7 @@ fn the_page_about_settings_names_the_variables_that_there_are() {
         variables.extend(named.map(str::to_owned));
         commands.extend(command.get_subcommands().cloned());
     }
+
     let is_name = |c: char| c.is_ascii_uppercase() || c == '_';
     let words = page.split(|c| !is_name(c)).filter(|word| {
         // The bare prefix stands for all of them.

@@ -1,51 +1,64 @@
-//! After the faults: everything is mended, and the next vote is to be signed at every member in time.
+//! The liveness check: after all faults are repaired, every member must sign a fresh vote in time.
 
 use cosigner::privval::Fields;
 use cosigner::types::Height;
 
-use super::plan::{MS, Micros, SECOND, Trouble};
+use super::plan::{FaultKind, MS, Micros, SECOND};
 use super::validators::{Purpose, prevote};
 use super::world::{Event, Pid, World};
 
-/// DESIGN §12: a fresh vote is signed within this, at any member.
-const SIGNED_WITHIN: Micros = 2 * SECOND;
+/// The time within which each member must sign a fresh vote.
+const LIVENESS_TIMEOUT: Micros = 2 * SECOND;
 
 impl World {
-    pub fn begin_calm(&mut self) {
-        self.story.tell(self.now, 0, || "the faults are over".to_owned());
-        // Until their operators have run `reshare` again, too few may have shares that fit.
-        // And nothing is to be signed after a hand-over.
-        if self.has(Trouble::Holders) || self.has_stale_share() || self.has(Trouble::HandOver) {
+    /// Ends fault injection, repairs the cluster and starts the liveness check.
+    pub fn end_faults(&mut self) {
+        self.trace.log(self.now, 0, || "the faults are over".to_owned());
+
+        // Skip the check if too few members may have matching shares until `reshare` runs again, or
+        // if the key is being handed over and must not sign.
+        if self.has_fault(FaultKind::Holders)
+            || self.has_stale_share()
+            || self.has_fault(FaultKind::HandOver)
+        {
             self.done = true;
             return;
         }
-        self.calm = true;
-        self.lies.reform();
+
+        self.faults_ended = true;
+        self.adversary.disable();
         let blocked: Vec<(usize, usize)> = self.blocked.iter().copied().collect();
         self.heal(&blocked);
+
         for seat in 0..self.seats.len() {
             let Some(pid) = self.seats[seat].process else {
                 if !self.seats[seat].is_clone {
-                    // Not when it would have been, but soon.
+                    // Start soon, instead of waiting for the start that is already queued.
                     self.seats[seat].starting = false;
                     self.start_later(seat);
                 }
                 continue;
             };
+
             let process = &self.processes[&pid];
-            // What a cheat has said stands until it says otherwise.
-            let cheats = self.plan.cheat.is_some_and(|(member, _)| member == process.member);
-            let broken = process.writer.failed || process.keeper.failed;
-            if self.seats[seat].is_clone || broken || cheats {
+            // Peers believe a malicious member's last messages until it restarts and sends new
+            // ones.
+            let is_malicious = self.plan.cheat.is_some_and(|(member, _)| member == process.member);
+            let has_failed = process.writer.failed || process.keeper.failed;
+            if self.seats[seat].is_clone || has_failed || is_malicious {
                 self.kill(pid, false);
             }
         }
+
         if self.plan.rates.jumble > 0 {
-            // What came out of order on a link may have left a wrong last word: no stream does that.
+            // Reordering may have left a peer with an outdated last message, which a real stream
+            // cannot do.
             (0..self.conns.len()).for_each(|conn| self.close(conn, false));
         }
+
         self.notice_dead_links();
-        self.hurry();
+        self.finish_slow_operations();
+
         let members: Vec<usize> =
             (0..self.seats.len()).filter(|&seat| !self.seats[seat].is_clone).collect();
         let leader = self.rng.pick(&members);
@@ -55,18 +68,19 @@ impl World {
             let leader = self.validators.leader;
             self.after(delay, Event::Leader { pid, leader });
         }
+
         let mut order = members;
-        if self.has(Trouble::LeaveOut) {
+        if self.has_fault(FaultKind::LeaveOut) {
             order.retain(|&seat| self.homes[self.seats[seat].home].keys.is_served);
         }
         while !order.is_empty() {
             let index = usize::try_from(self.rng.below(order.len() as u64)).unwrap();
-            self.calm_seats.push_back(order.swap_remove(index));
+            self.unchecked_seats.push_back(order.swap_remove(index));
         }
-        self.next_fresh();
+        self.check_next_seat();
     }
 
-    /// Who has not heard yet that a link has ended hears it with the next ping, which is answered again: by a refusal.
+    /// Closes the open ends of dead links within a second, as the next refused ping would.
     fn notice_dead_links(&mut self) {
         for conn in 0..self.conns.len() {
             for side in 0..2 {
@@ -78,47 +92,49 @@ impl World {
         }
     }
 
-    /// What was slow is done now.
-    fn hurry(&mut self) {
+    /// Completes all slow writes and key operations.
+    fn finish_slow_operations(&mut self) {
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             self.after(MS, Event::Write { pid });
-            self.after(MS, Event::Keep { pid });
+            self.after(MS, Event::Persist { pid });
             for _ in 0..self.processes[&pid].key_uses.len() {
                 self.after(MS, Event::Key { pid });
             }
         }
     }
 
-    pub fn next_fresh(&mut self) {
-        match self.calm_seats.pop_front() {
+    pub fn check_next_seat(&mut self) {
+        match self.unchecked_seats.pop_front() {
             None => self.done = true,
             Some(seat) => {
-                let (since, begun) = (self.now, self.now);
-                self.after(1, Event::Fresh { seat, since, begun });
+                let since = self.now;
+                let begun = self.now;
+                self.after(1, Event::FreshVote { seat, since, begun });
             }
         }
     }
 
-    /// Asks one member for something that nobody was asked for yet; again and again, as a validator does.
-    pub fn fresh(&mut self, seat: usize, since: Micros, begun: Micros) {
+    /// Asks one member to sign at a new height. Like a node, it retries until it gets a signature.
+    pub fn request_fresh_vote(&mut self, seat: usize, since: Micros, begun: Micros) {
         let since = since.max(self.validators.last_start);
-        if self.now > since + SIGNED_WITHIN {
+        if self.now > since + LIVENESS_TIMEOUT {
             let member = self.seats[seat].member;
             let promise = format!(
                 "a fresh vote is signed at member {member} within 2 s after the faults (asked from {} ms on)",
                 begun / 1000
             );
-            return self.broke(promise, None);
+            return self.report_violation(promise, None);
         }
+
         let Some(pid) = self.serving(seat) else {
-            return self.after(50 * MS, Event::Fresh { seat, since, begun });
+            return self.after(50 * MS, Event::FreshVote { seat, since, begun });
         };
         let fields = self.fresh_fields();
-        self.ask(pid, fields, None, Purpose::Fresh { seat, since, begun });
+        self.ask(pid, fields, None, Purpose::FreshVote { seat, since, begun });
     }
 
-    /// The height of everything that anybody has promised.
-    pub fn highest(&self) -> i64 {
+    /// The highest height that any cosigner has agreed to sign, or that any node has reached.
+    pub fn highest_height(&self) -> i64 {
         let mut highest = 0;
         for process in self.processes.values() {
             let snapshot = process.engine.snapshot();
@@ -131,13 +147,14 @@ impl World {
     }
 
     fn fresh_fields(&mut self) -> Fields {
-        // A request that is still unanswered has moved no watermark yet, but would conflict.
+        // A pending request has not moved a watermark yet, but would conflict.
         let requests = self.validators.requests.values();
-        let pending: Vec<i64> = requests.map(|it| it.fields.hrs().height.get()).collect();
-        let mut height = self.highest() + 1;
+        let pending: Vec<i64> = requests.map(|request| request.fields.hrs().height.get()).collect();
+        let mut height = self.highest_height() + 1;
         while pending.contains(&height) {
             height += 1;
         }
+
         self.validators.highest = height;
         let seconds = i64::try_from(self.now / SECOND).unwrap();
         prevote(Height::new(height).unwrap(), 1, seconds)

@@ -1,4 +1,4 @@
-//! The two slots of a real watermark file, on a disk that fails when it is told to.
+//! A real two-slot watermark file on a disk with injectable write failures.
 
 use std::cell::Cell;
 use std::io;
@@ -7,35 +7,35 @@ use std::rc::Rc;
 
 use cosigner::watermark::{FileDisk, SLOT_BYTES, SlotDisk};
 
-/// Sectors are written whole or not at all.
-const SECTOR: usize = 512;
+/// A sector is written completely or not at all.
+const SECTOR_BYTES: usize = 512;
 
-/// What becomes of the next write.
+/// The outcome of the next write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Fate {
+pub enum WriteOutcome {
     #[default]
     Whole,
-    /// An error, and nothing is on the disk.
+    /// The write fails, and nothing reaches the disk.
     Lost,
-    /// All of it is on the disk, and nobody is told so: the process is dead, or the disk answers an error.
+    /// The data reaches the disk, but the process dies or the disk reports an error.
     Untold,
-    /// These sectors are on the disk, by bit; and nobody is told.
+    /// The write fails, and only the sectors in this bit mask reach the disk.
     Torn(u8),
 }
 
-/// How a test tells a disk what to do, after it was given away.
+/// A handle that injects failures into a disk after the watermark file has taken ownership of it.
 #[derive(Clone, Default)]
-pub struct Fates(Rc<Cell<Fate>>);
+pub struct FaultInjector(Rc<Cell<WriteOutcome>>);
 
-impl Fates {
-    pub fn next(&self, fate: Fate) {
+impl FaultInjector {
+    pub fn set_next(&self, fate: WriteOutcome) {
         self.0.set(fate);
     }
 }
 
 pub struct SimulatedDisk {
     real: FileDisk,
-    fates: Fates,
+    injector: FaultInjector,
     boot_record: PathBuf,
     /// Set by a write that found the boot record ahead of the disk.
     pub wrong_order: Rc<Cell<bool>>,
@@ -44,31 +44,33 @@ pub struct SimulatedDisk {
 impl SimulatedDisk {
     pub fn new(
         real: FileDisk,
-        fates: Fates,
+        fates: FaultInjector,
         boot_record: PathBuf,
         wrong_order: Rc<Cell<bool>>,
     ) -> Self {
-        Self { real, fates, boot_record, wrong_order }
+        Self { real, injector: fates, boot_record, wrong_order }
     }
 
-    /// I8: disk, then boot record. The number of a slot stands at 16..24 (see `watermark::slot`).
+    /// Checks that the disk is written before the boot record (I8). A slot's sequence number is in
+    /// bytes 16..24 (see `watermark::slot`).
     fn check_order(&self, slot: &[u8; SLOT_BYTES]) {
         let seq = u64::from_be_bytes(slot[16..24].try_into().unwrap());
-        if highest_witnessed(&self.boot_record).is_some_and(|witnessed| witnessed >= seq) {
+        if boot_record_seq(&self.boot_record).is_some_and(|recorded| recorded >= seq) {
             self.wrong_order.set(true);
         }
     }
 }
 
-/// The number of the only watermark file in a boot record (see `watermark::boot_record::format`).
-pub fn highest_witnessed(path: &Path) -> Option<u64> {
+/// The sequence number that a boot record holds for the only watermark file (see
+/// `watermark::boot_record::format`).
+pub fn boot_record_seq(path: &Path) -> Option<u64> {
     let content = std::fs::read(path).ok()?;
     let mut entries = content.chunks_exact(128).skip(1);
-    let of_file = entries.find(|entry| {
+    let watermark_entry = entries.find(|entry| {
         let length = usize::from(entry[8]);
         entry[9..9 + length].ends_with(b".watermark")
     })?;
-    Some(u64::from_be_bytes(of_file[..8].try_into().unwrap()))
+    Some(u64::from_be_bytes(watermark_entry[..8].try_into().unwrap()))
 }
 
 impl SlotDisk for SimulatedDisk {
@@ -78,21 +80,25 @@ impl SlotDisk for SimulatedDisk {
 
     fn write_slot(&mut self, index: usize, slot: &[u8; SLOT_BYTES]) -> io::Result<()> {
         self.check_order(slot);
-        match self.fates.0.take() {
-            Fate::Whole => return self.real.write_slot(index, slot),
-            Fate::Lost => {}
-            Fate::Untold => self.real.write_slot(index, slot)?,
-            Fate::Torn(sectors) => {
+
+        match self.injector.0.take() {
+            WriteOutcome::Whole => return self.real.write_slot(index, slot),
+            WriteOutcome::Lost => {}
+            WriteOutcome::Untold => self.real.write_slot(index, slot)?,
+            WriteOutcome::Torn(sectors) => {
                 let content = self.real.read()?;
                 let mut mixed: [u8; SLOT_BYTES] =
                     content[index * SLOT_BYTES..][..SLOT_BYTES].try_into().unwrap();
-                for sector in (0..SLOT_BYTES / SECTOR).filter(|sector| sectors >> sector & 1 == 1) {
-                    let at = sector * SECTOR..(sector + 1) * SECTOR;
+                for sector in
+                    (0..SLOT_BYTES / SECTOR_BYTES).filter(|sector| sectors >> sector & 1 == 1)
+                {
+                    let at = sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES;
                     mixed[at.clone()].copy_from_slice(&slot[at]);
                 }
                 self.real.write_slot(index, &mixed)?;
             }
         }
+
         Err(io::Error::other("simulated"))
     }
 

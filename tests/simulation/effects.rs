@@ -1,18 +1,18 @@
-//! Inputs to an engine, and what it wants done: carried out one by one, with death between any two.
+//! Feeds inputs to an engine and executes its effects. The process may die between any two effects.
 
 use cosigner::backend::{KeyFault, Signatures};
 use cosigner::privval::parse_sign_bytes;
 use cosigner::protocol::Message;
-use cosigner::raft::Settled;
+use cosigner::raft::SettledSignature;
 use cosigner::signing::{Effect, Input};
 
-use super::disk::Fate;
+use super::disk::WriteOutcome;
 use super::gave;
-use super::keeper::Keep;
-use super::keys::{chain, sign_whole, use_whole};
-use super::plan::{MS, Micros, Trouble};
+use super::keeper::PersistRequest;
+use super::keys::{chain, sign_approved, sign_whole};
+use super::plan::{FaultKind, MS, Micros};
 use super::world::{Event, KeyUse, Pid, World};
-use super::writer::Order;
+use super::writer::WriterCommand;
 
 impl World {
     pub fn input(&mut self, pid: Pid, input: Input) {
@@ -20,43 +20,47 @@ impl World {
         let wall = self.wall(process.seat);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         process.engine.handle(input, now, wall);
-        if !self.carry_out(pid) {
+        if !self.execute_effects(pid) {
             return;
         }
+
         loop {
             let Some(process) = self.processes.get_mut(&pid) else { return };
             let worked = process.engine.work(now) || process.engine.work_raw(now);
-            if !self.carry_out(pid) {
+            if !self.execute_effects(pid) {
                 return;
             }
             if !worked {
                 break;
             }
         }
+
         self.set_timer(pid);
     }
 
-    /// `false` if the process is dead afterwards.
-    fn carry_out(&mut self, pid: Pid) -> bool {
+    /// Executes the engine's pending effects. Returns `false` if the process is dead afterwards.
+    fn execute_effects(&mut self, pid: Pid) -> bool {
         let Some(process) = self.processes.get_mut(&pid) else { return false };
         let effects = process.engine.take_effects();
         for line in gave::take_log() {
-            self.story.tell(self.now, pid, || format!("logs: {line}"));
+            self.trace.log(self.now, pid, || format!("logs: {line}"));
         }
+
         for effect in &effects {
             if let Effect::Send { message, .. } = effect {
                 self.oracle.note_sent(pid, message);
             }
         }
-        for gave in gave::take_gave() {
-            self.gave(pid, &gave);
+        for release in gave::take_releases() {
+            self.check_release(pid, &release);
         }
+
         for effect in effects {
-            if !self.calm && self.rng.chance(self.plan.rates.die_at_effect) {
+            if !self.faults_ended && self.rng.chance(self.plan.rates.die_at_effect) {
                 self.die(pid, "between two effects");
                 return false;
             }
-            self.carry_out_one(pid, effect);
+            self.execute_effect(pid, effect);
             if !self.processes.contains_key(&pid) {
                 return false;
             }
@@ -65,204 +69,228 @@ impl World {
     }
 
     fn die(&mut self, pid: Pid, when: &str) {
-        self.story.tell(self.now, pid, || format!("dies {when}"));
-        self.figures.crashes += 1;
-        let power = self.has(Trouble::PowerCut) && self.rng.chance(500);
-        self.kill(pid, power);
+        self.trace.log(self.now, pid, || format!("dies {when}"));
+        self.stats.crashes += 1;
+        let is_power_cut = self.has_fault(FaultKind::PowerCut) && self.rng.chance(500);
+        self.kill(pid, is_power_cut);
     }
 
-    /// Death comes while this is on its way to the disk.
-    fn dies_writing(&mut self, pid: Pid, busy: bool) -> bool {
-        let dies = busy && !self.calm && self.rng.chance(2 * self.plan.rates.die_at_effect);
+    /// Kills the process at random if a write is in progress. Returns whether it died.
+    fn maybe_die_writing(&mut self, pid: Pid, busy: bool) -> bool {
+        let dies = busy && !self.faults_ended && self.rng.chance(2 * self.plan.rates.die_at_effect);
         if dies {
             self.die(pid, "while it writes");
         }
         dies
     }
 
-    fn carry_out_one(&mut self, pid: Pid, effect: Effect) {
+    fn execute_effect(&mut self, pid: Pid, effect: Effect) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         match effect {
             Effect::Send { link, message } => self.send(pid, link, message),
             Effect::Write { transition, .. } => {
-                process.writer.queue.push_back(Order::Write(transition));
+                process.writer.queue.push_back(WriterCommand::Write(transition));
                 self.begin_write(pid);
             }
             Effect::StoreIncarnation(signed_incarnation) => {
-                self.wish(pid, Keep::Store(signed_incarnation))
+                self.queue_persist(pid, PersistRequest::Store(signed_incarnation))
             }
-            Effect::BeginIncarnation { number } => self.wish(pid, Keep::Begin(number)),
+            Effect::BeginIncarnation { number } => {
+                self.queue_persist(pid, PersistRequest::Begin(number))
+            }
             Effect::Adopt { incarnations, unconfigured_chains } => {
-                self.wish(pid, Keep::Adopt(incarnations, unconfigured_chains));
+                self.queue_persist(pid, PersistRequest::Adopt(incarnations, unconfigured_chains));
             }
-            Effect::Prove => self.wish(pid, Keep::Prove),
+            Effect::Prove => self.queue_persist(pid, PersistRequest::Prove),
             Effect::Superseded { .. } => {
-                self.figures.superseded += 1;
+                self.stats.superseded += 1;
                 self.end_superseded(pid);
             }
             Effect::UseKey { approved, .. } => {
-                self.check_use(pid, &approved);
-                self.queue_use(pid, KeyUse::Vote(approved));
+                self.check_key_use(pid, &approved);
+                self.queue_key_use(pid, KeyUse::Vote(approved));
             }
-            Effect::SignRaw { allowed, .. } => self.queue_use(pid, KeyUse::Raw(allowed)),
+            Effect::SignRaw { allowed, .. } => self.queue_key_use(pid, KeyUse::Raw(allowed)),
             Effect::Compute(task) => {
                 process.tasks.push_back(*task);
                 let delay = self.rng.below(5 * MS);
                 self.after(delay, Event::Compute { pid });
             }
-            Effect::Reply(reply) => self.reply(pid, &reply),
-            Effect::RawReply(reply) => self.raw_reply(&reply),
+            Effect::Reply(reply) => self.handle_reply(pid, &reply),
+            Effect::RawReply(reply) => self.handle_raw_reply(&reply),
             Effect::Replicate(settled) => self.replicate(settled),
-            Effect::LetValidatorsGo | Effect::LetValidatorsOfGo(_) => {
+            Effect::DisconnectNodes | Effect::DisconnectChainNodes(_) => {
                 self.disconnect_validators(pid);
             }
             Effect::StepDown => self.step_down(pid),
-            // The member list stays as it is.
+            // The simulated member list never changes.
             Effect::RaftGeneration { .. } | Effect::Count(_) | Effect::ForgetMembers(_) => {}
         }
     }
 
-    // ---- the watermark's thread -----------------------------------------------------------------
+    // ---- Watermark writer thread ----
 
     pub fn begin_write(&mut self, pid: Pid) {
-        let calm = self.calm;
+        let calm = self.faults_ended;
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.writer.busy {
             return;
         }
-        match process.writer.go_on() {
+
+        match process.writer.advance_to_write() {
             Ok(true) => process.writer.busy = true,
             Ok(false) => return,
-            Err(why) => panic!("the witness: {why}"),
+            Err(error) => panic!("the witness: {error}"),
         }
-        let took = match self.rng.below(1000) {
+
+        let latency = match self.rng.below(1000) {
             _ if calm => self.rng.between(50, 1000),
             draw if draw < self.plan.rates.slow_write / 8 => self.rng.between(1000, 5000) * MS,
             draw if draw < self.plan.rates.slow_write => self.rng.between(5, 400) * MS,
             _ => self.rng.between(50, 3000),
         };
-        self.after(took, Event::Write { pid });
+        self.after(latency, Event::Write { pid });
     }
 
-    pub fn write(&mut self, pid: Pid) {
+    pub fn finish_write(&mut self, pid: Pid) {
         let busy = self.processes.get(&pid).is_some_and(|process| process.writer.busy);
-        if self.dies_writing(pid, busy) {
+        if self.maybe_die_writing(pid, busy) {
             return;
         }
-        let fails = !self.calm && self.rng.chance(self.plan.rates.failed_write);
-        let fate = match fails {
-            true => self.rng.pick(&[Fate::Lost, Fate::Untold, Fate::Torn(0b0101_0101)]),
-            false => Fate::Whole,
+
+        let fails = !self.faults_ended && self.rng.chance(self.plan.rates.failed_write);
+        let fate = if fails {
+            self.rng.pick(&[
+                WriteOutcome::Lost,
+                WriteOutcome::Untold,
+                WriteOutcome::Torn(0b0101_0101),
+            ])
+        } else {
+            WriteOutcome::Whole
         };
+
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        // A disk that was slow and is not any more has written already.
+        // `finish_slow_operations` may have completed this write already.
         if !std::mem::replace(&mut process.writer.busy, false) {
             return;
         }
+
         let home = self.seats[process.seat].home;
         process.writer.wrong_order.set(false);
         let written = process.writer.write(&self.homes[home], fate);
-        let wrong_order = process.writer.wrong_order.get() && process.keeper.has_witness();
-        self.figures.writes += 1;
-        self.look_at_disk(home);
+        let wrong_order = process.writer.wrong_order.get() && process.keeper.has_boot_record();
+
+        self.stats.writes += 1;
+        self.check_disk(home);
         if wrong_order {
-            self.broke("the witness is never ahead of its disk (I8)", None);
+            self.report_violation("the witness is never ahead of its disk (I8)", None);
         }
+
         self.begin_write(pid);
         let input = match written {
             Ok(receipt) => {
-                self.story.tell(self.now, pid, || {
-                    format!("has written {:?}", receipt.hrs().map(|it| it.to_string()))
+                self.trace.log(self.now, pid, || {
+                    format!("has written {:?}", receipt.hrs().map(|hrs| hrs.to_string()))
                 });
                 Input::Written { chain: chain().clone(), receipt }
             }
-            Err(why) => {
-                self.figures.failed_writes += 1;
-                self.story.tell(self.now, pid, || format!("could not write: {}", why.fault));
+            Err(error) => {
+                self.stats.failed_writes += 1;
+                self.trace.log(self.now, pid, || format!("could not write: {}", error.fault));
                 Input::WriteFailed { chain: chain().clone() }
             }
         };
         self.input(pid, input);
     }
 
-    // ---- the thread of incarnations --------------------------------------------------------------------
+    // ---- Incarnation keeper thread ----
 
-    fn wish(&mut self, pid: Pid, keep: Keep) {
+    fn queue_persist(&mut self, pid: Pid, request: PersistRequest) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        process.keeper.queue.push_back(keep);
+        process.keeper.queue.push_back(request);
         if !process.keeper.busy {
             process.keeper.busy = true;
-            let took = self.keeping_takes();
-            self.after(took, Event::Keep { pid });
+            let latency = self.persist_latency();
+            self.after(latency, Event::Persist { pid });
         }
     }
 
-    fn keeping_takes(&mut self) -> Micros {
-        match !self.calm && self.rng.chance(self.plan.rates.slow_write) {
-            true => self.rng.between(5, 400) * MS,
-            false => self.rng.between(100, 5000),
+    fn persist_latency(&mut self) -> Micros {
+        if !self.faults_ended && self.rng.chance(self.plan.rates.slow_write) {
+            self.rng.between(5, 400) * MS
+        } else {
+            self.rng.between(100, 5000)
         }
     }
 
-    pub fn keep(&mut self, pid: Pid) {
+    pub fn finish_persist(&mut self, pid: Pid) {
         let busy = self.processes.get(&pid).is_some_and(|process| process.keeper.busy);
-        if self.dies_writing(pid, busy) {
+        if self.maybe_die_writing(pid, busy) {
             return;
         }
-        let full = !self.calm && self.rng.chance(self.plan.rates.full_store);
-        let Some(process) = self.processes.get_mut(&pid).filter(|it| it.keeper.busy) else {
+
+        let full = !self.faults_ended && self.rng.chance(self.plan.rates.full_store);
+        let Some(process) = self.processes.get_mut(&pid).filter(|process| process.keeper.busy)
+        else {
             return;
         };
+
         let home = &mut self.homes[self.seats[process.seat].home];
-        let what = format!("{:?}", process.keeper.queue.front());
+        let description = format!("{:?}", process.keeper.queue.front());
         let input = if full || process.keeper.failed {
             process.keeper.failed = true;
             process.keeper.queue.pop_front();
-            self.figures.full_disks += 1;
+            self.stats.full_disks += 1;
             Input::AdoptionFailed
         } else {
-            let (keeper, writer) = (&mut process.keeper, &mut process.writer);
-            keeper.carry_out(home, writer, &mut self.rng, None).expect("nothing was wished")
+            let keeper = &mut process.keeper;
+            let writer = &mut process.writer;
+            keeper.execute_next(home, writer, &mut self.rng, None).expect("nothing was wished")
         };
+
         process.keeper.busy = !process.keeper.queue.is_empty();
         if process.keeper.busy {
-            let took = self.keeping_takes();
-            self.after(took, Event::Keep { pid });
+            let latency = self.persist_latency();
+            self.after(latency, Event::Persist { pid });
         }
+
         let failed = matches!(input, Input::AdoptionFailed);
         let state_current = matches!(input, Input::Proven);
-        self.story.tell(self.now, pid, || {
-            format!("{} {what}", if failed { "could not keep" } else { "has kept" })
+        self.trace.log(self.now, pid, || {
+            format!("{} {description}", if failed { "could not keep" } else { "has kept" })
         });
-        self.figures.fences += u64::from(state_current);
+        self.stats.fences += u64::from(state_current);
+
         self.begin_write(pid);
         self.input(pid, input);
     }
 
-    // ---- the key's thread, arithmetic, idle time ------------------------------------------------
+    // ---- Key thread, background computation and idle time ----
 
-    fn queue_use(&mut self, pid: Pid, key_use: KeyUse) {
+    fn queue_key_use(&mut self, pid: Pid, key_use: KeyUse) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         process.key_uses.push_back(key_use);
-        let took = match !self.calm && self.rng.chance(self.plan.rates.bad_key) {
-            true => self.rng.between(50, 1500) * MS,
-            false => self.rng.between(20, 20_000),
+        let latency = if !self.faults_ended && self.rng.chance(self.plan.rates.bad_key) {
+            self.rng.between(50, 1500) * MS
+        } else {
+            self.rng.between(20, 20_000)
         };
-        self.after(took, Event::Key { pid });
+        self.after(latency, Event::Key { pid });
     }
 
     pub fn use_key(&mut self, pid: Pid) {
-        let is_bad = !self.calm && self.rng.chance(self.plan.rates.bad_key);
-        let lies = self.rng.chance(500);
+        let is_bad = !self.faults_ended && self.rng.chance(self.plan.rates.bad_key);
+        let signs_wrong_bytes = self.rng.chance(500);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let Some(key_use) = process.key_uses.pop_front() else { return };
-        let broken = || KeyFault::Unreachable("simulated".to_owned());
+
+        let unreachable = || KeyFault::Unreachable("simulated".to_owned());
         let chain = chain().clone();
         let input = match key_use {
             KeyUse::Vote(approved) => {
-                let result = match (is_bad, lies) {
-                    (false, _) => Ok(use_whole(&approved)),
-                    (true, false) => Err(broken()),
+                let result = match (is_bad, signs_wrong_bytes) {
+                    (false, _) => Ok(sign_approved(&approved)),
+                    (true, false) => Err(unreachable()),
                     (true, true) => {
                         let other = |_: &[u8]| sign_whole(b"other bytes");
                         let vote = approved.vote().map(other);
@@ -273,13 +301,12 @@ impl World {
                 Input::KeyUsed { chain, result }
             }
             KeyUse::Raw(allowed) => {
-                let result = match is_bad {
-                    false => Ok(sign_whole(allowed.as_bytes())),
-                    true => Err(broken()),
-                };
+                let result =
+                    if is_bad { Err(unreachable()) } else { Ok(sign_whole(allowed.as_bytes())) };
                 Input::KeyUsedRaw { chain, result }
             }
         };
+
         self.input(pid, input);
     }
 
@@ -290,14 +317,15 @@ impl World {
         self.input(pid, Input::Computed(Box::new(computed)));
     }
 
-    /// A little of the time in which nothing else happens.
+    /// Lets the engine do one step of its idle work.
     pub fn idle(&mut self, pid: Pid) {
         let now = self.instant();
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let more = process.engine.idle(now);
         process.idle_steps = process.idle_steps.saturating_sub(1);
         let again = more && process.idle_steps > 0;
-        if self.carry_out(pid) {
+
+        if self.execute_effects(pid) {
             self.set_timer(pid);
             if again {
                 let wait = self.rng.between(1, 100) * MS;
@@ -306,13 +334,14 @@ impl World {
         }
     }
 
-    // ---- Raft -----------------------------------------------------------------------------------
+    // ---- Raft ----
 
-    /// Entries come late, or never.
-    fn replicate(&mut self, settled: Settled) {
+    /// Replicates a signature. Each process receives it late or never.
+    fn replicate(&mut self, settled: SettledSignature) {
         if let Ok((_, fields)) = parse_sign_bytes(&settled.sign_bytes) {
-            self.signature_made(&fields, &settled.signature);
+            self.check_signature(&fields, &settled.signature);
         }
+
         let others: Vec<Pid> = self.processes.keys().copied().collect();
         for other in others {
             if self.rng.chance(700) {
@@ -324,34 +353,40 @@ impl World {
         }
     }
 
-    /// The newest stays, of two at the same place the first (`raft::state_machine`).
-    pub fn replicated(&mut self, pid: Pid, settled: Settled) {
+    /// Keeps the highest entry, or the first of two at one position, like `raft::state_machine`.
+    pub fn replicated(&mut self, pid: Pid, settled: SettledSignature) {
         let Some(process) = self.processes.get(&pid) else { return };
         let mut replica = process.replica.lock().unwrap();
-        let hrs = |it: &Settled| it.hrs().ok();
+        let hrs = |entry: &SettledSignature| entry.hrs().ok();
         if replica.as_ref().and_then(hrs) < hrs(&settled) {
             *replica = Some(settled);
         }
     }
 
-    // ---- members --------------------------------------------------------------------------------
+    // ---- Peer messages ----
 
     pub fn deliver_to(&mut self, pid: Pid, conn: usize, side: usize, message: Message) {
         let Some(process) = self.processes.get(&pid) else { return };
-        let (link, peer) =
-            (self.conns[conn].ends[side].link, self.conns[conn].ends[1 - side].member);
-        let has = process.links.get(&peer) == Some(&conn);
+        let link = self.conns[conn].ends[side].link;
+        let peer = self.conns[conn].ends[1 - side].member;
+        let is_current_link = process.links.get(&peer) == Some(&conn);
+
         self.oracle.note_received(pid, &message);
         if let Message::AskRecovery(signed_incarnation) = &message {
             let durable = process.writer.durable();
-            self.oracle.asked.entry((pid, signed_incarnation.incarnation())).or_insert(durable);
+            self.oracle
+                .durable_when_asked
+                .entry((pid, signed_incarnation.incarnation()))
+                .or_insert(durable);
         }
-        self.lies.learn(process.member, peer, &message);
-        self.story.tell(self.now, pid, || {
-            let late = if has { "" } else { " (on a link that it has no more)" };
-            format!("hears from {peer}{late}: {}", super::story::brief(&message))
+
+        self.adversary.learn(process.member, peer, &message);
+        self.trace.log(self.now, pid, || {
+            let late = if is_current_link { "" } else { " (on a link that it has no more)" };
+            format!("hears from {peer}{late}: {}", super::story::summarize(&message))
         });
-        self.figures.messages += 1;
+        self.stats.messages += 1;
+
         self.input(pid, Input::Message { peer, link, message });
     }
 }

@@ -1,16 +1,16 @@
-//! What happened, counted.
+//! Event counters, printed as a table at the end of a run.
 
 use std::fmt;
 
 macro_rules! figures {
     ($($name:ident: $what:literal,)*) => {
-        /// Counts of one schedule, or of many.
+        /// The counters of one schedule, or the totals of many.
         #[derive(Clone, Debug, Default)]
         pub struct Figures {
             $(pub $name: u64,)*
-            /// The longest that a fresh vote took after the faults, in microseconds.
+            /// The longest time to sign a fresh vote after the faults, in microseconds.
             pub slowest_fresh: u64,
-            /// The schedule that it was in.
+            /// The seed of the schedule with that slowest vote.
             pub slowest_seed: u64,
         }
 

@@ -1,4 +1,5 @@
-//! What the product itself notes: every share and approval before it leaves, and its log where a story is told.
+//! Captures the product's tracing events: the audit event that precedes each released share or
+//! approval, and the ordinary log if the schedule is being traced.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};
@@ -9,9 +10,9 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// One share or approval, as the member noted it.
+/// One released share or approval, as the cosigner logged it.
 #[derive(Clone, Debug, Default)]
-pub struct Gave {
+pub struct Release {
     pub hrs: String,
     /// Hash of the fields without the timestamp, in hex.
     pub content: String,
@@ -19,51 +20,51 @@ pub struct Gave {
     pub session: String,
     pub set: u32,
     pub kind: String,
-    pub what: String,
+    pub message: String,
 }
 
 #[derive(Default)]
-struct Heard {
-    gave: Vec<Gave>,
-    /// `None` where nobody listens.
+struct CapturedEvents {
+    releases: Vec<Release>,
+    /// `None` unless the schedule is being traced.
     log: Option<Vec<String>>,
 }
 
 thread_local! {
-    static HEARD: RefCell<Heard> = RefCell::default();
+    static HEARD: RefCell<CapturedEvents> = RefCell::default();
 }
 
-struct Ear;
+struct CaptureSubscriber;
 
-/// From here on every thread hears what is noted on it.
-pub fn listen(with_log: bool) {
+/// Starts capturing the current thread's events, and discards any earlier ones.
+pub fn start_capture(with_log: bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        tracing::subscriber::set_global_default(Ear).unwrap();
+        tracing::subscriber::set_global_default(CaptureSubscriber).unwrap();
     });
-    HEARD.with_borrow_mut(|heard| {
-        *heard = Heard { gave: Vec::new(), log: with_log.then(Vec::new) };
+    HEARD.with_borrow_mut(|captured| {
+        *captured = CapturedEvents { releases: Vec::new(), log: with_log.then(Vec::new) };
     });
 }
 
-/// What was given since the last call.
-pub fn take_gave() -> Vec<Gave> {
-    HEARD.with_borrow_mut(|heard| std::mem::take(&mut heard.gave))
+/// Returns the releases since the last call.
+pub fn take_releases() -> Vec<Release> {
+    HEARD.with_borrow_mut(|captured| std::mem::take(&mut captured.releases))
 }
 
-/// What was logged since the last call.
+/// Returns the log lines since the last call.
 pub fn take_log() -> Vec<String> {
-    HEARD.with_borrow_mut(|heard| heard.log.as_mut().map(std::mem::take).unwrap_or_default())
+    HEARD.with_borrow_mut(|captured| captured.log.as_mut().map(std::mem::take).unwrap_or_default())
 }
 
-fn is_gave(metadata: &Metadata<'_>) -> bool {
+fn is_release(metadata: &Metadata<'_>) -> bool {
     metadata.target() == "cosigner::gave"
 }
 
-impl Subscriber for Ear {
+impl Subscriber for CaptureSubscriber {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         let ours = metadata.target().starts_with("cosigner");
-        if is_gave(metadata) {
+        if is_release(metadata) {
             Interest::always()
         } else if ours && *metadata.level() <= Level::INFO {
             Interest::sometimes()
@@ -73,20 +74,21 @@ impl Subscriber for Ear {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        is_gave(metadata) || HEARD.with_borrow(|heard| heard.log.is_some())
+        is_release(metadata) || HEARD.with_borrow(|captured| captured.log.is_some())
     }
 
     fn event(&self, event: &Event<'_>) {
-        if is_gave(event.metadata()) {
-            let mut gave = Gave::default();
-            event.record(&mut gave);
-            HEARD.with_borrow_mut(|heard| heard.gave.push(gave));
+        if is_release(event.metadata()) {
+            let mut release = Release::default();
+            event.record(&mut release);
+            HEARD.with_borrow_mut(|captured| captured.releases.push(release));
             return;
         }
+
         let mut line = Line(String::new());
         event.record(&mut line);
-        HEARD.with_borrow_mut(|heard| {
-            if let Some(log) = &mut heard.log {
+        HEARD.with_borrow_mut(|captured| {
+            if let Some(log) = &mut captured.log {
                 log.push(line.0);
             }
         });
@@ -101,20 +103,20 @@ impl Subscriber for Ear {
     fn exit(&self, _: &Id) {}
 }
 
-impl Gave {
-    fn put(&mut self, name: &str, text: String) {
+impl Release {
+    fn set_field(&mut self, name: &str, text: String) {
         match name {
             "hrs" => self.hrs = text,
             "content" => self.content = text,
             "session" => self.session = text,
             "kind" => self.kind = text,
-            "message" => self.what = text,
+            "message" => self.message = text,
             _ => {}
         }
     }
 }
 
-impl Visit for Gave {
+impl Visit for Release {
     fn record_u64(&mut self, field: &Field, value: u64) {
         if field.name() == "set" {
             self.set = u32::try_from(value).unwrap();
@@ -122,11 +124,11 @@ impl Visit for Gave {
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.put(field.name(), value.to_owned());
+        self.set_field(field.name(), value.to_owned());
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.put(field.name(), format!("{value:?}"));
+        self.set_field(field.name(), format!("{value:?}"));
     }
 }
 

@@ -1,4 +1,5 @@
-//! The thread of incarnations, as `node::incarnation_keeper` and `rollback::boot_record_writer` have it: disk, boot record, answer.
+//! A model of the thread that stores incarnations (`node::incarnation_keeper` and
+//! `rollback::boot_record_writer`). It writes the disk, then the boot record, and then replies.
 
 use std::collections::VecDeque;
 
@@ -10,14 +11,14 @@ use cosigner::watermark::{BootRecord, BootRecordLock, BootRecordSlot, Tag, Trans
 use super::home::Home;
 use super::keys::identity;
 use super::random::Rng;
-use super::writer::{Order, Writer};
+use super::writer::{Writer, WriterCommand};
 
-/// What the boot record calls the records of incarnations (`node::standing`).
-pub const LIVES: &str = "incarnations";
+/// The name of the boot record's entry for the incarnation records.
+pub const INCARNATIONS_ENTRY: &str = "incarnations";
 
-/// What the engine wants stored.
+/// A request from the engine to store something.
 #[derive(Clone, Debug)]
-pub enum Keep {
+pub enum PersistRequest {
     Store(SignedIncarnation),
     Begin(u64),
     Adopt(Vec<SignedIncarnation>, Vec<(ChainId, KeyId, Transition)>),
@@ -26,7 +27,7 @@ pub enum Keep {
 
 pub struct Keeper {
     pub member: MemberId,
-    pub queue: VecDeque<Keep>,
+    pub queue: VecDeque<PersistRequest>,
     pub busy: bool,
     pub failed: bool,
     boot_record: Option<BootRecord>,
@@ -51,13 +52,13 @@ impl Keeper {
         }
     }
 
-    /// Whether this process keeps a boot record that will prove its disk.
-    pub fn has_witness(&self) -> bool {
+    /// Whether this process maintains a boot record that can prove its disk current at a restart.
+    pub fn has_boot_record(&self) -> bool {
         self.lock.is_some()
     }
 
-    /// As `BootRecordLock::begin`.
-    pub fn begin_witness(
+    /// Mirrors `BootRecordLock::begin`.
+    pub fn start_boot_record(
         &mut self,
         home: &Home,
         tag: &Tag,
@@ -68,72 +69,76 @@ impl Keeper {
         let disk = home.sequences(incarnations);
         let (lock, slots) = boot_record.begin(tag, &disk).unwrap();
         self.lock = Some(lock);
+
         for (name, slot) in slots {
-            if name == LIVES {
+            if name == INCARNATIONS_ENTRY {
                 self.incarnations = Some(slot);
             } else if writer.is_open() {
-                writer.queue.push_back(Order::Prove(slot));
+                writer.queue.push_back(WriterCommand::Prove(slot));
             } else {
                 self.idle.push(slot);
             }
         }
     }
 
-    /// As `Keeping::count`: a change of the home that neither file knows.
-    pub fn count(&mut self, home: &mut Home) {
+    /// Counts a change to the home that neither file would show. Mirrors
+    /// `KeeperStorage::count_change`.
+    pub fn count_change(&mut self, home: &mut Home) {
         home.incarnations.record(&[]);
         if let Some(slot) = &mut self.incarnations {
             slot.note(home.incarnations.seq).unwrap();
         }
     }
 
-    /// The first of the queue comes to its end. `reached` says how far, in steps, a process that dies or a
-    /// disk that is full lets it come; then there is no answer.
-    pub fn carry_out(
+    /// Executes the first queued request, and returns the reply for the engine.
+    ///
+    /// `max_steps` limits how far a dying process gets. An interrupted request has no reply.
+    pub fn execute_next(
         &mut self,
         home: &mut Home,
         writer: &mut Writer,
         rng: &mut Rng,
-        reached: Option<u64>,
+        max_steps: Option<u64>,
     ) -> Option<Input> {
-        let keep = self.queue.pop_front()?;
-        let goes_on = |step: u64| reached.is_none_or(|reached| reached > step);
-        if !goes_on(0) {
+        let request = self.queue.pop_front()?;
+        let reaches_step = |step: u64| max_steps.is_none_or(|max_steps| max_steps > step);
+        if !reaches_step(0) {
             return None;
         }
-        match keep {
-            Keep::Store(signed_incarnation) => {
+
+        match request {
+            PersistRequest::Store(signed_incarnation) => {
                 home.incarnations.record(std::slice::from_ref(&signed_incarnation));
-                if !goes_on(1) {
+                if !reaches_step(1) {
                     return None;
                 }
                 if let Some(slot) = &mut self.incarnations {
                     slot.note(home.incarnations.seq).unwrap();
                 }
-                let (member, incarnation) =
-                    (signed_incarnation.member(), signed_incarnation.incarnation());
+                let member = signed_incarnation.member();
+                let incarnation = signed_incarnation.incarnation();
                 Some(Input::IncarnationStored { member, incarnation })
             }
-            Keep::Begin(number) => {
+            PersistRequest::Begin(number) => {
                 let incarnation = rng.incarnation(number);
                 home.incarnations.begin(incarnation);
                 let signed_incarnation =
-                    SignedIncarnation::begin(identity(self.member), self.member, incarnation)
+                    SignedIncarnation::sign(identity(self.member), self.member, incarnation)
                         .unwrap();
                 Some(Input::IncarnationBegun(signed_incarnation))
             }
-            Keep::Adopt(incarnations, unconfigured) => {
+            PersistRequest::Adopt(incarnations, unconfigured) => {
                 home.adopt(&unconfigured);
                 home.incarnations.record(&incarnations);
                 Some(Input::Adopted)
             }
-            Keep::Prove => {
+            PersistRequest::Prove => {
                 let tag = Tag(rng.bytes());
                 home.incarnations.prove(tag);
-                if !goes_on(1) {
+                if !reaches_step(1) {
                     return None;
                 }
-                self.begin_witness(home, &tag, home.incarnations.seq, writer);
+                self.start_boot_record(home, &tag, home.incarnations.seq, writer);
                 Some(Input::Proven)
             }
         }

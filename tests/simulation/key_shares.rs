@@ -1,5 +1,5 @@
-//! `keys/` and the member list of a home, as `home::key_shares` changes them: the list says which shares are in force, and
-//! is written last.
+//! A model of `keys/` and the member list, as `home::key_shares` changes them. The member list
+//! determines which shares are active, and is written last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,27 +9,27 @@ use cosigner::custody::Generation;
 use cosigner::key_share::KeyShare;
 use cosigner::protocol::KnownSigners;
 use cosigner::signing::{ChainKey, Input, UnservedKey};
-use cosigner::types::{Cluster, ClusterKey, MemberId, always_meet};
+use cosigner::types::{Cluster, ClusterKey, MemberId, quorums_intersect};
 
-use super::keys::{Dealt, chain, dialect};
+use super::keys::{InitialKey, chain, dialect};
 
-/// What a home has of the key.
+/// A cosigner's shares and member list.
 #[derive(Clone)]
 pub struct KeyShares {
     pub me: MemberId,
     /// `cluster.toml`.
     pub cluster: Cluster,
-    /// All generations of which there is a share, with what all members know of them.
+    /// The public key data and the secret share of every generation that this cosigner holds.
     held: BTreeMap<Generation, (ClusterKey, [u8; 32])>,
-    /// Who had shares before a change of which this member does not know yet all that was signed.
+    /// The previous holders, until this cosigner has learned everything that they signed.
     pub unsettled: Option<BTreeSet<MemberId>>,
-    /// `cosigner.toml` has the chain: the next start signs for it.
+    /// Whether `cosigner.toml` lists the chain, so that the next start serves it.
     pub is_served: bool,
 }
 
 impl KeyShares {
-    /// As the key was dealt at first; a member that is only in the list has nothing.
-    pub fn new(me: MemberId, dealt: &Dealt) -> Self {
+    /// The initial state. A member that is not a holder gets only the member list.
+    pub fn new(me: MemberId, dealt: &InitialKey) -> Self {
         let cluster = dealt.cluster.clone();
         let listed = cluster.keys().get(chain()).cloned();
         let share = dealt.shares.get(&me).copied();
@@ -38,17 +38,17 @@ impl KeyShares {
         Self { me, cluster, held, unsettled: None, is_served }
     }
 
-    /// Of a machine that has only got the list.
-    pub fn none(me: MemberId, cluster: Cluster) -> Self {
+    /// The state of a new machine, which has only the member list.
+    pub fn without_shares(me: MemberId, cluster: Cluster) -> Self {
         Self { me, cluster, held: BTreeMap::new(), unsettled: None, is_served: false }
     }
 
-    /// As `generation_of`.
-    pub fn in_force(&self) -> Option<Generation> {
+    /// The active generation, according to the member list.
+    pub fn active_generation(&self) -> Option<Generation> {
         generation_of(&self.cluster)
     }
 
-    /// As `KeyShares::known`.
+    /// Mirrors `KeyShares::known`.
     pub fn known(&self) -> BTreeMap<Generation, ClusterKey> {
         self.held.iter().map(|(generation, (key, _))| (*generation, key.clone())).collect()
     }
@@ -58,7 +58,7 @@ impl KeyShares {
         self.has_holder(self.me)
     }
 
-    /// Whether its list says that a member has a share.
+    /// Whether the member list says that `member` has a share.
     pub fn has_holder(&self, member: MemberId) -> bool {
         let key = self.cluster.keys().get(chain());
         key.is_some_and(|key| key.verifying_shares.contains_key(&member))
@@ -68,46 +68,52 @@ impl KeyShares {
         key.verifying_shares.contains_key(&self.me)
     }
 
-    /// As `KeyShares::share`.
+    /// Mirrors `KeyShares::share`.
     pub fn share(&self, public: &[u8]) -> Option<KeyShare> {
         let all = self.held.values().map(|(key, share)| share_of(key, share));
         let mut all = all.filter(|share| share.public() == public);
         all.next().filter(|_| self.is_holder())
     }
 
-    /// As `KeyShares::hold`.
+    /// Mirrors `KeyShares::hold`.
     pub fn hold(&mut self, key: ClusterKey, share: &KeyShare) -> Result<Generation, String> {
         let signers = |key: &ClusterKey| (holders(key), key.threshold.unwrap());
         let listed = self.cluster.keys().get(chain()).filter(|key| self.holds(key));
         let mut known = self.held.values().map(|(key, _)| key).chain(listed).map(signers);
         let next = signers(&key);
-        if !known.all(|other| always_meet((&next.0, next.1), (&other.0, other.1))) {
+        if !known.all(|other| quorums_intersect((&next.0, next.1), (&other.0, other.1))) {
             return Err("has shares of an unfinished change".to_owned());
         }
+
         let next = self.cluster.with_key(key.clone()).unwrap();
         let generation = generation_of(&next).unwrap();
         self.held.insert(generation, (key, *share.to_bytes()));
         Ok(generation)
     }
 
-    /// As `KeyShares::put_in_force`.
-    pub fn put_in_force(
+    /// Mirrors `KeyShares::activate`.
+    pub fn activate(
         &mut self,
         key: ClusterKey,
         generation: Generation,
         serial: u64,
     ) -> Result<(), String> {
-        if self.in_force() > Some(generation) {
+        if self.active_generation() > Some(generation) {
             return Err("later shares are in force by now".to_owned());
         }
-        let former = self.cluster.keys().get(chain()).map(holders);
-        let former = former.filter(|former| *former != holders(&key));
-        let (next, has_share) = (self.cluster.with_key(key.clone()).unwrap(), self.holds(&key));
-        if generation_of(&next) != Some(generation) || (has_share && !self.has(generation)) {
+
+        let previous = self.cluster.keys().get(chain()).map(holders);
+        let previous = previous.filter(|previous| *previous != holders(&key));
+        let next = self.cluster.with_key(key.clone()).unwrap();
+        let has_share = self.holds(&key);
+        if generation_of(&next) != Some(generation)
+            || (has_share && !self.has_generation(generation))
+        {
             return Err("there is no such share".to_owned());
         }
-        if former.is_some() && has_share {
-            self.unsettled = former;
+
+        if previous.is_some() && has_share {
+            self.unsettled = previous;
         }
         self.cluster = next.as_edition(serial);
         self.is_served |= has_share;
@@ -118,68 +124,75 @@ impl KeyShares {
         !self.held.is_empty()
     }
 
-    /// What others are told of the key where no process serves the chain, as `node::unserved_key`.
+    /// What peers learn about the key while the chain is unserved. Mirrors `node::unserved_key`.
     pub fn unserved(&self) -> Option<UnservedKey> {
         let listed = self.cluster.keys().get(chain())?;
         let all = self.held.values().map(|(key, _)| key).chain([listed]).map(holders);
         let is_changing = self.unsettled.is_some();
         let all = all.chain(self.unsettled.clone());
-        let signers = match self.is_holder() || self.has_share() {
-            true => {
-                let present = holders(listed);
-                let known =
-                    |members| KnownSigners { members, is_changing, present: present.clone() };
-                KnownSigners::of_all(all.map(known))
-            }
-            false => KnownSigners::default(),
+
+        let signers = if self.is_holder() || self.has_share() {
+            let present = holders(listed);
+            let known = |members| KnownSigners { members, is_changing, present: present.clone() };
+            KnownSigners::from_keys(all.map(known))
+        } else {
+            KnownSigners::default()
         };
-        let (key, threshold) = (listed.public_key.id(), listed.threshold?);
-        let (generation, has_share) = (listed.generation, self.is_holder() && self.has_share());
+
+        let key = listed.public_key.id();
+        let threshold = listed.threshold?;
+        let generation = listed.generation;
+        let has_share = self.is_holder() && self.has_share();
         Some(UnservedKey { chain: chain().clone(), key, signers, threshold, generation, has_share })
     }
 
-    fn has(&self, generation: Generation) -> bool {
+    fn has_generation(&self, generation: Generation) -> bool {
         self.held.contains_key(&generation)
     }
 
-    /// As `KeyShares::forget_former`.
-    pub fn forget_former(&mut self, generation: Generation) -> Result<(), String> {
-        if self.in_force() != Some(generation) {
+    /// Mirrors `KeyShares::forget_previous`.
+    pub fn forget_previous(&mut self, generation: Generation) -> Result<(), String> {
+        if self.active_generation() != Some(generation) {
             return Err("later shares are in force by now".to_owned());
         }
-        match self.is_holder() {
-            true => self.held.retain(|held, _| *held >= generation),
-            false => (self.held, self.unsettled) = (BTreeMap::new(), None),
+
+        if self.is_holder() {
+            self.held.retain(|held, _| *held >= generation)
+        } else {
+            (self.held, self.unsettled) = (BTreeMap::new(), None)
         }
         Ok(())
     }
 
-    /// What the engine has to know, as `share_maker::given`; `None` if other members have the key.
-    pub fn given(&self) -> Option<Input> {
-        let present = self.in_force().filter(|_| self.is_holder())?;
+    /// The input that passes the shares to the engine, or `None` if this member is not a holder.
+    /// Mirrors `share_maker::generations_input`.
+    pub fn engine_input(&self) -> Option<Input> {
+        let present = self.active_generation().filter(|_| self.is_holder())?;
         let key = |(generation, (listed, share)): (&Generation, &(ClusterKey, [u8; 32]))| {
             let share = share_of(listed, share);
             let key = ChainKey::new(self.me, listed, generation.setup, share).unwrap();
             Arc::new(key.with_dialect(dialect()))
         };
-        let in_force = key(self.held.get_key_value(&present)?);
+
+        let active = key(self.held.get_key_value(&present)?);
         let others = self.held.iter().filter(|(held, _)| **held != present).map(key).collect();
-        Some(Input::Generations { key: in_force, others, unsettled: self.unsettled.clone() })
+        Some(Input::Generations { key: active, others, unsettled: self.unsettled.clone() })
     }
 }
 
 impl fmt::Debug for KeyShares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let numbers = |it: &mut dyn Iterator<Item = &Generation>| -> Vec<u32> {
-            it.map(|generation| generation.number).collect()
+        let numbers = |generations: &mut dyn Iterator<Item = &Generation>| -> Vec<u32> {
+            generations.map(|generation| generation.number).collect()
         };
         let key = self.cluster.keys().get(chain());
-        let holders = key.map(|key| key.verifying_shares.keys().map(|it| it.get()).collect());
+        let holders = key.map(|key| key.verifying_shares.keys().map(|id| id.get()).collect());
         let holders: Vec<u16> = holders.unwrap_or_default();
-        let (held, in_force) =
-            (numbers(&mut self.held.keys()), numbers(&mut self.in_force().iter()));
+        let held = numbers(&mut self.held.keys());
+        let active = numbers(&mut self.active_generation().iter());
         let settled = if self.unsettled.is_none() { "settled" } else { "unsettled" };
-        write!(f, "shares {held:?}, in force {in_force:?} of {holders:?}, {settled}")
+
+        write!(f, "shares {held:?}, in force {active:?} of {holders:?}, {settled}")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keys, shares and identities: the same in every schedule, made once.
+//! Keys, shares and identities, which are generated once and shared by all schedules.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -14,24 +14,24 @@ use cosigner::types::{
 };
 use ed25519_dalek::{Signer as _, SigningKey};
 
-use super::plan::{Plan, Shape};
+use super::plan::{KeySetup, Plan};
 use super::random::Rng;
 
-/// The key as it is at first.
+/// The key and its shares at the start of a schedule.
 #[derive(Clone)]
-pub struct Dealt {
-    /// All members, also those that have no share yet.
+pub struct InitialKey {
+    /// All members, including any that have no share yet.
     pub cluster: Cluster,
-    /// Of a split key.
+    /// Empty for a whole key.
     pub shares: BTreeMap<MemberId, [u8; 32]>,
-    /// As the first member has it.
+    /// The first member's view of the key.
     pub key: Arc<ChainKey>,
 }
 
-/// Its shape, the members without a share, and whether it is a BLS key.
-type Kind = (Shape, u16, bool);
+/// The key setup, the number of members without a share, and whether the key is BLS.
+type CacheKey = (KeySetup, u16, bool);
 
-static KEYS: LazyLock<Mutex<BTreeMap<Kind, Dealt>>> = LazyLock::new(Mutex::default);
+static KEYS: LazyLock<Mutex<BTreeMap<CacheKey, InitialKey>>> = LazyLock::new(Mutex::default);
 
 static IDENTITIES: LazyLock<BTreeMap<MemberId, Identity>> = LazyLock::new(|| {
     let make = |id| (MemberId::new(id).unwrap(), Identity::generate().unwrap());
@@ -40,7 +40,7 @@ static IDENTITIES: LazyLock<BTreeMap<MemberId, Identity>> = LazyLock::new(|| {
 
 static CHAIN: LazyLock<ChainId> = LazyLock::new(|| ChainId::new("simulated-1").unwrap());
 
-static WHOLE: LazyLock<SigningKey> = LazyLock::new(|| SigningKey::from_bytes(&[3; 32]));
+static WHOLE_KEY: LazyLock<SigningKey> = LazyLock::new(|| SigningKey::from_bytes(&[3; 32]));
 
 pub fn chain() -> &'static ChainId {
     &CHAIN
@@ -55,30 +55,32 @@ pub fn dialect() -> Dialect {
 }
 
 /// The key of a schedule.
-pub fn dealt(plan: &Plan) -> Dealt {
+pub fn initial_key(plan: &Plan) -> InitialKey {
     let kind = (plan.shape, plan.others, plan.is_bls());
-    KEYS.lock().unwrap().entry(kind).or_insert_with(|| make(kind)).clone()
+    KEYS.lock().unwrap().entry(kind).or_insert_with(|| generate_key(kind)).clone()
 }
 
-fn make((shape, others, is_bls): Kind) -> Dealt {
+fn generate_key((shape, others, is_bls): CacheKey) -> InitialKey {
     let listed = |id: u64| {
         let id = MemberId::new(id).unwrap();
         Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }
     };
     let members = |n: u16| (1..=u64::from(n)).map(listed).collect::<Vec<Member>>();
     let mut cluster = Cluster::new(1, members(shape.n()), Vec::new()).unwrap();
-    let Shape::Shares(t, n) = shape else {
+
+    let KeySetup::Shares(t, n) = shape else {
         let info = WholeKeyInfo {
             chain: chain().clone(),
-            public_key: PublicKey::ed25519(WHOLE.verifying_key().to_bytes()),
+            public_key: PublicKey::ed25519(WHOLE_KEY.verifying_key().to_bytes()),
             approvals: Threshold::majority(shape.n()).unwrap(),
             setup: SetupHash([1; 32]),
             members: cluster.members().keys().copied().collect(),
             message_limit: Some(4096),
         };
         let key = Arc::new(ChainKey::whole(info).unwrap().with_dialect(dialect()));
-        return Dealt { cluster, shares: BTreeMap::new(), key };
+        return InitialKey { cluster, shares: BTreeMap::new(), key };
     };
+
     let threshold = Threshold::new(t, n).unwrap();
     let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
     let holders = (threshold, &cluster.members().keys().copied().collect());
@@ -91,29 +93,31 @@ fn make((shape, others, is_bls): Kind) -> Dealt {
         generation: 1,
         verifying_shares: dealt.iter().map(|(&id, share)| (id, share.public().clone())).collect(),
     };
+
     cluster = cluster.with_key(listed.clone()).unwrap();
     if others > 0 {
         cluster = cluster.with_members(members(n + others)).unwrap();
     }
+
     let shares = dealt.iter().map(|(id, share)| (*id, *share.to_bytes())).collect();
     let (me, share) = dealt.into_iter().next().unwrap();
     let setup = cluster.key_hash(chain()).unwrap();
     let key = ChainKey::new(me, &listed, setup, share).unwrap().with_dialect(dialect());
-    Dealt { cluster, shares, key: Arc::new(key) }
+    InitialKey { cluster, shares, key: Arc::new(key) }
 }
 
-impl Dealt {
+impl InitialKey {
     pub fn is_whole(&self) -> bool {
         self.key.is_whole()
     }
 }
 
 pub fn sign_whole(bytes: &[u8]) -> Signature {
-    Signature::new(Algorithm::Ed25519, WHOLE.sign(bytes).to_bytes())
+    Signature::new(Algorithm::Ed25519, WHOLE_KEY.sign(bytes).to_bytes())
 }
 
-/// What the backend of a whole key makes of a receipt.
-pub fn use_whole(approved: &Approved) -> Signatures {
+/// Signs what was approved, as the backend of a whole key would.
+pub fn sign_approved(approved: &Approved) -> Signatures {
     Signatures {
         vote: approved.vote().map(sign_whole),
         extension: approved.extension().map(sign_whole),

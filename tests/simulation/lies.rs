@@ -1,5 +1,6 @@
-//! A member that cheats: a real process whose messages are spoilt on their way out and, where 2t > n + 1,
-//! one that has no rule, orders what it likes and says what it likes.
+//! A malicious member: a real process whose outgoing messages are corrupted.
+//!
+//! If 2t > n + 1, it also bypasses its watermark and sends arbitrary requests and messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,67 +15,71 @@ use cosigner::types::{Algorithm, Height, Incarnation, MemberId, Round, Signature
 use cosigner::watermark::{Denial, Mark};
 
 use super::keys::{chain, identity};
-use super::plan::{Cheat, Plan};
+use super::plan::{ByzantineMode, Plan};
 use super::random::Rng;
 use super::validators::fields;
 use super::world::World;
 
-/// What a cheat remembers of one kind.
-const MOST_KNOWN: usize = 64;
+/// The limit on remembered messages, and on remembered commitments per peer.
+const MAX_REMEMBERED: usize = 64;
 
-pub struct Lies {
-    who: Option<(MemberId, Cheat)>,
+/// The state of the malicious member, if the schedule has one.
+pub struct Adversary {
+    malicious: Option<(MemberId, ByzantineMode)>,
+    /// The probability that an outgoing message is corrupted.
     per_mille: u64,
-    /// Others' commitments that it has been given.
+    /// The commitments that it has received from each peer.
     commitments: BTreeMap<MemberId, Vec<RawCommitment>>,
     incarnations: BTreeMap<MemberId, Incarnation>,
-    heard: Vec<Message>,
-    reformed: bool,
+    received: Vec<Message>,
+    is_disabled: bool,
 }
 
-impl Lies {
+impl Adversary {
     pub fn new(plan: &Plan, rng: &mut Rng) -> Self {
         Self {
-            who: plan.cheat,
+            malicious: plan.cheat,
             per_mille: rng.between(20, 500),
             commitments: BTreeMap::new(),
             incarnations: BTreeMap::new(),
-            heard: Vec::new(),
-            reformed: false,
+            received: Vec::new(),
+            is_disabled: false,
         }
     }
 
-    pub fn teller(&self) -> Option<MemberId> {
-        self.who.map(|(member, _)| member).filter(|_| !self.reformed)
+    pub fn active_member(&self) -> Option<MemberId> {
+        self.malicious.map(|(member, _)| member).filter(|_| !self.is_disabled)
     }
 
-    /// It cheats no more.
-    pub fn reform(&mut self) {
-        self.reformed = true;
+    /// Makes the member behave honestly from now on.
+    pub fn disable(&mut self) {
+        self.is_disabled = true;
     }
 
     fn is_lawless(&self) -> bool {
-        matches!(self.who, Some((_, Cheat::Lawless)))
+        matches!(self.malicious, Some((_, ByzantineMode::Lawless)))
     }
 
+    /// Remembers a message that the malicious member received, for later misuse.
     pub fn learn(&mut self, member: MemberId, from: MemberId, message: &Message) {
-        if self.teller() != Some(member) {
+        if self.active_member() != Some(member) {
             return;
         }
+
         match message {
             Message::Commitments(list) => {
                 let known = self.commitments.entry(from).or_default();
                 known.extend(list);
-                let most = known.len().saturating_sub(MOST_KNOWN);
-                known.drain(..most);
+                let excess = known.len().saturating_sub(MAX_REMEMBERED);
+                known.drain(..excess);
             }
             Message::Standing(standing) => {
                 self.incarnations.insert(from, standing.incarnation);
             }
             Message::ShareRequest(_) | Message::Answer(_) | Message::RecoveryAnswer(_)
-                if self.heard.len() < MOST_KNOWN =>
+                if self.received.len() < MAX_REMEMBERED =>
             {
-                self.heard.push(message.clone());
+                self.received.push(message.clone());
             }
             _ => {}
         }
@@ -82,24 +87,30 @@ impl Lies {
 }
 
 impl World {
-    /// What leaves in the place of a message of the cheat's; perhaps nothing.
+    /// Randomly passes on, corrupts or drops a message from the malicious member.
     pub fn tamper(&mut self, conn: usize, side: usize, message: Message) -> Option<Message> {
-        if !self.rng.chance(self.lies.per_mille) {
+        if !self.rng.chance(self.adversary.per_mille) {
             return Some(message);
         }
-        self.figures.tampered += 1;
+
+        self.stats.tampered += 1;
         if self.rng.chance(100) {
             return None;
         }
+
         let from = self.conns[conn].ends[side].pid;
-        self.story.tell(self.now, from, || format!("spoils: {}", super::story::brief(&message)));
+        self.trace.log(self.now, from, || format!("spoils: {}", super::story::summarize(&message)));
         Some(match message {
-            Message::Answer(answer) => Message::Answer(self.spoil_answer(answer)),
-            Message::Commitments(list) => Message::Commitments(self.spoil_commitments(list)),
-            Message::RecoveryAnswer(answer) => Message::RecoveryAnswer(self.spoil_fence(answer)),
-            Message::Watermark(report) => Message::Watermark(self.spoil_report(report)),
-            Message::Forwarded(forwarded) => Message::Forwarded(self.spoil_end(forwarded)),
-            Message::ShareRequest(order) => Message::ShareRequest(self.spoil_order(order)),
+            Message::Answer(answer) => Message::Answer(self.corrupt_answer(answer)),
+            Message::Commitments(list) => Message::Commitments(self.corrupt_commitments(list)),
+            Message::RecoveryAnswer(answer) => {
+                Message::RecoveryAnswer(self.corrupt_recovery_answer(answer))
+            }
+            Message::Watermark(report) => Message::Watermark(self.corrupt_report(report)),
+            Message::Forwarded(forwarded) => Message::Forwarded(self.corrupt_forwarded(forwarded)),
+            Message::ShareRequest(request) => {
+                Message::ShareRequest(self.corrupt_share_request(request))
+            }
             Message::Standing(standing) => {
                 let number = standing.incarnation.number + self.rng.below(3) - self.rng.below(2);
                 let incarnation = self.rng.incarnation(number);
@@ -117,11 +128,11 @@ impl World {
         })
     }
 
-    fn spoil_answer(&mut self, answer: Answer) -> Answer {
+    fn corrupt_answer(&mut self, answer: Answer) -> Answer {
         let body = match (answer.body, self.rng.below(5)) {
             (AnswerBody::Shares(mut shares), 0..=2) => {
                 for share in &mut shares {
-                    // A share of less than the group's order, or any bytes.
+                    // Either a scalar below the group order, or arbitrary bytes.
                     let mut bytes: [u8; 32] = self.rng.bytes();
                     bytes[31] &= if self.rng.chance(700) { 0x0f } else { 0xff };
                     share.share = RawShare(bytes);
@@ -135,7 +146,7 @@ impl World {
             }
             (AnswerBody::BlsShares(mut shares), draw @ 0..=3) => {
                 for share in &mut shares {
-                    // The opposite point, or any bytes.
+                    // Either arbitrary bytes, or the negated point.
                     match draw {
                         0 => share.0 = self.rng.bytes(),
                         _ => share.0[0] ^= 0x20,
@@ -156,11 +167,13 @@ impl World {
         Answer { body, ..answer }
     }
 
-    fn spoil_commitments(&mut self, mut list: Vec<RawCommitment>) -> Vec<RawCommitment> {
+    fn corrupt_commitments(&mut self, mut list: Vec<RawCommitment>) -> Vec<RawCommitment> {
         match self.rng.below(3) {
-            0 => list.iter_mut().for_each(|it| *it = RawCommitment(self.rng.bytes())),
+            0 => {
+                list.iter_mut().for_each(|commitment| *commitment = RawCommitment(self.rng.bytes()))
+            }
             1 => {
-                let foreign = self.lies.commitments.values().flatten().copied();
+                let foreign = self.adversary.commitments.values().flatten().copied();
                 list = foreign.take(list.len()).collect();
             }
             _ => list = list.iter().chain(&list).copied().collect(),
@@ -168,32 +181,31 @@ impl World {
         list
     }
 
-    fn any_mark(&mut self) -> Mark {
+    fn random_mark(&mut self) -> Mark {
         let height = self.validators.highest + i64::try_from(self.rng.below(12)).unwrap() - 6;
-        let (step, block) = (self.rng.below(3), self.rng.below(3));
-        let fields = self.made_up(height, step, block);
-        match self.rng.chance(300) {
-            true => Mark::bytes_unknown(fields.hrs()),
-            false => Mark::signed(fields),
-        }
+        let step = self.rng.below(3);
+        let block = self.rng.below(3);
+        let fields = self.forged_fields(height, step, block);
+        if self.rng.chance(300) { Mark::bytes_unknown(fields.hrs()) } else { Mark::signed(fields) }
     }
 
-    fn made_up(&mut self, height: i64, step: u64, block: u64) -> Fields {
+    fn forged_fields(&mut self, height: i64, step: u64, block: u64) -> Fields {
         let height = Height::new(height.max(1)).unwrap();
-        let (step, block) = (u8::try_from(step).unwrap(), u8::try_from(block).unwrap());
+        let step = u8::try_from(step).unwrap();
+        let block = u8::try_from(block).unwrap();
         fields(height, Round::new(0).unwrap(), step, block, (7, 0))
     }
 
-    fn spoil_fence(&mut self, answer: RecoveryAnswer) -> RecoveryAnswer {
+    fn corrupt_recovery_answer(&mut self, answer: RecoveryAnswer) -> RecoveryAnswer {
         let body = match answer.body {
             RecoveryBody::Refused(signed_incarnation) => RecoveryBody::Refused(signed_incarnation),
             RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced } => {
                 let draw = self.rng.below(4);
-                let other = |world: &mut Self, told: KnownWatermark| {
-                    let mark = if draw == 0 { None } else { Some(world.any_mark()) };
-                    KnownWatermark { mark, ..told }
+                let corrupt = |world: &mut Self, known: KnownWatermark| {
+                    let mark = if draw == 0 { None } else { Some(world.random_mark()) };
+                    KnownWatermark { mark, ..known }
                 };
-                let watermarks = watermarks.into_iter().map(|told| other(self, told)).collect();
+                let watermarks = watermarks.into_iter().map(|known| corrupt(self, known)).collect();
                 let incarnation = match self.rng.below(3) {
                     0 => self.rng.incarnation(incarnation.number + 1),
                     1 => self.rng.incarnation(0),
@@ -206,24 +218,25 @@ impl World {
         RecoveryAnswer { body, ..answer }
     }
 
-    fn spoil_report(&mut self, report: Report) -> Report {
-        let mark = self.any_mark();
-        let signature = Some(self.no_signature());
+    fn corrupt_report(&mut self, report: Report) -> Report {
+        let mark = self.random_mark();
+        let signature = Some(self.invalid_signature());
         Report { fields: mark.fields().cloned(), signature, ..report }
     }
 
-    fn no_signature(&mut self) -> Signature {
-        match self.dealt.key.is_split_bls() {
-            true => Signature::new(Algorithm::Bls12381, self.rng.bytes::<96>()),
-            false => Signature::new(Algorithm::Ed25519, self.rng.bytes::<64>()),
+    fn invalid_signature(&mut self) -> Signature {
+        if self.initial_key.key.is_split_bls() {
+            Signature::new(Algorithm::Bls12381, self.rng.bytes::<96>())
+        } else {
+            Signature::new(Algorithm::Ed25519, self.rng.bytes::<64>())
         }
     }
 
-    fn spoil_end(&mut self, forwarded: Forwarded) -> Forwarded {
+    fn corrupt_forwarded(&mut self, forwarded: Forwarded) -> Forwarded {
         let outcome = match forwarded.outcome {
             Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) => {
                 let signed = match self.rng.below(3) {
-                    0 => Signed { signature: self.no_signature(), ..signed },
+                    0 => Signed { signature: self.invalid_signature(), ..signed },
                     1 => Signed { timestamp: Timestamp::new(1, 1).unwrap(), ..signed },
                     _ => Signed { extension_signature: None, ..signed },
                 };
@@ -235,15 +248,17 @@ impl World {
         Forwarded { outcome, ..forwarded }
     }
 
-    fn spoil_order(&mut self, mut order: ShareRequest) -> ShareRequest {
-        if self.lies.is_lawless() && self.rng.chance(700) {
-            // Other bytes to each member.
-            let (hrs, block) = (order.fields.hrs(), self.rng.below(3));
-            let (step, block) = (hrs.step.number(), u8::try_from(block).unwrap());
-            order.fields = fields(hrs.height, hrs.round, step - 1, block, (9, 0));
-            return order;
+    fn corrupt_share_request(&mut self, mut request: ShareRequest) -> ShareRequest {
+        if self.adversary.is_lawless() && self.rng.chance(700) {
+            // Send different content to each peer.
+            let hrs = request.fields.hrs();
+            let block = self.rng.below(3);
+            let step = hrs.step.number();
+            let block = u8::try_from(block).unwrap();
+            request.fields = fields(hrs.height, hrs.round, step - 1, block, (9, 0));
+            return request;
         }
-        for signer in order.sets.iter_mut().flat_map(|set| set.signers.values_mut()) {
+        for signer in request.sets.iter_mut().flat_map(|set| set.signers.values_mut()) {
             if self.rng.chance(500) {
                 match self.rng.below(3) {
                     0 => signer.commitment = RawCommitment(self.rng.bytes()),
@@ -252,83 +267,95 @@ impl World {
                 }
             }
         }
-        order
+        request
     }
 
-    /// Something that nobody has asked the cheat for.
-    pub fn lie(&mut self) {
-        let Some(me) = self.lies.teller() else { return };
+    /// Sends a random unsolicited message from the malicious member.
+    pub fn send_malicious_message(&mut self) {
+        let Some(me) = self.adversary.active_member() else { return };
         let process = self.processes.values().find(|process| process.member == me);
-        let Some((pid, links)) = process.map(|it| (it.pid, it.links.clone())) else { return };
-        self.figures.lies += 1;
+        let Some((pid, links)) = process.map(|process| (process.pid, process.links.clone())) else {
+            return;
+        };
+
+        self.stats.lies += 1;
         let draw = self.rng.below(12);
-        self.story.tell(self.now, pid, || format!("lies ({draw})"));
+        self.trace.log(self.now, pid, || format!("lies ({draw})"));
+
         match draw {
-            0..=5 => self.order_two(me),
+            0..=5 => self.request_conflicting_shares(me),
             6 => {
-                let number = self.seats_life(me).number + self.rng.below(2);
+                let number = self.stored_incarnation(me).number + self.rng.below(2);
                 let signed_incarnation =
-                    SignedIncarnation::begin(identity(me), me, self.rng.incarnation(number))
+                    SignedIncarnation::sign(identity(me), me, self.rng.incarnation(number))
                         .unwrap();
-                let message = match self.rng.chance(500) {
-                    true => Message::AskRecovery(signed_incarnation),
-                    false => Message::Superseded(signed_incarnation),
+                let message = if self.rng.chance(500) {
+                    Message::AskRecovery(signed_incarnation)
+                } else {
+                    Message::Superseded(signed_incarnation)
                 };
-                self.say_to_some(me, &links, &message);
+                self.inject_to_some(me, &links, &message);
             }
             7 => {
-                if !self.lies.heard.is_empty() {
-                    let message = self.rng.pick(&self.lies.heard);
-                    self.say_to_some(me, &links, &message);
+                if !self.adversary.received.is_empty() {
+                    let message = self.rng.pick(&self.adversary.received);
+                    self.inject_to_some(me, &links, &message);
                 }
             }
             8 => {
-                let (session, share) = (SessionId(self.rng.bytes()), RawShare(self.rng.bytes()));
+                let session = SessionId(self.rng.bytes());
+                let share = RawShare(self.rng.bytes());
                 let shares = vec![SetShare { set: 0, part: Part::Vote, share }];
                 let body = AnswerBody::Shares(shares);
                 let answer = Answer { session, sets: vec![0], body };
-                self.say_to_some(me, &links, &Message::Answer(answer));
+                self.inject_to_some(me, &links, &Message::Answer(answer));
             }
             9 => {
                 let signed = Signed {
-                    signature: self.no_signature(),
+                    signature: self.invalid_signature(),
                     timestamp: Timestamp::new(1, 1).unwrap(),
                     extension_signature: None,
                 };
                 let id = RequestId(self.rng.below(20));
                 let forwarded = Forwarded { id, outcome: Ok(Verdict::Signed(signed)) };
-                self.say_to_some(me, &links, &Message::Forwarded(forwarded));
+                self.inject_to_some(me, &links, &Message::Forwarded(forwarded));
             }
-            _ => self.forward_two(me, &links),
+            _ => self.forward_conflicting(me, &links),
         }
     }
 
-    fn seats_life(&self, member: MemberId) -> Incarnation {
+    fn stored_incarnation(&self, member: MemberId) -> Incarnation {
         let home = self.homes.iter().find(|home| home.member == member).unwrap();
         home.incarnations.own
     }
 
-    fn say_to_some(&mut self, me: MemberId, links: &BTreeMap<MemberId, usize>, message: &Message) {
+    fn inject_to_some(
+        &mut self,
+        me: MemberId,
+        links: &BTreeMap<MemberId, usize>,
+        message: &Message,
+    ) {
         for &conn in links.values() {
             if self.rng.chance(600) {
-                self.say(me, conn, message.clone());
+                self.inject(me, conn, message.clone());
             }
         }
     }
 
-    fn say(&mut self, me: MemberId, conn: usize, message: Message) {
+    fn inject(&mut self, me: MemberId, conn: usize, message: Message) {
         let to = usize::from(self.conns[conn].ends[0].member == me);
-        self.travel(conn, to, message);
+        self.transmit(conn, to, message);
     }
 
-    /// Another content to each part of the others, as if a validator had asked for it here.
-    fn forward_two(&mut self, me: MemberId, links: &BTreeMap<MemberId, usize>) {
+    /// Forwards a random block to each peer, as if a node had requested it from the malicious
+    /// member.
+    fn forward_conflicting(&mut self, me: MemberId, links: &BTreeMap<MemberId, usize>) {
         let height = self.validators.highest + i64::try_from(self.rng.below(2)).unwrap();
         let step = self.rng.between(1, 2);
         for &conn in links.values() {
             let block = self.rng.below(3);
             let id = RequestId(1_000_000 + self.rng.below(1000));
-            let fields = self.made_up(height, step, block);
+            let fields = self.forged_fields(height, step, block);
             let forward = Forward {
                 id,
                 chain: chain().clone(),
@@ -337,72 +364,79 @@ impl World {
                 deadline_ms: 1000,
                 deputy: self.rng.chance(800),
             };
-            self.say(me, conn, Message::Forward(forward));
+            self.inject(me, conn, Message::Forward(forward));
         }
     }
 
-    /// Two contents of one height, round and step, each to as many as it takes with the cheat.
-    fn order_two(&mut self, me: MemberId) {
+    /// Requests shares for two contents at one height, round and step, each from t − 1 peers.
+    fn request_conflicting_shares(&mut self, me: MemberId) {
         let Some(process) = self.processes.values().find(|process| process.member == me) else {
             return;
         };
         let links = process.links.clone();
         let own = process.engine.snapshot().incarnation;
+
         let height = self.validators.highest + i64::try_from(self.rng.below(2)).unwrap();
         let step = self.rng.between(1, 2);
         for block in [1, 2] {
             let others: Vec<MemberId> = links.keys().copied().collect();
             let mut chosen = BTreeSet::new();
-            while chosen.len() < self.oracle.needed - 1 && chosen.len() < others.len() {
+            while chosen.len() < self.oracle.threshold - 1 && chosen.len() < others.len() {
                 chosen.insert(self.rng.pick(&others));
             }
-            if self.dealt.key.is_split_bls() {
+
+            if self.initial_key.key.is_split_bls() {
                 let known =
-                    |member: &MemberId| Some((*member, *self.lies.incarnations.get(member)?));
+                    |member: &MemberId| Some((*member, *self.adversary.incarnations.get(member)?));
                 let request = ApprovalRequest {
                     session: SessionId(self.rng.bytes()),
                     chain: chain().clone(),
-                    key: self.dealt.key.id,
-                    setup: self.dealt.key.setup,
+                    key: self.initial_key.key.id,
+                    setup: self.initial_key.key.setup,
                     asked: chosen.iter().filter_map(known).chain([(me, own)]).collect(),
-                    fields: self.made_up(height, step, block),
+                    fields: self.forged_fields(height, step, block),
                     extension: None,
                 };
                 for member in chosen {
-                    self.say(me, links[&member], Message::ApprovalRequest(request.clone()));
+                    self.inject(me, links[&member], Message::ApprovalRequest(request.clone()));
                 }
                 continue;
             }
+
             let mut signers = BTreeMap::new();
             for member in &chosen {
-                let known = self.lies.commitments.get_mut(member).filter(|it| !it.is_empty());
-                // Now and then one that was used before.
+                let known =
+                    self.adversary.commitments.get_mut(member).filter(|list| !list.is_empty());
+                // Sometimes leave the commitment in the list, so that it is used again.
                 let commitment = match (known, self.rng.chance(200)) {
                     (Some(known), true) => known.last().copied(),
                     (Some(known), false) => known.pop(),
                     (None, _) => None,
                 };
-                let incarnation = self.lies.incarnations.get(member).copied();
+                let incarnation = self.adversary.incarnations.get(member).copied();
                 if let (Some(commitment), Some(incarnation)) = (commitment, incarnation) {
                     signers.insert(*member, Signer { incarnation, commitment });
                 }
             }
+
             let hedge = HedgeSecret::random(&mut self.rng).unwrap();
             let (_, commitment) = commit(&hedge, &mut self.rng).unwrap();
             signers.insert(me, Signer { incarnation: own, commitment: commitment.raw() });
-            let key = &self.dealt.key;
-            let (id, setup) = (key.id, key.setup);
-            let order = ShareRequest {
+            let key = &self.initial_key.key;
+            let id = key.id;
+            let setup = key.setup;
+            let request = ShareRequest {
                 session: SessionId(self.rng.bytes()),
                 chain: chain().clone(),
                 key: id,
                 setup,
-                fields: self.made_up(height, step, block),
+                fields: self.forged_fields(height, step, block),
                 sets: vec![SigningSet { id: 0, part: Part::Vote, signers }],
                 extension: None,
             };
+
             for member in chosen {
-                self.say(me, links[&member], Message::ShareRequest(order.clone()));
+                self.inject(me, links[&member], Message::ShareRequest(request.clone()));
             }
         }
     }

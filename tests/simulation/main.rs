@@ -1,8 +1,9 @@
-//! Whole clusters in one thread, with a clock, a network, disks and machines that do what a seed says.
+//! Deterministic simulation of whole clusters in one thread. A seed drives the clock, the network,
+//! the disks and the machines.
 //!
-//! What runs is the product: engines with their participants and coordinators, watermark files, boot records,
-//! FROST. A seed determines a schedule; `COSIGNER_SIM_SEED=… cargo test --test simulation` tells it again, the
-//! whole of it. `scripts/simulate` runs many.
+//! The engines, participants, coordinators, watermark files, boot records and FROST are the real
+//! product code. One seeded run is called a *schedule*. To replay a schedule with its full trace,
+//! run `COSIGNER_SIM_SEED=… cargo test --test simulation`. `scripts/simulate` runs many.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 #![allow(clippy::string_slice)]
@@ -40,35 +41,37 @@ mod writer;
 
 use std::env;
 
-use crate::run::Told;
+use crate::run::ScheduleResult;
 
-/// Schedules where nothing else is said. On every change there are ten times as many, and
-/// `scripts/simulate` runs any number.
-const RUNS: u64 = 1_000;
+/// The number of schedules if `COSIGNER_SIM_RUNS` is unset. The checks on every change run ten
+/// times as many, and `scripts/simulate` runs any number.
+const DEFAULT_RUNS: u64 = 1_000;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
 #[test]
 fn no_schedule_breaks_a_promise() {
-    if let Some(seed) = number("COSIGNER_SIM_SEED") {
-        let Told { story, broken, figures, .. } = run::tell(seed);
-        println!("{}\n{figures}", story.whole());
+    if let Some(seed) = env_number("COSIGNER_SIM_SEED") {
+        let ScheduleResult { trace: story, violation: broken, stats: figures, .. } =
+            run::run_traced(seed);
+        println!("{}\n{figures}", story.full_text());
         if let Some(promise) = broken {
             panic!("seed {seed} breaks: {promise}");
         }
         return;
     }
-    let runs = number("COSIGNER_SIM_RUNS").unwrap_or(RUNS);
-    let first = number("COSIGNER_SIM_FIRST").unwrap_or(1);
-    println!("{}", run::many(first, runs));
+
+    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS);
+    let first = env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
+    println!("{}", run::run_schedules(first, runs));
 }
 
 #[test]
-fn a_seed_tells_the_same_story_again() {
+fn same_seed_produces_the_same_trace() {
     for seed in 1..40 {
-        let [one, other] = [run::tell(seed), run::tell(seed)];
-        assert_eq!(one.story.hash(), other.story.hash(), "seed {seed}");
+        let [first, second] = [run::run_traced(seed), run::run_traced(seed)];
+        assert_eq!(first.trace.hash(), second.trace.hash(), "seed {seed}");
     }
 }

@@ -1,4 +1,4 @@
-//! Links between processes: ordered streams that break, over a network that delays, loses and parts.
+//! Links between processes: ordered streams over a network with delays, losses and partitions.
 
 use std::collections::VecDeque;
 
@@ -9,20 +9,21 @@ use cosigner::types::{Incarnation, MemberId};
 use super::plan::{MS, Micros};
 use super::world::{Event, Pid, World};
 
-/// Messages that may come again much later.
-const MOST_KEPT: usize = 200;
+/// The limit on messages that are kept for replay.
+const MAX_ARCHIVED_MESSAGES: usize = 200;
 
+/// One end of a link.
 pub struct End {
     pub pid: Pid,
     pub member: MemberId,
     pub link: LinkId,
     pub incarnation: Incarnation,
     pub is_up: bool,
-    /// The latest arrival so far.
-    arrives: Micros,
-    /// What a partition holds back on its way here.
+    /// The latest arrival time scheduled so far, which keeps the stream in order.
+    last_arrival: Micros,
+    /// Incoming messages that a partition is holding back.
     held: VecDeque<Message>,
-    /// What is on its way here gets lost.
+    /// Whether incoming messages are dropped.
     is_cut: bool,
 }
 
@@ -42,23 +43,28 @@ impl World {
         machines.is_some_and(|machines| self.blocked.contains(&machines))
     }
 
-    fn trip(&mut self) -> Micros {
+    fn network_latency(&mut self) -> Micros {
         let jitter = self.rng.below(self.plan.trip);
-        if self.calm {
+        if self.faults_ended {
             return (self.plan.trip + jitter).min(5 * MS);
         }
-        match self.rng.chance(self.plan.rates.dawdle) {
-            true => self.rng.between(20, 400) * MS,
-            false => self.plan.trip + jitter,
+        if self.rng.chance(self.plan.rates.dawdle) {
+            self.rng.between(20, 400) * MS
+        } else {
+            self.plan.trip + jitter
         }
     }
 
-    /// A process has begun: it and the others look for each other.
+    /// Connects a newly started process to its peers.
     pub fn dial_all(&mut self, pid: Pid) {
         let member = self.processes[&pid].member;
-        let others = self.processes.values().filter(|it| it.member != member).map(|it| it.pid);
+        let others = self
+            .processes
+            .values()
+            .filter(|process| process.member != member)
+            .map(|process| process.pid);
         for other in others.collect::<Vec<_>>() {
-            let delay = self.rng.below(if self.calm { 100 } else { 300 } * MS);
+            let delay = self.rng.below(if self.faults_ended { 100 } else { 300 } * MS);
             self.after(delay, Event::Redial { one: pid, other });
         }
     }
@@ -67,6 +73,7 @@ impl World {
         if !self.processes.contains_key(&one) || !self.processes.contains_key(&other) {
             return;
         }
+
         let open = |conn: &Conn| {
             let pids = (conn.ends[0].pid, conn.ends[1].pid);
             !conn.is_closed && (pids == (one, other) || pids == (other, one))
@@ -74,10 +81,12 @@ impl World {
         if self.conns.iter().any(open) {
             return;
         }
+
         if self.is_blocked(one, other) || self.is_blocked(other, one) {
             let delay = self.rng.between(100, 500) * MS;
             return self.after(delay, Event::Redial { one, other });
         }
+
         self.connect(one, other);
     }
 
@@ -91,71 +100,80 @@ impl World {
                 link: LinkId(0),
                 incarnation: process.engine.snapshot().incarnation,
                 is_up: false,
-                arrives: 0,
+                last_arrival: 0,
                 held: VecDeque::new(),
                 is_cut: false,
             }
         });
         self.conns.push(Conn { ends, is_closed: false });
+
         for side in 0..2 {
             let link = LinkId(u64::try_from(conn * 2 + side).unwrap() + 1);
-            let delay = self.trip();
+            let delay = self.network_latency();
             let end = &mut self.conns[conn].ends[side];
             end.link = link;
-            end.arrives = self.now + delay;
+            end.last_arrival = self.now + delay;
             self.by_link.insert(link, (conn, side));
             self.after(delay, Event::Up { conn, side });
         }
     }
 
-    pub fn up(&mut self, conn: usize, side: usize) {
+    pub fn link_up(&mut self, conn: usize, side: usize) {
         if self.conns[conn].is_closed {
             return;
         }
-        let (pid, link) = (self.conns[conn].ends[side].pid, self.conns[conn].ends[side].link);
-        let (peer, incarnation) =
-            (self.conns[conn].ends[1 - side].member, self.conns[conn].ends[1 - side].incarnation);
+
+        let pid = self.conns[conn].ends[side].pid;
+        let link = self.conns[conn].ends[side].link;
+        let peer = self.conns[conn].ends[1 - side].member;
+        let incarnation = self.conns[conn].ends[1 - side].incarnation;
         let Some(process) = self.processes.get_mut(&pid) else { return };
+
         self.conns[conn].ends[side].is_up = true;
-        let before = process.links.insert(peer, conn);
+        let previous = process.links.insert(peer, conn);
         process.idle_steps = 4;
-        self.story.tell(self.now, pid, || format!("has a link to {peer}"));
+        self.trace.log(self.now, pid, || format!("has a link to {peer}"));
         self.input(pid, Input::Up { peer, link, incarnation });
-        if let Some(before) = before {
-            self.close(before, false);
+        if let Some(previous) = previous {
+            self.close(previous, false);
         }
+
         let wait = self.rng.between(1, 100) * MS;
         self.after(wait, Event::Idle { pid });
     }
 
-    /// The link ends, and each end hears of it; who was switched off without a word is missed after a while.
+    /// Closes a link and notifies both ends. If `silently`, as after a power cut, they notice late.
     pub fn close(&mut self, conn: usize, silently: bool) {
         if std::mem::replace(&mut self.conns[conn].is_closed, true) {
             return;
         }
+
         for side in 0..2 {
-            let most = if silently { 2500 } else { 30 };
-            let delay = self.rng.below(most * MS);
+            let max_delay_ms = if silently { 2500 } else { 30 };
+            let delay = self.rng.below(max_delay_ms * MS);
             self.conns[conn].ends[side].is_cut = self.rng.chance(500);
             self.after(delay, Event::Down { conn, side });
         }
     }
 
-    pub fn down(&mut self, conn: usize, side: usize) {
+    pub fn link_down(&mut self, conn: usize, side: usize) {
         let end = &mut self.conns[conn].ends[side];
         end.is_cut = true;
         if !std::mem::replace(&mut end.is_up, false) {
             return self.dial_again(conn);
         }
-        let (pid, link) = (end.pid, end.link);
+
+        let pid = end.pid;
+        let link = end.link;
         let peer = self.conns[conn].ends[1 - side].member;
         if let Some(process) = self.processes.get_mut(&pid) {
             if process.links.get(&peer) == Some(&conn) {
                 process.links.remove(&peer);
             }
-            self.story.tell(self.now, pid, || format!("has lost a link to {peer}"));
+            self.trace.log(self.now, pid, || format!("has lost a link to {peer}"));
             self.input(pid, Input::Down { peer, link });
         }
+
         self.dial_again(conn);
     }
 
@@ -165,8 +183,8 @@ impl World {
         self.after(delay, Event::Redial { one, other });
     }
 
-    /// A link over which nothing comes through for long is given up.
-    pub fn silence(&mut self, conn: usize) {
+    /// Closes a link that is still partitioned when its timeout expires.
+    pub fn time_out_link(&mut self, conn: usize) {
         let [one, other] = [0, 1].map(|side| self.conns[conn].ends[side].pid);
         if self.is_blocked(one, other) || self.is_blocked(other, one) {
             self.close(conn, true);
@@ -175,81 +193,102 @@ impl World {
 
     pub fn send(&mut self, pid: Pid, link: LinkId, message: Message) {
         let Some(&(conn, side)) = self.by_link.get(&link) else { return };
-        let message = match self.lies.teller() == Some(self.conns[conn].ends[side].member) {
-            true => match self.tamper(conn, side, message) {
+        let message = if self.adversary.active_member() == Some(self.conns[conn].ends[side].member)
+        {
+            match self.tamper(conn, side, message) {
                 Some(message) => message,
                 None => return,
-            },
-            false => {
-                self.check_sent(pid, &message);
-                message
             }
+        } else {
+            self.check_sent(pid, &message);
+            message
         };
-        self.travel(conn, 1 - side, message);
+        self.transmit(conn, 1 - side, message);
     }
 
-    /// A message on its way to one side of a link.
-    pub fn travel(&mut self, conn: usize, side: usize, message: Message) {
-        let (from, to) = (self.conns[conn].ends[1 - side].pid, self.conns[conn].ends[side].pid);
+    /// Sends a message towards one side of a link, subject to the network's faults.
+    pub fn transmit(&mut self, conn: usize, side: usize, message: Message) {
+        let from = self.conns[conn].ends[1 - side].pid;
+        let to = self.conns[conn].ends[side].pid;
         if self.conns[conn].is_closed {
             return;
         }
-        if !self.calm && self.rng.chance(self.plan.rates.lose) {
-            self.figures.lost += 1;
+
+        if !self.faults_ended && self.rng.chance(self.plan.rates.lose) {
+            self.stats.lost += 1;
             return self.close(conn, false);
         }
+
         if self.is_blocked(from, to) {
             self.conns[conn].ends[side].held.push_back(message);
             return;
         }
-        let mut delay = self.trip();
-        let jumble = if self.calm { 0 } else { self.plan.rates.jumble };
+
+        let mut delay = self.network_latency();
+        let jumble = if self.faults_ended { 0 } else { self.plan.rates.jumble };
         if jumble > 0 {
-            self.jumble(conn, side, &message, jumble);
+            self.duplicate_and_replay(conn, side, &message, jumble);
         }
         if jumble == 0 || !self.rng.chance(jumble) {
             // A stream is ordered.
             let end = &mut self.conns[conn].ends[side];
-            end.arrives = end.arrives.max(self.now + delay) + 1;
-            delay = end.arrives - self.now;
+            end.last_arrival = end.last_arrival.max(self.now + delay) + 1;
+            delay = end.last_arrival - self.now;
         }
+
         let message = Box::new(message);
         self.after(delay, Event::Deliver { conn, side, message });
     }
 
-    /// Something goes to one side of a link beside its stream, as Raft's calls do.
-    pub fn pass(&mut self, conn: usize, side: usize, arrive: impl FnOnce(&mut Self) + 'static) {
-        let (from, to) = (self.conns[conn].ends[1 - side].pid, self.conns[conn].ends[side].pid);
+    /// Makes a call to one side of a link outside the ordered stream, as Raft's calls do.
+    pub fn send_out_of_band(
+        &mut self,
+        conn: usize,
+        side: usize,
+        arrive: impl FnOnce(&mut Self) + 'static,
+    ) {
+        let from = self.conns[conn].ends[1 - side].pid;
+        let to = self.conns[conn].ends[side].pid;
         if self.conns[conn].is_closed || self.is_blocked(from, to) {
             return;
         }
+
         let arrive = move |world: &mut Self| {
             if !world.conns[conn].is_closed {
                 arrive(world);
             }
         };
-        let delay = self.trip();
+        let delay = self.network_latency();
         self.after(delay, Event::Do(Box::new(arrive)));
     }
 
-    /// What no stream does, and safety must survive.
-    fn jumble(&mut self, conn: usize, side: usize, message: &Message, per_mille: u64) {
+    /// Duplicates and replays messages. A real stream never does, but safety must not depend on
+    /// that.
+    fn duplicate_and_replay(
+        &mut self,
+        conn: usize,
+        side: usize,
+        message: &Message,
+        per_mille: u64,
+    ) {
         let [to, from] = [side, 1 - side].map(|side| self.conns[conn].ends[side].member);
         if self.rng.chance(per_mille) {
-            self.figures.doubled += 1;
-            let delay = self.trip() * self.rng.between(1, 20);
+            self.stats.doubled += 1;
+            let delay = self.network_latency() * self.rng.between(1, 20);
             let message = Box::new(message.clone());
             self.after(delay, Event::Deliver { conn, side, message });
         }
-        if self.archive.len() < MOST_KEPT {
+
+        if self.archive.len() < MAX_ARCHIVED_MESSAGES {
             self.archive.push((from, to, message.clone()));
         }
+
         if self.rng.chance(per_mille / 2) {
-            self.figures.replayed += 1;
+            self.stats.replayed += 1;
             let (from, to, message) = self.rng.pick(&self.archive);
             let message = Box::new(message);
             let delay = self.rng.below(300 * MS);
-            self.after(delay, Event::Again { from, to, message });
+            self.after(delay, Event::Replay { from, to, message });
         }
     }
 
@@ -261,7 +300,7 @@ impl World {
         self.deliver_to(end.pid, conn, side, message);
     }
 
-    pub fn deliver_again(&mut self, from: MemberId, to: MemberId, message: Message) {
+    pub fn deliver_replay(&mut self, from: MemberId, to: MemberId, message: Message) {
         let receivers = self.processes.values().filter(|process| process.member == to);
         let links = receivers.filter_map(|process| process.links.get(&from).copied());
         let Some(conn) = links.last() else { return };
@@ -269,34 +308,37 @@ impl World {
         self.deliver(conn, side, message);
     }
 
-    /// From now on nothing comes through from the first to the second of each pair.
-    pub fn block(&mut self, pairs: Vec<(usize, usize)>, time: Micros) {
-        self.figures.partitions += 1;
+    /// Blocks traffic from the first machine of each pair to the second, for `duration`.
+    pub fn block(&mut self, pairs: Vec<(usize, usize)>, duration: Micros) {
+        self.stats.partitions += 1;
         self.blocked.extend(pairs.iter().copied());
+
         for conn in 0..self.conns.len() {
             let [one, other] = [0, 1].map(|side| self.conns[conn].ends[side].pid);
             let cut = self.is_blocked(one, other) || self.is_blocked(other, one);
             if cut && !self.conns[conn].is_closed {
-                let patience = self.rng.between(500, 3000) * MS;
-                self.after(patience, Event::Silence { conn });
+                let timeout = self.rng.between(500, 3000) * MS;
+                self.after(timeout, Event::LinkTimeout { conn });
             }
         }
-        self.after(time, Event::Heal { blocked: pairs });
+
+        self.after(duration, Event::Heal { blocked: pairs });
     }
 
-    /// What was held back comes now.
+    /// Unblocks the pairs, and sends the messages that were held back.
     pub fn heal(&mut self, pairs: &[(usize, usize)]) {
         for pair in pairs {
             self.blocked.remove(pair);
         }
+
         for conn in 0..self.conns.len() {
             for side in 0..2 {
-                let (from, to) =
-                    (self.conns[conn].ends[1 - side].pid, self.conns[conn].ends[side].pid);
+                let from = self.conns[conn].ends[1 - side].pid;
+                let to = self.conns[conn].ends[side].pid;
                 if !self.is_blocked(from, to) {
                     let held = std::mem::take(&mut self.conns[conn].ends[side].held);
                     for message in held {
-                        self.travel(conn, side, message);
+                        self.transmit(conn, side, message);
                     }
                 }
             }

@@ -1,58 +1,62 @@
-//! Who runs the cosigners: he does what the program and its pages tell him, on any member, one thing after the other.
+//! The simulated operator, who follows the manual and the commands' output. The operator runs one
+//! command at a time, on any member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cosigner::custody::{CustodyError, Wish};
+use cosigner::custody::{CustodyError, ReshareRequest};
 use cosigner::types::{ClusterKey, MemberId};
 
 use super::keys::chain;
-use super::plan::{MS, Micros, Trouble};
+use super::plan::{FaultKind, MS, Micros};
 use super::world::{Event, Pid, World};
 
 #[derive(Default)]
 pub struct Operator {
-    /// What he wants of the shares, until `reshare` has done it.
-    wish: Option<Wish>,
-    /// On which members he still runs it in this round.
-    left: Vec<MemberId>,
-    /// The process that carries out his command.
+    /// The reshare that the operator wants, until it succeeds.
+    request: Option<ReshareRequest>,
+    /// The members on which `reshare` has not been tried in this round.
+    untried: Vec<MemberId>,
+    /// The process that is executing the operator's command.
     busy: Option<Pid>,
-    /// He wants nothing new before this.
-    rests_until: Micros,
+    /// The earliest time for the next reshare.
+    idle_until: Micros,
 }
 
 impl World {
-    /// He looks after his cluster, and comes again.
+    /// Checks the cluster, runs any commands that are due, and reschedules itself.
     pub fn operate(&mut self) {
-        if self.calm {
+        if self.faults_ended {
             return;
         }
-        self.restart_who_joined();
-        self.replace_who_left();
+
+        self.restart_new_holders();
+        self.replace_removed_holders();
         let is_busy = self.operator.busy.is_some_and(|pid| self.processes.contains_key(&pid));
-        if !is_busy && self.now >= self.operator.rests_until {
+        if !is_busy && self.now >= self.operator.idle_until {
             self.reshare();
         }
-        let pause = self.rng.between(5, 100) * MS;
-        self.after(pause, Event::Operate);
+
+        let delay = self.rng.between(5, 100) * MS;
+        self.after(delay, Event::Operate);
     }
 
-    /// Step 5 of docs/membership.md; not always at once.
-    fn restart_who_joined(&mut self) {
+    /// Restarts members that have received a share (see docs/membership.md), not always at once.
+    fn restart_new_holders(&mut self) {
         for seat in 0..self.seats.len() {
             let Some(pid) = self.seats[seat].process else { continue };
             let is_served = self.homes[self.seats[seat].home].keys.is_served;
             if is_served && !self.processes[&pid].serves && self.rng.chance(self.plan.rates.restart)
             {
-                self.story.tell(self.now, pid, || "is restarted, to sign for the chain".to_owned());
+                self.trace.log(self.now, pid, || "is restarted, to sign for the chain".to_owned());
                 self.kill(pid, false);
             }
         }
     }
 
-    /// Who has no share any more, and was stopped, does not start again: a new machine may take its place.
-    fn replace_who_left(&mut self) {
+    /// A stopped member that no longer has a share cannot start again, so a new machine may replace
+    /// it.
+    fn replace_removed_holders(&mut self) {
         for member in self.plan.members() {
             let seat = self.own_seat(member);
             let home = self.seats[seat].home;
@@ -64,57 +68,63 @@ impl World {
         }
     }
 
-    /// `cosigner reshare`, on one member after the other until it is done, and again if it ended in the middle.
+    /// Runs `cosigner reshare` on the next member. It is retried until it succeeds, even after an
+    /// interruption.
     fn reshare(&mut self) {
-        let wish = match self.operator.wish.clone() {
-            Some(wish) => wish,
-            None => self.next_wish(),
+        let request = match self.operator.request.clone() {
+            Some(request) => request,
+            None => self.next_request(),
         };
-        if self.operator.left.is_empty() {
-            self.operator.left = self.plan.members().into_iter().collect();
+
+        if self.operator.untried.is_empty() {
+            self.operator.untried = self.plan.members().into_iter().collect();
         }
-        let next = self.rng.below(self.operator.left.len() as u64);
-        let member = self.operator.left.swap_remove(usize::try_from(next).unwrap());
+        let next = self.rng.below(self.operator.untried.len() as u64);
+        let member = self.operator.untried.swap_remove(usize::try_from(next).unwrap());
         let process = self.processes.values().find(|process| process.member == member);
-        let Some((pid, maker)) = process.map(|it| (it.pid, Arc::clone(&it.maker))) else { return };
-        self.story.tell(self.now, pid, || format!("begins `reshare` for {wish:?}"));
-        self.operator.wish = Some(wish.clone());
+        let Some((pid, maker)) = process.map(|process| (process.pid, Arc::clone(&process.maker)))
+        else {
+            return;
+        };
+
+        self.trace.log(self.now, pid, || format!("begins `reshare` for {request:?}"));
+        self.operator.request = Some(request.clone());
         self.operator.busy = Some(pid);
+
         let outside = self.tasks.outside.clone();
         self.spawn(pid, async move {
-            let done = match maker.agree(chain(), &wish).await {
-                Ok(_) => maker.renew(chain(), &wish, &|_| {}).await,
-                Err(why) => Err(why),
+            let result = match maker.approve_reshare(chain(), &request).await {
+                Ok(_) => maker.reshare(chain(), &request, &|_| {}).await,
+                Err(error) => Err(error),
             };
-            outside.with(move |world| world.reshared(pid, &done)).await;
+            outside.with(move |world| world.finish_reshare(pid, &result)).await;
         });
     }
 
-    fn reshared(&mut self, pid: Pid, done: &Result<ClusterKey, CustodyError>) {
+    fn finish_reshare(&mut self, pid: Pid, result: &Result<ClusterKey, CustodyError>) {
         self.operator.busy = None;
-        match done {
+        match result {
             Ok(key) => {
                 let number = key.generation;
-                self.story
-                    .tell(self.now, pid, || format!("`reshare` is done: generation {number}"));
-                self.figures.shares_renewed += 1;
-                let wish = self.operator.wish.take();
-                self.figures.holders_changed +=
-                    u64::from(wish.is_some_and(|it| it.changes_holders()));
-                self.operator.left.clear();
-                self.rest();
+                self.trace.log(self.now, pid, || format!("`reshare` is done: generation {number}"));
+                self.stats.shares_renewed += 1;
+                let request = self.operator.request.take();
+                self.stats.holders_changed +=
+                    u64::from(request.is_some_and(|request| request.changes_holders()));
+                self.operator.untried.clear();
+                self.pause_after_reshare();
             }
-            Err(why) => {
-                self.story.tell(self.now, pid, || format!("`reshare` ends: {why}"));
-                self.heed(why);
+            Err(error) => {
+                self.trace.log(self.now, pid, || format!("`reshare` ends: {error}"));
+                self.follow_advice(error);
             }
         }
     }
 
-    /// What the program's answer says that he should do.
-    fn heed(&mut self, why: &CustodyError) {
-        match why {
-            CustodyError::Idle(members) => {
+    /// Follows the advice in the command's error.
+    fn follow_advice(&mut self, error: &CustodyError) {
+        match error {
+            CustodyError::NotServing(members) => {
                 for member in members {
                     let running = self.seats[self.own_seat(*member)].process;
                     if let Some(pid) = running {
@@ -122,60 +132,64 @@ impl World {
                     }
                 }
             }
-            CustodyError::WhichThreshold { n, .. } => {
-                let wish = self.operator.wish.as_mut();
-                let _ = wish.map(|wish| wish.threshold = Some(n / 2 + 1));
-                self.operator.left.clear();
+            CustodyError::AmbiguousThreshold { n, .. } => {
+                let request = self.operator.request.as_mut();
+                let _ = request.map(|request| request.threshold = Some(n / 2 + 1));
+                self.operator.untried.clear();
             }
-            CustodyError::NoWay => {
-                self.operator.wish = None;
-                self.operator.left.clear();
+            CustodyError::NoSafePath => {
+                self.operator.request = None;
+                self.operator.untried.clear();
             }
             _ => {}
         }
     }
 
-    /// After a change the disks of those that stay may go back behind it.
-    fn rest(&mut self) {
-        let rest = self.rng.between(100, 1000) * MS;
-        self.operator.rests_until = self.now + rest;
-        if self.has(Trouble::RollBack) && self.rng.chance(600) {
-            let at = self.rng.below(rest);
+    /// Waits before the next reshare. Meanwhile, a disk may be rolled back to before this one.
+    fn pause_after_reshare(&mut self) {
+        let delay = self.rng.between(100, 1000) * MS;
+        self.operator.idle_until = self.now + delay;
+        if self.has_fault(FaultKind::RollBack) && self.rng.chance(600) {
+            let at = self.rng.below(delay);
             self.after(at, Event::Do(Box::new(Self::roll_back)));
         }
     }
 
-    /// New shares for the same members, or others: one joins, one leaves, or both.
-    fn next_wish(&mut self) -> Wish {
-        let newest = self.homes.iter().max_by_key(|home| home.keys.in_force()).unwrap();
+    /// Picks a reshare that keeps the holders, adds one, removes one, or does both.
+    fn next_request(&mut self) -> ReshareRequest {
+        let newest = self.homes.iter().max_by_key(|home| home.keys.active_generation()).unwrap();
         let listed = newest.keys.cluster.keys()[chain()].verifying_shares.keys().copied();
         let holders: BTreeSet<MemberId> = listed.collect();
         let others: Vec<MemberId> = self.plan.members().difference(&holders).copied().collect();
         let holders: Vec<MemberId> = holders.into_iter().collect();
-        let mut wish = Wish::default();
-        if !self.has(Trouble::Holders) {
-            return wish;
+
+        let mut request = ReshareRequest::default();
+        if !self.has_fault(FaultKind::Holders) {
+            return request;
         }
+
         if !others.is_empty() && self.rng.chance(800) {
-            wish.with.insert(self.rng.pick(&others));
+            request.add.insert(self.rng.pick(&others));
         }
         if holders.len() > 2 && self.rng.chance(800) {
             let leaving = self.rng.pick(&holders);
-            wish.without.insert(leaving);
-            // It is taken for dead, and is not.
+            request.remove.insert(leaving);
+            // The operator believes that the member is dead, but it is only partitioned.
             if self.rng.chance(700) {
                 self.cut_off(leaving);
             }
         }
-        wish
+
+        request
     }
 
     fn cut_off(&mut self, member: MemberId) {
         let own = self.seats[self.own_seat(member)].machine;
-        let others = (0..self.machines.len()).filter(|it| *it != own);
+        let others = (0..self.machines.len()).filter(|machine| *machine != own);
         let pairs = others.flat_map(|other| [(own, other), (other, own)]).collect();
-        let time = self.rng.between(500, 4000) * MS;
-        self.story.tell(self.now, 0, || format!("member {member} is cut off for {} ms", time / MS));
-        self.block(pairs, time);
+        let duration = self.rng.between(500, 4000) * MS;
+        self.trace
+            .log(self.now, 0, || format!("member {member} is cut off for {} ms", duration / MS));
+        self.block(pairs, duration);
     }
 }

@@ -1,4 +1,9 @@
-//! What must hold whatever happens (DESIGN §3 and §12).
+//! The safety oracle, which checks the invariants of docs/internals/design.md in every schedule.
+//!
+//! It records every share, approval and signature. A double sign is reported as soon as enough
+//! shares exist for two contents at one height, round and step, even if no cosigner combines them.
+//! A member in `Lawless` mode counts as having released every share. The oracle sees only the
+//! events that `checks` and `effects` pass to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,54 +14,61 @@ use cosigner::types::{Hrs, Incarnation, MemberId, Timestamp};
 use sha2::{Digest as _, Sha256};
 
 use super::keys::chain;
-use super::plan::{Cheat, Plan};
+use super::plan::{ByzantineMode, Plan};
 use super::world::Pid;
 
-/// What a set signs, and with which nonces: shares of one of these, and of no two, make a signature.
+/// The commitments and sign bytes of a signing set. Shares combine only within one package.
 type Package = (Vec<(MemberId, RawCommitment)>, Vec<u8>);
 
-/// One set of an order, as whoever gives a share for it knows it.
+/// One signing set of a share request, as the signer received it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Ordered {
+pub struct RequestedSet {
     pub set: SigningSet,
-    /// `None` where the set is over an extension or raw bytes.
+    /// `None` if the set signs an extension or raw bytes.
     pub fields: Option<Fields>,
 }
 
-/// Height, round and step with the content at it.
+/// The content hashes seen at each `height/round/step`.
 type Contents = BTreeMap<String, BTreeSet<String>>;
 
 pub struct Oracle {
+    /// The malicious member, if it is in `Lawless` mode.
     lawless: Option<MemberId>,
-    /// Shares or approvals that a signature takes.
-    pub needed: usize,
-    /// By process, session in hex and set.
-    orders: BTreeMap<(Pid, String, u32), Vec<Ordered>>,
+    /// The number of shares or approvals that a signature needs.
+    pub threshold: usize,
+    /// The requested signing sets, by process, session (in hex) and set ID.
+    requested_sets: BTreeMap<(Pid, String, u32), Vec<RequestedSet>>,
     packages: BTreeMap<Package, BTreeSet<MemberId>>,
-    pub given: BTreeSet<(Pid, String, u32)>,
-    given_contents: BTreeMap<(MemberId, String), BTreeSet<String>>,
+    /// The process, session and set ID of every share that the product logged as released.
+    pub released: BTreeSet<(Pid, String, u32)>,
+    released_contents: BTreeMap<(MemberId, String), BTreeSet<String>>,
+    /// The contents for which enough shares exist to form a signature.
     completed: Contents,
     signed: Contents,
+    /// Where each nonce was used, by its commitment.
     spent: BTreeMap<RawCommitment, (Pid, String, u32)>,
-    /// By session in hex and content.
+    /// The members that approved, by session (in hex) and content.
     approvals: BTreeMap<(String, String), BTreeSet<MemberId>>,
-    /// Another signer has the key, too: for all heights above this.
-    pub elsewhere_above: Option<i64>,
-    /// Another signer has had it for all heights up to this.
-    pub elsewhere_up_to: Option<i64>,
-    /// Members whose disks went back at some time.
-    pub rolled: BTreeSet<MemberId>,
-    /// What was last on each home's disk; nothing where it may be anything.
+    /// Another signer uses the key at all heights above this one.
+    pub other_signer_above: Option<i64>,
+    /// The old signer used the key at all heights up to this one.
+    pub old_signer_up_to: Option<i64>,
+    /// Members whose disks were rolled back at some point.
+    pub rolled_back_members: BTreeSet<MemberId>,
+    /// The last sequence number and watermark seen in each home. A disk fault removes the entry.
     pub on_disk: BTreeMap<usize, (u64, Option<Hrs>)>,
+    /// Homes whose watermark file is allowed to be unreadable.
     pub damaged: BTreeSet<usize>,
+    /// By seat, whether the next start must find the state current. No entry means either is
+    /// allowed.
     expected: BTreeMap<usize, bool>,
     pub reported: BTreeMap<Pid, Hrs>,
-    /// What was on a process' disk when it was first asked by an incarnation of another member.
-    pub asked: BTreeMap<(Pid, Incarnation), Option<Hrs>>,
+    /// A process's durable watermark when a peer's incarnation first asked it for state recovery.
+    pub durable_when_asked: BTreeMap<(Pid, Incarnation), Option<Hrs>>,
 }
 
-/// As the product's `content_digest`: what does not differ by its time alone.
-pub fn content_of(fields: &Fields) -> String {
+/// Hashes the fields without their timestamp, like the product's `content_digest`.
+pub fn content_hash(fields: &Fields) -> String {
     let timeless = fields.with_timestamp(Timestamp::GO_ZERO);
     hex::encode(Sha256::digest(sign_bytes(chain(), &timeless)))
 }
@@ -64,24 +76,27 @@ pub fn content_of(fields: &Fields) -> String {
 impl Oracle {
     pub fn new(plan: &Plan) -> Self {
         Self {
-            lawless: plan.cheat.filter(|it| it.1 == Cheat::Lawless).map(|(member, _)| member),
-            needed: plan.shape.t().into(),
-            orders: BTreeMap::new(),
+            lawless: plan
+                .cheat
+                .filter(|malicious| malicious.1 == ByzantineMode::Lawless)
+                .map(|(member, _)| member),
+            threshold: plan.shape.t().into(),
+            requested_sets: BTreeMap::new(),
             packages: BTreeMap::new(),
-            given: BTreeSet::new(),
-            given_contents: BTreeMap::new(),
+            released: BTreeSet::new(),
+            released_contents: BTreeMap::new(),
             completed: Contents::new(),
             signed: Contents::new(),
             spent: BTreeMap::new(),
             approvals: BTreeMap::new(),
-            elsewhere_above: None,
-            elsewhere_up_to: None,
-            rolled: BTreeSet::new(),
+            other_signer_above: None,
+            old_signer_up_to: None,
+            rolled_back_members: BTreeSet::new(),
             on_disk: BTreeMap::new(),
             damaged: BTreeSet::new(),
             expected: BTreeMap::new(),
             reported: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            durable_when_asked: BTreeMap::new(),
         }
     }
 
@@ -89,20 +104,20 @@ impl Oracle {
         self.lawless == Some(member)
     }
 
-    pub fn expect(&mut self, seat: usize, state_current: Option<bool>) {
+    pub fn set_expected_current(&mut self, seat: usize, state_current: Option<bool>) {
         match state_current {
             Some(state_current) => self.expected.insert(seat, state_current),
             None => self.expected.remove(&seat),
         };
     }
 
-    pub fn expected(&self, seat: usize) -> Option<bool> {
+    pub fn expected_current(&self, seat: usize) -> Option<bool> {
         self.expected.get(&seat).copied()
     }
 
-    /// The disk goes back: what it says now may be lower, or unreadable.
-    pub fn rolled_back(&mut self, member: MemberId, home: usize) {
-        self.rolled.insert(member);
+    /// Records a disk fault, after which the home's watermark may be lower or unreadable.
+    pub fn note_rollback(&mut self, member: MemberId, home: usize) {
+        self.rolled_back_members.insert(member);
         self.on_disk.remove(&home);
         self.damaged.insert(home);
     }
@@ -111,75 +126,97 @@ impl Oracle {
         self.note_received(pid, message);
     }
 
-    /// Every order that a process may give shares for: others', and those of its own coordinator.
+    /// Records the share requests that a process may answer, from peers or from its own
+    /// coordinator.
     pub fn note_received(&mut self, pid: Pid, message: &Message) {
         match message {
-            Message::ShareRequest(order) => {
-                let ShareRequest { session, fields, sets, .. } = order;
+            Message::ShareRequest(request) => {
+                let ShareRequest { session, fields, sets, .. } = request;
                 for set in sets {
-                    self.note(pid, &session.0, set, (set.part == Part::Vote).then_some(fields));
+                    self.note_set(pid, &session.0, set, (set.part == Part::Vote).then_some(fields));
                 }
             }
-            Message::RawShareRequest(order) => {
-                for set in &order.sets {
-                    self.note(pid, &order.session.0, set, None);
+            Message::RawShareRequest(request) => {
+                for set in &request.sets {
+                    self.note_set(pid, &request.session.0, set, None);
                 }
             }
             _ => {}
         }
     }
 
-    fn note(&mut self, pid: Pid, session: &[u8; 16], set: &SigningSet, fields: Option<&Fields>) {
-        let known = self.orders.entry((pid, hex::encode(session), set.id)).or_default();
-        let ordered = Ordered { set: set.clone(), fields: fields.cloned() };
+    fn note_set(
+        &mut self,
+        pid: Pid,
+        session: &[u8; 16],
+        set: &SigningSet,
+        fields: Option<&Fields>,
+    ) {
+        let known = self.requested_sets.entry((pid, hex::encode(session), set.id)).or_default();
+        let ordered = RequestedSet { set: set.clone(), fields: fields.cloned() };
         if !known.contains(&ordered) {
             known.push(ordered);
         }
     }
 
-    /// A share is given.
+    /// Records a released FROST share.
     ///
     /// # Errors
-    /// The promise that it breaks.
-    pub fn give_share(
+    /// Returns the violated property.
+    pub fn record_share(
         &mut self,
         (pid, member): (Pid, MemberId),
         hrs: &str,
         content: Option<&str>,
         (session, set): (&str, u32),
     ) -> Result<(), String> {
-        self.given.insert((pid, session.to_owned(), set));
-        let known = self.orders.get(&(pid, session.to_owned(), set)).cloned().unwrap_or_default();
-        let fits = |it: &&Ordered| it.fields.as_ref().map(content_of).as_deref() == content;
-        let Some(ordered) = known.iter().find(fits) else {
+        self.released.insert((pid, session.to_owned(), set));
+
+        let known =
+            self.requested_sets.get(&(pid, session.to_owned(), set)).cloned().unwrap_or_default();
+        let matches_content = |requested: &&RequestedSet| {
+            requested.fields.as_ref().map(content_hash).as_deref() == content
+        };
+        let Some(ordered) = known.iter().find(matches_content) else {
             return Err("a share is given only for what was ordered".to_owned());
         };
-        self.spend((pid, member), ordered, (session, set))?;
+
+        self.spend_nonce((pid, member), ordered, (session, set))?;
         let (Some(fields), Some(content)) = (&ordered.fields, content) else { return Ok(()) };
-        self.one_content(member, hrs, content)?;
-        let commitments = ordered.set.signers.iter().map(|(&id, it)| (id, it.commitment)).collect();
+        self.check_one_content_per_member(member, hrs, content)?;
+
+        let commitments =
+            ordered.set.signers.iter().map(|(&id, signer)| (id, signer.commitment)).collect();
         let package: Package = (commitments, sign_bytes(chain(), fields));
         let lawless = self.lawless;
-        let givers = self.packages.entry(package).or_default();
-        givers.insert(member);
-        let missing = |id: &&MemberId| !givers.contains(id) && lawless != Some(**id);
+        let contributors = self.packages.entry(package).or_default();
+        contributors.insert(member);
+
+        let missing = |id: &&MemberId| !contributors.contains(id) && lawless != Some(**id);
         if ordered.set.signers.keys().find(missing).is_none() {
-            self.is_ours(hrs)?;
-            Self::one(&mut self.completed, hrs, content, "two contents are never complete")?;
+            self.check_no_other_signer(hrs)?;
+            Self::insert_unique(
+                &mut self.completed,
+                hrs,
+                content,
+                "two contents are never complete",
+            )?;
         }
+
         Ok(())
     }
 
-    /// I4.
-    fn spend(
+    /// Checks that the member's nonce in this set has not been used before (I4).
+    fn spend_nonce(
         &mut self,
         (pid, member): (Pid, MemberId),
-        ordered: &Ordered,
+        ordered: &RequestedSet,
         (session, set): (&str, u32),
     ) -> Result<(), String> {
         let Some(own) = ordered.set.signers.get(&member) else {
             return Err("a share is given only in a set that names its member".to_owned());
         };
+
         let place = (pid, session.to_owned(), set);
         match self.spent.insert(own.commitment, place) {
             None => Ok(()),
@@ -189,28 +226,32 @@ impl Oracle {
         }
     }
 
-    /// The shares of extensions, seen only where they leave.
+    /// Records a share of a vote extension. The oracle sees these only when they are sent.
     ///
     /// # Errors
-    /// The promise that it breaks.
-    pub fn give_extension(
+    /// Returns the violated property.
+    pub fn record_extension_share(
         &mut self,
-        of: (Pid, MemberId),
+        signer: (Pid, MemberId),
         session: &str,
         set: u32,
     ) -> Result<(), String> {
-        let known = self.orders.get(&(of.0, session.to_owned(), set)).cloned().unwrap_or_default();
+        let known = self
+            .requested_sets
+            .get(&(signer.0, session.to_owned(), set))
+            .cloned()
+            .unwrap_or_default();
         match known.first() {
-            Some(ordered) => self.spend(of, ordered, (session, set)),
+            Some(ordered) => self.spend_nonce(signer, ordered, (session, set)),
             None => Err("a share of an extension is given only for what was ordered".to_owned()),
         }
     }
 
-    /// An approval is given.
+    /// Records a released approval.
     ///
     /// # Errors
-    /// The promise that it breaks.
-    pub fn give_approval(
+    /// Returns the violated property.
+    pub fn record_approval(
         &mut self,
         member: MemberId,
         hrs: &str,
@@ -218,60 +259,70 @@ impl Oracle {
         session: &str,
     ) -> Result<(), String> {
         self.approvals.entry((session.to_owned(), content.to_owned())).or_default().insert(member);
-        self.one_content(member, hrs, content)
+        self.check_one_content_per_member(member, hrs, content)
     }
 
-    /// A share of a BLS signature is given. Those of one session are added up.
+    /// Records a released BLS share. The shares of one session are counted together.
     ///
     /// # Errors
-    /// The promise that it breaks.
-    pub fn give_bls_share(
+    /// Returns the violated property.
+    pub fn record_bls_share(
         &mut self,
         member: MemberId,
         hrs: &str,
         content: &str,
         session: &str,
     ) -> Result<(), String> {
-        self.give_approval(member, hrs, content, session)?;
-        let givers = &self.approvals[&(session.to_owned(), content.to_owned())];
-        if givers.len() + usize::from(self.lawless.is_some()) < self.needed {
+        self.record_approval(member, hrs, content, session)?;
+        let contributors = &self.approvals[&(session.to_owned(), content.to_owned())];
+        if contributors.len() + usize::from(self.lawless.is_some()) < self.threshold {
             return Ok(());
         }
-        self.is_ours(hrs)?;
-        Self::one(&mut self.completed, hrs, content, "two contents are never complete")
+
+        self.check_no_other_signer(hrs)?;
+        Self::insert_unique(&mut self.completed, hrs, content, "two contents are never complete")
     }
 
-    /// I7: whether enough have approved this, in one session, the user included.
+    /// Whether a quorum that includes `member` has approved the content in one session (I7).
     pub fn is_approved(&self, member: MemberId, content: &str) -> bool {
         let mut sessions = self.approvals.iter().filter(|((_, approved), _)| approved == content);
-        sessions.any(|(_, givers)| givers.len() >= self.needed && givers.contains(&member))
+        sessions
+            .any(|(_, approvers)| approvers.len() >= self.threshold && approvers.contains(&member))
     }
 
-    /// I1, where no disk went back.
-    fn one_content(&mut self, member: MemberId, hrs: &str, content: &str) -> Result<(), String> {
-        let contents = self.given_contents.entry((member, hrs.to_owned())).or_default();
+    /// Checks I1, which applies only to honest members whose disks were never rolled back.
+    fn check_one_content_per_member(
+        &mut self,
+        member: MemberId,
+        hrs: &str,
+        content: &str,
+    ) -> Result<(), String> {
+        let contents = self.released_contents.entry((member, hrs.to_owned())).or_default();
         contents.insert(content.to_owned());
-        if contents.len() > 1 && !self.rolled.contains(&member) && !self.is_lawless(member) {
+        if contents.len() > 1
+            && !self.rolled_back_members.contains(&member)
+            && !self.is_lawless(member)
+        {
             return Err(format!("member {member} gives for one content at each height (I1)"));
         }
         Ok(())
     }
 
-    /// A signature is there.
+    /// Records a complete signature.
     ///
     /// # Errors
-    /// The promise that it breaks.
-    pub fn sign(&mut self, hrs: &str, content: &str) -> Result<(), String> {
-        Self::one(&mut self.signed, hrs, content, "two contents are never signed")
+    /// Returns the violated property.
+    pub fn record_signature(&mut self, hrs: &str, content: &str) -> Result<(), String> {
+        Self::insert_unique(&mut self.signed, hrs, content, "two contents are never signed")
     }
 
-    /// Nothing that another signer signs, too.
+    /// Checks that no other signer uses the key at this height.
     ///
     /// # Errors
-    /// The promise that it breaks.
-    pub fn is_ours(&self, hrs: &str) -> Result<(), String> {
+    /// Returns the violated property.
+    pub fn check_no_other_signer(&self, hrs: &str) -> Result<(), String> {
         let height: i64 = hrs.split('/').next().unwrap().parse().unwrap();
-        match (self.elsewhere_up_to, self.elsewhere_above) {
+        match (self.old_signer_up_to, self.other_signer_above) {
             (Some(last), _) if height <= last => {
                 Err("nothing is signed at the heights of the old signer".to_owned())
             }
@@ -282,14 +333,19 @@ impl Oracle {
         }
     }
 
-    fn one(of: &mut Contents, hrs: &str, content: &str, promise: &str) -> Result<(), String> {
-        let contents = of.entry(hrs.to_owned()).or_default();
+    fn insert_unique(
+        seen: &mut Contents,
+        hrs: &str,
+        content: &str,
+        promise: &str,
+    ) -> Result<(), String> {
+        let contents = seen.entry(hrs.to_owned()).or_default();
         contents.insert(content.to_owned());
         if contents.len() > 1 { Err(promise.to_owned()) } else { Ok(()) }
     }
 
-    /// Heights, rounds and steps of which something is signed.
-    pub fn signed_places(&self) -> usize {
+    /// The number of distinct heights, rounds and steps that were signed.
+    pub fn signed_positions(&self) -> usize {
         self.signed.len()
     }
 }

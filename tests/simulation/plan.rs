@@ -1,4 +1,4 @@
-//! What one schedule is made of: its size, its faults and how often each comes. Drawn from the seed.
+//! The parameters of one schedule, drawn from its seed: cluster size, faults and fault rates.
 
 use std::collections::BTreeSet;
 
@@ -13,21 +13,21 @@ pub const SECOND: Micros = 1_000_000;
 
 /// How the key is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Shape {
+pub enum KeySetup {
     /// t of n shares.
     Shares(u16, u16),
     /// A whole key and n members that approve its use.
     Whole(u16),
 }
 
-impl Shape {
+impl KeySetup {
     pub fn n(self) -> u16 {
         match self {
             Self::Shares(_, n) | Self::Whole(n) => n,
         }
     }
 
-    /// Shares or approvals that a signature takes.
+    /// The number of shares or approvals that a signature needs.
     pub fn t(self) -> u16 {
         match self {
             Self::Shares(t, _) => t,
@@ -40,49 +40,50 @@ impl Shape {
     }
 }
 
-/// What a member that cheats may do.
+/// How a malicious member misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cheat {
-    /// Its own rule holds, but what it says to others is spoilt: 2t > n + 1 does not hold here.
+pub enum ByzantineMode {
+    /// The member obeys its watermark, but its messages are corrupted. Used unless 2t > n + 1.
     Spoils,
-    /// It gives shares for everything, orders what it likes, and says what it likes.
+    /// The member also counts as signing anything, and sends arbitrary requests and messages.
     Lawless,
 }
 
-/// How many of a thousand choices turn out so; 0 switches a fault off.
+/// Fault probabilities in thousandths. 0 disables a fault.
 #[derive(Clone, Debug, Default)]
 pub struct Rates {
-    /// A message is lost, and its link with it.
+    /// A message is lost, and its link breaks.
     pub lose: u64,
-    /// A message comes out of order, twice, or again much later: no stream does that.
+    /// A message is reordered, duplicated or replayed much later, which a real stream never does.
     pub jumble: u64,
     /// A message takes 20 to 400 ms.
     pub dawdle: u64,
     /// A watermark write takes 5 to 400 ms, or seconds.
     pub slow_write: u64,
-    /// A write fails, with whatever left on the disk.
+    /// A write fails, and leaves all, part or none of its data on disk.
     pub failed_write: u64,
-    /// What a state recovery stores does not fit on the disk any more.
+    /// The disk is too full to store the results of a state recovery.
     pub full_store: u64,
     /// The process dies between two effects.
     pub die_at_effect: u64,
-    /// The process dies in the course of its start.
+    /// The process dies during startup.
     pub die_at_start: u64,
-    /// A whole key's call fails or signs something else.
+    /// A call to the whole key fails or signs the wrong bytes.
     pub bad_key: u64,
-    /// What one validator wants signed is not what the others do.
+    /// A node requests a random block, which may conflict with the other nodes' requests.
     pub conflict: u64,
     pub extension: u64,
     pub raw: u64,
-    /// Who has joined is restarted, each time that the operator looks.
+    /// The operator restarts a member that has just received a share. Drawn at every check.
     pub restart: u64,
 }
 
 impl Rates {
-    fn draw(shape: Shape, rng: &mut Rng) -> Self {
+    fn draw(shape: KeySetup, rng: &mut Rng) -> Self {
         let mut rate = |per_mille: u64, most: u64| {
             if rng.chance(per_mille) { rng.between(1, most) } else { 0 }
         };
+
         Self {
             lose: rate(300, 20),
             jumble: rate(200, 60),
@@ -101,64 +102,71 @@ impl Rates {
     }
 }
 
-/// One schedule.
+/// The parameters of one schedule.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
-    pub shape: Shape,
-    /// Members that have no share at first.
+    pub shape: KeySetup,
+    /// The number of additional members that start without a share.
     pub others: u16,
     pub rates: Rates,
-    /// Faults of the whole that come every so often.
-    pub troubles: Vec<Trouble>,
+    /// The kinds of cluster-wide fault that are injected at random intervals.
+    pub troubles: Vec<FaultKind>,
     pub trouble_every: Micros,
-    pub cheat: Option<(MemberId, Cheat)>,
+    pub cheat: Option<(MemberId, ByzantineMode)>,
     pub validators: usize,
-    /// Time between a validator's answer and its next request.
+    /// The mean delay between a response to a node and its next request.
     pub pace: Micros,
-    /// A one-way trip.
+    /// The base one-way network latency.
     pub trip: Micros,
-    /// Until then there are faults.
+    /// The time at which fault injection ends.
     pub active: Micros,
-    /// Milliseconds by which the members' clocks are off.
+    /// The clock offset of each member, in milliseconds.
     pub skews: Vec<u64>,
 }
 
-/// A fault that strikes by itself.
+/// A fault or operator action that the schedule injects at a random time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trouble {
+pub enum FaultKind {
     Kill,
     PowerCut,
     PowerCutOfAll,
     Partition,
     OneWay,
-    /// Only just enough members hear each other, and others than before.
+    /// Only t randomly chosen members can reach each other.
     Turn,
     Leader,
     TwoLeaders,
     RollBack,
+    /// A second process starts on a copy of a member's disk.
     Clone,
+    /// One slot of a watermark file is corrupted.
     Damage,
+    /// A backup is taken, for a later rollback or clone.
     Copy,
+    /// A link breaks.
     Cut,
-    /// Members get new shares.
+    /// The operator reshares the key among the same holders.
     Reshare,
-    /// Others get shares, too, and some lose theirs.
+    /// The operator reshares the key, adding and removing holders.
     Holders,
+    /// The malicious member sends unsolicited messages.
     Lies,
-    /// An operator raises a watermark above the chain.
+    /// The operator raises a watermark above the chain's height.
     Raise,
-    /// He answers for a disk that is current.
+    /// The operator confirms that a disk is current.
     TrustDisk,
-    /// A state is lost, and made anew.
+    /// A member loses its state and rejoins.
     Rejoin,
-    /// A machine is lost with its keys, and another one takes its place.
+    /// A machine is lost with its keys, and is replaced.
     LoseMachine,
-    /// All members get a ceiling, export their state or take the chain out, one after the other, and then another signer begins.
+    /// One at a time, all members get a ceiling, export their state or remove the chain from their
+    /// settings. Then another signer starts.
     HandOver,
-    /// One member takes the chain out.
+    /// One member removes the chain from its settings.
     LeaveOut,
-    /// The key waits at first, while another signer signs with it. That one stops, and the operators approve its state.
+    /// The key is staged while the old signer is running. The old signer then stops, and the
+    /// operators approve its last state.
     OldSigner,
 }
 
@@ -166,42 +174,46 @@ impl Plan {
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let shape = rng.pick(&[
-            Shape::Shares(2, 3),
-            Shape::Shares(2, 3),
-            Shape::Shares(2, 3),
-            Shape::Shares(3, 4),
-            Shape::Shares(3, 4),
-            Shape::Shares(3, 5),
-            // No arithmetic: many for little.
-            Shape::Whole(3),
-            Shape::Whole(3),
-            Shape::Whole(3),
-            Shape::Whole(3),
-            Shape::Whole(5),
-            Shape::Whole(5),
-            Shape::Whole(1),
+            KeySetup::Shares(2, 3),
+            KeySetup::Shares(2, 3),
+            KeySetup::Shares(2, 3),
+            KeySetup::Shares(3, 4),
+            KeySetup::Shares(3, 4),
+            KeySetup::Shares(3, 5),
+            // Whole keys need no threshold arithmetic, so their schedules are cheap.
+            KeySetup::Whole(3),
+            KeySetup::Whole(3),
+            KeySetup::Whole(3),
+            KeySetup::Whole(3),
+            KeySetup::Whole(5),
+            KeySetup::Whole(5),
+            KeySetup::Whole(1),
         ]);
-        // Rarely: it costs three times as much to compute.
-        let shape = if rng.chance(15) { Shape::Shares(4, 6) } else { shape };
+        // 4-of-6 is rare because it costs three times as much to compute.
+        let shape = if rng.chance(15) { KeySetup::Shares(4, 6) } else { shape };
+
         if shape.n() > 1 && seed % 20 == 11 {
             return Self::with_old_signer(seed, shape, rng);
         }
         if !shape.is_whole() && seed % 20 == 13 {
             return Self::with_one_left_out(seed, shape, rng);
         }
-        let cheat = Self::draw_cheat(shape, &mut rng);
+
+        let cheat = Self::draw_malicious_member(shape, &mut rng);
         if !shape.is_whole() && cheat.is_none() && rng.chance(500) {
             return Self::with_other_holders(seed, shape, rng);
         }
         if shape.n() > 1 && cheat.is_none() && rng.chance(60) {
             return Self::with_hand_over(seed, shape, rng);
         }
+
         let rates = Rates::draw(shape, &mut rng);
-        let troubles = Trouble::draw(shape, cheat, &mut rng);
-        let turns = troubles.contains(&Trouble::Turn);
+        let troubles = FaultKind::draw(shape, cheat, &mut rng);
+        let turns = troubles.contains(&FaultKind::Turn);
         let skews = (0..shape.n())
             .map(|_| if rng.chance(100) { rng.below(20_000_000) } else { 10_000_000 })
             .collect();
+
         Self {
             seed,
             shape,
@@ -218,14 +230,15 @@ impl Plan {
         }
     }
 
-    /// A cluster whose holders change: that takes many steps, so fewer faults come amid them.
-    fn with_other_holders(seed: u64, shape: Shape, mut rng: Rng) -> Self {
-        // The smallest changes most.
-        let shape = if rng.chance(500) { Shape::Shares(2, 3) } else { shape };
+    /// A cluster whose holders change. A reshare takes many steps, so the fault rates are lower.
+    fn with_other_holders(seed: u64, shape: KeySetup, mut rng: Rng) -> Self {
+        // Prefer the smallest cluster, in which one holder makes the most difference.
+        let shape = if rng.chance(500) { KeySetup::Shares(2, 3) } else { shape };
         let others = 1 + u16::from(rng.chance(300));
         let mut rate = |per_mille: u64, most: u64| {
             if rng.chance(per_mille) { rng.between(1, most) } else { 0 }
         };
+
         let rates = Rates {
             lose: rate(200, 2),
             dawdle: rate(200, 10),
@@ -236,23 +249,25 @@ impl Plan {
             restart: rate(700, 300),
             ..Rates::default()
         };
+
         let all = [
-            (Trouble::Kill, 300),
-            (Trouble::PowerCut, 200),
-            (Trouble::Partition, 200),
-            (Trouble::Turn, 200),
-            (Trouble::Leader, 300),
-            (Trouble::RollBack, 900),
-            (Trouble::Clone, 100),
-            (Trouble::Copy, 500),
-            (Trouble::Raise, 100),
-            (Trouble::TrustDisk, 200),
-            (Trouble::Rejoin, 200),
-            (Trouble::LoseMachine, 200),
-            (Trouble::HandOver, 150),
+            (FaultKind::Kill, 300),
+            (FaultKind::PowerCut, 200),
+            (FaultKind::Partition, 200),
+            (FaultKind::Turn, 200),
+            (FaultKind::Leader, 300),
+            (FaultKind::RollBack, 900),
+            (FaultKind::Clone, 100),
+            (FaultKind::Copy, 500),
+            (FaultKind::Raise, 100),
+            (FaultKind::TrustDisk, 200),
+            (FaultKind::Rejoin, 200),
+            (FaultKind::LoseMachine, 200),
+            (FaultKind::HandOver, 150),
         ];
         let troubles = all.into_iter().filter(|(_, per_mille)| rng.chance(*per_mille));
-        let troubles = troubles.map(|(trouble, _)| trouble).chain([Trouble::Holders]).collect();
+        let troubles = troubles.map(|(trouble, _)| trouble).chain([FaultKind::Holders]).collect();
+
         Self {
             seed,
             shape,
@@ -269,50 +284,56 @@ impl Plan {
         }
     }
 
-    /// A cluster that hands its key over.
-    fn with_hand_over(seed: u64, shape: Shape, rng: Rng) -> Self {
+    /// A cluster that hands its key over to another signer.
+    fn with_hand_over(seed: u64, shape: KeySetup, rng: Rng) -> Self {
         let mut plan = Self::with_same_holders(seed, shape, rng);
-        plan.troubles.push(Trouble::HandOver);
+        plan.troubles.push(FaultKind::HandOver);
         plan
     }
 
-    /// A cluster in which one member leaves the chain out, and machines only reboot.
-    fn with_one_left_out(seed: u64, shape: Shape, rng: Rng) -> Self {
-        let troubles = vec![Trouble::LeaveOut, Trouble::PowerCut, Trouble::PowerCutOfAll];
+    /// A cluster in which one member removes the chain from its settings, and machines lose power.
+    fn with_one_left_out(seed: u64, shape: KeySetup, rng: Rng) -> Self {
+        let troubles = vec![FaultKind::LeaveOut, FaultKind::PowerCut, FaultKind::PowerCutOfAll];
         Self { troubles, ..Self::with_same_holders(seed, shape, rng) }
     }
 
-    /// A cluster that takes a key over; the holders of half of those with shares change meanwhile.
-    fn with_old_signer(seed: u64, shape: Shape, mut rng: Rng) -> Self {
-        let mut plan = match !shape.is_whole() && rng.chance(500) {
-            true => Self::with_other_holders(seed, shape, rng),
-            false => Self::with_same_holders(seed, shape, rng),
+    /// A cluster that takes a key over from an old signer. If the key is split, its holders also
+    /// change in half of these schedules.
+    fn with_old_signer(seed: u64, shape: KeySetup, mut rng: Rng) -> Self {
+        let mut plan = if !shape.is_whole() && rng.chance(500) {
+            Self::with_other_holders(seed, shape, rng)
+        } else {
+            Self::with_same_holders(seed, shape, rng)
         };
-        plan.troubles.retain(|it| *it != Trouble::HandOver);
-        plan.troubles.push(Trouble::OldSigner);
+
+        plan.troubles.retain(|fault| *fault != FaultKind::HandOver);
+        plan.troubles.push(FaultKind::OldSigner);
         plan
     }
 
-    /// A cluster that lives long enough for several disks to go back.
-    fn with_same_holders(seed: u64, shape: Shape, rng: Rng) -> Self {
+    /// A cluster that runs long enough for several disks to be rolled back.
+    fn with_same_holders(seed: u64, shape: KeySetup, rng: Rng) -> Self {
         let mut plan = Self::with_other_holders(seed, shape, rng);
-        plan.troubles.retain(|it| ![Trouble::Holders, Trouble::LoseMachine].contains(it));
+        plan.troubles.retain(|fault| ![FaultKind::Holders, FaultKind::LoseMachine].contains(fault));
         let skews = vec![10_000_000; shape.n().into()];
         Self { shape, others: 0, skews, active: plan.active + 3 * SECOND, ..plan }
     }
 
-    fn draw_cheat(shape: Shape, rng: &mut Rng) -> Option<(MemberId, Cheat)> {
-        // Whoever approves the use of a whole key has it, or can say that it was approved.
-        let Shape::Shares(t, n) = shape else { return None };
+    fn draw_malicious_member(shape: KeySetup, rng: &mut Rng) -> Option<(MemberId, ByzantineMode)> {
+        // A whole key has no defence against a malicious member, which either has the key or can
+        // claim that its use was approved.
+        let KeySetup::Shares(t, n) = shape else { return None };
         if !rng.chance(300) {
             return None;
         }
+
         let member = MemberId::new(rng.between(1, n.into())).unwrap();
-        let cheat = if 2 * t > n + 1 { Cheat::Lawless } else { Cheat::Spoils };
+        let cheat = if 2 * t > n + 1 { ByzantineMode::Lawless } else { ByzantineMode::Spoils };
         Some((member, cheat))
     }
 
-    /// The key is one of BLS12-381. Rarely: a pairing costs as much as twenty FROST signatures.
+    /// Whether the key is BLS12-381. Rare, because a pairing costs as much as twenty FROST
+    /// signatures.
     pub fn is_bls(&self) -> bool {
         !self.shape.is_whole() && self.seed % 25 == 7
     }
@@ -322,39 +343,47 @@ impl Plan {
     }
 }
 
-impl Trouble {
-    fn draw(shape: Shape, cheat: Option<(MemberId, Cheat)>, rng: &mut Rng) -> BTreeSet<Self> {
+impl FaultKind {
+    fn draw(
+        shape: KeySetup,
+        cheat: Option<(MemberId, ByzantineMode)>,
+        rng: &mut Rng,
+    ) -> BTreeSet<Self> {
         let all = [
-            (Trouble::Kill, 500),
-            (Trouble::PowerCut, 300),
-            (Trouble::PowerCutOfAll, 80),
-            (Trouble::Partition, 250),
-            (Trouble::OneWay, 200),
-            (Trouble::Turn, if shape.n() > 1 { 300 } else { 0 }),
-            (Trouble::Leader, 500),
-            (Trouble::TwoLeaders, 300),
-            (Trouble::RollBack, 450),
-            (Trouble::Clone, 250),
-            (Trouble::Damage, 150),
-            (Trouble::Cut, 200),
-            (Trouble::Reshare, if shape.is_whole() { 0 } else { 400 }),
+            (FaultKind::Kill, 500),
+            (FaultKind::PowerCut, 300),
+            (FaultKind::PowerCutOfAll, 80),
+            (FaultKind::Partition, 250),
+            (FaultKind::OneWay, 200),
+            (FaultKind::Turn, if shape.n() > 1 { 300 } else { 0 }),
+            (FaultKind::Leader, 500),
+            (FaultKind::TwoLeaders, 300),
+            (FaultKind::RollBack, 450),
+            (FaultKind::Clone, 250),
+            (FaultKind::Damage, 150),
+            (FaultKind::Cut, 200),
+            (FaultKind::Reshare, if shape.is_whole() { 0 } else { 400 }),
         ];
-        let mut troubles: BTreeSet<Trouble> = all
+        let mut troubles: BTreeSet<FaultKind> = all
             .into_iter()
             .filter(|&(_, per_mille)| rng.chance(per_mille))
             .map(|(trouble, _)| trouble)
             .collect();
-        // Not more faults at once than DESIGN §3 counts in f.
-        let disks = [Trouble::RollBack, Trouble::Clone, Trouble::Damage];
+
+        // Stay within the fault model: a disk fault cannot be combined with a malicious member, and
+        // a standalone signer has no peers to recover from.
+        let disk_faults = [FaultKind::RollBack, FaultKind::Clone, FaultKind::Damage];
         if cheat.is_some() || shape.n() == 1 {
-            troubles.retain(|trouble| !disks.contains(trouble));
+            troubles.retain(|trouble| !disk_faults.contains(trouble));
         }
-        if troubles.contains(&Trouble::RollBack) || troubles.contains(&Trouble::Clone) {
-            troubles.insert(Trouble::Copy);
+
+        if troubles.contains(&FaultKind::RollBack) || troubles.contains(&FaultKind::Clone) {
+            troubles.insert(FaultKind::Copy);
         }
-        if matches!(cheat, Some((_, Cheat::Lawless))) {
-            troubles.insert(Trouble::Lies);
+        if matches!(cheat, Some((_, ByzantineMode::Lawless))) {
+            troubles.insert(FaultKind::Lies);
         }
+
         troubles
     }
 }

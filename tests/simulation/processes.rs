@@ -1,89 +1,99 @@
-//! Processes: begun, killed, switched off with their machine, superseded.
+//! The life cycle of processes: starts, kills, power cuts, and exits after being superseded.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use cosigner::custody::ApprovedStates;
 
 use super::begin::begin_keeper;
-use super::disk::Fate;
-use super::home::forget_memory;
+use super::disk::WriteOutcome;
+use super::home::erase_boot_records;
 use super::plan::MS;
 use super::share_maker::share_maker;
-use super::start::{Beginning, Begun, NotBegun};
+use super::start::{StartError, StartedProcess, Startup};
 use super::world::{Event, Pid, Process, World};
 
-/// With the write of a start, more than a boot record lets pass.
+/// This many unrecorded writes, plus the write at startup, exceed what a boot record tolerates.
 const MANY_UNSEEN_WRITES: u64 = 8;
 
 impl World {
     pub fn start(&mut self, seat: usize) {
         self.seats[seat].starting = false;
-        if self.calm && self.seats[seat].is_clone {
-            // It was about to be started when the faults ended.
+        if self.faults_ended && self.seats[seat].is_clone {
+            // The clone's start was still queued when the faults ended.
             return;
         }
         if self.seats[seat].process.is_some() {
             return;
         }
+
         let member = self.seats[seat].member;
-        let dies = !self.calm && self.rng.chance(self.plan.rates.die_at_start);
-        let (now, wall) = (self.instant(), self.wall(seat));
-        let (home, machine) = (self.seats[seat].home, self.seats[seat].machine);
+        let dies = !self.faults_ended && self.rng.chance(self.plan.rates.die_at_start);
+        let now = self.instant();
+        let wall = self.wall(seat);
+        let home = self.seats[seat].home;
+        let machine = self.seats[seat].machine;
         let mut rng = self.rng.fork();
         let pid = self.next_pid();
-        let beginning = Beginning {
-            dealt: &self.dealt,
+        let startup = Startup {
+            dealt: &self.initial_key,
             home: &mut self.homes[home],
             boot_records: &self.machines[machine].boot_records,
             rng: &mut rng,
             now,
             wall,
-            dies,
+            may_die: dies,
         };
-        match beginning.begin() {
-            Ok(begun) => self.begun(pid, seat, begun),
-            Err(NotBegun::Died) => {
-                self.story.tell(self.now, pid, || format!("of member {member} dies at its start"));
-                self.figures.crashes += 1;
-                self.expect(seat, None);
-                self.seats[seat].last = None;
+
+        match startup.run() {
+            Ok(started) => self.register_process(pid, seat, started),
+            Err(StartError::Died) => {
+                self.trace.log(self.now, pid, || format!("of member {member} dies at its start"));
+                self.stats.crashes += 1;
+                self.expect_state_current(seat, None);
+                self.seats[seat].disk_before_fault = None;
                 self.start_later(seat);
             }
-            Err(NotBegun::HasLeft) => {
-                self.story.tell(self.now, pid, || format!("member {member} has no share any more"));
-                self.expect(seat, None);
+            Err(StartError::NotAHolder) => {
+                self.trace.log(self.now, pid, || format!("member {member} has no share any more"));
+                self.expect_state_current(seat, None);
             }
-            Err(NotBegun::Refused(why)) => {
-                self.broke(format!("member {member} starts: {why}"), None);
+            Err(StartError::Refused(reason)) => {
+                self.report_violation(format!("member {member} starts: {reason}"), None);
             }
         }
-        self.look_at_disk(home);
+
+        self.check_disk(home);
     }
 
-    fn begun(&mut self, pid: Pid, seat: usize, begun: Begun) {
-        let Begun { engine, writer, keeper, replica, is_state_current, serves, shares } = begun;
+    fn register_process(&mut self, pid: Pid, seat: usize, begun: StartedProcess) {
+        let StartedProcess { engine, writer, keeper, replica, is_state_current, serves, shares } =
+            begun;
         let member = self.seats[seat].member;
-        self.story.tell(self.now, pid, || {
+        self.trace.log(self.now, pid, || {
             let how = if is_state_current { "proven by its witness" } else { "with a fence" };
             let keys = &self.homes[self.seats[seat].home].keys;
             format!("of member {member} begins, {how}, at seat {seat}, serves {serves}, {keys:?}")
         });
-        // Whose file could be that of another member, for all that its boot record has seen, asks the others.
+
+        // After many unrecorded writes, the boot record cannot tell the file from another member's,
+        // so a state recovery is expected.
         let unseen = std::mem::take(&mut self.homes[self.seats[seat].home].unseen_writes);
-        match self.oracle.expected(seat) {
+        match self.oracle.expected_current(seat) {
             Some(true) if !is_state_current && unseen < MANY_UNSEEN_WRITES => {
                 let promise = format!("member {member} is restarted in one boot and asks nobody");
-                self.broke(promise, None);
+                self.report_violation(promise, None);
             }
             Some(false) if is_state_current => {
                 let promise = format!("the disk of member {member} went back, and it asks (I8)");
-                self.broke(promise, None);
+                self.report_violation(promise, None);
             }
             _ => {}
         }
-        self.expect(seat, None);
-        self.figures.starts += 1;
-        self.figures.witnessed += u64::from(is_state_current);
+        self.expect_state_current(seat, None);
+
+        self.stats.starts += 1;
+        self.stats.witnessed += u64::from(is_state_current);
+
         let process = Process {
             pid,
             seat,
@@ -99,27 +109,31 @@ impl World {
             key_uses: VecDeque::new(),
             tasks: VecDeque::new(),
             links: BTreeMap::new(),
-            fenced_at: (!is_state_current).then_some(self.now),
+            recovery_started_at: (!is_state_current).then_some(self.now),
             idle_steps: 0,
         };
+
         self.seats[seat].process = Some(pid);
         self.seats[seat].serves = serves;
-        self.seats[seat].last = None;
+        self.seats[seat].disk_before_fault = None;
         self.processes.insert(pid, process);
         if let Some(shares) = shares {
             self.input(pid, shares);
         }
         self.validators.last_start = self.now;
-        // It may have died of that.
+
+        // The process may have died while handling that input.
         if !self.processes.contains_key(&pid) {
             return;
         }
+
         self.begin_write(pid);
         self.set_timer(pid);
         self.dial_all(pid);
         if serves {
             self.spawn(pid, begin_keeper(pid, member, self.tasks.outside.clone()));
         }
+
         let leader = self.validators.leader;
         let delay = self.rng.below(300 * MS);
         self.after(delay, Event::Leader { pid, leader });
@@ -127,108 +141,131 @@ impl World {
 
     pub fn start_later(&mut self, seat: usize) {
         if !std::mem::replace(&mut self.seats[seat].starting, true) {
-            let most = if self.calm { 100 } else { 700 };
-            let delay = self.rng.between(20, most) * MS;
+            let max_delay_ms = if self.faults_ended { 100 } else { 700 };
+            let delay = self.rng.between(20, max_delay_ms) * MS;
             self.after(delay, Event::Start { seat });
         }
     }
 
-    /// The process is gone, in the middle of whatever it writes. Without `power` what reached the kernel
-    /// stays, and the memory of the machine; with it neither.
-    pub fn kill(&mut self, pid: Pid, power: bool) {
+    /// Kills a process, interrupting any write. A power cut can also tear the write, and erases the
+    /// machine's boot records.
+    pub fn kill(&mut self, pid: Pid, is_power_cut: bool) {
         let Some(mut process) = self.processes.remove(&pid) else { return };
         self.end_tasks(pid);
-        let (seat, home) = (process.seat, self.seats[process.seat].home);
-        let keeping = process.keeper.busy;
-        let has_proof = process.keeper.has_witness() && !process.writer.failed;
+        let seat = process.seat;
+        let home = self.seats[process.seat].home;
+        let is_persisting = process.keeper.busy;
+        let has_proof = process.keeper.has_boot_record() && !process.writer.failed;
+
         if process.writer.busy {
-            let torn = Fate::Torn(u8::try_from(self.rng.below(256)).unwrap());
-            let fate = match power {
-                true => self.rng.pick(&[Fate::Lost, Fate::Untold, torn]),
-                false => self.rng.pick(&[Fate::Lost, Fate::Untold, Fate::Whole]),
+            let torn = WriteOutcome::Torn(u8::try_from(self.rng.below(256)).unwrap());
+            let fate = if is_power_cut {
+                self.rng.pick(&[WriteOutcome::Lost, WriteOutcome::Untold, torn])
+            } else {
+                self.rng.pick(&[WriteOutcome::Lost, WriteOutcome::Untold, WriteOutcome::Whole])
             };
-            self.figures.torn += u64::from(fate == torn && power);
-            self.story.tell(self.now, pid, || format!("leaves a write that is {fate:?}"));
-            // What comes of it nobody hears.
+            self.stats.torn += u64::from(fate == torn && is_power_cut);
+            self.trace.log(self.now, pid, || format!("leaves a write that is {fate:?}"));
+            // The process is dead, so it never sees the result.
             let _ = process.writer.write(&self.homes[home], fate);
         }
-        if keeping {
-            let (keeper, writer) = (&mut process.keeper, &mut process.writer);
-            let reached = self.rng.below(3);
-            keeper.carry_out(&mut self.homes[home], writer, &mut self.rng, Some(reached));
+
+        if is_persisting {
+            let keeper = &mut process.keeper;
+            let writer = &mut process.writer;
+            let max_steps = self.rng.below(3);
+            keeper.execute_next(&mut self.homes[home], writer, &mut self.rng, Some(max_steps));
         }
+
         drop(process);
-        let others = self.seats.iter().filter(|it| it.machine == self.seats[seat].machine).count();
-        let expected = has_proof && !keeping && !power && others == 1 && self.plan.shape.n() > 1;
-        self.expect(seat, expected.then_some(true));
-        self.gone(pid, seat, power);
-        if power {
+        let seats_on_machine =
+            self.seats.iter().filter(|other| other.machine == self.seats[seat].machine).count();
+        let expected = has_proof
+            && !is_persisting
+            && !is_power_cut
+            && seats_on_machine == 1
+            && self.plan.shape.n() > 1;
+        self.expect_state_current(seat, expected.then_some(true));
+        self.clean_up_after_exit(pid, seat, is_power_cut);
+        if is_power_cut {
             self.switch_off(self.seats[seat].machine);
         }
     }
 
-    fn gone(&mut self, pid: Pid, seat: usize, silently: bool) {
+    fn clean_up_after_exit(&mut self, pid: Pid, seat: usize, silently: bool) {
         self.seats[seat].process = None;
         let home = self.seats[seat].home;
-        self.look_at_disk(home);
+        self.check_disk(home);
+
         for conn in 0..self.conns.len() {
             if self.conns[conn].ends.iter().any(|end| end.pid == pid) {
                 self.close(conn, silently);
             }
         }
-        if self.calm {
-            self.validators.ask_again(pid);
+
+        if self.faults_ended {
+            self.validators.requeue_fresh_votes(pid);
             let again = std::mem::take(&mut self.validators.unanswered);
             for (seat, since, begun) in again {
-                self.after(50 * MS, Event::Fresh { seat, since, begun });
+                self.after(50 * MS, Event::FreshVote { seat, since, begun });
             }
         }
+
         if self.seats[seat].is_clone {
-            // It counts in f until its member has done one more fence.
+            // The member still counts as faulty until it has completed another state recovery.
             self.faulty = Some((self.seats[seat].member, self.now));
         }
-        if !self.seats[seat].is_clone || (!self.calm && self.rng.chance(300)) {
+
+        if !self.seats[seat].is_clone || (!self.faults_ended && self.rng.chance(300)) {
             self.start_later(seat);
         }
     }
 
-    /// Whatever else runs there is gone, too, and all that was in memory.
+    /// Cuts a machine's power, which kills all its processes and erases its boot records.
     fn switch_off(&mut self, machine: usize) {
-        let there = self.seats.iter().filter(|seat| seat.machine == machine);
-        let pids: Vec<Pid> = there.filter_map(|seat| seat.process).collect();
+        let on_machine = self.seats.iter().filter(|seat| seat.machine == machine);
+        let pids: Vec<Pid> = on_machine.filter_map(|seat| seat.process).collect();
         for pid in pids {
             self.kill(pid, true);
         }
+
         for seat in 0..self.seats.len() {
             if self.seats[seat].machine == machine {
-                self.expect(seat, None);
+                self.expect_state_current(seat, None);
             }
         }
-        forget_memory(&self.machines[machine].boot_records);
-        self.figures.power_cuts += 1;
+
+        erase_boot_records(&self.machines[machine].boot_records);
+        self.stats.power_cuts += 1;
     }
 
-    /// It has heard that another process of its member has begun: it finishes its writes, and stops.
+    /// Stops a process that has learned of a newer process of its member. It finishes its writes
+    /// first.
     pub fn end_superseded(&mut self, pid: Pid) {
         let Some(mut process) = self.processes.remove(&pid) else { return };
         self.end_tasks(pid);
-        let (seat, home) = (process.seat, self.seats[process.seat].home);
+        let seat = process.seat;
+        let home = self.seats[process.seat].home;
+
         while process.keeper.queue.front().is_some() {
-            let (keeper, writer) = (&mut process.keeper, &mut process.writer);
-            keeper.carry_out(&mut self.homes[home], writer, &mut self.rng, None);
+            let keeper = &mut process.keeper;
+            let writer = &mut process.writer;
+            keeper.execute_next(&mut self.homes[home], writer, &mut self.rng, None);
         }
         self.homes[home].incarnations.give_up();
-        while !process.writer.failed && process.writer.go_on().unwrap_or(false) {
-            let _ = process.writer.write(&self.homes[home], Fate::Whole);
+        while !process.writer.failed && process.writer.advance_to_write().unwrap_or(false) {
+            let _ = process.writer.write(&self.homes[home], WriteOutcome::Whole);
         }
-        self.story.tell(self.now, pid, || "stops: it is superseded".to_owned());
+
+        self.trace.log(self.now, pid, || "stops: it is superseded".to_owned());
         drop(process);
-        self.expect(seat, None);
-        self.gone(pid, seat, false);
+        self.expect_state_current(seat, None);
+        self.clean_up_after_exit(pid, seat, false);
     }
 
-    /// Whether the next start at a seat is proven by the boot record, where that is known.
-    pub fn expect(&mut self, seat: usize, state_current: Option<bool>) {
-        self.oracle.expect(seat, state_current);
+    /// Sets whether the boot record must prove the disk current at the seat's next start. `None`
+    /// allows either result.
+    pub fn expect_state_current(&mut self, seat: usize, state_current: Option<bool>) {
+        self.oracle.set_expected_current(seat, state_current);
     }
 }

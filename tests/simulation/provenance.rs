@@ -1,4 +1,4 @@
-//! An RPC replays the cluster's own votes. No cosigner may find one of them foreign.
+//! Replays the cluster's own votes, as an RPC would. No chain check may judge one of them foreign.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use super::keys::chain;
 use super::world::{Process, World};
 
 impl World {
-    /// Examines a new signature and an earlier one. The seed's random numbers are left alone.
+    /// Examines a new vote and an earlier one, without consuming the schedule's random numbers.
     pub fn replay_after(&mut self, fields: &Fields) {
         self.own_votes.push(fields.clone());
         let count = self.own_votes.len();
@@ -34,7 +34,8 @@ impl World {
             }
             Some((process.member, statement))
         };
-        // A second process of one member is a second signer, which may rightly be noticed.
+        // A second process of the same member is a second signer, which the check may rightly
+        // detect.
         let is_single = |process: &&Process| {
             self.processes.values().filter(|other| other.member == process.member).count() == 1
         };
@@ -46,14 +47,14 @@ impl World {
             others.remove(asker);
             judge(own, &others) == Provenance::Foreign
         };
-        self.figures.examined += 1;
-        self.figures.denials +=
-            all.values().filter(|it| it.testimony == Testimony::Denied).count() as u64;
+        self.stats.examined += 1;
+        self.stats.denials +=
+            all.values().filter(|answer| answer.testimony == Testimony::Denied).count() as u64;
         if all.iter().any(finds_foreign) {
-            let said: Vec<_> =
-                all.iter().map(|(member, it)| (member.get(), it.testimony)).collect();
-            self.broke(
-                format!("no own vote is judged foreign: {said:?}"),
+            let testimonies: Vec<_> =
+                all.iter().map(|(member, answer)| (member.get(), answer.testimony)).collect();
+            self.report_violation(
+                format!("no own vote is judged foreign: {testimonies:?}"),
                 Some(fields.hrs().to_string()),
             );
         }

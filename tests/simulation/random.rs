@@ -1,11 +1,11 @@
-//! Where all chance of a schedule comes from.
+//! The seeded random number generator that drives a schedule.
 
 use std::convert::Infallible;
 
 use cosigner::types::Incarnation;
 use rand_core::{TryCryptoRng, TryRng};
 
-/// SplitMix64. A seed gives the same numbers for ever; nothing secret is made of them.
+/// SplitMix64, whose output for a seed never changes. It must not be used for real secrets.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
@@ -14,7 +14,7 @@ impl Rng {
         Self(seed)
     }
 
-    /// A generator of its own, so that what one part draws does not shift what another one does.
+    /// Derives an independent generator, so that one component's draws do not shift another's.
     pub fn fork(&mut self) -> Self {
         Self(self.next())
     }
@@ -37,7 +37,7 @@ impl Rng {
         from + self.below(to - from + 1)
     }
 
-    /// `true` in so many of a thousand cases.
+    /// Returns `true` with a probability of `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }

@@ -1,9 +1,9 @@
-//! Members that make shares together while they sign: `custody` itself, with calls that travel over the links, and a vault
-//! that does what `node::share_maker` does, in its order.
+//! Resharing while the cluster is signing. This runs the real `custody` code, with calls over the
+//! simulated links and a vault that follows the steps of `node::share_maker`.
 
 use std::sync::Arc;
 
-use cosigner::custody::{Bytes, Call, CallReply, Generation, Local, Member, Peers, Vault};
+use cosigner::custody::{Bytes, Call, CallReply, Generation, LocalKeyState, Member, Peers, Vault};
 use cosigner::key_share::KeyShare;
 use cosigner::signing::{Input, Snapshot};
 use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
@@ -12,55 +12,57 @@ use cosigner::watermark::{JumpLimit, Record, Stored};
 use super::home::Home;
 use super::keys::chain;
 use super::plan::MS;
-use super::tasks::{Outside, PATIENCE, Promise};
+use super::tasks::{CALL_TIMEOUT, Promise, WorldHandle};
 use super::world::{Pid, World};
 
 pub type ShareMaker = Member<OtherMembers, HomeVault>;
 
-/// As `share_calls::OtherMembers`.
+/// Mirrors `share_calls::PeerCaller`.
 pub struct OtherMembers {
     pid: Pid,
-    outside: Outside,
+    outside: WorldHandle,
 }
 
-/// As `share_maker::HomeVault`.
+/// Mirrors `share_maker::HomeVault`.
 pub struct HomeVault {
     pid: Pid,
     /// Whether this process signs for the chain.
     serves: bool,
-    outside: Outside,
+    outside: WorldHandle,
 }
 
-/// How often a vault looks whether the watermark is written.
-const LOOKS: usize = 100;
+/// How many times a vault checks whether the watermark has been written.
+const MAX_WRITE_POLLS: usize = 100;
 
-pub fn share_maker(me: MemberId, pid: Pid, serves: bool, outside: &Outside) -> Arc<ShareMaker> {
+pub fn share_maker(me: MemberId, pid: Pid, serves: bool, outside: &WorldHandle) -> Arc<ShareMaker> {
     let peers = OtherMembers { pid, outside: outside.clone() };
     Arc::new(Member::new(me, peers, HomeVault { pid, serves, outside: outside.clone() }))
 }
 
 impl Peers for OtherMembers {
     async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, String> {
-        let (pid, call) = (self.pid, call.clone());
+        let pid = self.pid;
+        let call = call.clone();
         self.outside.ask(move |world, promise| world.call(pid, to, call, promise)).await
     }
 }
 
-type Answered = Promise<Result<CallReply, String>>;
+type ReplyPromise = Promise<Result<CallReply, String>>;
 
 impl World {
-    /// The link over which a process reaches a member now, and that member's side of it.
+    /// The working link from a process to a member, and that member's side of it.
     pub fn link_to(&self, pid: Pid, to: MemberId) -> Option<(usize, usize)> {
-        let hears = |conn: &usize| {
+        let is_usable = |conn: &usize| {
             let [one, other] = [0, 1].map(|side| self.conns[*conn].ends[side].pid);
-            let is_parted = self.is_blocked(one, other) || self.is_blocked(other, one);
-            !self.conns[*conn].is_closed && !is_parted
+            let is_partitioned = self.is_blocked(one, other) || self.is_blocked(other, one);
+            !self.conns[*conn].is_closed && !is_partitioned
         };
-        let conn = self.processes[&pid].links.get(&to).copied().filter(hears)?;
+        let conn = self.processes[&pid].links.get(&to).copied().filter(is_usable)?;
         Some((conn, usize::from(self.conns[conn].ends[0].pid == pid)))
     }
 
-    /// I8: a superseded process neither asks nor answers.
+    /// Whether either side of a call knows that the other is superseded. Such calls are refused
+    /// (I8).
     pub fn is_superseded(&self, called: Pid, (from, caller): (MemberId, &Snapshot)) -> bool {
         let process = &self.processes[&called];
         let own = process.engine.snapshot();
@@ -68,38 +70,44 @@ impl World {
             || caller.incarnations.get(&process.member) > Some(&own.incarnation)
     }
 
-    fn call(&mut self, pid: Pid, to: MemberId, call: Call, promise: Answered) {
+    fn call(&mut self, pid: Pid, to: MemberId, call: Call, promise: ReplyPromise) {
         let Some((conn, side)) = self.link_to(pid, to) else {
-            return self.keep_later(MS, promise, Err("cannot be reached".to_owned()));
+            return self.resolve_after(MS, promise, Err("cannot be reached".to_owned()));
         };
+
         let process = &self.processes[&pid];
-        let (from, snapshot) = (process.member, process.engine.snapshot());
-        let late = Err("has not answered in time".to_owned());
-        self.keep_later(PATIENCE, promise.clone(), late);
-        self.pass(conn, side, move |world| {
+        let from = process.member;
+        let snapshot = process.engine.snapshot();
+        let timed_out = Err("has not answered in time".to_owned());
+        self.resolve_after(CALL_TIMEOUT, promise.clone(), timed_out);
+
+        self.send_out_of_band(conn, side, move |world| {
             let other = world.conns[conn].ends[side].pid;
             world.answer_call(other, (from, &snapshot), call, (conn, 1 - side, promise));
         });
     }
 
-    /// As `share_calls::answer`.
+    /// Mirrors `share_calls::answer`.
     fn answer_call(
         &mut self,
         pid: Pid,
         (from, caller): (MemberId, &Snapshot),
         call: Call,
-        (conn, side, promise): (usize, usize, Answered),
+        (conn, side, promise): (usize, usize, ReplyPromise),
     ) {
         let Some(process) = self.processes.get(&pid) else { return };
         let is_superseded = self.is_superseded(pid, (from, caller));
-        let (maker, outside) = (Arc::clone(&process.maker), self.tasks.outside.clone());
+        let maker = Arc::clone(&process.maker);
+        let outside = self.tasks.outside.clone();
+
         self.spawn(pid, async move {
-            let reply = match is_superseded {
-                true => CallReply::Refused("another process has begun since".to_owned()),
-                false => maker.answer(from, call).await,
+            let reply = if is_superseded {
+                CallReply::Refused("another process has begun since".to_owned())
+            } else {
+                maker.answer(from, call).await
             };
             let send = move |world: &mut World| {
-                world.pass(conn, side, move |world| world.keep_promise(&promise, Ok(reply)));
+                world.send_out_of_band(conn, side, move |world| world.resolve(&promise, Ok(reply)));
             };
             outside.with(send).await;
         });
@@ -107,13 +115,14 @@ impl World {
 }
 
 impl Vault for HomeVault {
-    async fn look(&self, _: &ChainId) -> Result<Local, String> {
-        let (is_proven, serves) = (self.status().await.recovery.is_none(), self.serves);
-        self.home(move |home| {
-            let lowest = home.watermark().map_or(0, |stored| stored.record.lowest());
-            Ok(Local {
+    async fn look(&self, _: &ChainId) -> Result<LocalKeyState, String> {
+        let is_proven = self.status().await.recovery.is_none();
+        let serves = self.serves;
+        self.with_home(move |home| {
+            let lowest = home.watermark().map_or(0, |stored| stored.record.min_generation());
+            Ok(LocalKeyState {
                 cluster: home.keys.cluster.clone(),
-                in_force: home.keys.in_force(),
+                in_force: home.keys.active_generation(),
                 held: home.keys.known(),
                 is_settled: home.keys.unsettled.is_none(),
                 is_proven,
@@ -126,14 +135,14 @@ impl Vault for HomeVault {
 
     async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, String> {
         let no_share = || "has no share of this key".to_owned();
-        self.home(move |home| home.keys.share(&public.0).ok_or_else(no_share)).await
+        self.with_home(move |home| home.keys.share(&public.0).ok_or_else(no_share)).await
     }
 
     async fn hold(
         &self,
         key: ClusterKey,
         share: KeyShare,
-        _: cosigner::custody::Past,
+        _: cosigner::custody::SigningHistory,
     ) -> Result<Generation, String> {
         self.change(move |home| home.keys.hold(key, &share)).await
     }
@@ -144,39 +153,41 @@ impl Vault for HomeVault {
         generation: Generation,
         serial: u64,
     ) -> Result<Option<String>, String> {
-        self.change(move |home| home.keys.put_in_force(key, generation, serial))
-            .await
-            .map(|()| None)
+        self.change(move |home| home.keys.activate(key, generation, serial)).await.map(|()| None)
     }
 
     async fn forget(&self, _: &ChainId, generation: Generation) -> Result<Option<String>, String> {
-        self.change(move |home| home.keys.forget_former(generation)).await.map(|()| None)
+        self.change(move |home| home.keys.forget_previous(generation)).await.map(|()| None)
     }
 
     async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, String> {
-        let stored = match self.serves {
-            true => Some(self.written(0).await?),
-            false => self.home(|home| Ok(home.watermark())).await?,
+        let stored = if self.serves {
+            Some(self.wait_for_watermark(0).await?)
+        } else {
+            self.with_home(|home| Ok(home.watermark())).await?
         };
-        Ok(stored.map(|it| Bytes(it.to_bytes().unwrap())))
+        Ok(stored.map(|stored| Bytes(stored.to_bytes().unwrap())))
     }
 
     async fn take_over(&self, _: &ChainId, records: Vec<Bytes>, lowest: u32) -> Result<(), String> {
-        let told: Vec<Stored> = records.iter().filter_map(|it| Stored::from_bytes(&it.0)).collect();
-        let own = self.home(|home| Ok(home.watermark())).await?;
+        let reported: Vec<Stored> =
+            records.iter().filter_map(|stored| Stored::from_bytes(&stored.0)).collect();
+        let own = self.with_home(|home| Ok(home.watermark())).await?;
         let now = self.outside.with(|world| world.wall(0)).await;
-        let mut records: Vec<&Record> = told.iter().map(|it| &it.record).collect();
+
+        let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
         records.sort_by_key(|record| std::cmp::Reverse(record.hrs()));
         let known = records.get(1).copied().or(own.as_ref().map(|own| &own.record));
-        if told.iter().any(|it| is_far(&it.record, known, now)) {
+        if reported.iter().any(|stored| is_too_far_ahead(&stored.record, known, now)) {
             return Err("was told of a height that is too far above its own".to_owned());
         }
-        let records: Vec<Record> = told.into_iter().map(|it| it.record).collect();
+
+        let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
         if !self.serves {
             return self.change(move |home| home.take_over(&records, lowest, now)).await;
         }
-        self.tell_engine(Input::TakeOver { chain: chain().clone(), records, lowest }).await;
-        self.written(lowest).await.map(drop)
+        self.send_to_engine(Input::TakeOver { chain: chain().clone(), records, lowest }).await;
+        self.wait_for_watermark(lowest).await.map(drop)
     }
 
     async fn settle(&self, _: &ChainId) -> Result<(), String> {
@@ -188,9 +199,10 @@ impl Vault for HomeVault {
     }
 }
 
-fn is_far(told: &Record, known: Option<&Record>, now: UnixMillis) -> bool {
-    let both = told.hrs().zip(known);
-    both.is_some_and(|(hrs, it)| !it.allows_rise_to(hrs.height, now, JumpLimit::default()))
+/// Whether the reported height exceeds the jump limit, measured from the known record.
+fn is_too_far_ahead(reported: &Record, known: Option<&Record>, now: UnixMillis) -> bool {
+    let both = reported.hrs().zip(known);
+    both.is_some_and(|(hrs, record)| !record.allows_rise_to(hrs.height, now, JumpLimit::default()))
 }
 
 impl HomeVault {
@@ -199,13 +211,13 @@ impl HomeVault {
         self.outside.with(move |world| world.processes[&pid].engine.snapshot()).await
     }
 
-    async fn tell_engine(&self, input: Input) {
+    async fn send_to_engine(&self, input: Input) {
         let pid = self.pid;
         self.outside.with(move |world| world.input(pid, input)).await;
     }
 
-    /// Does something with the home.
-    async fn home<T: Send + 'static>(
+    /// Runs an action on the home, then checks the disk.
+    async fn with_home<T: Send + 'static>(
         &self,
         action: impl FnOnce(&mut Home) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
@@ -213,14 +225,14 @@ impl HomeVault {
         self.outside
             .with(move |world| {
                 let home = world.seats[world.processes[&pid].seat].home;
-                let done = action(&mut world.homes[home]);
-                world.look_at_disk(home);
-                done
+                let result = action(&mut world.homes[home]);
+                world.check_disk(home);
+                result
             })
             .await
     }
 
-    /// Changes the home, then tells the engine which shares to give.
+    /// Changes the home, then sends the engine its updated shares.
     async fn change<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Home) -> Result<T, String> + Send + 'static,
@@ -229,42 +241,49 @@ impl HomeVault {
         let count = move |world: &mut World| {
             let home = world.seats[world.processes[&pid].seat].home;
             let process = world.processes.get_mut(&pid).unwrap();
-            process.keeper.count(&mut world.homes[home]);
+            process.keeper.count_change(&mut world.homes[home]);
         };
         self.outside.with(count).await;
+
         let serves = self.serves;
         let changed = move |home: &mut Home| {
             let writes = |home: &Home| home.watermark().map_or(0, |stored| stored.seq);
-            let (before, done) = (writes(home), change(home)?);
+            let before = writes(home);
+            let result = change(home)?;
             home.unseen_writes += writes(home) - before;
             let record = home.watermark().map(|stored| stored.record);
-            let input = match serves {
-                true => home.keys.given(),
-                false => home.keys.unserved().map(|key| Input::Unserved(key, record)),
+            let input = if serves {
+                home.keys.engine_input()
+            } else {
+                home.keys.unserved().map(|key| Input::Unserved(key, record))
             };
-            Ok((done, input, format!("{:?}", home.keys)))
+            Ok((result, input, format!("{:?}", home.keys)))
         };
-        let (done, input, keys) = self.home(changed).await?;
-        let tell =
-            move |world: &mut World| world.story.tell(world.now, pid, || format!("has {keys}"));
-        self.outside.with(tell).await;
+        let (result, input, keys) = self.with_home(changed).await?;
+
+        let log_keys =
+            move |world: &mut World| world.trace.log(world.now, pid, || format!("has {keys}"));
+        self.outside.with(log_keys).await;
         if let Some(input) = input {
-            self.tell_engine(input).await;
+            self.send_to_engine(input).await;
         }
-        Ok(done)
+        Ok(result)
     }
 
-    /// Waits until the watermark file has all that the engine has agreed to, durably.
-    async fn written(&self, lowest: u32) -> Result<Stored, String> {
+    /// Waits until everything that the engine has agreed to is durable in the watermark file.
+    async fn wait_for_watermark(&self, lowest: u32) -> Result<Stored, String> {
         let promised = self.status().await.chains.remove(chain());
-        let (highest, ceiling) = promised.map_or((None, None), |it| (it.watermark, it.ceiling));
-        let is_there = move |it: &Stored| {
-            let is_reached = it.record.hrs() >= highest && it.record.lowest() >= lowest;
-            is_reached && it.record.ceiling() == ceiling
+        let (highest, ceiling) =
+            promised.map_or((None, None), |snapshot| (snapshot.watermark, snapshot.ceiling));
+        let is_up_to_date = move |stored: &Stored| {
+            let is_reached =
+                stored.record.hrs() >= highest && stored.record.min_generation() >= lowest;
+            is_reached && stored.record.ceiling() == ceiling
         };
-        for _ in 0..LOOKS {
-            let look = move |home: &mut Home| Ok(home.watermark().filter(is_there));
-            if let Some(found) = self.home(look).await? {
+
+        for _ in 0..MAX_WRITE_POLLS {
+            let read = move |home: &mut Home| Ok(home.watermark().filter(is_up_to_date));
+            if let Some(found) = self.with_home(read).await? {
                 return Ok(found);
             }
             self.outside.sleep(5 * MS).await;

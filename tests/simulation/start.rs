@@ -1,5 +1,5 @@
-//! How a process begins: the steps of `node::start`, `node::standing` and `node::chains`, in their order,
-//! with the real boot record and the real files.
+//! Process startup, with the real boot record and watermark files. It follows the steps of
+//! `node::start`, `rollback::member_start` and `rollback::watermarks` in order.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use cosigner::frost::HedgeSecret;
 use cosigner::protocol::SignedIncarnation;
-use cosigner::raft::Settled;
+use cosigner::raft::SettledSignature;
 use cosigner::signing::{
-    ChainKey, DiskAtStart, Engine, EngineOptions, Holders, Input, KEEP_OPEN, Start, Starting,
-    StateCurrent, UnconfiguredChain,
+    ChainKey, DiskAtStart, Engine, EngineOptions, Holders, InitialChainState, Input, KEEP_OPEN,
+    Start, StateCurrent, UnconfiguredChain,
 };
 use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::{
@@ -20,94 +20,102 @@ use cosigner::watermark::{
     WatermarkFile, Watermarked,
 };
 
-use super::disk::{Fates, SimulatedDisk};
-use super::home::{Home, witness_path};
+use super::disk::{FaultInjector, SimulatedDisk};
+use super::home::{Home, boot_record_path};
 use super::keeper::Keeper;
-use super::keys::{Dealt, chain, identity};
+use super::keys::{InitialKey, chain, identity};
 use super::random::Rng;
-use super::writer::{Held, Writer};
+use super::writer::{FileState, Writer};
 
-/// Everything that a process is begun with.
-pub struct Beginning<'a> {
-    pub dealt: &'a Dealt,
+/// The inputs of a process start.
+pub struct Startup<'a> {
+    pub dealt: &'a InitialKey,
     pub home: &'a mut Home,
-    /// Where the machine's memory is.
+    /// The directory that stands in for the machine's tmpfs.
     pub boot_records: &'a Path,
     pub rng: &'a mut Rng,
     pub now: Instant,
     pub wall: UnixMillis,
-    /// It dies in the course of this.
-    pub dies: bool,
+    /// Whether the process may die during this start.
+    pub may_die: bool,
 }
 
-/// A process that runs.
-pub struct Begun {
+/// The parts of a process that has started.
+pub struct StartedProcess {
     pub engine: Engine<Rng>,
     pub writer: Writer,
     pub keeper: Keeper,
-    pub replica: Arc<Mutex<Option<Settled>>>,
-    /// By the boot record, without asking anybody.
+    pub replica: Arc<Mutex<Option<SettledSignature>>>,
+    /// Whether the disk was proven current without a state recovery.
     pub is_state_current: bool,
-    /// Whether it signs for the chain.
+    /// Whether the process signs for the chain.
     pub serves: bool,
-    /// What its engine is to know of its shares first of all.
+    /// The first input for the engine, which describes its other generations of shares.
     pub shares: Option<Input>,
 }
 
-/// Why none runs.
+/// Why a process did not start.
 #[derive(Debug)]
-pub enum NotBegun {
+pub enum StartError {
     Died,
-    /// Other members have the shares of the chain that it is to sign for.
-    HasLeft,
+    /// The chain is configured, but this member no longer holds a share.
+    NotAHolder,
     Refused(String),
 }
 
-impl Beginning<'_> {
-    pub fn begin(mut self) -> Result<Begun, NotBegun> {
-        let refused = |why: watermark::FileError| NotBegun::Refused(why.to_string());
+impl Startup<'_> {
+    pub fn run(mut self) -> Result<StartedProcess, StartError> {
+        let refused = |error: watermark::FileError| StartError::Refused(error.to_string());
         let (key, shares) = self.chain_key()?;
-        let opened = self.read(key.is_some()).map_err(refused)?;
+        let opened = self.read_watermark(key.is_some()).map_err(refused)?;
         let boot_record = BootRecord::open(self.boot_records, &owner(self.home.member)).ok();
-        let start = self.start(boot_record.as_ref(), opened.as_ref())?;
+        let start = self.check_disk(boot_record.as_ref(), opened.as_ref())?;
         let is_state_current = matches!(start, Start::StateCurrent(_));
+
         let mut own = self.home.incarnations.own;
-        if let Start::StateRecovery(must_ask) = start {
-            boot_record.iter().for_each(|it| it.disown().unwrap());
+        if let Start::StateRecovery(recovery_plan) = start {
+            boot_record.iter().for_each(|record| record.disown().unwrap());
             own = self.rng.incarnation(own.number + 1);
-            match must_ask.is_operator_trusted() {
-                true => self.home.incarnations.begin_operator_trusted(own),
-                false => self.home.incarnations.begin(own),
+            if recovery_plan.is_operator_trusted() {
+                self.home.incarnations.begin_operator_trusted(own)
+            } else {
+                self.home.incarnations.begin(own)
             }
-            self.perhaps_die()?;
+            self.maybe_die()?;
         }
-        let (writer, record, receipt) = self.open(opened, key.is_some()).map_err(refused)?;
-        self.perhaps_die()?;
+
+        let (writer, record, receipt) = self.open_writer(opened, key.is_some()).map_err(refused)?;
+        self.maybe_die()?;
+
         let mut keeper = Keeper::new(boot_record, self.home.member);
         let mut writer = writer;
         if is_state_current {
-            if self.is_alone() {
-                keeper.begin_witness(self.home, &Tag::NOBODYS, 0, &mut writer);
+            if self.is_standalone() {
+                keeper.start_boot_record(self.home, &Tag::NONE, 0, &mut writer);
             } else {
                 self.home.incarnations.prove(Tag(self.rng.bytes()));
-                self.perhaps_die()?;
-                let (tag, seq) = (self.home.incarnations.tag.unwrap(), self.home.incarnations.seq);
-                keeper.begin_witness(self.home, &tag, seq, &mut writer);
+                self.maybe_die()?;
+                let tag = self.home.incarnations.tag.unwrap();
+                let seq = self.home.incarnations.seq;
+                keeper.start_boot_record(self.home, &tag, seq, &mut writer);
             }
         }
+
         let signed_incarnation =
-            SignedIncarnation::begin(identity(self.home.member), self.home.member, own).unwrap();
-        let replica = Arc::new(Mutex::new(None::<Settled>));
+            SignedIncarnation::sign(identity(self.home.member), self.home.member, own).unwrap();
+        let replica = Arc::new(Mutex::new(None::<SettledSignature>));
         let read = Arc::clone(&replica);
         let mut rng = self.rng.fork();
         let height_jump = JumpLimit::default();
-        let (serves, unconfigured_chains) = (key.is_some(), self.unconfigured(key.is_some()));
-        let starting = key.map(|key| Starting { key, record, receipt, height_jump });
+        let serves = key.is_some();
+        let unconfigured_chains = self.unconfigured(key.is_some());
+        let starting = key.map(|key| InitialChainState { key, record, receipt, height_jump });
+
         let options = EngineOptions {
             me: self.home.member,
             signed_incarnation,
             start,
-            tells_all: self.home.incarnations.untold,
+            announces_incarnation: self.home.incarnations.unannounced,
             keep_open: KEEP_OPEN,
             raft_generation: 1,
             unconfigured_chains,
@@ -115,48 +123,56 @@ impl Beginning<'_> {
             members: self.home.keys.cluster.members().keys().copied().collect(),
             incarnations: self.home.incarnations.recorded.clone(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
-            chains: starting.map(|it| (it, Some(Duration::from_secs(3)))).into_iter().collect(),
+            chains: starting
+                .map(|state| (state, Some(Duration::from_secs(3))))
+                .into_iter()
+                .collect(),
             session_base: rng.next(),
             replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
+
         let engine = Engine::new(options, rng, self.now, self.wall);
-        Ok(Begun { engine, writer, keeper, replica, is_state_current, serves, shares })
+        Ok(StartedProcess { engine, writer, keeper, replica, is_state_current, serves, shares })
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_standalone(&self) -> bool {
         self.home.keys.cluster.members().len() == 1
     }
 
-    /// The key, if `cosigner.toml` has the chain; and other generations of its shares, as `Place::keep_shares` tells them.
-    fn chain_key(&self) -> Result<(Option<Arc<ChainKey>>, Option<Input>), NotBegun> {
+    /// Returns the key if `cosigner.toml` lists the chain, and the input that passes any other
+    /// generations of its shares to the engine.
+    fn chain_key(&self) -> Result<(Option<Arc<ChainKey>>, Option<Input>), StartError> {
         if self.dealt.is_whole() {
             return Ok((Some(Arc::clone(&self.dealt.key)), None));
         }
         if !self.home.keys.is_served {
             return Ok((None, None));
         }
-        let Some(shares) = self.home.keys.given() else { return Err(NotBegun::HasLeft) };
+
+        let Some(shares) = self.home.keys.engine_input() else {
+            return Err(StartError::NotAHolder);
+        };
         let Input::Generations { key, others, unsettled } = &shares else {
-            return Err(NotBegun::HasLeft);
+            return Err(StartError::NotAHolder);
         };
         let has_others = !others.is_empty() || unsettled.is_some();
         Ok((Some(Arc::clone(key)), Some(shares).filter(|_| has_others)))
     }
 
-    /// As `load::open_watermark`.
-    fn read(&self, serves: bool) -> Result<Option<Opened>, watermark::FileError> {
+    /// Mirrors `load::open_watermark`.
+    fn read_watermark(&self, serves: bool) -> Result<Option<Opened>, watermark::FileError> {
         if !serves {
             return Ok(None);
         }
         match WatermarkFile::open_for_recovery(&self.home.dir, chain(), &self.dealt.key.id) {
-            Err(why) if self.home.incarnations.lost && matches!(why.fault, Fault::Missing) => {
+            Err(error) if self.home.incarnations.lost && matches!(error.fault, Fault::Missing) => {
                 Ok(None)
             }
             opened => opened.map(Some),
         }
     }
 
-    /// As `member_start::holders`.
+    /// Mirrors `member_start::holders`.
     fn holders(&self, serves: bool) -> Holders {
         let keys = &self.home.keys;
         let held = keys.known().into_values().flat_map(|key| key.verifying_shares.into_keys());
@@ -169,33 +185,38 @@ impl Beginning<'_> {
         if !serves && self.home.keys.has_share() {
             self.home.hand_over();
         }
+
         let found = self.home.watermark().filter(|_| !serves);
-        let chain =
-            |it: Stored| UnconfiguredChain { chain: it.chain, key: it.key, record: it.record };
+        let chain = |stored: Stored| UnconfiguredChain {
+            chain: stored.chain,
+            key: stored.key,
+            record: stored.record,
+        };
         found.map(chain).into_iter().collect()
     }
 
-    fn perhaps_die(&mut self) -> Result<(), NotBegun> {
-        if self.dies && self.rng.chance(400) { Err(NotBegun::Died) } else { Ok(()) }
+    fn maybe_die(&mut self) -> Result<(), StartError> {
+        if self.may_die && self.rng.chance(400) { Err(StartError::Died) } else { Ok(()) }
     }
 
-    /// As `MemberStart::judge`. Writes nothing.
-    fn start(
+    /// Decides whether state recovery is needed, without writing. Mirrors `MemberStart::judge`.
+    fn check_disk(
         &self,
         boot_record: Option<&BootRecord>,
         opened: Option<&Opened>,
-    ) -> Result<Start, NotBegun> {
-        if self.is_alone() {
+    ) -> Result<Start, StartError> {
+        if self.is_standalone() {
             let seen = BootRecord::writes_in(self.boot_records).next().unwrap_or_default();
-            let alone = StateCurrent::alone(
+            let verdict = StateCurrent::alone(
                 [(chain(), &self.dealt.key.id)],
                 &seen,
                 &self.home.sequences(0),
             );
-            return alone
+            return verdict
                 .map(Start::StateCurrent)
-                .map_err(|lost| NotBegun::Refused(format!("{lost:?}")));
+                .map_err(|lost| StartError::Refused(format!("{lost:?}")));
         }
+
         let incarnations = &self.home.incarnations;
         let disk = DiskAtStart {
             boot: BootId::present().ok(),
@@ -209,38 +230,44 @@ impl Beginning<'_> {
         Ok(disk.start(&self.holders(self.home.keys.is_served || self.dealt.is_whole())))
     }
 
-    /// As `Watermarks::open`: a whole file is written once more, a damaged one waits for state recovery.
-    fn open(
+    /// Mirrors `Watermarks::open`: an intact file is rewritten, and a damaged one waits for state
+    /// recovery.
+    fn open_writer(
         &self,
         opened: Option<Opened>,
         serves: bool,
     ) -> Result<(Writer, Option<Record>, Option<Watermarked>), watermark::FileError> {
-        let (fates, wrong_order) = (Fates::default(), Rc::new(Cell::new(false)));
+        let fates = FaultInjector::default();
+        let wrong_order = Rc::new(Cell::new(false));
+
         let (held, record, receipt) = match opened {
-            None if serves => (Held::Absent, None, None),
-            None => (Held::Unserved, None, None),
-            Some(Opened::Damaged { best, mend }) => (Held::Damaged(mend), best, None),
+            None if serves => (FileState::Absent, None, None),
+            None => (FileState::Unserved, None, None),
+            Some(Opened::Damaged { best, mend: repair }) => {
+                (FileState::Damaged(repair), best, None)
+            }
             Some(Opened::Whole(read)) => {
                 drop(read);
                 let path = self.home.file();
-                let boot_record = witness_path(self.boot_records, &owner(self.home.member));
+                let boot_record = boot_record_path(self.boot_records, &owner(self.home.member));
                 let real = FileDisk::open(&path)?;
                 let disk =
                     SimulatedDisk::new(real, fates.clone(), boot_record, wrong_order.clone());
                 let (file, record, receipt) =
                     WatermarkFile::open_on(disk, &path, chain(), &self.dealt.key.id)?;
-                (Held::Whole(Box::new(file)), Some(record), Some(receipt))
+                (FileState::Intact(Box::new(file)), Some(record), Some(receipt))
             }
         };
-        // What a start that nothing proves writes is not witnessed, nor to be compared with a boot record.
+
+        // The write at startup is not noted in the boot record, so the order check does not apply.
         wrong_order.set(false);
-        let boot_record = witness_path(self.boot_records, &owner(self.home.member));
+        let boot_record = boot_record_path(self.boot_records, &owner(self.home.member));
         let writer = Writer::new(held, fates, wrong_order, boot_record, self.dealt.key.id);
         Ok((writer, record, receipt))
     }
 }
 
-/// What tells a member's boot record from those of others.
+/// The ID that distinguishes a member's boot record from the others on a machine.
 pub fn owner(member: MemberId) -> [u8; 32] {
     identity(member).pin().0
 }

@@ -1,4 +1,4 @@
-//! What happened, in words: kept where somebody will read it.
+//! The human-readable trace of a schedule, which is recorded only when it will be printed.
 
 use std::cell::RefCell;
 use std::collections::hash_map::DefaultHasher;
@@ -9,29 +9,30 @@ use cosigner::protocol::{AnswerBody, Message, RecoveryBody};
 
 use super::plan::Micros;
 
-/// Events before the end that a failure shows.
-const SHOWN: usize = 80;
+/// The number of final events that a failure report shows.
+const TAIL_LINES: usize = 80;
 
-/// Shared, so that it is there when what it tells of has panicked.
+/// A shared handle, so that the trace survives a panic in the schedule. The default records
+/// nothing.
 #[derive(Clone, Default)]
-pub struct Story(Option<Rc<RefCell<Vec<String>>>>);
+pub struct Trace(Option<Rc<RefCell<Vec<String>>>>);
 
-impl Story {
-    /// One that is kept.
-    pub fn told() -> Self {
+impl Trace {
+    /// Creates a trace that records events.
+    pub fn enabled() -> Self {
         Self(Some(Rc::default()))
     }
 
-    pub fn is_told(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
-    /// `pid` 0 is nobody.
-    pub fn tell(&self, now: Micros, pid: u64, what: impl FnOnce() -> String) {
+    /// Appends a line. `pid` 0 marks an event that belongs to no process.
+    pub fn log(&self, now: Micros, pid: u64, describe: impl FnOnce() -> String) {
         let Some(lines) = &self.0 else { return };
-        let who = if pid == 0 { String::new() } else { format!("p{pid}") };
+        let process = if pid == 0 { String::new() } else { format!("p{pid}") };
         let seconds = now as f64 / 1e6;
-        lines.borrow_mut().push(format!("{seconds:10.6} {who:>4} {}", what()));
+        lines.borrow_mut().push(format!("{seconds:10.6} {process:>4} {}", describe()));
     }
 
     pub fn hash(&self) -> u64 {
@@ -40,50 +41,59 @@ impl Story {
         hasher.finish()
     }
 
-    pub fn whole(&self) -> String {
+    pub fn full_text(&self) -> String {
         self.0.as_ref().map(|lines| lines.borrow().join("\n")).unwrap_or_default()
     }
 
-    /// The end, everything about one height, round and step, and who is who.
-    pub fn essence(&self, hrs: Option<&str>) -> String {
+    /// The last events, preceded by all earlier starts, faults and events that mention `hrs`.
+    pub fn excerpt(&self, hrs: Option<&str>) -> String {
         let Some(lines) = &self.0 else { return String::new() };
         let lines = lines.borrow();
-        let end = lines.len().saturating_sub(SHOWN);
-        let about = |line: &str| {
-            let of_place = hrs.is_some_and(|hrs| line.contains(hrs));
-            of_place
+        let end = lines.len().saturating_sub(TAIL_LINES);
+
+        let is_relevant = |line: &str| {
+            let mentions_hrs = hrs.is_some_and(|hrs| line.contains(hrs));
+            mentions_hrs
                 || line.contains("begins")
                 || line.contains("trouble")
                 || line.contains("goes back")
         };
-        let before = lines[..end].iter().filter(|line| about(line)).cloned();
+
+        let before = lines[..end].iter().filter(|line| is_relevant(line)).cloned();
         let shown: Vec<String> = before.chain(lines[end..].iter().cloned()).collect();
         shown.join("\n")
     }
 }
 
-/// A message in a few words.
-pub fn brief(message: &Message) -> String {
+/// Summarises a message for the trace.
+pub fn summarize(message: &Message) -> String {
     match message {
-        Message::ShareRequest(order) => {
-            let sets: Vec<u32> = order.sets.iter().map(|set| set.id).collect();
-            let block = order.fields.block_id().and_then(|block| block.hash).map_or(0, |it| it[0]);
-            let (hrs, session) = (order.fields.hrs(), hex::encode(order.session.0));
+        Message::ShareRequest(request) => {
+            let sets: Vec<u32> = request.sets.iter().map(|set| set.id).collect();
+            let block =
+                request.fields.block_id().and_then(|block| block.hash).map_or(0, |hash| hash[0]);
+            let hrs = request.fields.hrs();
+            let session = hex::encode(request.session.0);
             format!("order of {hrs} block {block}, sets {sets:?} in {session}")
         }
-        Message::ApprovalRequest(ask) => {
-            let block = ask.fields.block_id().and_then(|block| block.hash).map_or(0, |it| it[0]);
-            format!("approval {} block {block}, {}?", ask.fields.hrs(), hex::encode(ask.session.0))
+        Message::ApprovalRequest(request) => {
+            let block =
+                request.fields.block_id().and_then(|block| block.hash).map_or(0, |hash| hash[0]);
+            format!(
+                "approval {} block {block}, {}?",
+                request.fields.hrs(),
+                hex::encode(request.session.0)
+            )
         }
         Message::Answer(answer) => {
-            let what = match &answer.body {
+            let body = match &answer.body {
                 AnswerBody::Shares(shares) => format!("{} shares", shares.len()),
                 AnswerBody::BlsShares(shares) => format!("{} BLS shares", shares.len()),
                 AnswerBody::Approval(_) => "an approval".to_owned(),
-                AnswerBody::Denied(why) => format!("denied: {why}"),
-                AnswerBody::Failed(why) => format!("failed: {why:?}"),
+                AnswerBody::Denied(reason) => format!("denied: {reason}"),
+                AnswerBody::Failed(reason) => format!("failed: {reason:?}"),
             };
-            format!("{what} for {:?} in {}", answer.sets, hex::encode(answer.session.0))
+            format!("{body} for {:?} in {}", answer.sets, hex::encode(answer.session.0))
         }
         Message::Commitments(list) => format!("{} commitments", list.len()),
         Message::Forward(forward) => {
@@ -96,7 +106,7 @@ pub fn brief(message: &Message) -> String {
         }
         Message::Forwarded(forwarded) => format!("answer to {:?}", forwarded.id),
         Message::Watermark(report) => {
-            format!("watermark {:?}", report.fields.as_ref().map(|it| it.hrs().to_string()))
+            format!("watermark {:?}", report.fields.as_ref().map(|fields| fields.hrs().to_string()))
         }
         Message::AskRecovery(signed_incarnation) => {
             format!("fence of {}?", signed_incarnation.incarnation())
@@ -106,8 +116,9 @@ pub fn brief(message: &Message) -> String {
                 format!("fence refused: {} is known", signed_incarnation.incarnation())
             }
             RecoveryBody::Given { incarnation, watermarks, .. } => {
-                let marks =
-                    watermarks.iter().map(|it| it.mark.as_ref().map(|it| it.hrs().to_string()));
+                let marks = watermarks
+                    .iter()
+                    .map(|entry| entry.mark.as_ref().map(|entry| entry.hrs().to_string()));
                 format!("fence answered as {incarnation}: {:?}", marks.collect::<Vec<_>>())
             }
         },

@@ -1,4 +1,4 @@
-//! Runs the product's asynchronous code: whatever it waits for is an event of the world.
+//! An executor for the product's async code. Everything that a task awaits is a simulation event.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -11,20 +11,20 @@ use super::world::{Event, Pid, World};
 
 type TaskId = u64;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
-/// What a task wants done, as the event in which it is.
-type Wish = Box<dyn FnOnce(&mut World, TaskId) + Send>;
+/// An action that a task has requested. It runs as an event.
+type Action = Box<dyn FnOnce(&mut World, TaskId) + Send>;
 
-/// What runs, each of some process.
+/// The running tasks, each owned by a process.
 #[derive(Default)]
 pub struct Tasks {
     running: BTreeMap<TaskId, (Pid, Task)>,
-    begun: TaskId,
-    pub outside: Outside,
+    last_id: TaskId,
+    pub outside: WorldHandle,
 }
 
-/// The world, as the code in a task reaches it.
+/// The handle through which a task accesses the world.
 #[derive(Clone, Default)]
-pub struct Outside(Arc<Mutex<Vec<Wish>>>);
+pub struct WorldHandle(Arc<Mutex<Vec<Action>>>);
 
 /// An answer that a task waits for.
 pub struct Promise<T> {
@@ -38,77 +38,80 @@ impl<T> Clone for Promise<T> {
     }
 }
 
-impl Outside {
-    /// Has something begun, and waits until the promise is kept. Only the first answer counts.
+impl WorldHandle {
+    /// Runs `start` on the world, and waits until it resolves the promise. Only the first answer
+    /// counts.
     pub async fn ask<T: Send + 'static>(
         &self,
-        begin: impl FnOnce(&mut World, Promise<T>) + Send + 'static,
+        start: impl FnOnce(&mut World, Promise<T>) + Send + 'static,
     ) -> T {
         let answer = Arc::new(Mutex::new(None));
         let promised = Arc::clone(&answer);
-        let wish = move |world: &mut World, task| begin(world, Promise { task, answer: promised });
-        self.0.lock().unwrap().push(Box::new(wish));
+        let action =
+            move |world: &mut World, task| start(world, Promise { task, answer: promised });
+        self.0.lock().unwrap().push(Box::new(action));
         poll_fn(|_| answer.lock().unwrap().take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
-    /// Has something done.
+    /// Runs an action on the world and returns its result.
     pub async fn with<T: Send + 'static>(
         &self,
         action: impl FnOnce(&mut World) -> T + Send + 'static,
     ) -> T {
         self.ask(|world, promise| {
-            let done = action(world);
-            world.keep_promise(&promise, done);
+            let result = action(world);
+            world.resolve(&promise, result);
         })
         .await
     }
 
-    pub async fn sleep(&self, time: Micros) {
-        self.ask(move |world, promise| world.keep_later(time, promise, ())).await;
+    pub async fn sleep(&self, duration: Micros) {
+        self.ask(move |world, promise| world.resolve_after(duration, promise, ())).await;
     }
 }
 
 impl World {
-    /// Begins something that a process does beside its engine, and that ends with it.
+    /// Spawns a task that runs alongside the process's engine and ends with the process.
     pub fn spawn(&mut self, pid: Pid, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.begun += 1;
-        let id = self.tasks.begun;
+        self.tasks.last_id += 1;
+        let id = self.tasks.last_id;
         self.tasks.running.insert(id, (pid, Box::pin(task)));
-        self.go_on(id);
+        self.poll_task(id);
     }
 
     pub fn end_tasks(&mut self, pid: Pid) {
-        self.tasks.running.retain(|_, (of, _)| *of != pid);
+        self.tasks.running.retain(|_, (owner, _)| *owner != pid);
     }
 
-    /// A task runs until it waits again: for what it has asked for, each at its own time.
-    fn go_on(&mut self, id: TaskId) {
+    /// Polls a task, then schedules each action that it requested after a random delay.
+    fn poll_task(&mut self, id: TaskId) {
         let Some((pid, mut task)) = self.tasks.running.remove(&id) else { return };
         if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
             self.tasks.running.insert(id, (pid, task));
         }
-        let wishes = std::mem::take(&mut *self.tasks.outside.0.lock().unwrap());
-        for wish in wishes {
-            let delay = self.rng.between(10, if self.calm { 100 } else { 2000 });
-            let wish = move |world: &mut Self| {
+
+        let actions = std::mem::take(&mut *self.tasks.outside.0.lock().unwrap());
+        for action in actions {
+            let delay = self.rng.between(10, if self.faults_ended { 100 } else { 2000 });
+            let action = move |world: &mut Self| {
                 if world.tasks.running.contains_key(&id) {
-                    wish(world, id);
+                    action(world, id);
                 }
             };
-            self.after(delay, Event::Do(Box::new(wish)));
+            self.after(delay, Event::Do(Box::new(action)));
         }
     }
 
-    pub fn keep_promise<T>(&mut self, promise: &Promise<T>, answer: T) {
+    pub fn resolve<T>(&mut self, promise: &Promise<T>, answer: T) {
         *promise.answer.lock().unwrap() = Some(answer);
-        self.go_on(promise.task);
+        self.poll_task(promise.task);
     }
 
-    pub fn keep_later<T: 'static>(&mut self, delay: Micros, promise: Promise<T>, answer: T) {
-        let keep = move |world: &mut Self| world.keep_promise(&promise, answer);
-        self.after(delay, Event::Do(Box::new(keep)));
+    pub fn resolve_after<T: 'static>(&mut self, delay: Micros, promise: Promise<T>, answer: T) {
+        let resolve = move |world: &mut Self| world.resolve(&promise, answer);
+        self.after(delay, Event::Do(Box::new(resolve)));
     }
 }
 
-/// How long a member waits for a step of another one.
-pub const PATIENCE: Micros = 500 * MS;
+/// How long a cosigner waits for a peer to answer a reshare call.
+pub const CALL_TIMEOUT: Micros = 500 * MS;

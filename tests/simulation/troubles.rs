@@ -1,116 +1,122 @@
-//! Faults that strike by themselves, never more at once than the design bears (§3: what counts in f).
+//! Injects random faults, but never more at once than the design tolerates: only one member at a
+//! time has a faulty disk.
 
 use cosigner::types::MemberId;
 
 use super::key_shares::KeyShares;
-use super::plan::{MS, Trouble};
+use super::plan::{FaultKind, MS};
 use super::world::{Event, Machine, Pid, Seat, World};
 
-/// Copies of disks that are kept.
-const MOST_COPIES: usize = 16;
-/// Second processes in one schedule.
-const MOST_CLONES: usize = 2;
+/// The limit on backups taken at random times.
+const MAX_COPIES: usize = 16;
+/// The limit on cloned disks in one schedule.
+const MAX_CLONES: usize = 2;
 
 impl World {
-    pub fn trouble(&mut self) {
-        if self.calm {
+    pub fn inject_fault(&mut self) {
+        if self.faults_ended {
             return;
         }
-        let trouble = self.rng.pick(&self.plan.troubles);
-        self.story.tell(self.now, 0, || format!("trouble: {trouble:?}"));
-        match trouble {
-            Trouble::Kill => {
-                if let Some(pid) = self.any_process() {
-                    self.figures.crashes += 1;
+
+        let fault = self.rng.pick(&self.plan.troubles);
+        self.trace.log(self.now, 0, || format!("trouble: {fault:?}"));
+        match fault {
+            FaultKind::Kill => {
+                if let Some(pid) = self.random_process() {
+                    self.stats.crashes += 1;
                     self.kill(pid, false);
                 }
             }
-            Trouble::PowerCut => {
-                if let Some(pid) = self.any_process() {
+            FaultKind::PowerCut => {
+                if let Some(pid) = self.random_process() {
                     self.kill(pid, true);
                 }
             }
-            Trouble::PowerCutOfAll => {
+            FaultKind::PowerCutOfAll => {
                 for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
                     self.kill(pid, true);
                 }
             }
-            Trouble::Partition => self.part(),
-            Trouble::OneWay => self.part_one_way(),
-            Trouble::Turn => self.turn(),
-            Trouble::Leader => self.change_leader(),
-            Trouble::TwoLeaders => self.two_leaders(),
-            Trouble::RollBack => self.roll_back(),
-            Trouble::Clone => self.clone_disk(),
-            Trouble::Damage => self.damage(),
-            Trouble::Copy => self.copy(),
-            Trouble::Cut => {
+            FaultKind::Partition => self.partition(),
+            FaultKind::OneWay => self.partition_one_way(),
+            FaultKind::Turn => self.rotate_quorum(),
+            FaultKind::Leader => self.change_leader(),
+            FaultKind::TwoLeaders => self.two_leaders(),
+            FaultKind::RollBack => self.roll_back(),
+            FaultKind::Clone => self.clone_disk(),
+            FaultKind::Damage => self.damage(),
+            FaultKind::Copy => self.take_backup(),
+            FaultKind::Cut => {
                 if !self.conns.is_empty() {
                     let conn = self.rng.below(self.conns.len() as u64);
                     self.close(usize::try_from(conn).unwrap(), false);
                 }
             }
-            // The operator's, at his own time.
-            Trouble::Reshare | Trouble::Holders | Trouble::OldSigner => {}
-            Trouble::Lies => self.lie(),
-            Trouble::Raise => self.raise(),
-            Trouble::TrustDisk => self.trust_disk(),
-            Trouble::Rejoin => self.rejoin(),
-            Trouble::LoseMachine => self.lose_machine(),
-            Trouble::HandOver => self.hand_over(),
-            Trouble::LeaveOut => self.leave_out(),
+            // The simulated operators run these on their own schedule.
+            FaultKind::Reshare | FaultKind::Holders | FaultKind::OldSigner => {}
+            FaultKind::Lies => self.send_malicious_message(),
+            FaultKind::Raise => self.raise(),
+            FaultKind::TrustDisk => self.trust_disk(),
+            FaultKind::Rejoin => self.rejoin(),
+            FaultKind::LoseMachine => self.lose_machine(),
+            FaultKind::HandOver => self.hand_over(),
+            FaultKind::LeaveOut => self.remove_chain_from_last_member(),
         }
+
         let next = self.rng.below(2 * self.plan.trouble_every);
-        self.after(next, Event::Trouble);
+        self.after(next, Event::InjectFault);
     }
 
-    pub fn any_process(&mut self) -> Option<Pid> {
+    pub fn random_process(&mut self) -> Option<Pid> {
         let pids: Vec<Pid> = self.processes.keys().copied().collect();
         (!pids.is_empty()).then(|| self.rng.pick(&pids))
     }
 
-    pub fn any_member(&mut self) -> MemberId {
+    pub fn random_member(&mut self) -> MemberId {
         let members: Vec<MemberId> = self.plan.members().into_iter().collect();
         self.rng.pick(&members)
     }
 
-    /// Two groups that hear nothing of each other.
-    fn part(&mut self) {
+    /// Splits the machines into two groups that cannot reach each other.
+    fn partition(&mut self) {
         let side: Vec<bool> = (0..self.machines.len()).map(|_| self.rng.chance(500)).collect();
         let mut pairs = Vec::new();
-        for (one, &of_one) in side.iter().enumerate() {
-            let others = side.iter().enumerate().filter(|&(_, &of_other)| of_other != of_one);
+        for (one, &own_side) in side.iter().enumerate() {
+            let others = side.iter().enumerate().filter(|&(_, &other_side)| other_side != own_side);
             pairs.extend(others.map(|(other, _)| (one, other)));
         }
-        let time = self.rng.between(50, 2500) * MS;
-        self.block(pairs, time);
+        let duration = self.rng.between(50, 2500) * MS;
+        self.block(pairs, duration);
     }
 
-    /// Only t members hear each other, and perhaps others than before: what one set has signed the next one
-    /// may know from a single member.
-    fn turn(&mut self) {
+    /// Lets only t random machines reach each other. The next quorum may then overlap the previous
+    /// one in a single member.
+    fn rotate_quorum(&mut self) {
         let blocked: Vec<(usize, usize)> = self.blocked.iter().copied().collect();
         self.heal(&blocked);
+
         let mut machines: Vec<usize> = (0..self.machines.len()).collect();
-        let mut together = Vec::new();
-        while together.len() < usize::from(self.plan.shape.t()) {
+        let mut quorum = Vec::new();
+        while quorum.len() < usize::from(self.plan.shape.t()) {
             let index = usize::try_from(self.rng.below(machines.len() as u64)).unwrap();
-            together.push(machines.swap_remove(index));
+            quorum.push(machines.swap_remove(index));
         }
+
         let mut pairs = Vec::new();
         for one in 0..self.machines.len() {
             for other in 0..self.machines.len() {
-                if one != other && !(together.contains(&one) && together.contains(&other)) {
+                if one != other && !(quorum.contains(&one) && quorum.contains(&other)) {
                     pairs.push((one, other));
                 }
             }
         }
-        self.story.tell(self.now, 0, || format!("machines {together:?} hear each other"));
-        let time = self.rng.between(400, 2000) * MS;
-        self.block(pairs, time);
+
+        self.trace.log(self.now, 0, || format!("machines {quorum:?} hear each other"));
+        let duration = self.rng.between(400, 2000) * MS;
+        self.block(pairs, duration);
     }
 
-    fn part_one_way(&mut self) {
+    fn partition_one_way(&mut self) {
         let machines = self.machines.len() as u64;
         let mut pairs = Vec::new();
         for _ in 0..self.rng.between(1, machines) {
@@ -119,24 +125,24 @@ impl World {
                 pairs.push((from, to));
             }
         }
-        let time = self.rng.between(50, 2500) * MS;
-        self.block(pairs, time);
+        let duration = self.rng.between(50, 2500) * MS;
+        self.block(pairs, duration);
     }
 
     fn change_leader(&mut self) {
-        self.figures.leaders += 1;
-        let leader = self.any_member();
+        self.stats.leaders += 1;
+        let leader = self.random_member();
         let leader = (!self.rng.chance(150)).then_some(leader);
         self.elect(leader);
     }
 
-    /// This process gives leadership up, if it still leads.
+    /// Elects another leader if this process is still the leader.
     pub fn step_down(&mut self, pid: Pid) {
         let Some(member) = self.processes.get(&pid).map(|process| process.member) else { return };
         let mut others = self.plan.members();
         others.remove(&member);
         if self.validators.leader == Some(member) {
-            self.figures.handed_over += 1;
+            self.stats.handed_over += 1;
             let successor = self.rng.pick(&others.into_iter().collect::<Vec<MemberId>>());
             self.elect(Some(successor));
         }
@@ -145,8 +151,8 @@ impl World {
     fn elect(&mut self, leader: Option<MemberId>) {
         self.validators.leader = leader;
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
-            // Some hear of it late, some never.
-            if self.calm || self.rng.chance(800) {
+            // Some processes learn of the new leader late, and some never do.
+            if self.faults_ended || self.rng.chance(800) {
                 let delay = self.rng.below(200 * MS);
                 self.after(delay, Event::Leader { pid, leader });
             }
@@ -154,7 +160,7 @@ impl World {
     }
 
     fn two_leaders(&mut self) {
-        let both = [self.any_member(), self.any_member()];
+        let both = [self.random_member(), self.random_member()];
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             let leader = Some(self.rng.pick(&both));
             let delay = self.rng.below(50 * MS);
@@ -162,54 +168,59 @@ impl World {
         }
     }
 
-    fn copy(&mut self) {
+    fn take_backup(&mut self) {
         let home = self.rng.below(self.plan.members().len() as u64);
         let home = &self.homes[usize::try_from(home).unwrap()];
-        if self.copies.len() < MOST_COPIES {
+        if self.copies.len() < MAX_COPIES {
             self.copies.push((home.member, home.copy()));
         }
     }
 
-    /// A member whose disk may fail now: no other one's counts in f, not any more.
-    pub fn fallible(&mut self) -> Option<MemberId> {
+    /// Picks a member for the next disk fault. While one member is still faulty, only that member
+    /// may fail again.
+    pub fn pick_fault_target(&mut self) -> Option<MemberId> {
         match self.faulty {
-            None => Some(self.any_member()),
-            Some((member, since)) if !self.is_over(member, since) => Some(member),
+            None => Some(self.random_member()),
+            Some((member, since)) if !self.has_recovered(member, since) => Some(member),
             Some(_) => {
                 self.faulty = None;
-                Some(self.any_member())
+                Some(self.random_member())
             }
         }
     }
 
-    /// Whether something has happened to its disk, and it has not recovered from that.
+    /// Whether the member has had a disk fault and has not recovered from it yet.
     pub fn is_faulty(&self, member: MemberId) -> bool {
-        self.faulty.is_some_and(|(other, since)| other == member && !self.is_over(other, since))
+        self.faulty
+            .is_some_and(|(other, since)| other == member && !self.has_recovered(other, since))
     }
 
-    /// Whether this one may fail now.
+    /// Whether the member may fail now without exceeding one faulty member.
     pub fn may_fail(&self, member: MemberId) -> bool {
-        self.faulty.is_none_or(|(other, since)| other == member || self.is_over(other, since))
+        self.faulty.is_none_or(|(other, since)| other == member || self.has_recovered(other, since))
     }
 
-    /// Whether a member lacks the share that the others use: the key does not bear many of them.
+    /// Whether a holder lacks the newest share. The key tolerates only a few such holders.
     pub fn has_stale_share(&self) -> bool {
         let own = self.seats.iter().filter(|seat| !seat.is_clone);
         let all: Vec<&KeyShares> = own.map(|seat| &self.homes[seat.home].keys).collect();
-        let newest = all.iter().max_by_key(|keys| keys.in_force()).unwrap();
-        all.iter().any(|keys| newest.has_holder(keys.me) && keys.in_force() != newest.in_force())
+        let newest = all.iter().max_by_key(|keys| keys.active_generation()).unwrap();
+        all.iter().any(|keys| {
+            newest.has_holder(keys.me) && keys.active_generation() != newest.active_generation()
+        })
     }
 
-    /// The member runs once, and has done its fence since.
-    fn is_over(&self, member: MemberId, since: super::plan::Micros) -> bool {
+    /// Whether the member has exactly one process, which has completed a state recovery that
+    /// started after `since`.
+    fn has_recovered(&self, member: MemberId, since: super::plan::Micros) -> bool {
         let mut running = self.processes.values().filter(|process| process.member == member);
         let seats = self.seats.iter().filter(|seat| seat.member == member);
         let starting = seats.clone().any(|seat| seat.starting);
         let (Some(only), None) = (running.next(), running.next()) else { return false };
-        // A copy that runs alone is not the end of it: the own disk may be the one that was damaged.
+        // It is not enough that only a clone is running: the original disk may be the damaged one.
         let is_own = self.seats[self.own_seat(member)].process.is_some();
-        let fenced = only.fenced_at.is_some_and(|at| at > since);
-        is_own && fenced && !starting && only.engine.snapshot().recovery.is_none()
+        let started_recovery = only.recovery_started_at.is_some_and(|at| at > since);
+        is_own && started_recovery && !starting && only.engine.snapshot().recovery.is_none()
     }
 
     pub fn own_seat(&self, member: MemberId) -> usize {
@@ -217,61 +228,69 @@ impl World {
     }
 
     pub fn roll_back(&mut self) {
-        if self.calm {
+        if self.faults_ended {
             return;
         }
-        let Some(member) = self.fallible() else { return };
+
+        let Some(member) = self.pick_fault_target() else { return };
         let copies = self.copies.iter().filter(|(of, _)| *of == member);
         let copies: Vec<_> = copies.map(|(_, copy)| copy.clone()).collect();
         if copies.is_empty() || (self.has_stale_share() && self.rng.chance(900)) {
             return;
         }
+
         let copy = self.rng.pick(&copies);
         let seat = self.own_seat(member);
         self.stop_for_fault(seat, member);
         let home = self.seats[seat].home;
-        let last = self.seats[seat].last.as_ref().unwrap();
-        let (went_back, lacks) = (!last.is(&copy), copy.lacks(last, self.seats[seat].serves));
+        let last = self.seats[seat].disk_before_fault.as_ref().unwrap();
+        let has_changed = !last.has_same_state(&copy);
+        let is_detectable = copy.is_detectably_behind(last, self.seats[seat].serves);
+
         self.homes[home].restore(&copy);
-        self.expect(seat, lacks.then_some(false));
-        // Who had left may believe that it has not.
+        self.expect_state_current(seat, is_detectable.then_some(false));
+        // A removed holder may have its old share again, and so be able to start.
         self.start_later(seat);
-        self.figures.roll_backs += u64::from(went_back);
-        self.story.tell(self.now, 0, || format!("the disk of member {member} goes back"));
-        self.oracle.rolled_back(member, home);
+
+        self.stats.roll_backs += u64::from(has_changed);
+        self.trace.log(self.now, 0, || format!("the disk of member {member} goes back"));
+        self.oracle.note_rollback(member, home);
     }
 
     fn damage(&mut self) {
-        let Some(member) = self.fallible() else { return };
+        let Some(member) = self.pick_fault_target() else { return };
         let seat = self.own_seat(member);
         self.stop_for_fault(seat, member);
         let home = self.seats[seat].home;
         let slot = usize::try_from(self.rng.below(2)).unwrap();
         self.homes[home].damage(slot);
-        self.expect(seat, Some(false));
-        self.figures.damages += 1;
-        self.story.tell(self.now, 0, || format!("slot {slot} of member {member} is damaged"));
-        self.oracle.rolled_back(member, home);
+
+        self.expect_state_current(seat, Some(false));
+        self.stats.damages += 1;
+        self.trace.log(self.now, 0, || format!("slot {slot} of member {member} is damaged"));
+        self.oracle.note_rollback(member, home);
     }
 
     pub fn stop_for_fault(&mut self, seat: usize, member: MemberId) {
         if let Some(pid) = self.seats[seat].process {
-            let power = self.rng.chance(500);
-            self.kill(pid, power);
+            let is_power_cut = self.rng.chance(500);
+            self.kill(pid, is_power_cut);
         }
+
         let home = self.seats[seat].home;
         let present = self.homes[home].copy();
-        self.seats[seat].last.get_or_insert(present);
+        self.seats[seat].disk_before_fault.get_or_insert(present);
         self.faulty = Some((member, self.now));
     }
 
-    /// A second process of a member, on a copy of its disk: on the same machine, or on another one.
+    /// Starts a second process of a member on a copy of its disk, on the same machine or a new one.
     fn clone_disk(&mut self) {
         let clones = self.seats.iter().filter(|seat| seat.is_clone).count();
-        if clones >= MOST_CLONES {
+        if clones >= MAX_CLONES {
             return;
         }
-        let Some(member) = self.fallible() else { return };
+
+        let Some(member) = self.pick_fault_target() else { return };
         let own = self.own_seat(member);
         let dir = self.root.join(format!("clone-{clones}"));
         let mut home = self.homes[self.seats[own].home].cloned(dir);
@@ -280,6 +299,7 @@ impl World {
         if !older.is_empty() && self.rng.chance(500) {
             home.restore(&self.rng.pick(&older));
         }
+
         let machine = if self.rng.chance(500) {
             self.seats[own].machine
         } else {
@@ -288,10 +308,11 @@ impl World {
             self.machines.push(Machine { boot_records, skew_ms });
             self.machines.len() - 1
         };
+
         self.faulty = Some((member, self.now));
-        self.expect(own, None);
+        self.expect_state_current(own, None);
         self.homes.push(home);
-        self.oracle.rolled_back(member, self.homes.len() - 1);
+        self.oracle.note_rollback(member, self.homes.len() - 1);
         self.seats.push(Seat {
             member,
             home: self.homes.len() - 1,
@@ -300,9 +321,10 @@ impl World {
             starting: false,
             serves: false,
             is_clone: true,
-            last: None,
+            disk_before_fault: None,
         });
-        self.figures.clones += 1;
+
+        self.stats.clones += 1;
         self.start_later(self.seats.len() - 1);
     }
 }

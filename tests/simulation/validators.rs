@@ -1,4 +1,5 @@
-//! What is asked: validators in order, and in every disorder that a node or two with one key can make.
+//! Simulated CometBFT nodes (`Validator` here). They send requests in order, and in every faulty
+//! order that one node, or several with the same key, can produce.
 
 use std::collections::BTreeMap;
 
@@ -7,26 +8,26 @@ use cosigner::signing::{Conclusion, Input, RawReply, RawVerdict, Verdict};
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
 use super::keys::chain;
-use super::plan::{MS, Micros, Plan, Trouble};
+use super::plan::{FaultKind, MS, Micros, Plan};
 use super::random::Rng;
 use super::world::{Event, Pid, Process, World};
 
-/// A validator that hears nothing for this long asks somebody else.
-const PATIENCE: Micros = 1300 * MS;
+/// How long a node waits for a response before it sends its next request.
+const RESPONSE_TIMEOUT: Micros = 1300 * MS;
 
-/// Why something was asked.
+/// Why a request was sent.
 #[derive(Clone, Debug)]
 pub enum Purpose {
     Validator {
         validator: usize,
         turn: u64,
     },
-    Fresh {
+    FreshVote {
         seat: usize,
         since: Micros,
         begun: Micros,
     },
-    /// Nobody waits.
+    /// Nothing waits for the response.
     Noise,
 }
 
@@ -44,6 +45,7 @@ struct Validator {
     round: i32,
     /// 0 proposal, 1 prevote, 2 precommit.
     step: u8,
+    /// Counts requests, so that outdated timeouts and responses can be ignored.
     turn: u64,
     last: Option<Fields>,
 }
@@ -53,19 +55,19 @@ pub struct Validators {
     pub requests: BTreeMap<u64, Request>,
     pub raw: BTreeMap<u64, Vec<u8>>,
     next_ticket: u64,
-    /// Who leads, as Raft would say.
+    /// The leader according to the simulated Raft.
     pub leader: Option<MemberId>,
     pub highest: i64,
     pub last_start: Micros,
-    /// Fresh votes that were asked of a process that is gone.
+    /// Liveness checks whose process died before it answered, as `(seat, since, begun)`.
     pub unanswered: Vec<(usize, Micros, Micros)>,
 }
 
 impl Validators {
-    /// What a dead process was asked for is to be asked again.
-    pub fn ask_again(&mut self, pid: Pid) {
+    /// Moves a dead process's pending liveness checks to `unanswered`, to be retried.
+    pub fn requeue_fresh_votes(&mut self, pid: Pid) {
         self.requests.retain(|_, request| match request.purpose {
-            Purpose::Fresh { seat, since, begun } if request.pid == pid => {
+            Purpose::FreshVote { seat, since, begun } if request.pid == pid => {
                 self.unanswered.push((seat, since, begun));
                 false
             }
@@ -126,48 +128,56 @@ pub fn prevote(height: Height, block: u8, seconds: i64) -> Fields {
 }
 
 impl World {
-    /// The time that a validator puts on what it asks for.
-    fn time(&mut self) -> (i64, i32) {
+    /// The current time as a node would put it in a request, in seconds and nanoseconds.
+    fn request_time(&mut self) -> (i64, i32) {
         let nanos = self.now * 1000 + self.rng.below(1000);
-        let (seconds, rest) = (nanos / 1_000_000_000, nanos % 1_000_000_000);
+        let seconds = nanos / 1_000_000_000;
+        let rest = nanos % 1_000_000_000;
         (i64::try_from(seconds).unwrap(), i32::try_from(rest).unwrap())
     }
 
-    pub fn act(&mut self, validator: usize, turn: u64) {
-        if self.calm || self.validators.all[validator].turn != turn {
+    /// Sends the node's next request, unless `turn` is outdated.
+    pub fn take_turn(&mut self, validator: usize, turn: u64) {
+        if self.faults_ended || self.validators.all[validator].turn != turn {
             return;
         }
+
         self.validators.all[validator].turn += 1;
         let turn = turn + 1;
         if self.rng.chance(self.plan.rates.raw) {
             self.ask_raw(validator);
         }
-        let fields = self.choose(validator);
-        let wants = fields.may_carry_extension() && self.rng.chance(self.plan.rates.extension);
-        let extension = wants.then(|| {
+
+        let fields = self.choose_request(validator);
+        let has_extension =
+            fields.may_carry_extension() && self.rng.chance(self.plan.rates.extension);
+        let extension = has_extension.then(|| {
             let length = if self.rng.chance(50) { 5000 } else { self.rng.below(60) };
             let byte = u8::try_from(self.rng.below(3)).unwrap();
             Extension::new(vec![byte; usize::try_from(length).unwrap()])
         });
         self.validators.all[validator].last = Some(fields.clone());
+
         if self.rng.chance(100) {
-            self.validators.all[validator].seat = self.any_seat();
+            self.validators.all[validator].seat = self.random_seat();
         }
-        self.after(PATIENCE, Event::Act { validator, turn });
+        self.after(RESPONSE_TIMEOUT, Event::ValidatorTurn { validator, turn });
+
         if self.rng.chance(50) {
-            // At several members at once.
+            // Send the request to all cosigners at once.
             for seat in 0..self.seats.len() {
                 if let Some(pid) = self.serving(seat) {
                     self.ask(pid, fields.clone(), None, Purpose::Noise);
                 }
             }
         }
+
         let seat = self.validators.all[validator].seat;
         match self.serving(seat) {
             Some(pid) => self.ask(pid, fields, extension, Purpose::Validator { validator, turn }),
             None => {
-                self.validators.all[validator].seat = self.any_seat();
-                self.after(50 * MS, Event::Act { validator, turn });
+                self.validators.all[validator].seat = self.random_seat();
+                self.after(50 * MS, Event::ValidatorTurn { validator, turn });
             }
         }
     }
@@ -177,19 +187,22 @@ impl World {
         self.seats[seat].process.filter(|pid| self.processes[pid].serves)
     }
 
-    fn any_seat(&mut self) -> usize {
+    fn random_seat(&mut self) -> usize {
         usize::try_from(self.rng.below(self.seats.len() as u64)).unwrap()
     }
 
-    /// The next step; or something that an honest node would not ask for.
-    fn choose(&mut self, validator: usize) -> Fields {
-        let time = self.time();
-        let odd = self.rng.below(1000);
+    /// Picks the node's next step, or sometimes a request that an honest node would not send.
+    fn choose_request(&mut self, validator: usize) -> Fields {
+        let time = self.request_time();
+        let draw = self.rng.below(1000);
         let conflict = self.rng.chance(self.plan.rates.conflict);
         let own = &self.validators.all[validator];
-        let (mut height, mut round, mut step) = (own.height, own.round, own.step);
+        let mut height = own.height;
+        let mut round = own.round;
+        let mut step = own.step;
+
         if let Some(last) = own.last.clone() {
-            match odd {
+            match draw {
                 0..=99 => {
                     return last
                         .with_timestamp(Timestamp::new(1_700_000_000 + time.0, time.1).unwrap());
@@ -198,17 +211,19 @@ impl World {
                 _ => {}
             }
         }
-        match odd {
+
+        match draw {
             150..=179 => height -= i64::try_from(self.rng.below(4)).unwrap(),
             180..=199 => height += i64::try_from(self.rng.below(6)).unwrap(),
             200..=229 => round += i32::try_from(self.rng.below(3)).unwrap(),
             230..=249 => step = u8::try_from(self.rng.below(3)).unwrap(),
-            // A jump that no chain makes: denied, but for the first signature.
-            250..=253 if self.has_long_signed() => height += 30_000,
+            // No chain jumps this far, so it is denied unless it is the first signature.
+            250..=253 if self.all_have_watermarks() => height += 30_000,
             _ => {}
         }
+
         let height = Height::new(height.max(1)).unwrap();
-        // What all honest nodes agree on.
+        // The block that all honest nodes agree on.
         let mut block = u8::try_from(1 + height.get() % 2).unwrap();
         if conflict {
             block = u8::try_from(self.rng.below(3)).unwrap();
@@ -216,13 +231,13 @@ impl World {
         fields(height, Round::new(round).unwrap(), step, block, time)
     }
 
-    /// Every member has a record, and keeps it: one that has none takes any height.
-    fn has_long_signed(&self) -> bool {
-        let troubles = [Trouble::RollBack, Trouble::Clone, Trouble::Damage];
+    /// Whether every member has a watermark and cannot lose it. Without one, it accepts any height.
+    fn all_have_watermarks(&self) -> bool {
+        let troubles = [FaultKind::RollBack, FaultKind::Clone, FaultKind::Damage];
         let has_record = |process: &Process| process.writer.durable().is_some();
         self.processes.len() == self.seats.len()
             && self.processes.values().all(has_record)
-            && !troubles.iter().any(|&trouble| self.has(trouble))
+            && !troubles.iter().any(|&trouble| self.has_fault(trouble))
     }
 
     pub fn ask(
@@ -234,11 +249,13 @@ impl World {
     ) {
         let ticket = self.validators.next_ticket;
         self.validators.next_ticket += 1;
-        self.figures.requests += 1;
-        self.story.tell(self.now, pid, || {
+        self.stats.requests += 1;
+
+        self.trace.log(self.now, pid, || {
             let block = fields.block_id().and_then(|block| block.hash).map_or(0, |hash| hash[0]);
             format!("is asked ({ticket}) for {} {} block {block}", fields.kind(), fields.hrs())
         });
+
         let request =
             Request { pid, fields: fields.clone(), extension: extension.clone(), purpose };
         self.validators.requests.insert(ticket, request);
@@ -250,76 +267,90 @@ impl World {
         let Some(pid) = self.serving(self.validators.all[validator].seat) else { return };
         let ticket = self.validators.next_ticket;
         self.validators.next_ticket += 1;
+
         let bytes = vec![0xff; 20 + usize::try_from(self.rng.below(20)).unwrap()];
         self.validators.raw.insert(ticket, bytes.clone());
-        let (chain, message) = (chain().clone(), RawMessage::Plain(bytes));
+        let chain = chain().clone();
+        let message = RawMessage::Plain(bytes);
         self.input(pid, Input::AskRaw { ticket, chain, message });
     }
 
-    pub fn reply(&mut self, pid: Pid, reply: &Conclusion) {
+    pub fn handle_reply(&mut self, pid: Pid, reply: &Conclusion) {
         let Some(request) = self.validators.requests.remove(&reply.ticket) else {
-            return self.broke("each request is answered once", None);
+            return self.report_violation("each request is answered once", None);
         };
-        self.story.tell(self.now, pid, || {
+
+        self.trace.log(self.now, pid, || {
             format!(
                 "answers ({}) {} {}",
                 reply.ticket,
-                reply.verdict.word(),
+                reply.verdict.name(),
                 match &reply.verdict {
-                    Verdict::Denied(why) => why.to_string(),
-                    Verdict::NotNow(why) | Verdict::GivenUp(why) => why.clone(),
+                    Verdict::Denied(reason) => reason.to_string(),
+                    Verdict::NotNow(reason) | Verdict::GivenUp(reason) => reason.clone(),
                     Verdict::Signed(_) | Verdict::Repeated(_) => request.fields.hrs().to_string(),
                 }
             )
         });
+
         if let Verdict::Signed(signed) | Verdict::Repeated(signed) = &reply.verdict {
             self.check_signed(&request, signed);
         }
+
         match &reply.verdict {
             Verdict::Signed(_) => {
-                self.figures.signed += 1;
-                self.figures.deputies += u64::from(reply.deputy);
-                self.figures.hedged += u64::from(reply.trace.sets > 1);
+                self.stats.signed += 1;
+                self.stats.deputies += u64::from(reply.deputy);
+                self.stats.hedged += u64::from(reply.trace.sets > 1);
             }
-            Verdict::Repeated(_) => self.figures.repeated += 1,
-            Verdict::Denied(_) => self.figures.denied += 1,
-            Verdict::NotNow(_) | Verdict::GivenUp(_) => self.figures.failed += 1,
+            Verdict::Repeated(_) => self.stats.repeated += 1,
+            Verdict::Denied(_) => self.stats.denied += 1,
+            Verdict::NotNow(_) | Verdict::GivenUp(_) => self.stats.failed += 1,
         }
+
         match request.purpose {
             Purpose::Noise => {}
             Purpose::Validator { validator, turn } => {
-                self.answered(validator, turn, &request.fields, &reply.verdict);
+                self.advance_validator(validator, turn, &request.fields, &reply.verdict);
             }
-            Purpose::Fresh { seat, since, begun } => match &reply.verdict {
+            Purpose::FreshVote { seat, since, begun } => match &reply.verdict {
                 Verdict::Signed(_) | Verdict::Repeated(_) => {
-                    self.figures.slowest_fresh = self
-                        .figures
+                    self.stats.slowest_fresh = self
+                        .stats
                         .slowest_fresh
                         .max(self.now - since.max(self.validators.last_start).min(self.now));
-                    self.next_fresh();
+                    self.check_next_seat();
                 }
-                // Denied: what was on its way when the faults ended has come first, so it was not fresh.
+                // A denial means that a request from before the end of the faults arrived first, so
+                // this vote was not fresh.
                 Verdict::Denied(_) | Verdict::NotNow(_) | Verdict::GivenUp(_) => {
-                    self.after(100 * MS, Event::Fresh { seat, since, begun });
+                    self.after(100 * MS, Event::FreshVote { seat, since, begun });
                 }
             },
         }
     }
 
-    fn answered(&mut self, validator: usize, turn: u64, fields: &Fields, verdict: &Verdict) {
+    fn advance_validator(
+        &mut self,
+        validator: usize,
+        turn: u64,
+        fields: &Fields,
+        verdict: &Verdict,
+    ) {
         let draw = self.rng.below(1000);
         let own = &mut self.validators.all[validator];
         if own.turn != turn {
             return;
         }
+
         let mut wait = self.rng.below(2 * self.plan.pace);
         match verdict {
             Verdict::NotNow(_) => wait = 100 * MS,
             Verdict::GivenUp(_) => wait += 100 * MS,
             Verdict::Denied(_) | Verdict::Signed(_) | Verdict::Repeated(_) => {
-                let here = (fields.hrs().height.get(), fields.hrs().round.get());
-                if here.0 < own.height + 100 {
-                    (own.height, own.round) = (own.height.max(here.0), own.round);
+                let position = (fields.hrs().height.get(), fields.hrs().round.get());
+                if position.0 < own.height + 100 {
+                    (own.height, own.round) = (own.height.max(position.0), own.round);
                 }
                 match (own.step, draw) {
                     (0 | 1, 50..) => own.step += 1,
@@ -333,25 +364,26 @@ impl World {
                     self.validators.highest.max(self.validators.all[validator].height);
             }
         }
-        self.after(wait, Event::Act { validator, turn });
+
+        self.after(wait, Event::ValidatorTurn { validator, turn });
     }
 
-    pub fn raw_reply(&mut self, reply: &RawReply) {
+    pub fn handle_raw_reply(&mut self, reply: &RawReply) {
         let Some(bytes) = self.validators.raw.remove(&reply.ticket) else { return };
         if let RawVerdict::Signed(signature) = &reply.verdict {
-            self.figures.raw += 1;
-            if !self.dealt.key.verifier.accepts(&bytes, signature) {
-                self.broke("a signature of raw bytes verifies (I5)", None);
+            self.stats.raw += 1;
+            if !self.initial_key.key.verifier.accepts(&bytes, signature) {
+                self.report_violation("a signature of raw bytes verifies (I5)", None);
             }
         }
     }
 
-    /// The process lets its validators go: they find another one.
+    /// Moves the nodes that a process has disconnected to random seats.
     pub fn disconnect_validators(&mut self, pid: Pid) {
         let Some(seat) = self.processes.get(&pid).map(|process| process.seat) else { return };
         for validator in 0..self.validators.all.len() {
             if self.validators.all[validator].seat == seat {
-                self.validators.all[validator].seat = self.any_seat();
+                self.validators.all[validator].seat = self.random_seat();
             }
         }
     }

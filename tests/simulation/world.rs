@@ -1,5 +1,7 @@
-//! One schedule: processes, machines, links, time. Everything that happens is an event of a queue, in the
-//! order of time and, at one time, of chance.
+//! The state of one schedule: processes, machines, links and virtual time.
+//!
+//! Everything that happens is an event in one queue. Events run in order of time, and the seed
+//! breaks ties.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -10,7 +12,7 @@ use cosigner::backend::Approved;
 use cosigner::custody::ApprovedStates;
 use cosigner::privval::{Fields, RawAllowed};
 use cosigner::protocol::{LinkId, Message};
-use cosigner::raft::Settled;
+use cosigner::raft::SettledSignature;
 use cosigner::signing::{Engine, Input, Task};
 use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::Record;
@@ -18,45 +20,46 @@ use cosigner::watermark::Record;
 use super::begin::OldSigner;
 use super::commands::HandOver;
 use super::figures::Figures;
-use super::home::{Copy, Home};
+use super::home::{DiskCopy, Home};
 use super::keeper::Keeper;
-use super::keys::{Dealt, dealt};
-use super::lies::Lies;
+use super::keys::{InitialKey, initial_key};
+use super::lies::Adversary;
 use super::network::Conn;
 use super::operator::Operator;
 use super::oracle::Oracle;
-use super::plan::{MS, Micros, Plan, SECOND, Trouble};
+use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
 use super::random::Rng;
 use super::share_maker::ShareMaker;
-use super::story::Story;
+use super::story::Trace;
 use super::tasks::Tasks;
 use super::validators::Validators;
 use super::writer::Writer;
 
 pub type Pid = u64;
 
-/// Where processes of a member run: its own place, or that of a copy of its disk.
+/// A home directory on a machine, where one process of a member can run. Each member has its own
+/// seat, and each clone of its disk gets another.
 pub struct Seat {
     pub member: MemberId,
     pub home: usize,
     pub machine: usize,
     pub process: Option<Pid>,
-    /// A start is in the queue.
+    /// Whether an `Event::Start` is queued.
     pub starting: bool,
-    /// Whether its last process signed for the chain.
+    /// Whether the last process here served the chain.
     pub serves: bool,
     pub is_clone: bool,
-    /// What its disk said when its last process was stopped, if that has gone back since.
-    pub last: Option<Copy>,
+    /// The disk contents when the last process stopped, if a disk fault has been injected since.
+    pub disk_before_fault: Option<DiskCopy>,
 }
 
-/// The memory of a machine.
+/// A machine, with its clock skew and the directory that stands in for its tmpfs.
 pub struct Machine {
     pub boot_records: PathBuf,
     pub skew_ms: u64,
 }
 
-/// What a whole key was asked for.
+/// A pending request to sign with a whole key.
 pub enum KeyUse {
     Vote(Approved),
     Raw(RawAllowed),
@@ -69,21 +72,22 @@ pub struct Process {
     pub engine: Engine<Rng>,
     pub writer: Writer,
     pub keeper: Keeper,
-    pub replica: Arc<Mutex<Option<Settled>>>,
-    /// Whether it signs for the chain.
+    pub replica: Arc<Mutex<Option<SettledSignature>>>,
+    /// Whether the process signs for the chain.
     pub serves: bool,
     pub maker: Arc<ShareMaker>,
     pub approved: ApprovedStates,
     pub timer_at: Micros,
     pub key_uses: VecDeque<KeyUse>,
     pub tasks: VecDeque<Task>,
-    /// The link to each member that is up here.
+    /// The current link to each peer, as an index into `World::conns`.
     pub links: BTreeMap<MemberId, usize>,
-    /// It began unproven at this time.
-    pub fenced_at: Option<Micros>,
+    /// When the process started, if it started with a state recovery.
+    pub recovery_started_at: Option<Micros>,
     pub idle_steps: u32,
 }
 
+/// An entry of the event queue. `conn` indexes `World::conns`, and `side` is one of its two ends.
 pub enum Event {
     Up {
         conn: usize,
@@ -98,8 +102,8 @@ pub enum Event {
         side: usize,
         message: Box<Message>,
     },
-    /// The same long ago, on whatever link there is now.
-    Again {
+    /// An old message is replayed on the current link between two members.
+    Replay {
         from: MemberId,
         to: MemberId,
         message: Box<Message>,
@@ -108,7 +112,7 @@ pub enum Event {
         one: Pid,
         other: Pid,
     },
-    Silence {
+    LinkTimeout {
         conn: usize,
     },
     Timer {
@@ -118,7 +122,7 @@ pub enum Event {
     Write {
         pid: Pid,
     },
-    Keep {
+    Persist {
         pid: Pid,
     },
     Key {
@@ -139,36 +143,39 @@ pub enum Event {
     },
     Replicated {
         pid: Pid,
-        settled: Box<Settled>,
+        settled: Box<SettledSignature>,
     },
-    Act {
+    ValidatorTurn {
         validator: usize,
         turn: u64,
     },
-    Trouble,
-    /// Anything else.
+    InjectFault,
+    /// Runs an arbitrary action.
     Do(Box<dyn FnOnce(&mut World)>),
-    /// The operator looks after his cluster.
+    /// The operator checks the cluster and runs any commands that are due.
     Operate,
     Heal {
         blocked: Vec<(usize, usize)>,
     },
-    Calm,
-    Fresh {
+    EndFaults,
+    /// The liveness check requests a fresh vote at a seat. `begun` is the time of the first
+    /// request, and the deadline counts from `since`.
+    FreshVote {
         seat: usize,
         since: Micros,
         begun: Micros,
     },
 }
 
-/// What was promised and not kept.
+/// A violated safety or liveness property.
 #[derive(Clone, Debug)]
-pub struct Broken {
+pub struct Violation {
     pub promise: String,
-    /// `height/round/step`, where it is about one.
+    /// The `height/round/step` of the violation, if it has one.
     pub hrs: Option<String>,
 }
 
+/// The whole state of one schedule. The other modules add their behaviour in `impl World` blocks.
 pub struct World {
     pub plan: Plan,
     pub rng: Rng,
@@ -177,7 +184,7 @@ pub struct World {
     queue: BTreeMap<(Micros, u64, u64), Event>,
     counter: u64,
     pub root: PathBuf,
-    pub dealt: Dealt,
+    pub initial_key: InitialKey,
     pub tasks: Tasks,
     pub operator: Operator,
     pub hand_over: HandOver,
@@ -188,38 +195,46 @@ pub struct World {
     pub processes: BTreeMap<Pid, Process>,
     pub conns: Vec<Conn>,
     pub by_link: BTreeMap<LinkId, (usize, usize)>,
+    /// The partitioned `(from, to)` pairs of machines.
     pub blocked: BTreeSet<(usize, usize)>,
+    /// Messages that may be replayed later, as `(from, to, message)`.
     pub archive: Vec<(MemberId, MemberId, Message)>,
-    pub copies: Vec<(MemberId, Copy)>,
-    /// Whose disk went back or runs twice, and since when.
+    /// Backups that a disk may be rolled back to.
+    pub copies: Vec<(MemberId, DiskCopy)>,
+    /// The member whose disk was rolled back or cloned, and when that happened.
     pub faulty: Option<(MemberId, Micros)>,
     pub oracle: Oracle,
     /// Everything that the cluster has signed.
     pub own_votes: Vec<Fields>,
-    pub story: Story,
-    pub figures: Figures,
+    pub trace: Trace,
+    pub stats: Figures,
     pub validators: Validators,
-    pub lies: Lies,
-    /// The faults are over.
-    pub calm: bool,
-    pub calm_seats: VecDeque<usize>,
+    pub adversary: Adversary,
+    /// Whether fault injection has ended and the liveness check has started.
+    pub faults_ended: bool,
+    /// The seats that the liveness check has yet to test.
+    pub unchecked_seats: VecDeque<usize>,
     pub done: bool,
-    pub broken: Option<Broken>,
+    pub violation: Option<Violation>,
     next_pid: Pid,
 }
 
 impl World {
-    pub fn new(plan: Plan, root: PathBuf, story: Story) -> Self {
+    pub fn new(plan: Plan, root: PathBuf, story: Trace) -> Self {
         let mut rng = Rng::new(plan.seed ^ 0x5eed);
-        let dealt = dealt(&plan);
-        let first = match plan.troubles.contains(&Trouble::OldSigner) {
-            true => Record::before_begin(UnixMillis(1_700_000_000_000)),
-            false => Record::never_signed(UnixMillis(1_700_000_000_000)),
+        let dealt = initial_key(&plan);
+        let initial_record = if plan.troubles.contains(&FaultKind::OldSigner) {
+            Record::staged(UnixMillis(1_700_000_000_000))
+        } else {
+            Record::never_signed(UnixMillis(1_700_000_000_000))
         };
-        let (mut homes, mut machines, mut seats) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut homes = Vec::new();
+        let mut machines = Vec::new();
+        let mut seats = Vec::new();
         for (index, member) in plan.members().into_iter().enumerate() {
             let dir = root.join(format!("home-{member}"));
-            homes.push(Home::new(dir, member, &dealt, &first, rng.incarnation(1)));
+            homes.push(Home::new(dir, member, &dealt, &initial_record, rng.incarnation(1)));
             let boot_records = root.join(format!("run-{member}"));
             machines.push(Machine { boot_records, skew_ms: plan.skews[index] });
             seats.push(Seat {
@@ -230,12 +245,14 @@ impl World {
                 starting: false,
                 serves: false,
                 is_clone: false,
-                last: None,
+                disk_before_fault: None,
             });
         }
+
         let validators = Validators::new(&plan, &mut rng);
         let oracle = Oracle::new(&plan);
-        let lies = Lies::new(&plan, &mut rng);
+        let lies = Adversary::new(&plan, &mut rng);
+
         let mut world = Self {
             rng,
             now: 0,
@@ -243,7 +260,7 @@ impl World {
             queue: BTreeMap::new(),
             counter: 0,
             root,
-            dealt,
+            initial_key: dealt,
             tasks: Tasks::default(),
             own_votes: Vec::new(),
             operator: Operator::default(),
@@ -260,110 +277,122 @@ impl World {
             copies: Vec::new(),
             faulty: None,
             oracle,
-            story,
-            figures: Figures::default(),
+            trace: story,
+            stats: Figures::default(),
             validators,
-            lies,
-            calm: false,
-            calm_seats: VecDeque::new(),
+            adversary: lies,
+            faults_ended: false,
+            unchecked_seats: VecDeque::new(),
             done: false,
-            broken: None,
+            violation: None,
             next_pid: 1,
             plan,
         };
-        world.set_out();
+
+        world.schedule_initial_events();
         world
     }
 
-    fn set_out(&mut self) {
-        // What was on the disks before anything was signed, for whoever goes back to it.
+    fn schedule_initial_events(&mut self) {
+        // Back up every disk before anything is signed, so that it can be rolled back that far.
         self.copies = self.homes.iter().map(|home| (home.member, home.copy())).collect();
+
         for seat in 0..self.seats.len() {
             self.seats[seat].starting = true;
             let at = self.rng.below(20_000);
             self.after(at, Event::Start { seat });
         }
+
         for validator in 0..self.plan.validators {
             let at = self.rng.below(2 * self.plan.pace);
-            self.after(at, Event::Act { validator, turn: 0 });
+            self.after(at, Event::ValidatorTurn { validator, turn: 0 });
         }
+
         if !self.plan.troubles.is_empty() {
             let at = self.rng.below(2 * self.plan.trouble_every);
-            self.after(at, Event::Trouble);
+            self.after(at, Event::InjectFault);
         }
-        if self.has(Trouble::Reshare) || self.has(Trouble::Holders) {
+
+        if self.has_fault(FaultKind::Reshare) || self.has_fault(FaultKind::Holders) {
             let at = self.rng.between(300, 600) * MS;
             self.after(at, Event::Operate);
         }
-        if self.has(Trouble::OldSigner) {
-            self.set_out_beside_old_signer();
+
+        if self.has_fault(FaultKind::OldSigner) {
+            self.start_migration();
         }
+
         let active = self.plan.active;
-        self.after(active, Event::Calm);
+        self.after(active, Event::EndFaults);
     }
 
+    /// Schedules an event after `delay`.
     pub fn after(&mut self, delay: Micros, event: Event) {
-        let tie = self.rng.next();
+        let tie_breaker = self.rng.next();
         self.counter += 1;
-        self.queue.insert((self.now + delay, tie, self.counter), event);
+        self.queue.insert((self.now + delay, tie_breaker, self.counter), event);
     }
 
-    /// Runs until the last check or the first broken promise.
-    pub fn run(&mut self) -> Result<(), Broken> {
+    /// Runs until the last check passes or a property is violated.
+    pub fn run(&mut self) -> Result<(), Violation> {
         while let Some((key, event)) = self.queue.pop_first() {
             self.now = key.0;
-            self.figures.events += 1;
-            self.happens(event);
+            self.stats.events += 1;
+            self.handle_event(event);
+
             if self.done {
                 self.replay_all();
             }
-            if let Some(broken) = self.broken.take() {
+
+            if let Some(broken) = self.violation.take() {
                 return Err(broken);
             }
             if self.done {
                 return Ok(());
             }
+
             if self.now > 60 * SECOND {
                 break;
             }
         }
-        Err(Broken { promise: "the schedule comes to its end".to_owned(), hrs: None })
+
+        Err(Violation { promise: "the schedule comes to its end".to_owned(), hrs: None })
     }
 
-    fn happens(&mut self, event: Event) {
+    fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Up { conn, side } => self.up(conn, side),
-            Event::Down { conn, side } => self.down(conn, side),
+            Event::Up { conn, side } => self.link_up(conn, side),
+            Event::Down { conn, side } => self.link_down(conn, side),
             Event::Deliver { conn, side, message } => self.deliver(conn, side, *message),
-            Event::Again { from, to, message } => self.deliver_again(from, to, *message),
+            Event::Replay { from, to, message } => self.deliver_replay(from, to, *message),
             Event::Redial { one, other } => self.redial(one, other),
-            Event::Silence { conn } => self.silence(conn),
+            Event::LinkTimeout { conn } => self.time_out_link(conn),
             Event::Timer { pid, at } => {
                 if self.processes.get(&pid).is_some_and(|process| process.timer_at == at) {
                     self.input(pid, Input::Timer);
                 }
             }
-            Event::Write { pid } => self.write(pid),
-            Event::Keep { pid } => self.keep(pid),
+            Event::Write { pid } => self.finish_write(pid),
+            Event::Persist { pid } => self.finish_persist(pid),
             Event::Key { pid } => self.use_key(pid),
             Event::Compute { pid } => self.compute(pid),
             Event::Idle { pid } => self.idle(pid),
             Event::Start { seat } => self.start(seat),
             Event::Leader { pid, leader } => {
                 if self.processes.contains_key(&pid) {
-                    let leader_text = leader.map(|it| it.to_string()).unwrap_or_default();
-                    self.story.tell(self.now, pid, || format!("is told of leader {leader_text}"));
+                    let leader_text = leader.map(|id| id.to_string()).unwrap_or_default();
+                    self.trace.log(self.now, pid, || format!("is told of leader {leader_text}"));
                     self.input(pid, Input::Leader(leader));
                 }
             }
             Event::Replicated { pid, settled } => self.replicated(pid, *settled),
-            Event::Act { validator, turn } => self.act(validator, turn),
-            Event::Trouble => self.trouble(),
+            Event::ValidatorTurn { validator, turn } => self.take_turn(validator, turn),
+            Event::InjectFault => self.inject_fault(),
             Event::Do(action) => action(self),
             Event::Operate => self.operate(),
             Event::Heal { blocked } => self.heal(&blocked),
-            Event::Calm => self.begin_calm(),
-            Event::Fresh { seat, since, begun } => self.fresh(seat, since, begun),
+            Event::EndFaults => self.end_faults(),
+            Event::FreshVote { seat, since, begun } => self.request_fresh_vote(seat, since, begun),
         }
     }
 
@@ -371,7 +400,7 @@ impl World {
         self.base + Duration::from_micros(self.now)
     }
 
-    /// What the clock of a process' machine says.
+    /// The wall-clock time on the seat's machine.
     pub fn wall(&self, seat: usize) -> UnixMillis {
         let skew = self.machines[self.seats[seat].machine].skew_ms;
         UnixMillis(1_700_000_000_000 + skew + self.now / 1000)
@@ -382,23 +411,25 @@ impl World {
         self.next_pid
     }
 
-    pub fn broke(&mut self, promise: impl Into<String>, hrs: Option<String>) {
-        self.broken.get_or_insert(Broken { promise: promise.into(), hrs });
+    /// Records a violation. Only the first one is kept.
+    pub fn report_violation(&mut self, promise: impl Into<String>, hrs: Option<String>) {
+        self.violation.get_or_insert(Violation { promise: promise.into(), hrs });
     }
 
-    pub fn has(&self, trouble: Trouble) -> bool {
+    pub fn has_fault(&self, trouble: FaultKind) -> bool {
         self.plan.troubles.contains(&trouble)
     }
 
-    /// The engine's timer, if it changed.
+    /// Schedules the engine's timer if its deadline has changed.
     pub fn set_timer(&mut self, pid: Pid) {
         let Some(process) = self.processes.get(&pid) else { return };
         let wanted = process.engine.next_timer().saturating_duration_since(self.base);
-        // Never before its time.
+        // Round up, so that the timer never fires early.
         let at = Micros::try_from(wanted.as_nanos().div_ceil(1000)).unwrap().max(self.now);
         if process.timer_at == at && at > self.now {
             return;
         }
+
         let delay = at - self.now;
         self.processes.get_mut(&pid).unwrap().timer_at = at;
         self.after(delay, Event::Timer { pid, at });

@@ -1,5 +1,5 @@
-//! The thread of a watermark file, as `node::writers` has it: what was handed over is written in order,
-//! one at a time, and cannot be cancelled.
+//! A model of the watermark writer thread (`node::writers`). Writes run in order, one at a time,
+//! and cannot be cancelled.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -11,34 +11,34 @@ use cosigner::watermark::{
     BootRecordSlot, FileDisk, FileError, Repair, Transition, WatermarkFile, Watermarked,
 };
 
-use super::disk::{Fate, Fates, SimulatedDisk};
+use super::disk::{FaultInjector, SimulatedDisk, WriteOutcome};
 use super::home::Home;
 use super::keys::chain;
 
-/// A file as the writer has it.
-pub enum Held {
-    Whole(Box<WatermarkFile<SimulatedDisk>>),
+/// The state of the writer's watermark file.
+pub enum FileState {
+    Intact(Box<WatermarkFile<SimulatedDisk>>),
     Damaged(Repair),
-    /// Made by the first write.
+    /// The first write creates the file.
     Absent,
     /// This process does not serve the chain.
     Unserved,
-    /// It could not be made whole.
+    /// Creating or repairing the file failed.
     Broken,
 }
 
-pub enum Order {
+pub enum WriterCommand {
     Write(Transition),
     Prove(BootRecordSlot),
 }
 
 pub struct Writer {
-    held: Held,
-    pub queue: VecDeque<Order>,
-    /// The first of the queue is on its way.
+    state: FileState,
+    pub queue: VecDeque<WriterCommand>,
+    /// Whether the first queued write is in progress.
     pub busy: bool,
     pub failed: bool,
-    fates: Fates,
+    injector: FaultInjector,
     pub wrong_order: Rc<Cell<bool>>,
     boot_record: PathBuf,
     key: KeyId,
@@ -46,90 +46,102 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(
-        held: Held,
-        fates: Fates,
+        held: FileState,
+        fates: FaultInjector,
         wrong_order: Rc<Cell<bool>>,
         boot_record: PathBuf,
         key: KeyId,
     ) -> Self {
         let queue = VecDeque::new();
-        Self { held, queue, busy: false, failed: false, fates, wrong_order, boot_record, key }
+        Self {
+            state: held,
+            queue,
+            busy: false,
+            failed: false,
+            injector: fates,
+            wrong_order,
+            boot_record,
+            key,
+        }
     }
 
-    /// What is known to be on the disk.
+    /// The watermark that is known to be on disk.
     pub fn durable(&self) -> Option<Hrs> {
-        match &self.held {
-            Held::Whole(file) => file.record().hrs(),
+        match &self.state {
+            FileState::Intact(file) => file.record().hrs(),
             _ => None,
         }
     }
 
     pub fn seq(&self) -> Option<u64> {
-        match &self.held {
-            Held::Whole(file) => Some(file.seq()),
+        match &self.state {
+            FileState::Intact(file) => Some(file.seq()),
             _ => None,
         }
     }
 
     /// Whether this process writes the file.
     pub fn is_open(&self) -> bool {
-        !matches!(self.held, Held::Unserved)
+        !matches!(self.state, FileState::Unserved)
     }
 
-    /// Carries out what needs no disk; `true` if a write is next.
-    pub fn go_on(&mut self) -> Result<bool, FileError> {
-        while let Some(Order::Prove(_)) = self.queue.front() {
-            let Some(Order::Prove(slot)) = self.queue.pop_front() else { break };
-            match &mut self.held {
-                Held::Whole(file) => file.prove(slot)?,
+    /// Executes the queued commands that need no disk access. Returns `true` if a write is next.
+    pub fn advance_to_write(&mut self) -> Result<bool, FileError> {
+        while let Some(WriterCommand::Prove(_)) = self.queue.front() {
+            let Some(WriterCommand::Prove(slot)) = self.queue.pop_front() else { break };
+            match &mut self.state {
+                FileState::Intact(file) => file.prove(slot)?,
                 _ => panic!("nothing was written, and it is proven"),
             }
         }
         Ok(!self.queue.is_empty())
     }
 
-    /// The write at the head of the queue comes to its end.
-    pub fn write(&mut self, home: &Home, fate: Fate) -> Result<Watermarked, FileError> {
-        let Some(Order::Write(next)) = self.queue.pop_front() else {
+    /// Completes the write at the head of the queue with the given outcome.
+    pub fn write(&mut self, home: &Home, outcome: WriteOutcome) -> Result<Watermarked, FileError> {
+        let Some(WriterCommand::Write(next)) = self.queue.pop_front() else {
             panic!("no write is under way")
         };
-        self.fates.next(fate);
-        let written = self.put(home, &next);
-        self.fates.next(Fate::Whole);
+
+        self.injector.set_next(outcome);
+        let written = self.commit(home, &next);
+        self.injector.set_next(WriteOutcome::Whole);
         self.failed |= written.is_err();
         written
     }
 
-    fn put(&mut self, home: &Home, next: &Transition) -> Result<Watermarked, FileError> {
-        match std::mem::replace(&mut self.held, Held::Broken) {
-            Held::Whole(mut file) => {
+    fn commit(&mut self, home: &Home, next: &Transition) -> Result<Watermarked, FileError> {
+        match std::mem::replace(&mut self.state, FileState::Broken) {
+            FileState::Intact(mut file) => {
                 let written = file.commit(next);
-                self.held = Held::Whole(file);
+                self.state = FileState::Intact(file);
                 written
             }
-            held @ (Held::Damaged(_) | Held::Absent) => {
+            held @ (FileState::Damaged(_) | FileState::Absent) => {
                 match held {
-                    Held::Damaged(mend) => drop(mend.commit(next, 0)?),
+                    FileState::Damaged(repair) => drop(repair.commit(next, 0)?),
                     _ => WatermarkFile::create(&home.dir, chain(), &self.key, next.record())?,
                 }
+
                 let path = home.file();
                 let real = FileDisk::open(&path)?;
                 let wrong_order = Rc::new(Cell::new(false));
                 let disk = SimulatedDisk::new(
                     real,
-                    self.fates.clone(),
+                    self.injector.clone(),
                     self.boot_record.clone(),
                     Rc::clone(&wrong_order),
                 );
-                // The old boot record proves nothing of a file that was damaged.
-                self.fates.next(Fate::Whole);
+
+                // The old boot record proves nothing about a file that was damaged.
+                self.injector.set_next(WriteOutcome::Whole);
                 let (file, _, receipt) = WatermarkFile::open_on(disk, &path, chain(), &self.key)?;
                 wrong_order.set(false);
                 self.wrong_order = wrong_order;
-                self.held = Held::Whole(Box::new(file));
+                self.state = FileState::Intact(Box::new(file));
                 Ok(receipt)
             }
-            Held::Unserved | Held::Broken => {
+            FileState::Unserved | FileState::Broken => {
                 panic!("a file that could not be made whole is written again")
             }
         }

@@ -1,6 +1,6 @@
-//! An approval of a node alone: made as the node makes it, with a watermark on disk.
+//! Builds a standalone signer's approval the way the product does, with a watermark on disk.
 //!
-//! Included by the library's own tests, too.
+//! The library's unit tests include this file too.
 
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each user takes another part")]
 #![allow(clippy::unwrap_used)]
@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use cosigner_core::approvals::{ApprovalSet, Approved, Approving};
+use cosigner_core::approvals::{ApprovalSet, ApprovalSubject, Approved};
 use cosigner_core::frost::HedgeSecret;
 use cosigner_core::key::{ChainKey, WholeKeyInfo};
-use cosigner_core::participant::{Caller, Participant, Starting};
+use cosigner_core::participant::{Caller, InitialChainState, Participant};
 use cosigner_core::privval::{
     BlockId, Dialect, Extension, Fields, Vote, VoteEncoding, VoteKind, sign_bytes,
 };
-use cosigner_core::protocol::{ApprovalRequest, Carried, SessionId};
+use cosigner_core::protocol::{ApprovalRequest, CarriedExtension, SessionId};
 use cosigner_core::state_current::StateCurrent;
 use cosigner_core::types::{
     ChainId, Height, Incarnation, MemberId, PublicKey, Round, SetupHash, Threshold, Timestamp,
@@ -25,17 +25,23 @@ use cosigner_core::types::{
 use cosigner_core::watermark::{JumpLimit, Record, WatermarkFile};
 use getrandom::SysRng;
 
-/// What was approved, and the bytes that are to be signed.
-pub struct Case {
+/// An approval, and the bytes that it allows to be signed.
+pub struct ApprovedVote {
     pub approved: Approved,
     pub vote: Vec<u8>,
     pub extension: Option<Vec<u8>>,
 }
 
-/// A precommit at `height`, with an extension if there is one. `dir` is an empty directory.
-pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec<u8>>) -> Case {
+/// Approves a precommit at `height`, with an optional extension. `dir` must be an empty directory.
+pub fn precommit(
+    dir: &Path,
+    key: &PublicKey,
+    height: i64,
+    extension: Option<Vec<u8>>,
+) -> ApprovedVote {
     let chain = ChainId::new("test-chain-1").unwrap();
-    let (height, round) = (Height::new(height).unwrap(), Round::new(0).unwrap());
+    let height = Height::new(height).unwrap();
+    let round = Round::new(0).unwrap();
     let fields = Fields::Vote(Vote {
         kind: VoteKind::Precommit,
         height,
@@ -43,34 +49,39 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
         block_id: BlockId::new(Some([0xaa; 32]), 7, Some([0xbb; 32])),
         timestamp: Timestamp::new(1_704_164_645, 6).unwrap(),
     });
+
     let now = UnixMillis(1_704_164_645_000);
     WatermarkFile::create(dir, &chain, &key.id(), &Record::never_signed(now)).unwrap();
     let (mut file, record, receipt) = WatermarkFile::open(dir, &chain, &key.id()).unwrap();
 
-    let (me, incarnation) = (MemberId::new(1).unwrap(), Incarnation { number: 1, id: [1; 16] });
-    let (session, setup) = (SessionId([7; 16]), SetupHash([0; 32]));
-    let whole = ChainKey::whole(WholeKeyInfo {
+    let me = MemberId::new(1).unwrap();
+    let incarnation = Incarnation { number: 1, id: [1; 16] };
+    let session = SessionId([7; 16]);
+    let setup = SetupHash([0; 32]);
+    let whole_key = ChainKey::whole(WholeKeyInfo {
         chain: chain.clone(),
         public_key: key.clone(),
-        approvals: Threshold::ALONE,
+        approvals: Threshold::STANDALONE,
         setup,
         members: [me].into(),
         message_limit: None,
     });
-    let starting = Starting {
-        key: Arc::new(whole.unwrap()),
+
+    let initial_state = InitialChainState {
+        key: Arc::new(whole_key.unwrap()),
         record: Some(record),
         receipt: Some(receipt),
         height_jump: JumpLimit::default(),
     };
     let current = StateCurrent::alone([], &BTreeMap::new(), &BTreeMap::new()).ok();
     let hedge = HedgeSecret::random(&mut SysRng).unwrap();
-    let mut own =
-        Participant::new(me, incarnation, BTreeMap::new(), current, hedge, vec![starting]);
+    let mut participant =
+        Participant::new(me, incarnation, BTreeMap::new(), current, hedge, vec![initial_state]);
 
     let vote = sign_bytes(&chain, &fields);
     let extension = extension.map(Extension::new);
-    let extension_bytes = extension.as_ref().map(|it| it.sign_bytes(&chain, fields.hrs()));
+    let extension_bytes =
+        extension.as_ref().map(|extension| extension.sign_bytes(&chain, fields.hrs()));
     let asked = BTreeMap::from([(me, incarnation)]);
     let request = ApprovalRequest {
         session,
@@ -78,12 +89,15 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
         key: key.id(),
         setup,
         fields: fields.clone(),
-        extension: extension.clone().map(Carried::Whole),
+        extension: extension.clone().map(CarriedExtension::Whole),
         asked: asked.clone(),
     };
-    let record = own.approval(Caller::Own, me, request, now).write.unwrap();
-    let (_, evidence) = own.written(&chain, file.commit(&record).unwrap()).remove(0).into_parts();
-    let mut set = ApprovalSet::new(Approving {
+
+    let record = participant.approval(Caller::Own, me, request, now).write.unwrap();
+    let (_, evidence) =
+        participant.written(&chain, file.commit(&record).unwrap()).remove(0).into_parts();
+
+    let mut set = ApprovalSet::new(ApprovalSubject {
         session,
         coordinator: me,
         asked,
@@ -97,5 +111,5 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
     })
     .unwrap();
     set.add_own(&evidence.into_approval().unwrap()).unwrap();
-    Case { approved: set.complete().unwrap(), vote, extension: extension_bytes }
+    ApprovedVote { approved: set.complete().unwrap(), vote, extension: extension_bytes }
 }

@@ -1,4 +1,4 @@
-//! A validator that asks for what it is told to ask for, as CometBFT would.
+//! A mock CometBFT node that sends signing requests on command and verifies the signatures.
 
 use std::time::Duration;
 
@@ -9,35 +9,30 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use super::cluster::CHAIN;
-use super::node::{Node, Outcome, RETRY, TRIES, content};
+use super::node::{MAX_ATTEMPTS, Node, Outcome, RETRY_INTERVAL, content};
 
-/// What a validator wants signed.
+/// A vote or proposal that the node wants signed.
 #[derive(Clone, Debug)]
-pub struct Ask {
-    /// Everything that is signed.
+pub struct NodeRequest {
     pub fields: Fields,
-    /// What goes with a precommit, on chains with vote extensions.
+    /// The vote extension of a precommit, on chains that have extensions.
     pub extension: Option<Vec<u8>>,
-    /// What v2 sends with the extension: bytes without replay protection.
+    /// The extension bytes without replay protection, which CometBFT v2 also sends.
     pub non_rp: Option<Vec<u8>>,
 }
 
 /// The three kinds of message, in the order of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// `proposal`
     Proposal,
-    /// `prevote`
     Prevote,
-    /// `precommit`
     Precommit,
 }
 
-/// All of them.
 pub const KINDS: [Kind; 3] = [Kind::Proposal, Kind::Prevote, Kind::Precommit];
 
 impl Kind {
-    /// CometBFT's number of the step.
+    /// CometBFT's number for the step.
     pub const fn step(self) -> u8 {
         match self {
             Self::Proposal => 1,
@@ -47,8 +42,8 @@ impl Kind {
     }
 }
 
-impl Ask {
-    /// For the block with this hash, in round 0, now, without an extension.
+impl NodeRequest {
+    /// A request for the block with this hash, in round 0, with the current time and no extension.
     pub fn new(kind: Kind, height: i64, block: [u8; 32]) -> Self {
         let block = BlockId::new(Some(block), 1, Some(block));
         let fields = match kind {
@@ -60,21 +55,21 @@ impl Ask {
     }
 }
 
-/// How an ask ended.
+/// The outcome of a signing request.
 #[derive(Clone, Debug)]
-pub enum Ending {
-    /// With a signature that is valid.
+pub enum SignOutcome {
+    /// The reply has a valid signature.
     Signed(content::Signed),
-    /// With a `RemoteSignerError`.
+    /// The reply is a `RemoteSignerError`.
     Refused(String),
-    /// With a signature that is not valid for what was asked.
+    /// The reply has a signature that is not valid for the request.
     Invalid(String),
-    /// With nothing until the limit, or nobody was there to be asked.
+    /// No reply arrived before the timeout, or no cosigner was connected.
     Silent,
 }
 
-/// One validator: listens, takes one cosigner's connection at a time, asks.
-pub struct Asker {
+/// A blocking mock node. Like CometBFT, it listens and serves one cosigner's connection at a time.
+pub struct MockNode {
     runtime: Runtime,
     node: Node,
     public_key: Option<PublicKey>,
@@ -83,18 +78,18 @@ pub struct Asker {
     retries: u32,
 }
 
-impl Asker {
-    /// On a free loopback port.
+impl MockNode {
+    /// Listens on a free loopback port.
     pub fn listen() -> Self {
         Self::listen_as("tcp://127.0.0.1:0", CHAIN)
     }
 
-    /// On `tcp://` or `unix://`.
+    /// Listens on a `tcp://` or `unix://` address.
     pub fn listen_on(address: &str) -> Self {
         Self::listen_as(address, CHAIN)
     }
 
-    /// On a free loopback port, for another chain.
+    /// Listens on a free loopback port, for a chain other than [`CHAIN`].
     pub fn listen_for(chain: &str) -> Self {
         Self::listen_as("tcp://127.0.0.1:0", chain)
     }
@@ -106,17 +101,17 @@ impl Asker {
         Self { runtime, node, public_key: None, vote_encoding, took: Duration::ZERO, retries: 0 }
     }
 
-    /// What a cosigner dials.
+    /// The address that cosigners dial.
     pub fn address(&self) -> String {
         self.node.address()
     }
 
-    /// Connections that it has taken so far.
+    /// The number of connections accepted so far.
     pub fn accepted(&self) -> u32 {
         self.node.accepted()
     }
 
-    /// The validator's public key, under which every signature is verified from now on.
+    /// Sets the public key against which all later signatures are verified.
     pub fn verify_with(&mut self, public_key: PublicKey) {
         self.public_key = Some(public_key);
     }
@@ -126,91 +121,104 @@ impl Asker {
         self.vote_encoding = encoding;
     }
 
-    /// Asks, and asks again as CometBFT does, until `limit` has passed.
-    pub fn ask(&mut self, ask: &Ask, limit: Duration) -> Ending {
-        let (chain, extension) = (self.node.chain().to_owned(), ask.extension.as_deref());
+    /// Sends a request, and retries as CometBFT does until `limit` has passed.
+    pub fn ask(&mut self, ask: &NodeRequest, limit: Duration) -> SignOutcome {
+        let chain = self.node.chain().to_owned();
+        let extension = ask.extension.as_deref();
         let extension = extension.or(ask.non_rp.as_ref().map(|_| &[][..]));
         let fields = self.vote_encoding.signed_fields(&ask.fields);
         let mut request = content::request(&chain, &fields, extension);
-        if let (Sum::SignVoteRequest(asked), Some(raw)) = (&mut request, &ask.non_rp) {
-            asked.vote.as_mut().unwrap().non_rp_extension.clone_from(raw);
+        if let (Sum::SignVoteRequest(vote_request), Some(raw)) = (&mut request, &ask.non_rp) {
+            vote_request.vote.as_mut().unwrap().non_rp_extension.clone_from(raw);
         }
+
         let asked = self.node.ask_for(request);
         let Ok(asked) = self.runtime.block_on(async { timeout(limit, asked).await }) else {
-            // A late reply would be taken for the next one.
+            // A late reply would be mistaken for the reply to the next request.
             self.node.hang_up();
-            return Ending::Silent;
+            return SignOutcome::Silent;
         };
+
         self.took = asked.took;
         self.retries += asked.retries;
         match asked.outcome {
             Outcome::Signed(signed) => self.verify(ask, signed),
-            Outcome::Refused { description, .. } => Ending::Refused(description),
-            Outcome::Unanswered(_) => Ending::Silent,
+            Outcome::Refused { description, .. } => SignOutcome::Refused(description),
+            Outcome::Unanswered(_) => SignOutcome::Silent,
         }
     }
 
-    /// One request, asked again while the reply is the zero-length one, as CometBFT does.
+    /// Sends a raw request. Like CometBFT, retries while the reply is the zero-length message.
     pub fn exchange(&mut self, request: &Sum) -> Sum {
         let node = &mut self.node;
         self.runtime.block_on(async {
-            for _ in 0..TRIES {
+            for _ in 0..MAX_ATTEMPTS {
                 if let Some(reply) = node.exchange(request.clone()).await.unwrap() {
                     return reply;
                 }
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             panic!("no answer to {request:?}")
         })
     }
 
-    /// Asks once, and returns whether the reply is the zero-length one.
-    pub fn is_told_to_ask_again(&mut self, ask: &Ask) -> bool {
+    /// Sends a request once, and returns whether the reply is the zero-length message.
+    pub fn is_asked_to_retry(&mut self, ask: &NodeRequest) -> bool {
         let request = content::request(self.node.chain(), &ask.fields, None);
         self.runtime.block_on(self.node.exchange(request)).unwrap().is_none()
     }
 
-    /// Asks for the public key, as a node does at its start.
+    /// Requests the public key, as a node does at startup.
     pub fn ask_public_key(&mut self, limit: Duration) -> Option<PublicKey> {
-        let asked = self.node.public_key();
-        self.runtime.block_on(async { timeout(limit, asked).await }).ok()?.ok()
+        let pending = self.node.public_key();
+        self.runtime.block_on(async { timeout(limit, pending).await }).ok()?.ok()
     }
 
-    /// From the first try of the last answered ask to its reply; without the verification.
+    /// The latency of the last answered request, from its first attempt, excluding verification.
     pub fn took(&self) -> Duration {
         self.took
     }
 
-    /// Tries beyond the first, of all asks so far.
+    /// The total number of retries over all requests so far.
     pub fn retries(&self) -> u32 {
         self.retries
     }
 
-    fn verify(&self, ask: &Ask, signed: content::Signed) -> Ending {
+    fn verify(&self, ask: &NodeRequest, signed: content::Signed) -> SignOutcome {
         let key = self.public_key.as_ref().expect("verify_with comes before ask");
-        let (chain, extension) = (self.node.chain(), ask.extension.as_deref());
+        let chain = self.node.chain();
+        let extension = ask.extension.as_deref();
+
         if self.vote_encoding != VoteEncoding::Standard {
             let bytes = self.vote_encoding.sign_bytes(&ChainId::new(chain).unwrap(), &ask.fields);
             let signature = Signature::new(key.algorithm(), signed.signature.clone());
             if Verifier::new(key).unwrap().accepts(&bytes, &signature) {
-                return Ending::Signed(signed);
+                return SignOutcome::Signed(signed);
             }
-            return Ending::Invalid(format!("no signature in the {} encoding", self.vote_encoding));
+            return SignOutcome::Invalid(format!(
+                "no signature in the {} encoding",
+                self.vote_encoding
+            ));
         }
-        // An extension of v2 has two signatures.
-        let (mut first, mut extension) = (signed.clone(), extension);
+
+        // A v2 extension has two signatures. The second covers the bytes without replay protection.
+        let mut first = signed.clone();
+        let mut extension = extension;
         if let Some(raw) = &ask.non_rp {
             let second =
                 Signature::new(key.algorithm(), std::mem::take(&mut first.non_rp_signature));
             if !Verifier::new(key).unwrap().accepts(raw, &second) {
-                return Ending::Invalid("wrong signature of the extension's raw bytes".to_owned());
+                return SignOutcome::Invalid(
+                    "wrong signature of the extension's raw bytes".to_owned(),
+                );
             }
             extension.get_or_insert_default();
         }
+
         let verified = content::verify(chain, key, &ask.fields, extension, &first);
         match verified {
-            Ok(()) => Ending::Signed(signed),
-            Err(error) => Ending::Invalid(error.to_string()),
+            Ok(()) => SignOutcome::Signed(signed),
+            Err(error) => SignOutcome::Invalid(error.to_string()),
         }
     }
 }

@@ -1,8 +1,9 @@
-//! A split key with its homes, and the binary as an operator runs it.
+//! A fixture for the key ceremony: a fixed key, the homes made from it, and commands run as an
+//! operator runs them.
 
-// Each test binary uses its part of this.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
-// A panic in a test's helper is a failed test, too.
+// A panic in a helper fails the test, as intended.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use super::wait::TIMEOUT;
@@ -26,19 +27,21 @@ pub(crate) const CHAIN: &str = "test-chain-1";
 pub(crate) const ADDRESS: &str = "56475AA75463474C0285DF5DBF2BCAB73DA65135";
 pub(crate) const VALCONS: &str = "cosmosvalcons12er44f65vdr5cq59mawm7272ku76v5f4lj96wd";
 
+/// A temporary directory with a key file and a state file, from which commands create homes.
 pub(crate) struct Ceremony {
     pub(crate) root: TempDir,
-    /// Ports that nobody listens on, for three cosigners.
+    /// Free ports for three cosigners.
     ports: Vec<u16>,
 }
 
-pub(crate) struct Ended {
+/// The exit code and output of a finished command.
+pub(crate) struct CommandOutput {
     pub(crate) code: i32,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
 }
 
-impl From<Output> for Ended {
+impl From<Output> for CommandOutput {
     fn from(output: Output) -> Self {
         Self {
             code: output.status.code().unwrap(),
@@ -48,33 +51,35 @@ impl From<Output> for Ended {
     }
 }
 
-impl Ended {
+impl CommandOutput {
+    /// Asserts that the command succeeded, and returns its stdout.
     #[track_caller]
-    pub(crate) fn done(self) -> String {
+    pub(crate) fn assert_success(self) -> String {
         assert_eq!(self.code, 0, "{}", self.stderr);
         self.stdout
     }
 
+    /// Asserts that the command exited with `code`, and that its stderr contains all these texts.
     #[track_caller]
-    pub(crate) fn refused(&self, code: i32, says: &[&str]) {
+    pub(crate) fn assert_fails(&self, code: i32, expected: &[&str]) {
         assert_eq!(self.code, code, "{}", self.stderr);
-        for word in says {
-            assert!(self.stderr.contains(word), "no {word:?} in: {}", self.stderr);
+        for text in expected {
+            assert!(self.stderr.contains(text), "no {text:?} in: {}", self.stderr);
         }
     }
 }
 
-pub(crate) fn cosigner(args: &[&str]) -> Ended {
-    cosigner_told("", args)
+pub(crate) fn cosigner(args: &[&str]) -> CommandOutput {
+    cosigner_with_stdin("", args)
 }
 
-/// With this on its standard input.
-pub(crate) fn cosigner_told(input: &str, args: &[&str]) -> Ended {
+/// Runs `cosigner` with `input` on its standard input.
+pub(crate) fn cosigner_with_stdin(input: &str, args: &[&str]) -> CommandOutput {
     let mut command = Command::from_std(cluster::command());
     command.args(args).write_stdin(input).timeout(TIMEOUT).output().unwrap().into()
 }
 
-/// The key of the seed 00..1f, as CometBFT writes it.
+/// The key file for the seed 00..1f, in CometBFT's format.
 pub(crate) fn key_file() -> String {
     let seed: Vec<u8> = (0..32).collect();
     let public =
@@ -110,7 +115,7 @@ impl Ceremony {
         format!("127.0.0.1:{}", self.ports[index])
     }
 
-    /// The flags of a split that works.
+    /// The arguments of a valid 2-of-3 `split-key`.
     pub(crate) fn args(&self) -> Vec<String> {
         let mut args: Vec<String> =
             ["split-key", "--chain-id", CHAIN, "--threshold", "2"].map(str::to_owned).to_vec();
@@ -119,6 +124,7 @@ impl Ceremony {
         {
             args.extend([flag.to_owned(), self.path(name)]);
         }
+
         for index in 0..3 {
             args.extend(["--cosigner".to_owned(), self.address(index)]);
         }
@@ -126,12 +132,12 @@ impl Ceremony {
         args
     }
 
-    pub(crate) fn split(&self) -> Ended {
+    pub(crate) fn split(&self) -> CommandOutput {
         run(&self.args())
     }
 
-    /// A split with one flag's value replaced.
-    pub(crate) fn split_with(&self, flag: &str, value: &str) -> Ended {
+    /// Runs `split-key` with the value of one flag replaced.
+    pub(crate) fn split_with(&self, flag: &str, value: &str) -> CommandOutput {
         run(&with(self.args(), flag, value))
     }
 
@@ -139,19 +145,19 @@ impl Ceremony {
         self.root.path().join("out").join(format!("cosigner-{id}"))
     }
 
-    pub(crate) fn check(&self, id: usize) -> Ended {
+    pub(crate) fn check(&self, id: usize) -> CommandOutput {
         let home = self.home(id).display().to_string();
         cosigner(&["config", "check", "--home", &home, "--ops-listen", ""])
     }
 
-    /// `start`, with the flags after it.
-    pub(crate) fn start(&self, id: usize, more: &[&str]) -> Ended {
+    /// Runs `start` with extra flags.
+    pub(crate) fn start(&self, id: usize, extra: &[&str]) -> CommandOutput {
         let home = self.home(id).display().to_string();
-        cosigner(&[&["start", "--home", &home, "--ops-listen", ""], more].concat())
+        cosigner(&[&["start", "--home", &home, "--ops-listen", ""], extra].concat())
     }
 
-    /// `state …` of a home.
-    pub(crate) fn state(&self, id: usize, args: &[&str]) -> Ended {
+    /// Runs a `state` subcommand on a home.
+    pub(crate) fn state(&self, id: usize, args: &[&str]) -> CommandOutput {
         let home = self.home(id).display().to_string();
         cosigner(&[&["state"], args, &["--home", &home]].concat())
     }
@@ -168,15 +174,17 @@ impl Ceremony {
         files.next().unwrap().unwrap().path()
     }
 
-    /// The flags of an `init` that works: with a key file, and so many cosigners.
+    /// The arguments of a valid `init` with a key file. With 0 `cosigners`, it creates a standalone
+    /// signer.
     pub(crate) fn init_args(&self, cosigners: usize) -> Vec<String> {
         let mut args: Vec<String> =
             ["init", "--chain-id", CHAIN, "--backend", "file"].map(str::to_owned).to_vec();
         for (flag, name) in [("--path", "key.json"), ("--state-file", "state.json")] {
             args.extend([flag.to_owned(), self.path(name)]);
         }
-        let to = if cosigners == 0 { ["--home", "home"] } else { ["--out", "out"] };
-        args.extend([to[0].to_owned(), self.path(to[1])]);
+
+        let destination = if cosigners == 0 { ["--home", "home"] } else { ["--out", "out"] };
+        args.extend([destination[0].to_owned(), self.path(destination[1])]);
         for index in 0..cosigners {
             args.extend(["--cosigner".to_owned(), self.address(index)]);
         }
@@ -185,7 +193,7 @@ impl Ceremony {
     }
 
     #[track_caller]
-    pub(crate) fn nothing_written(&self) {
+    pub(crate) fn assert_nothing_written(&self) {
         let names: BTreeSet<String> = fs::read_dir(self.root.path())
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -194,65 +202,65 @@ impl Ceremony {
     }
 }
 
-/// The same flags with one's value replaced.
+/// Replaces the value of `flag`.
 pub(crate) fn with(mut args: Vec<String>, flag: &str, value: &str) -> Vec<String> {
-    let at = args.iter().position(|arg| arg == flag).unwrap();
-    args[at + 1] = value.to_owned();
+    let index = args.iter().position(|arg| arg == flag).unwrap();
+    args[index + 1] = value.to_owned();
     args
 }
 
-/// The same flags without one and its value.
+/// Removes `flag` and its value.
 pub(crate) fn without(mut args: Vec<String>, flag: &str) -> Vec<String> {
-    let at = args.iter().position(|arg| arg == flag).unwrap();
-    args.drain(at..at + 2);
+    let index = args.iter().position(|arg| arg == flag).unwrap();
+    args.drain(index..index + 2);
     args
 }
 
-/// The same flags and more.
-pub(crate) fn and(mut args: Vec<String>, more: &[&str]) -> Vec<String> {
-    args.extend(more.iter().map(|&arg| arg.to_owned()));
+/// Appends arguments.
+pub(crate) fn and(mut args: Vec<String>, extra: &[&str]) -> Vec<String> {
+    args.extend(extra.iter().map(|&arg| arg.to_owned()));
     args
 }
 
-/// Mode of a path and of all inside: the path, whether it is a directory, permission bits.
+/// Lists `path` and everything below it as (path, is a directory, permission bits).
 pub(crate) fn modes(path: &Path) -> Vec<(PathBuf, bool, u32)> {
     let metadata = fs::metadata(path).unwrap();
     let mode = metadata.permissions().mode() & 0o7777;
-    let mut found = vec![(path.to_owned(), metadata.is_dir(), mode)];
+    let mut entries = vec![(path.to_owned(), metadata.is_dir(), mode)];
     if metadata.is_dir() {
         for entry in fs::read_dir(path).unwrap() {
-            found.extend(modes(&entry.unwrap().path()));
+            entries.extend(modes(&entry.unwrap().path()));
         }
     }
-    found
+    entries
 }
 
-pub(crate) fn run(args: &[String]) -> Ended {
+pub(crate) fn run(args: &[String]) -> CommandOutput {
     cosigner(&args.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 pub(crate) fn free_ports(count: usize) -> Vec<u16> {
-    let held: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    held.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
+    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
 }
 
-/// Three homes that begin at 12345/2/3, not known what was signed there.
+/// Creates three homes whose watermarks start at 12345/2/3, with unknown content.
 pub(crate) fn split() -> Ceremony {
     let ceremony = Ceremony::new();
-    ceremony.split().done();
+    ceremony.split().assert_success();
     ceremony
 }
 
-/// What `state show` says of home 1.
-pub(crate) fn shown(ceremony: &Ceremony) -> Value {
-    let text = ceremony.state(1, &["show", "--json"]).done();
+/// The output of `state show --json` for the first chain of home 1.
+pub(crate) fn state_show_json(ceremony: &Ceremony) -> Value {
+    let text = ceremony.state(1, &["show", "--json"]).assert_success();
     serde_json::from_str::<Value>(&text).unwrap()[0].clone()
 }
 
-/// The home of a node alone, as home 1, that begins at 12345/2/3.
-pub(crate) fn alone() -> Ceremony {
+/// Creates a standalone signer as home 1, with its watermark at 12345/2/3.
+pub(crate) fn standalone_home() -> Ceremony {
     let ceremony = Ceremony::new();
     fs::create_dir(ceremony.path("out")).unwrap();
-    run(&with(ceremony.init_args(0), "--home", &ceremony.path("out/cosigner-1"))).done();
+    run(&with(ceremony.init_args(0), "--home", &ceremony.path("out/cosigner-1"))).assert_success();
     ceremony
 }

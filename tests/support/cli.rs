@@ -24,22 +24,22 @@ pub fn run(home: &Path, args: &[&str], input: &str) -> (i32, String) {
     (output.status.code().unwrap(), text)
 }
 
-/// All output of a command on a member's home, whatever its exit code.
-pub fn said(cluster: &Cluster, id: usize, args: &[&str]) -> String {
+/// Returns all output of a command on a cosigner's home, whatever its exit code.
+pub fn output_of(cluster: &Cluster, id: usize, args: &[&str]) -> String {
     let output = output(cluster.home(id), args, "");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
 /// Runs a command that must succeed, with `word` typed at its prompt. Returns all of its output.
 #[track_caller]
-pub fn told(home: &Path, args: &[&str], word: &str) -> String {
+pub fn run_ok(home: &Path, args: &[&str], word: &str) -> String {
     let output = output(home, args, &format!("{word}\n"));
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success(), "{args:?}: {text}");
     text
 }
 
-/// Transfers leadership until `to` leads. Raft may elect another member than the requested one.
+/// Transfers leadership until `to` leads. Raft may elect a different member than requested.
 pub fn hand_over(cluster: &Cluster, to: usize) {
     let leads = || {
         let leader = cluster.wait_leader();

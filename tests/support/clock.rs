@@ -1,7 +1,7 @@
-//! Wall clocks that are hours off, and change while a member runs, with libfaketime of Debian.
+//! Skews the wall clock of a running cosigner by hours, using Debian's libfaketime.
 //!
-//! A time namespace of Linux cannot do it: it has the monotonic clocks only. Setting the machine's clock
-//! would hurt whatever else runs there.
+//! Linux time namespaces cannot do this, because they cover only the monotonic clocks. Setting the
+//! machine's clock would disturb everything else that runs on it.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -9,23 +9,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Where Debian has it, by architecture.
+/// The library's paths on Debian, by architecture.
 const LIBRARIES: [&str; 2] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
 ];
 
-/// A clock for each member.
+/// A fake wall clock for each cosigner.
 pub struct Clocks {
     library: PathBuf,
     directory: PathBuf,
     pids: Vec<u32>,
-    /// The hours of this run by the machine's clock, as log lines begin.
+    /// The real hours in which this run was active, formatted like the start of a log timestamp.
     hours: RefCell<BTreeSet<String>>,
 }
 
 impl Clocks {
-    /// All of them right. `None`, and says so, if the library is not installed.
+    /// All clocks start out correct. Prints a notice and returns `None` if libfaketime is missing.
     pub fn new(directory: &Path) -> Option<Self> {
         let found = LIBRARIES.iter().map(PathBuf::from).find(|path| path.exists());
         let Some(library) = found else {
@@ -40,7 +40,7 @@ impl Clocks {
         self.directory.join(format!("clock-{id}"))
     }
 
-    /// Sets the clock of a member, also of one that runs: it is seen within a second.
+    /// Sets a cosigner's clock offset. A running cosigner sees the change within a second.
     pub fn set(&self, id: usize, offset_seconds: i64) {
         self.hours.borrow_mut().insert(hour());
         let new = self.directory.join("clock-new");
@@ -48,7 +48,7 @@ impl Clocks {
         fs::rename(new, self.file(id)).unwrap();
     }
 
-    /// Has a start go by the clock of its member.
+    /// Makes a start command use the fake clock of member `id`.
     pub fn apply(&self, id: usize, start: &mut Command) {
         if !self.file(id).exists() {
             self.set(id, 0);
@@ -60,7 +60,7 @@ impl Clocks {
         start.env("DONT_FAKE_MONOTONIC", "1");
     }
 
-    /// Lines of a log that were written by a clock that was hours off.
+    /// Counts the log lines whose timestamp is outside the real hours of this run.
     pub fn lines_of_wrong_clocks(&self, log: &str) -> u64 {
         let hours = self.hours.borrow();
         let times = log.lines().filter_map(|line| line.strip_prefix("{\"timestamp\":\""));
@@ -68,7 +68,8 @@ impl Clocks {
         u64::try_from(times.filter(wrong).count()).unwrap()
     }
 
-    /// The library leaves files in memory when its process is killed; they are removed at the end.
+    /// Records a process ID for cleanup: libfaketime leaves files in `/dev/shm` when its process is
+    /// killed.
     pub fn started(&mut self, pid: u32) {
         self.pids.push(pid);
     }
@@ -78,15 +79,15 @@ impl Drop for Clocks {
     fn drop(&mut self) {
         for pid in &self.pids {
             for name in ["sem.faketime_sem", "faketime_shm"] {
-                // A process that ended by itself has removed its own.
+                // A process that exited normally has already removed its files.
                 let _ = fs::remove_file(format!("/dev/shm/{name}_{pid}"));
             }
         }
     }
 }
 
-/// The present one by the machine's clock, such as `2026-11-21T23`.
+/// The current hour by the real clock, such as `2026-11-21T23`.
 fn hour() -> String {
-    let said = Command::new("date").args(["-u", "+%Y-%m-%dT%H"]).output().unwrap();
-    String::from_utf8(said.stdout).unwrap().trim().to_owned()
+    let output = Command::new("date").args(["-u", "+%Y-%m-%dT%H"]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }

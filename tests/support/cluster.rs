@@ -1,4 +1,4 @@
-//! A cluster of real `cosigner` processes on loopback, as `split-key` and `start` make it.
+//! A cluster of real `cosigner` processes on loopback, set up with `split-key` or `init`.
 
 use super::wait::TIMEOUT;
 use std::env;
@@ -18,7 +18,7 @@ use super::process::{Process, tail};
 use super::shape::{configure, make_homes};
 use super::{http, key, ports, wait};
 
-pub use super::shape::{Backend, Mode, Shape};
+pub use super::shape::{Backend, ClusterSpec, Mode};
 
 /// The chain that every test cluster signs for.
 pub const CHAIN: &str = "cosigner-test-1";
@@ -27,62 +27,64 @@ struct Member {
     home: PathBuf,
     log: PathBuf,
     ops: SocketAddr,
-    /// Where its boot record is.
+    /// The in-memory directory that holds the boot record.
     memory: PathBuf,
     process: Option<Process>,
     stopped: bool,
 }
 
-/// The members are numbered from 1, as in their configuration.
+/// A test cluster. Member IDs start at 1, as in the configuration.
 pub struct Cluster {
-    /// Before the directories, so that all processes are gone when their files are removed.
+    /// Declared before the directories, so that the processes are killed before their files are
+    /// removed.
     members: Vec<Member>,
     public_key: PublicKey,
     quorum: usize,
     environment: Vec<(String, String)>,
     log_level: &'static str,
     directory: Option<TempDir>,
-    /// In memory, for the members' boot records.
+    /// The in-memory parent directory of the cosigners' boot records.
     memory: TempDir,
 }
 
-/// The binary under test: `COSIGNER_TEST_BINARY` (so that the release build can be put under tests
-/// that are themselves built without optimisation), else the one that cargo built for this test.
+/// The binary under test: `COSIGNER_TEST_BINARY` if it is set, otherwise the one that Cargo built.
+/// The variable lets unoptimised tests exercise the release build.
 pub fn binary() -> PathBuf {
     env::var_os("COSIGNER_TEST_BINARY")
         .map_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_cosigner")), PathBuf::from)
 }
 
 thread_local! {
-    /// The memory of the machine that a test is, where nothing else is said: each test runs in a thread of its own.
-    static OWN_MEMORY: TempDir = tempfile::tempdir_in(MEMORY).unwrap();
+    /// The default runtime directory for a test's commands. Each test runs in its own thread.
+    static OWN_MEMORY: TempDir = tempfile::tempdir_in(TMPFS_DIR).unwrap();
 }
 
+/// The current test's in-memory runtime directory.
 pub fn own_memory() -> PathBuf {
     OWN_MEMORY.with(|memory| memory.path().to_owned())
 }
 
-/// The variable and its value that keep a debug build away from this machine's `/run` and
-/// `/dev/shm/cosigner-UID`, where it would look for the boot records of other runs.
+/// The environment variable that keeps a debug build out of the real `/run` and
+/// `/dev/shm/cosigner-UID`, where it would find the boot records of other runs.
 pub fn isolated_root() -> (&'static str, PathBuf) {
     let root = own_memory().join("root");
     fs::create_dir_all(root.join("dev/shm")).unwrap();
     ("BOOT_RECORD_TEST_ROOT", root)
 }
 
-/// A `cosigner` command that sees nothing of the caller's environment meant for another cosigner, or
-/// for AWS, and keeps no boot record where the caller's cosigners, or other tests', would.
+/// An isolated `cosigner` command. It inherits no `COSIGNER_` or `AWS_` variables, and keeps its
+/// boot records apart from those of the user's cosigners and of other tests.
 pub fn command() -> Command {
     command_of(&binary())
 }
 
-/// The same for another binary, or for a wrapper that runs `cosigner`.
+/// Like [`command`], for another binary or for a wrapper that runs `cosigner`.
 pub fn command_of(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_remove("RUNTIME_DIRECTORY").env("XDG_RUNTIME_DIR", own_memory());
     command.envs([isolated_root()]);
     for (name, _) in env::vars_os() {
-        if ["COSIGNER_", "AWS_"].iter().any(|of| name.to_string_lossy().starts_with(of)) {
+        if ["COSIGNER_", "AWS_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);
         }
     }
@@ -90,10 +92,10 @@ pub fn command_of(program: &Path) -> Command {
 }
 
 /// A directory that is always in memory.
-const MEMORY: &str = "/dev/shm";
+const TMPFS_DIR: &str = "/dev/shm";
 
-/// Where a member's boot record is to be kept.
-fn keep_witness(home: &Path, dir: &Path) {
+/// Configures the directory of a cosigner's boot record.
+fn set_boot_record_dir(home: &Path, dir: &Path) {
     let path = home.join("cosigner.toml");
     let text = fs::read_to_string(&path).unwrap();
     let line = format!("[node]\nwitness_dir = \"{}\"\n", dir.display());
@@ -101,30 +103,30 @@ fn keep_witness(home: &Path, dir: &Path) {
     fs::write(&path, text.replacen("[node]\n", &line, 1)).unwrap();
 }
 
-/// Says `state trust-disk`, so that the next start waits for nobody.
+/// Runs `state trust-disk`, so that the next start does not wait for peers.
 pub fn trust_disk(home: &Path) {
-    typed(home, "trust-disk", "trust");
+    confirm_state_command(home, "trust-disk", "trust");
 }
 
-/// Says a `state` command that asks for a typed word.
-pub fn typed(home: &Path, state: &str, word: &str) {
+/// Runs a `state` subcommand, and types `word` at its confirmation prompt.
+pub fn confirm_state_command(home: &Path, subcommand: &str, word: &str) {
     let mut command = command();
-    command.args(["state", state, "--home"]).arg(home).stdin(Stdio::piped());
-    let mut running = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    writeln!(running.stdin.take().unwrap(), "{word}").unwrap();
-    let output = running.wait_with_output().unwrap();
+    command.args(["state", subcommand, "--home"]).arg(home).stdin(Stdio::piped());
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    writeln!(child.stdin.take().unwrap(), "{word}").unwrap();
+    let output = child.wait_with_output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 impl Cluster {
     /// A t-of-n cluster with a throwaway key, not yet started.
     pub fn split(threshold: usize, members: usize) -> Self {
-        Self::new(Shape::new(threshold, members))
+        Self::new(ClusterSpec::new(threshold, members))
     }
 
-    /// Makes the homes, by `split-key` or `init`, and gives every one its own ports.
-    pub fn new(shape: Shape) -> Self {
-        let directory = if shape.in_memory { MEMORY.into() } else { env::temp_dir() };
+    /// Creates the homes with `split-key` or `init`, and gives each cosigner its own ports.
+    pub fn new(shape: ClusterSpec) -> Self {
+        let directory = if shape.in_memory { TMPFS_DIR.into() } else { env::temp_dir() };
         let directory =
             tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(directory).unwrap();
         let key_file = shape.key_file.clone().unwrap_or_else(|| {
@@ -132,9 +134,12 @@ impl Cluster {
             key::write_throwaway_of(shape.algorithm, &path);
             path
         });
-        let memory = tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(MEMORY).unwrap();
+        let memory =
+            tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(TMPFS_DIR).unwrap();
+
         let out = directory.path().join("shares");
         make_homes(&shape, &key_file, &out);
+
         let members = (1..=shape.members)
             .map(|id| {
                 let home = out.join(format!("cosigner-{id}"));
@@ -143,7 +148,7 @@ impl Cluster {
                 let memory = memory.path().join(id.to_string());
                 DirBuilder::new().mode(0o700).create(&memory).unwrap();
                 if shape.is_cluster() {
-                    keep_witness(&home, &memory);
+                    set_boot_record_dir(&home, &memory);
                     if shape.trusted {
                         trust_disk(&home);
                     }
@@ -152,6 +157,7 @@ impl Cluster {
                 Member { home, log, ops, memory, process: None, stopped: false }
             })
             .collect();
+
         let (quorum, public_key, environment) = match shape.mode {
             Mode::Threshold(threshold) => (threshold, key::public_of(&key_file), Vec::new()),
             Mode::File | Mode::WithoutKey => {
@@ -172,32 +178,32 @@ impl Cluster {
         }
     }
 
-    /// One more machine, with a directory for its home, an `[ops] listen` and a memory of its own.
-    pub fn one_more(&mut self) -> usize {
+    /// Adds a machine with an empty home, an `[ops] listen` address and its own boot record
+    /// directory. Returns its ID.
+    pub fn add_machine(&mut self) -> usize {
         let id = self.members.len() + 1;
         let home = self.directory().join("shares").join(format!("cosigner-{id}"));
-        let (ops, memory) = (
-            SocketAddr::from(([127, 0, 0, 1], ports::free())),
-            self.memory.path().join(id.to_string()),
-        );
+        let ops = SocketAddr::from(([127, 0, 0, 1], ports::free()));
+        let memory = self.memory.path().join(id.to_string());
         DirBuilder::new().mode(0o700).create(&memory).unwrap();
         DirBuilder::new().mode(0o700).create(&home).unwrap();
+
         let log = self.directory().join(format!("cosigner-{id}.log"));
         self.members.push(Member { home, log, ops, memory, process: None, stopped: false });
         id
     }
 
-    /// Members that a signature needs.
+    /// The number of cosigners that a signature needs.
     pub fn quorum(&self) -> usize {
         self.quorum
     }
 
-    /// `GET` of any path at a member's `[ops] listen`.
+    /// Sends a `GET` to a cosigner's `[ops] listen` address.
     pub fn get(&self, id: usize, path: &str) -> Option<http::Answer> {
         http::get(self.member(id).ops, path).ok()
     }
 
-    /// A member's `[ops] listen`.
+    /// A cosigner's `[ops] listen` address.
     pub fn ops(&self, id: usize) -> SocketAddr {
         self.member(id).ops
     }
@@ -207,13 +213,12 @@ impl Cluster {
         self.public_key.clone()
     }
 
-    /// The directory that holds everything; on the disk where the members keep their state.
+    /// The directory that holds the homes and logs.
     pub fn directory(&self) -> &Path {
         self.directory.as_ref().unwrap().path()
     }
 
-    /// What happens to a machine's memory when it starts anew: the member there has no boot record. Its process
-    /// must have ended.
+    /// Simulates a reboot by erasing a cosigner's boot record. The cosigner must not be running.
     pub fn reboot(&self, id: usize) {
         let member = self.member(id);
         assert!(member.process.is_none(), "member {id} runs");
@@ -221,14 +226,14 @@ impl Cluster {
         DirBuilder::new().mode(0o700).create(&member.memory).unwrap();
     }
 
-    /// The memory of a machine that no member runs on.
+    /// Creates the boot record directory of a machine outside the cluster.
     pub fn memory_of_another_machine(&self) -> PathBuf {
         let memory = self.memory.path().join("other");
         DirBuilder::new().mode(0o700).create(&memory).unwrap();
         memory
     }
 
-    /// A command that starts what is in a home, on the machine of a member.
+    /// Builds a command that starts `home` on the machine of member `id`.
     pub fn start_command(&self, id: usize, home: &Path) -> Command {
         self.start_command_of(&binary(), id, home)
     }
@@ -238,29 +243,28 @@ impl Cluster {
         start.arg("start").arg("--home").arg(home);
         start.args(["--log-format", "json", "--log-level", self.log_level]);
         start.envs(self.environment.iter().cloned());
-        // A node alone has no other setting for its boot record.
+        // This variable is the only way to place a standalone signer's boot record.
         start.env("XDG_RUNTIME_DIR", &self.member(id).memory);
         start
     }
 
-    /// The home of a member.
     pub fn home(&self, id: usize) -> &Path {
         &self.member(id).home
     }
 
-    /// Who a member is for `noise://` validators, as `peer-id` says.
+    /// A cosigner's identity for `noise://` nodes, as `peer-id` prints it.
     pub fn peer_id(&self, id: usize) -> String {
-        let done = command().arg("peer-id").arg("--home").arg(self.home(id)).output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-        String::from_utf8(done.stdout).unwrap().trim_end().to_owned()
+        let output = command().arg("peer-id").arg("--home").arg(self.home(id)).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
     }
 
-    /// Has every member dial this address, too, from its next start on.
+    /// Makes every cosigner also dial the node at `address`, from its next start.
     pub fn add_validator(&self, address: &str) {
         self.add_validator_at(&self.ids(), address);
     }
 
-    /// The same at some of them.
+    /// Like [`Self::add_validator`], for the given members only.
     pub fn add_validator_at(&self, ids: &[usize], address: &str) {
         for &id in ids {
             let path = self.home(id).join("cosigner.toml");
@@ -272,12 +276,12 @@ impl Cluster {
         }
     }
 
-    /// All members, from 1 to n.
+    /// All member IDs, from 1 to n.
     pub fn ids(&self) -> Vec<usize> {
         (1..=self.members.len()).collect()
     }
 
-    /// Those that run and are not stopped.
+    /// The IDs of the cosigners that are running and not paused by [`Self::stop`].
     pub fn running(&self) -> Vec<usize> {
         let runs = |id: &usize| self.member(*id).process.is_some() && !self.member(*id).stopped;
         self.ids().into_iter().filter(runs).collect()
@@ -297,17 +301,16 @@ impl Cluster {
         member.process.take().unwrap_or_else(|| panic!("member {id} does not run"))
     }
 
-    /// Starts a member.
     pub fn start(&mut self, id: usize) {
         self.start_by(id, self.start_command(id, self.home(id)));
     }
 
-    /// Starts a member with another program.
+    /// Starts a cosigner with another binary.
     pub fn start_as(&mut self, id: usize, program: &Path) {
         self.start_by(id, self.start_command_of(program, id, self.home(id)));
     }
 
-    /// Starts a member by this command, made of [`Self::start_command`].
+    /// Starts a cosigner with a command derived from [`Self::start_command`].
     pub fn start_by(&mut self, id: usize, start: Command) {
         let member = self.member(id);
         assert!(member.process.is_none(), "member {id} runs already");
@@ -315,12 +318,12 @@ impl Cluster {
         self.members[id - 1].process = Some(process);
     }
 
-    /// Where the boot record of a member is.
+    /// The directory of a cosigner's boot record.
     pub fn memory(&self, id: usize) -> &Path {
         &self.member(id).memory
     }
 
-    /// Starts all members and waits until they sign: ready, connected to each other, and led.
+    /// Starts all cosigners, and waits until they are ready and connected to each other.
     pub fn start_all(&mut self) {
         for id in self.ids() {
             self.start(id);
@@ -334,42 +337,43 @@ impl Cluster {
         self.take_process(id).kill();
     }
 
-    /// `kill -9` and start again.
+    /// Kills a cosigner with `kill -9`, and starts it again.
     pub fn restart(&mut self, id: usize) {
         self.kill(id);
         self.start(id);
     }
 
-    /// SIGSTOP.
+    /// Pauses a cosigner with SIGSTOP.
     pub fn stop(&mut self, id: usize) {
         self.process(id).stop();
         self.members[id - 1].stopped = true;
     }
 
-    /// SIGCONT.
+    /// Resumes a cosigner with SIGCONT.
     pub fn cont(&mut self, id: usize) {
         self.process(id).cont();
         self.members[id - 1].stopped = false;
     }
 
-    /// SIGTERM, and the clean end that is due then.
+    /// Sends SIGTERM, and asserts a clean exit.
     pub fn terminate(&mut self, id: usize) {
         let status = self.take_process(id).terminate();
         assert_eq!(status.code(), Some(0), "member {id} after SIGTERM: {status}");
     }
 
-    /// Waits for a member to end by itself.
+    /// Waits for a cosigner to exit by itself.
     pub fn wait_ended(&mut self, id: usize) -> ExitStatus {
         self.take_process(id).wait(TIMEOUT)
     }
 
-    /// How a member that ends by itself has ended, if it has.
+    /// The exit status of a cosigner, if it has exited by itself.
     pub fn ended(&mut self, id: usize) -> Option<ExitStatus> {
         let process = self.members[id - 1].process.as_mut()?;
         process.ended()
     }
 
-    /// What a member waits for before it gives anything, as `/readyz` has it; `None` if it waits for nobody.
+    /// The `state_fenced` line of `/readyz`, which says what state recovery is waiting for. `None`
+    /// if the cosigner is not in state recovery.
     pub fn fenced(&self, id: usize) -> Option<String> {
         let answer =
             wait::some(TIMEOUT, || format!("/readyz of member {id}"), || self.get(id, "/readyz"));
@@ -378,21 +382,23 @@ impl Cluster {
         line.map(str::to_owned)
     }
 
-    /// Waits until a member says that it waits for exactly these.
+    /// Waits until a cosigner reports that its state recovery is waiting for exactly the `missing`
+    /// peers.
     pub fn wait_fenced_for(&self, id: usize, missing: &[usize]) {
         let names: Vec<String> = missing.iter().map(|id| format!("cosigner {id}")).collect();
-        let end = format!("waiting for {}; start any cosigner that is offline", names.join(", "));
-        let waits = || self.fenced(id).is_some_and(|line| line.ends_with(&end));
-        wait::until(TIMEOUT, || format!("member {id} to be fenced, {end}"), waits);
+        let suffix =
+            format!("waiting for {}; start any cosigner that is offline", names.join(", "));
+        let is_waiting = || self.fenced(id).is_some_and(|line| line.ends_with(&suffix));
+        wait::until(TIMEOUT, || format!("member {id} to be fenced, {suffix}"), is_waiting);
     }
 
-    /// What a member has said so far.
+    /// A cosigner's log so far.
     pub fn log(&self, id: usize) -> String {
         let log = fs::read(&self.member(id).log).unwrap_or_default();
         String::from_utf8_lossy(&log).into_owned()
     }
 
-    /// Panics if a member that should run has ended.
+    /// Panics if a cosigner that should be running has exited.
     pub fn assert_running(&mut self) {
         for (index, member) in self.members.iter_mut().enumerate() {
             if let Some(status) = member.process.as_mut().and_then(Process::ended) {
@@ -401,7 +407,6 @@ impl Cluster {
         }
     }
 
-    /// The number of a member's process.
     pub fn pid(&self, id: usize) -> u32 {
         self.process(id).pid()
     }
@@ -411,31 +416,31 @@ impl Cluster {
         self.process(id).resident_kib()
     }
 
-    /// The most that resident memory ever was, in KiB.
+    /// Peak resident memory in KiB.
     pub fn peak_kib(&self, id: usize) -> u64 {
         self.process(id).peak_kib()
     }
 
-    /// `GET /status`, if the member answers.
+    /// `GET /status`, or `None` if the cosigner does not answer.
     pub fn try_status(&self, id: usize) -> Option<Value> {
         let answer = http::get(self.member(id).ops, "/status").ok()?;
         serde_json::from_str(&answer.body).ok()
     }
 
-    /// `GET /status`.
+    /// `GET /status`, retried until the cosigner answers.
     pub fn status(&self, id: usize) -> Value {
         wait::some(TIMEOUT, || format!("/status of member {id}"), || self.try_status(id))
     }
 
-    /// Why the member is not ready, if it answers. A standby without a validator is ready here: it
-    /// waits in the node's backlog.
+    /// The reason codes for which a cosigner is not ready, or `None` if it does not answer.
+    /// `no_validator` is ignored, because a standby cosigner waits in the node's accept backlog.
     fn not_ready(&self, id: usize) -> Option<Vec<String>> {
         let status = self.try_status(id)?;
-        let words = status["not_ready"].as_array()?.iter().filter_map(Value::as_str);
-        Some(words.filter(|word| *word != "no_validator").map(str::to_owned).collect())
+        let codes = status["not_ready"].as_array()?.iter().filter_map(Value::as_str);
+        Some(codes.filter(|code| *code != "no_validator").map(str::to_owned).collect())
     }
 
-    /// Waits until the member could sign.
+    /// Waits until the cosigner is able to sign.
     pub fn wait_ready(&mut self, id: usize) {
         let ops = self.ops(id);
         let what = || {
@@ -450,27 +455,29 @@ impl Cluster {
         });
     }
 
-    /// Waits for all members that run.
+    /// Waits until all running cosigners are able to sign.
     pub fn wait_all_ready(&mut self) {
         for id in self.running() {
             self.wait_ready(id);
         }
     }
 
-    /// Whether the member says that it is connected to all others.
+    /// Whether the cosigner reports that it is connected to all its peers.
     fn is_linked(&self, id: usize) -> bool {
         let members = self.status(id)["members"].as_array().cloned().unwrap_or_default();
-        members.iter().all(|it| it["connected"] == true)
+        members.iter().all(|member| member["connected"] == true)
     }
 
-    /// Waits until every member is connected to every other; all must run. A member that cannot reach
-    /// the leader coordinates its own requests, and what it signs is not replicated.
+    /// Waits until every cosigner is connected to every other. All of them must be running.
+    ///
+    /// A cosigner that cannot reach the leader coordinates its own requests, and what it signs is
+    /// not replicated.
     pub fn wait_all_linked(&self) {
-        let all = || self.ids().into_iter().all(|id| self.is_linked(id));
-        wait::until(TIMEOUT, || "all members to be connected".into(), all);
+        let all_linked = || self.ids().into_iter().all(|id| self.is_linked(id));
+        wait::until(TIMEOUT, || "all members to be connected".into(), all_linked);
     }
 
-    /// Who leads, once the leader itself and every other running member agree on it.
+    /// Waits until all running cosigners agree on a running leader, and returns its ID.
     pub fn wait_leader(&self) -> usize {
         wait::some(
             TIMEOUT,
@@ -485,7 +492,7 @@ impl Cluster {
         )
     }
 
-    /// Who leads, as one member sees it.
+    /// The leader according to one cosigner.
     pub fn leader_seen_by(&self, id: usize) -> Option<usize> {
         let leader = &self.try_status(id)?["leader_id"];
         leader
@@ -494,7 +501,7 @@ impl Cluster {
             .or_else(|| leader.as_str()?.parse().ok())
     }
 
-    /// The member that holds a validator's connection now.
+    /// The cosigner that currently holds a node's connection.
     pub fn holder(&self) -> Option<usize> {
         self.running().into_iter().find(|id| {
             self.try_status(*id).is_some_and(|status| {
@@ -504,7 +511,7 @@ impl Cluster {
         })
     }
 
-    /// What all members have said so far, one text each.
+    /// The logs of all cosigners, in the order of their IDs.
     pub fn logs(&self) -> Vec<String> {
         self.ids().into_iter().map(|id| self.log(id)).collect()
     }
@@ -515,6 +522,7 @@ impl Drop for Cluster {
         if !thread::panicking() {
             return;
         }
+
         for (index, member) in self.members.iter().enumerate() {
             println!("--- end of the log of member {}\n{}", index + 1, tail(&member.log, 40));
         }
@@ -524,7 +532,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Rewrites a member's `cosigner.toml`.
+/// Rewrites a cosigner's `cosigner.toml`.
 pub fn edit(cluster: &Cluster, id: usize, change: impl FnOnce(String) -> String) {
     let path = cluster.home(id).join("cosigner.toml");
     fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();

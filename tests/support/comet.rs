@@ -18,17 +18,17 @@ use super::cluster::CHAIN;
 use super::process::{Process, tail};
 use super::{http, key, ports, wait};
 
-/// Who signs for the node.
+/// The signer that a node uses.
 pub enum Signer {
-    /// The node's own key file: shows what the harness itself can see.
+    /// The node's own key file, as a baseline for the test harness.
     Own,
-    /// Whoever dials this `priv_validator_laddr`.
+    /// A remote signer that dials this `priv_validator_laddr`.
     Remote(String),
 }
 
-/// A node's home; a process once started.
+/// A node's home directory and, once started, its process.
 pub struct Comet {
-    /// Before the directory, so that the process is gone when its files are removed.
+    /// Declared before the directory, so that the process is killed before its files are removed.
     process: Option<Process>,
     version: String,
     binary: PathBuf,
@@ -39,9 +39,8 @@ pub struct Comet {
 /// One block's commit, as the next block carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Commit {
-    /// Of the block that it commits.
+    /// The height of the committed block.
     pub height: i64,
-    /// In which round.
     pub round: i64,
     /// `BlockIDFlag` of our validator: 2 is a signature for the block.
     pub flag: i64,
@@ -52,39 +51,45 @@ pub fn version() -> String {
     env::var("COSIGNER_COMETBFT").unwrap_or_else(|_| "v0.38.23".into())
 }
 
-/// Whether that version has vote extensions.
+/// Whether the version under test has vote extensions.
 pub fn has_extensions() -> bool {
     !["v0.34.", "v0.37."].iter().any(|old| version().starts_with(old))
 }
 
-/// Whether that version asks for extensions without replay protection, too.
+/// Whether the version under test is v2, which also has extensions without replay protection.
 pub fn is_v2() -> bool {
     version().starts_with("v2.")
 }
 
-/// Builds that version with `scripts/cometbft`. Without Go this fails the test: a test that cannot
+/// Builds a version with `scripts/cometbft`. Panics if Go is missing, because a test that cannot
 /// run has not passed.
 fn build(version: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let built = Command::new(root.join("scripts/cometbft")).arg(version).output().unwrap();
-    let said = String::from_utf8_lossy(&built.stderr);
-    assert!(built.status.success(), "no CometBFT {version} to test with:\n{said}");
-    PathBuf::from(String::from_utf8(built.stdout).unwrap().trim_end())
+    let output = Command::new(root.join("scripts/cometbft")).arg(version).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "no CometBFT {version} to test with:\n{stderr}");
+    PathBuf::from(String::from_utf8(output.stdout).unwrap().trim_end())
 }
 
 impl Comet {
-    /// `cometbft init`, set up for a chain of one validator that makes blocks at the signer's speed.
+    /// Runs `cometbft init` for a single-validator chain that makes blocks as fast as its signer
+    /// allows.
     pub fn init(vote_extensions: bool) -> Self {
         Self::init_of(&version(), vote_extensions)
     }
 
-    /// [`Comet::init`] with this version, for what only some versions have.
+    /// Like [`Comet::init`], for tests that need a specific version.
     pub fn init_of(version: &str, vote_extensions: bool) -> Self {
         let binary = build(version);
         let directory = tempfile::Builder::new().prefix("cometbft-test.").tempdir().unwrap();
-        let done =
+        let output =
             Command::new(&binary).arg("init").arg("--home").arg(directory.path()).output().unwrap();
-        assert!(done.status.success(), "cometbft init: {}", String::from_utf8_lossy(&done.stderr));
+        assert!(
+            output.status.success(),
+            "cometbft init: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+
         let rpc = SocketAddr::from(([127, 0, 0, 1], ports::free()));
         edit_genesis(&directory.path().join("config/genesis.json"), vote_extensions);
         edit_config(&directory.path().join("config/config.toml"), rpc);
@@ -95,10 +100,14 @@ impl Comet {
             rpc,
             directory: Some(directory),
         };
-        // Not every version has a flag for it.
+
+        // Replace the key file, because not every version has a flag for the key type.
         if version.ends_with("+bls") {
             fs::remove_file(node.key_file()).unwrap();
-            node.name_validator(&key::write_throwaway_of(Algorithm::Bls12381, &node.key_file()));
+            node.set_genesis_validator(&key::write_throwaway_of(
+                Algorithm::Bls12381,
+                &node.key_file(),
+            ));
         }
         node
     }
@@ -107,7 +116,8 @@ impl Comet {
         self.directory.as_ref().unwrap().path()
     }
 
-    /// Takes the validator's key away from the node; returns where it is now.
+    /// Moves the validator's key away from the node, deletes its sign state, and returns the key's
+    /// new path.
     pub fn take_key(&self) -> PathBuf {
         let taken = self.home().join("taken_priv_validator_key.json");
         fs::rename(self.home().join("config/priv_validator_key.json"), &taken).unwrap();
@@ -115,16 +125,17 @@ impl Comet {
         taken
     }
 
-    /// Makes this key the chain's only validator, instead of the node's own.
+    /// Makes this key the chain's only validator, and deletes the node's own key and sign state.
     pub fn set_validator(&self, public_key: &PublicKey) {
-        self.name_validator(public_key);
+        self.set_genesis_validator(public_key);
         fs::remove_file(self.key_file()).unwrap();
         fs::remove_file(self.state_file()).unwrap();
     }
 
-    fn name_validator(&self, public_key: &PublicKey) {
+    fn set_genesis_validator(&self, public_key: &PublicKey) {
         let path = self.home().join("config/genesis.json");
         let mut genesis: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+
         let validator = &mut genesis["validators"][0];
         validator["pub_key"]["value"] = json!(STANDARD.encode(public_key.as_bytes()));
         validator["address"] = json!(hex::encode_upper(public_key.address()));
@@ -137,6 +148,7 @@ impl Comet {
             Algorithm::Bls12381 => "cometbft/PubKeyBls12_381",
         });
         genesis["consensus_params"]["validator"]["pub_key_types"] = json!([algorithm.name()]);
+
         fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
     }
 
@@ -149,6 +161,7 @@ impl Comet {
         let mut genesis = read(&nodes[0]);
         genesis["validators"] =
             nodes.iter().map(|node| read(node)["validators"][0].clone()).collect();
+
         let peers: Vec<String> = nodes.iter().map(Self::peer).collect();
         for node in nodes {
             let genesis = serde_json::to_vec_pretty(&genesis).unwrap();
@@ -158,18 +171,19 @@ impl Comet {
                 peers.iter().map(String::as_str).filter(|peer| *peer != own).collect();
             node.edit_p2p(|p2p| {
                 p2p.insert("persistent_peers".into(), others.join(",").into());
-                // All of them are at one address.
+                // All nodes share one IP address.
                 p2p.insert("allow_duplicate_ip".into(), true.into());
                 p2p.insert("addr_book_strict".into(), false.into());
             });
         }
     }
 
-    /// Another node of this chain, which dials this one. Its own key is not a validator's.
+    /// Creates a non-validator node of the same chain, which dials `self`.
     pub fn follower(&self) -> Self {
         let node = Self::init_of(&self.version, false);
         let genesis = |node: &Self| node.home().join("config/genesis.json");
         fs::copy(genesis(self), genesis(&node)).unwrap();
+
         let peer = self.peer();
         node.edit_p2p(|p2p| drop(p2p.insert("persistent_peers".into(), peer.into())));
         for node in [self, &node] {
@@ -186,14 +200,14 @@ impl Comet {
         format!("http://{}", self.rpc)
     }
 
-    /// `ID@HOST:PORT`, by which others dial this node.
+    /// The `ID@HOST:PORT` address that other nodes dial.
     fn peer(&self) -> String {
         let mut show = Command::new(&self.binary);
-        let done = show.args(["show-node-id", "--home"]).arg(self.home()).output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        let output = show.args(["show-node-id", "--home"]).arg(self.home()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let mut address = String::new();
         self.edit_p2p(|p2p| address = p2p["laddr"].as_str().unwrap().replace("tcp://", ""));
-        format!("{}@{address}", String::from_utf8(done.stdout).unwrap().trim())
+        format!("{}@{address}", String::from_utf8(output.stdout).unwrap().trim())
     }
 
     fn edit_p2p(&self, edit: impl FnOnce(&mut toml::Table)) {
@@ -203,69 +217,68 @@ impl Comet {
         fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
     }
 
-    /// The node's version.
     pub fn version(&self) -> &str {
         &self.version
     }
 
-    /// Who the node is on `noise://`, as `show-node-id --libp2p` says.
+    /// The node's identity for `noise://`, as `show-node-id --libp2p` prints it.
     pub fn peer_id(&self) -> String {
         let mut show = Command::new(&self.binary);
         show.args(["show-node-id", "--libp2p", "--home"]).arg(self.home());
-        let done = show.output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-        String::from_utf8(done.stdout).unwrap().trim().to_owned()
+        let output = show.output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
-    /// Gives the node this identity, the text of a `node_key.json`.
+    /// Replaces the node's `node_key.json` with `text`.
     pub fn set_node_key(&self, text: &str) {
         fs::write(self.home().join("config/node_key.json"), text).unwrap();
     }
 
-    /// What the node has said so far.
-    pub fn said(&self) -> String {
+    /// The node's log so far.
+    pub fn read_log(&self) -> String {
         fs::read_to_string(self.log()).unwrap_or_default()
     }
 
-    /// The node's own signer's last state, as its file says.
+    /// The path of the last sign state of the node's own signer.
     pub fn state_file(&self) -> PathBuf {
         self.home().join("data/priv_validator_state.json")
     }
 
-    /// Where the node's own key is while it has one.
+    /// The path of the node's own key file.
     pub fn key_file(&self) -> PathBuf {
         self.home().join("config/priv_validator_key.json")
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM, and waits for the node to exit.
     pub fn stop(&mut self) {
         self.process.as_mut().unwrap().terminate();
         self.process = None;
     }
 
-    /// Waits until the node has found no remote signer for 3 s: it has long written down by then what
-    /// the last one signed.
+    /// Waits until the node has had no remote signer for 3 s. By then, it has long since persisted
+    /// the last signature that it received.
     pub fn wait_signer_missing(&self) {
-        let gone =
+        let is_missing =
             || fs::read_to_string(self.log()).unwrap().contains("Error accepting connection");
-        wait::until(TIMEOUT, || "the node to miss its signer".into(), gone);
+        wait::until(TIMEOUT, || "the node to miss its signer".into(), is_missing);
     }
 
-    /// `kill -9`. A node that waits for a signer takes minutes to end otherwise.
+    /// `kill -9`. A node that is waiting for a signer would otherwise take minutes to exit.
     pub fn kill(&mut self) {
         self.process.as_mut().unwrap().kill();
         self.process = None;
     }
 
-    /// Where `priv_validator_laddr` can be a unix socket.
+    /// A Unix socket address for `priv_validator_laddr`.
     pub fn socket(&self) -> String {
         format!("unix://{}", self.home().join("privval.sock").display())
     }
 
-    /// Starts the node. A remote signer must be dialling already: the node gives it 3 s.
+    /// Starts the node. A remote signer must already be dialling, because the node waits only 3 s.
     pub fn start(&mut self, signer: &Signer) {
         let mut start = Command::new(&self.binary);
-        // In v2 kvstore asks for a second between blocks.
+        // In v2, the kvstore application asks for one second between blocks.
         let app = if is_v2() { "noop" } else { "kvstore" };
         start.arg("start").arg("--home").arg(self.home()).args(["--proxy_app", app]);
         if let Signer::Remote(address) = signer {
@@ -284,12 +297,12 @@ impl Comet {
         value.get("result").cloned()
     }
 
-    /// The latest block's height, 0 before the first and while the node does not answer.
+    /// The latest block's height, or 0 if there is no block yet or the node does not answer.
     pub fn height(&self) -> i64 {
         self.rpc("/status").map_or(0, |status| number(&status["sync_info"]["latest_block_height"]))
     }
 
-    /// Panics with the reason if consensus has stopped or the process has ended.
+    /// Panics with the reason if consensus has stopped or the process has exited.
     pub fn assert_healthy(&mut self) {
         let ended = self.process.as_mut().unwrap().ended();
         assert!(ended.is_none(), "the node ended: {ended:?}\n{}", tail(&self.log(), 20));
@@ -304,27 +317,27 @@ impl Comet {
             limit,
             || format!("height {height}"),
             || {
-                let now = self.height();
-                if now == 0 {
+                let current = self.height();
+                if current == 0 {
                     self.assert_healthy();
                 }
-                now >= height
+                current >= height
             },
         );
     }
 
     /// Waits for `count` more blocks.
     pub fn wait_blocks(&mut self, count: i64, limit: Duration) {
-        let now = self.height();
-        self.wait_height(now + count, limit);
+        let current = self.height();
+        self.wait_height(current + count, limit);
     }
 
-    /// Waits for the node to end by itself.
+    /// Waits for the node to exit by itself.
     pub fn wait_end(&mut self) -> ExitStatus {
         self.process.as_mut().unwrap().wait(TIMEOUT)
     }
 
-    /// The commits of heights 1 to `last`, read from the blocks above them.
+    /// The commits of heights 1 to `last`, each read from the following block.
     pub fn commits(&self, last: i64) -> Vec<Commit> {
         (1..=last)
             .map(|height| {
@@ -348,13 +361,17 @@ impl Comet {
         let is_missed = |height: &i64| {
             let path = format!("/block?height={}", height + 1);
             let block = wait::some(TIMEOUT, || path.clone(), || self.rpc(&path));
-            let mut all = block["block"]["last_commit"]["signatures"].as_array().unwrap().iter();
-            !all.any(|it| it["validator_address"] == address && number(&it["block_id_flag"]) == 2)
+            let mut signatures =
+                block["block"]["last_commit"]["signatures"].as_array().unwrap().iter();
+            !signatures.any(|signature| {
+                signature["validator_address"] == address
+                    && number(&signature["block_id_flag"]) == 2
+            })
         };
         (1..=last).filter(is_missed).collect()
     }
 
-    /// The node waits so long for late precommits.
+    /// Sets how long the node waits for late precommits.
     pub fn set_timeout_commit(&self, time: &str) {
         self.set_consensus("timeout_commit", time);
     }
@@ -373,6 +390,7 @@ impl Drop for Comet {
         if !std::thread::panicking() {
             return;
         }
+
         println!("--- end of the node's log\n{}", tail(&self.log(), 40));
         drop(self.process.take());
         if let Some(directory) = self.directory.take() {
@@ -395,15 +413,16 @@ fn edit_genesis(path: &Path, vote_extensions: bool) {
     if vote_extensions {
         let parameters = genesis["consensus_params"].as_object_mut().unwrap();
         // `abci` up to v0.40, `feature` from v1.
-        let place = if parameters.contains_key("feature") { "feature" } else { "abci" };
-        let section = parameters.get_mut(place).expect("a version that knows vote extensions");
+        let section_name = if parameters.contains_key("feature") { "feature" } else { "abci" };
+        let section =
+            parameters.get_mut(section_name).expect("a version that knows vote extensions");
         section["vote_extensions_enable_height"] = json!("1");
     }
     fs::write(path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
 }
 
-/// Twenty blocks a second, and a round's ordinary patience: a proposal that waits for an election is
-/// late, not refused, so every height still commits in round 0.
+/// Configures twenty blocks per second, but keeps the default round timeouts. A proposal that waits
+/// for a leader election is then only late, so every height still commits in round 0.
 fn edit_config(path: &Path, rpc: SocketAddr) {
     let mut config: toml::Table = fs::read_to_string(path).unwrap().parse().unwrap();
     let mut set = |section: &str, key: &str, value: &str| {
@@ -411,6 +430,7 @@ fn edit_config(path: &Path, rpc: SocketAddr) {
         assert!(table.contains_key(key), "{section}.{key} is no setting of this version");
         table.insert(key.into(), value.into());
     };
+
     set("rpc", "laddr", &format!("tcp://{rpc}"));
     set("p2p", "laddr", &format!("tcp://127.0.0.1:{}", ports::free()));
     set("consensus", "timeout_commit", "50ms");

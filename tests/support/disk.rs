@@ -1,4 +1,4 @@
-//! What happens to disks: they are copied, put back, lost; and what `state show` says of them.
+//! Copies, restores, damages and loses a cosigner's disk, and reads its watermark.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,17 +8,19 @@ use serde_json::Value;
 
 use super::cluster::{Cluster, command};
 
-/// Copies a directory with all files that are in it, and with its modes: the socket of a running node is none. What
-/// is there already is replaced.
+/// Copies a directory recursively with its permissions, and replaces `to` if it exists. Special
+/// files, such as a running cosigner's socket, are skipped.
 pub fn copy(from: &Path, to: &Path) {
     if to.exists() {
         fs::remove_dir_all(to).unwrap();
     }
     fs::create_dir(to).unwrap();
     fs::set_permissions(to, fs::metadata(from).unwrap().permissions()).unwrap();
+
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&from, &to);
         } else if entry.file_type().unwrap().is_file() {
@@ -27,13 +29,13 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// An empty directory for nobody else.
+/// Creates an empty directory that only its owner can access.
 pub fn make_private(path: &Path) {
     fs::create_dir(path).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).unwrap();
 }
 
-/// A snapshot of a part of a running member's home, all of it as at one instant.
+/// Takes a consistent snapshot of part of a running cosigner's home, pausing the process meanwhile.
 pub fn snapshot(cluster: &mut Cluster, id: usize, part: &str, name: &str) -> PathBuf {
     let to = cluster.directory().join(name);
     cluster.stop(id);
@@ -42,8 +44,8 @@ pub fn snapshot(cluster: &mut Cluster, id: usize, part: &str, name: &str) -> Pat
     to
 }
 
-/// Puts a snapshot of `state/` back.
-pub fn put_back(cluster: &Cluster, id: usize, snapshot: &Path) {
+/// Restores a snapshot of `state/`.
+pub fn restore_state(cluster: &Cluster, id: usize, snapshot: &Path) {
     copy(snapshot, &cluster.home(id).join("state"));
 }
 
@@ -53,7 +55,7 @@ pub fn watermark_file(home: &Path) -> PathBuf {
     files.next().unwrap().unwrap().path()
 }
 
-/// Flips a bit at each of these places of a file.
+/// Flips one bit at each of these byte offsets.
 pub fn damage(path: &Path, offsets: &[usize]) {
     let mut bytes = fs::read(path).unwrap();
     for offset in offsets {
@@ -62,12 +64,13 @@ pub fn damage(path: &Path, offsets: &[usize]) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Height, round and step of a home's only watermark, as `state show` has it; zeros of one that has never
-/// signed.
+/// The height, round and step of a home's only watermark, according to `state show`. Returns zeros
+/// if the key has never signed.
 pub fn watermark(home: &Path) -> (i64, i64, i64) {
-    let done = command().args(["state", "show", "--json", "--home"]).arg(home).output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    let shown: Value = serde_json::from_slice(&done.stdout).unwrap();
+    let output = command().args(["state", "show", "--json", "--home"]).arg(home).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let shown: Value = serde_json::from_slice(&output.stdout).unwrap();
     let mark = &shown[0]["watermark"];
     if mark.is_null() {
         return (0, 0, 0);
@@ -76,10 +79,12 @@ pub fn watermark(home: &Path) -> (i64, i64, i64) {
     (number("height"), number("round"), number("step"))
 }
 
-/// As a new machine has it: what `keys/` and the settings' backups hold, and nothing else.
+/// Simulates a replacement machine, whose home has only `keys/` and the two configuration files.
 pub fn replace_machine(cluster: &Cluster, id: usize) {
-    let (home, old) = (cluster.home(id), cluster.directory().join(format!("lost-{id}")));
+    let home = cluster.home(id);
+    let old = cluster.directory().join(format!("lost-{id}"));
     fs::rename(home, &old).unwrap();
+
     make_private(home);
     for name in ["cosigner.toml", "cluster.toml"] {
         fs::copy(old.join(name), home.join(name)).unwrap();

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::cli::said;
+use super::cli::output_of;
 use super::cluster::{Cluster, command};
 use super::wait::{self, TIMEOUT};
 
@@ -10,21 +10,27 @@ pub fn get(cluster: &Cluster, id: usize, path: &str) -> String {
     cluster.get(id, path).map(|answer| answer.body).unwrap_or_default()
 }
 
-/// Waits until a member has a finding, and shows it on all surfaces. Returns its text and its remedy.
-pub fn found(cluster: &Cluster, id: usize, word: &str) -> String {
-    let look = || {
+/// Waits until a cosigner shows the finding with this code on all surfaces, and checks that
+/// `doctor` reports a problem too. Returns the finding's text and remedy.
+pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
+    let poll = || {
         let status = cluster.try_status(id)?;
-        let finding = status["findings"].as_array()?.iter().find(|it| it["word"] == word)?;
+        let finding =
+            status["findings"].as_array()?.iter().find(|finding| finding["word"] == code)?;
         let [text, remedy] = ["text", "remedy"].map(|field| finding[field].as_str().unwrap());
-        // A member that is not ready has only its reasons in /readyz.
+
+        // `/readyz` lists findings only while the cosigner is ready. Otherwise it lists reason
+        // codes.
         let readyz = (status["ready"] == true).then(|| get(cluster, id, "/readyz"));
-        let surfaces = [get(cluster, id, "/"), said(cluster, id, &["status"])];
-        let is_shown = surfaces.iter().chain(&readyz).all(|it| it.contains(remedy))
-            && get(cluster, id, "/metrics").contains(&format!("{{finding=\"{word}\""));
+        let surfaces = [get(cluster, id, "/"), output_of(cluster, id, &["status"])];
+        let is_shown = surfaces.iter().chain(&readyz).all(|body| body.contains(remedy))
+            && get(cluster, id, "/metrics").contains(&format!("{{finding=\"{code}\""));
         is_shown.then(|| format!("{text}: {remedy}"))
     };
-    let what = || format!("{word} at member {id}; it says {}", get(cluster, id, "/"));
-    let finding = wait::some(TIMEOUT, what, look);
+
+    let what = || format!("{code} at member {id}; it says {}", get(cluster, id, "/"));
+    let finding = wait::some(TIMEOUT, what, poll);
+
     let doctor: Value = serde_json::from_slice(
         &command()
             .args(["doctor", "--json", "--home"])
@@ -34,8 +40,9 @@ pub fn found(cluster: &Cluster, id: usize, word: &str) -> String {
             .stdout,
     )
     .unwrap();
-    let is_ill =
-        |it: &Value| it["level"] != "ok" && (it["check"] == "ready" || it["check"] == "members");
-    assert!(doctor["findings"].as_array().unwrap().iter().any(is_ill), "{doctor}");
+    let is_problem = |entry: &Value| {
+        entry["level"] != "ok" && (entry["check"] == "ready" || entry["check"] == "members")
+    };
+    assert!(doctor["findings"].as_array().unwrap().iter().any(is_problem), "{doctor}");
     finding
 }

@@ -1,50 +1,53 @@
-//! The oracle of the double-sign tests: what every member gave, from its own log.
+//! The oracle of the double-sign tests: what each cosigner released, according to its own log.
 //!
-//! A member logs a line in target `cosigner::gave` before a share or approval leaves the process, so what
-//! these lines do not show was not given.
+//! A cosigner logs a line with the target `cosigner::gave` before a share or approval leaves the
+//! process. So anything that these lines do not show was not released. The cosigners must run with
+//! [`LOG_LEVEL`], or the oracle sees nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// The filter that makes members log what they give.
+/// The log filter that makes cosigners log what they release.
 pub const LOG_LEVEL: &str = "info,cosigner::gave=debug";
 
-/// One share or approval that a member gave.
+/// One signature share or approval that a cosigner released.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Gave {
-    /// From 1.
+pub struct ReleasedShare {
+    /// The member ID, starting at 1.
     pub member: usize,
-    /// Chain id.
     pub chain: String,
     /// `height/round/step`.
     pub hrs: String,
     /// Hash of the fields without the timestamp, in hex.
     pub content: String,
-    /// The attempt, in hex.
+    /// The signing session, in hex.
     pub session: String,
-    /// The set within the attempt.
+    /// The signing set within the session.
     pub set: u64,
     /// `proposal`, `prevote` or `precommit`.
     pub kind: String,
 }
 
-/// Every line of every member; `logs` are in the order of the members.
-pub fn collect(logs: &[String]) -> Vec<Gave> {
-    let of_member = |(index, log): (usize, &String)| -> Vec<Gave> {
+/// Extracts all releases from `logs`, which must be in the order of the member IDs.
+pub fn collect(logs: &[String]) -> Vec<ReleasedShare> {
+    let parse_log = |(index, log): (usize, &String)| -> Vec<ReleasedShare> {
         log.lines().filter_map(|line| parse(index + 1, line)).collect()
     };
-    logs.iter().enumerate().flat_map(of_member).collect()
+    logs.iter().enumerate().flat_map(parse_log).collect()
 }
 
-/// A line of another target is nothing to us; one of ours that cannot be read is a failure.
-fn parse(member: usize, line: &str) -> Option<Gave> {
+/// Returns `None` for other log targets and for raw bytes. Panics if a release line is malformed.
+fn parse(member: usize, line: &str) -> Option<ReleasedShare> {
     if !line.contains("cosigner::gave") {
         return None;
     }
-    // A process that was killed while it wrote leaves half a line before the first of the next one.
-    let whole = line.rfind("{\"timestamp\"").and_then(|start| line.get(start..)).unwrap_or(line);
-    let value: Value = serde_json::from_str(whole).unwrap_or_else(|error| {
+
+    // A process that was killed in mid-write leaves half a line in front of its successor's first
+    // line.
+    let last_entry =
+        line.rfind("{\"timestamp\"").and_then(|start| line.get(start..)).unwrap_or(line);
+    let value: Value = serde_json::from_str(last_entry).unwrap_or_else(|error| {
         panic!("member {member} logged a line that is not JSON: {error}: {line}")
     });
     let field = |name: &str| value["fields"].get(name).or_else(|| value.get(name));
@@ -52,12 +55,14 @@ fn parse(member: usize, line: &str) -> Option<Gave> {
         let found = field(name).and_then(Value::as_str);
         found.unwrap_or_else(|| panic!("no text {name} in {line}")).to_owned()
     };
+
     if field("kind").and_then(Value::as_str) == Some("raw") {
-        // No vote: it has no height, round and step, and nothing to be in conflict with.
+        // Raw bytes have no height, round and step, so they cannot conflict.
         return None;
     }
+
     let number = field("set").and_then(|set| set.as_u64().or_else(|| set.as_str()?.parse().ok()));
-    Some(Gave {
+    Some(ReleasedShare {
         member,
         chain: text("chain"),
         hrs: text("hrs"),
@@ -68,37 +73,39 @@ fn parse(member: usize, line: &str) -> Option<Gave> {
     })
 }
 
-/// I1: no member gave for two contents at one height, round and step.
-pub fn assert_one_content_per_member(given: &[Gave]) {
+/// I1: asserts that no cosigner released shares for two contents at one height, round and step.
+pub fn assert_one_content_per_member(releases: &[ReleasedShare]) {
     let mut contents: BTreeMap<(usize, &str, &str), BTreeSet<&str>> = BTreeMap::new();
-    for gave in given {
-        let place = (gave.member, gave.chain.as_str(), gave.hrs.as_str());
-        contents.entry(place).or_default().insert(&gave.content);
+    for release in releases {
+        let key = (release.member, release.chain.as_str(), release.hrs.as_str());
+        contents.entry(key).or_default().insert(&release.content);
     }
-    let broken: Vec<_> = contents.iter().filter(|(_, contents)| contents.len() > 1).collect();
-    assert!(broken.is_empty(), "(member, chain, h/r/s) with two contents: {broken:#?}");
+
+    let conflicts: Vec<_> = contents.iter().filter(|(_, contents)| contents.len() > 1).collect();
+    assert!(conflicts.is_empty(), "(member, chain, h/r/s) with two contents: {conflicts:#?}");
 }
 
-/// No two contents have a complete set of `threshold` members each at one height, round and step,
-/// whatever the members' own rules say.
-pub fn assert_one_complete_content(given: &[Gave], threshold: usize) {
-    let mut givers: BTreeMap<(&str, &str), BTreeMap<&str, BTreeSet<usize>>> = BTreeMap::new();
-    for gave in given {
-        let contents = givers.entry((&gave.chain, &gave.hrs)).or_default();
-        contents.entry(&gave.content).or_default().insert(gave.member);
+/// Asserts that at most one content per height, round and step got shares from `threshold`
+/// cosigners. This check does not rely on each cosigner obeying I1.
+pub fn assert_one_complete_content(releases: &[ReleasedShare], threshold: usize) {
+    let mut signers: BTreeMap<(&str, &str), BTreeMap<&str, BTreeSet<usize>>> = BTreeMap::new();
+    for release in releases {
+        let contents = signers.entry((&release.chain, &release.hrs)).or_default();
+        contents.entry(&release.content).or_default().insert(release.member);
     }
-    for (place, contents) in givers {
+
+    for (position, contents) in signers {
         let complete = contents.values().filter(|members| members.len() >= threshold).count();
-        assert!(complete <= 1, "{complete} contents were completed at {place:?}: {contents:#?}");
+        assert!(complete <= 1, "{complete} contents were completed at {position:?}: {contents:#?}");
     }
 }
 
-/// How many members gave at this height, round and step.
-pub fn givers_at(given: &[Gave], hrs: &str) -> usize {
-    given
+/// Counts the cosigners that released a share or approval at this height, round and step.
+pub fn count_signers_at(releases: &[ReleasedShare], hrs: &str) -> usize {
+    releases
         .iter()
-        .filter(|gave| gave.hrs == hrs)
-        .map(|gave| gave.member)
+        .filter(|release| release.hrs == hrs)
+        .map(|release| release.member)
         .collect::<BTreeSet<_>>()
         .len()
 }

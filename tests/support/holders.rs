@@ -1,120 +1,133 @@
-//! Members that join a cluster, and leave it, while it signs: the steps of docs/membership.md.
+//! Adds and removes members while a cluster is signing, following the steps of docs/membership.md.
 
-use super::cli::told;
+use super::cli::run_ok;
 use super::wait::TIMEOUT;
 use std::fs;
 
 use super::cluster::{Cluster, command};
 use super::{ports, wait};
 
-/// Runs `cosigner reload` beside a member's node.
+/// Runs `cosigner reload` on a running cosigner's home.
 pub fn reload(cluster: &Cluster, id: usize) -> String {
-    told(cluster.home(id), &["reload"], "")
+    run_ok(cluster.home(id), &["reload"], "")
 }
 
-/// Meanwhile this member cannot start anew, and so does not use a share that it gets.
+/// Runs `action` while the cosigner is configured to prompt for its secret. It then cannot restart
+/// itself, and so does not start using a share that it receives.
 pub fn without_reload<T>(cluster: &Cluster, id: usize, action: impl FnOnce() -> T) -> T {
-    let (file, typed) =
-        (cluster.home(id).join("cosigner.toml"), "[node]\nkeys_secret = \"prompt\"\n");
+    let file = cluster.home(id).join("cosigner.toml");
+    let with_prompt = "[node]\nkeys_secret = \"prompt\"\n";
     let replace =
         |from, to| fs::write(&file, fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
-    replace("[node]\n", typed);
-    let done = action();
-    replace(typed, "[node]\n");
-    done
+    replace("[node]\n", with_prompt);
+    let result = action();
+    replace(with_prompt, "[node]\n");
+    result
 }
 
-/// Runs `cosigner reshare` beside a member's node.
+/// Runs `cosigner reshare` on a running cosigner's home. Returns stdout on success, otherwise
+/// stderr.
 pub fn reshare(cluster: &Cluster, id: usize, args: &[&str]) -> Result<String, String> {
     let home = cluster.home(id);
-    let done = command().arg("reshare").args(args).arg("--home").arg(home).output().unwrap();
+    let output = command().arg("reshare").args(args).arg("--home").arg(home).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    if done.status.success() { Ok(text(done.stdout)) } else { Err(text(done.stderr)) }
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-/// The same where other operators have yet to agree, which is no failure: all that it says.
-pub fn waits(cluster: &Cluster, id: usize, args: &[&str]) -> String {
-    let said = told(cluster.home(id), &[&["reshare"], args].concat(), "");
-    assert!(said.contains("No shares have changed") && !said.contains("refused"), "{said}");
-    said
+/// Runs a reshare that other operators have yet to approve, which is not a failure. Returns all
+/// output.
+pub fn reshare_pending(cluster: &Cluster, id: usize, args: &[&str]) -> String {
+    let output = run_ok(cluster.home(id), &[&["reshare"], args].concat(), "");
+    assert!(output.contains("No shares have changed") && !output.contains("refused"), "{output}");
+    output
 }
 
-/// The operators of all these members want the same; the last run does it.
+/// Runs the same `reshare` on all these cosigners. The last run performs the reshare.
 pub fn all_reshare(cluster: &Cluster, ids: &[usize], args: &[&str]) -> String {
     let (last, others) = ids.split_last().unwrap();
     for id in others {
-        let said = waits(cluster, *id, args);
-        let waits = [
+        let output = reshare_pending(cluster, *id, args);
+        let hints = [
             "has approved. Now run the same command on",
             "Run the same command on a cosigner that keeps",
         ];
-        assert!(waits.iter().any(|why| said.contains(why)), "{said}");
+        assert!(hints.iter().any(|hint| output.contains(hint)), "{output}");
     }
     reshare(cluster, *last, args).unwrap()
 }
 
-/// Runs this beside the node of each of these members.
-fn told_each(cluster: &Cluster, ids: &[usize], args: &[&str]) {
-    ids.iter().for_each(|&id| drop(told(cluster.home(id), args, "")));
+/// Runs a command on the home of each of these cosigners.
+fn run_on_each(cluster: &Cluster, ids: &[usize], args: &[&str]) {
+    ids.iter().for_each(|&id| drop(run_ok(cluster.home(id), args, "")));
 }
 
-/// One more machine is in the list of all that run, and runs. Returns its number and its address.
+/// Adds a machine to the member list of all running cosigners, and starts it. Returns its ID and
+/// address.
 pub fn admit(cluster: &mut Cluster) -> (usize, String) {
-    let (ids, new) = (cluster.running(), cluster.one_more());
+    let ids = cluster.running();
+    let new = cluster.add_machine();
     let address = format!("127.0.0.1:{}", ports::free());
     let home = cluster.home(new).to_owned();
-    let said = told(&home, &["member", "new", "--address", &address], "");
-    told_each(cluster, &ids, &["member", "add", said.lines().next().unwrap()]);
+
+    let output = run_ok(&home, &["member", "new", "--address", &address], "");
+    run_on_each(cluster, &ids, &["member", "add", output.lines().next().unwrap()]);
 
     for file in ["cluster.toml", "certificates.toml"] {
         let from = cluster.home(ids[0]).join(file);
-        // Without a renewed member there is only the first.
+        // `certificates.toml` exists only after a certificate rotation.
         if from.exists() {
             fs::copy(from, home.join(file)).unwrap();
         }
     }
-    assert!(told(&home, &["member", "join"], "").contains(&format!("{address}  sha256:")));
+    assert!(run_ok(&home, &["member", "join"], "").contains(&format!("{address}  sha256:")));
+
     let settings = format!(
         "[node]\nid = {new}\nlisten = \"{address}\"\nwitness_dir = \"{}\"\n\n[ops]\nlisten = \"{}\"\n",
         cluster.memory(new).display(),
         cluster.ops(new)
     );
     fs::write(home.join("cosigner.toml"), settings).unwrap();
+
     cluster.start(new);
-    let is_current = || cluster.log(new).contains("ready to sign");
-    wait::until(TIMEOUT, || cluster.log(new), is_current);
+    let is_ready = || cluster.log(new).contains("ready to sign");
+    wait::until(TIMEOUT, || cluster.log(new), is_ready);
     (new, address)
 }
 
-/// One more machine gets a share, and signs for this validator. Returns its number and what `reshare` says.
+/// Adds a cosigner that gets a share and dials this node. Returns its ID and the output of
+/// `reshare`.
 pub fn join(cluster: &mut Cluster, validator: &str) -> (usize, String) {
     let mut ids = cluster.running();
     let (new, address) = admit(cluster);
     ids.insert(0, new);
-    let made = all_reshare(cluster, &ids, &["--add", &address]);
+    let output = all_reshare(cluster, &ids, &["--add", &address]);
+
     cluster.add_validator_at(&[new], validator);
     reload(cluster, new);
     cluster.wait_ready(new);
     wait_linked(cluster, new, ids.len());
-    (new, made)
+    (new, output)
 }
 
-/// These have no share any more, and are gone. Returns what `reshare` says.
+/// Reshares without the `leaving` members, then stops and removes them. Returns the output of
+/// `reshare`.
 pub fn leave(cluster: &mut Cluster, leaving: &[usize]) -> String {
     let leaving_ids: Vec<String> = leaving.iter().map(ToString::to_string).collect();
     let args: Vec<&str> = leaving_ids.iter().flat_map(|id| ["--remove", id]).collect();
-    // The last one keeps its share.
+
+    // The last run of `reshare` must be on a cosigner that keeps its share.
     let mut ids = cluster.running();
     ids.sort_by_key(|id| !leaving.contains(id));
-    let made = all_reshare(cluster, &ids, &args);
+    let output = all_reshare(cluster, &ids, &args);
+
     leaving.iter().for_each(|id| cluster.terminate(*id));
-    let left = cluster.running();
+    let remaining = cluster.running();
     let remove = ["member", "remove"].into_iter().chain(leaving_ids.iter().map(String::as_str));
-    told_each(cluster, &left, &remove.collect::<Vec<_>>());
-    made
+    run_on_each(cluster, &remaining, &remove.collect::<Vec<_>>());
+    output
 }
 
-/// Waits until a member is connected to so many, itself included.
+/// Waits until a cosigner is connected to at least `members` members, counting itself.
 pub fn wait_linked(cluster: &Cluster, id: usize, members: usize) {
     let are_linked = || {
         let Some(status) = cluster.try_status(id) else { return false };

@@ -1,6 +1,6 @@
-//! Throwaway consensus keys in the form of CometBFT's `priv_validator_key.json`.
+//! Throwaway consensus keys in the format of CometBFT's `priv_validator_key.json`.
 
-// Included by the devnet validator, too, which uses half of it.
+// Each test binary uses only part of this module.
 #![allow(dead_code, unreachable_pub)]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -16,24 +16,25 @@ use ed25519_dalek::SigningKey;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// Writes a fresh key file (0600) and returns its public key.
+/// Writes a fresh Ed25519 key file (0600), and returns its public key.
 pub fn write_throwaway(path: &Path) -> [u8; 32] {
     write_throwaway_of(Algorithm::Ed25519, path).as_bytes().try_into().unwrap()
 }
 
-/// The same, and returns its seed.
+/// Writes a fresh Ed25519 key file (0600), and returns its seed.
 pub fn write_with_seed(path: &Path) -> [u8; 32] {
     write_throwaway(path);
     cosigner::backend::KeyFile::parse(&std::fs::read(path).unwrap()).map(|file| *file.seed).unwrap()
 }
 
-/// The same of any algorithm.
+/// Writes a fresh key file (0600) for any algorithm, and returns its public key.
 pub fn write_throwaway_of(algorithm: Algorithm, path: &Path) -> PublicKey {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).unwrap();
-    // Below the curve's order, whatever was drawn.
+    // Keep the seed below the order of secp256k1.
     seed[0] &= 0x7f;
-    let (of, name) = TYPES[algorithm as usize];
+
+    let (namespace, name) = KEY_TYPE_NAMES[algorithm as usize];
     let (private, public) = match algorithm {
         Algorithm::Ed25519 => {
             let key = SigningKey::from_bytes(&seed);
@@ -56,23 +57,25 @@ pub fn write_throwaway_of(algorithm: Algorithm, path: &Path) -> PublicKey {
             (packed, key.verifying_key().encode().as_slice().to_vec())
         }
     };
+
     let public = PublicKey::new(algorithm, public).unwrap();
     let mut file = json!({
         "address": hex::encode_upper(public.address()),
-        "pub_key": { "type": format!("{of}/PubKey{name}"), "value": STANDARD.encode(public.as_bytes()) },
-        "priv_key": { "type": format!("{of}/PrivKey{name}"), "value": STANDARD.encode(private) },
+        "pub_key": { "type": format!("{namespace}/PubKey{name}"), "value": STANDARD.encode(public.as_bytes()) },
+        "priv_key": { "type": format!("{namespace}/PrivKey{name}"), "value": STANDARD.encode(private) },
     });
     if algorithm == Algorithm::Ed25519 {
-        // Without the code under test.
+        // Compute the address independently of the code under test.
         file["address"] = hex::encode_upper(&Sha256::digest(public.as_bytes())[..20]).into();
     }
+
     let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).unwrap();
     out.write_all(serde_json::to_string_pretty(&file).unwrap().as_bytes()).unwrap();
     public
 }
 
-/// CometBFT's names of the types of keys, in the order of [`Algorithm::ALL`].
-const TYPES: [(&str, &str); 5] = [
+/// CometBFT's names for the key types, in the order of [`Algorithm::ALL`].
+const KEY_TYPE_NAMES: [(&str, &str); 5] = [
     ("tendermint", "Ed25519"),
     ("tendermint", "Secp256k1"),
     ("tendermint", "Secp256k1eth"),
@@ -84,8 +87,9 @@ const TYPES: [(&str, &str); 5] = [
 pub fn public_of(path: &Path) -> PublicKey {
     let file: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
     let public = STANDARD.decode(file["pub_key"]["value"].as_str().unwrap()).unwrap();
-    let of = file["pub_key"]["type"].as_str().or(file["pub_key"]["@type"].as_str()).unwrap();
-    let is_it =
-        |algorithm: &Algorithm| of.ends_with(&format!("PubKey{}", TYPES[*algorithm as usize].1));
-    PublicKey::new(Algorithm::ALL.into_iter().find(is_it).unwrap(), public).unwrap()
+    let type_name = file["pub_key"]["type"].as_str().or(file["pub_key"]["@type"].as_str()).unwrap();
+    let is_match = |algorithm: &Algorithm| {
+        type_name.ends_with(&format!("PubKey{}", KEY_TYPE_NAMES[*algorithm as usize].1))
+    };
+    PublicKey::new(Algorithm::ALL.into_iter().find(is_match).unwrap(), public).unwrap()
 }

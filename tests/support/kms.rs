@@ -1,4 +1,4 @@
-//! A chain's key in AWS KMS, or in what stands in for it on loopback.
+//! Backend settings for a key in a mock or an emulator of AWS KMS on loopback.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,40 +7,41 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::cluster::Backend;
-use super::kms_fault::{ALIAS, KmsFault};
+use super::kms_fault::{ALIAS, MockKms};
 use super::ministack::Ministack;
 
-/// What may be in no log and no answer.
+/// Credentials that must not appear in any log or response.
 pub const SECRETS: [&str; 2] = ["wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "the-session-token"];
 
-/// What a cosigner finds in its environment: static credentials, and nothing of the machine's own.
+/// A cosigner's environment: static credentials, and none of the machine's own.
 pub struct Environment {
     home: TempDir,
 }
 
 impl Environment {
-    /// With an empty HOME, so that no profile of the machine is read.
+    /// Uses an empty `HOME`, so that the machine's AWS profiles are not read.
     pub fn new() -> Self {
         Self { home: tempfile::tempdir().unwrap() }
     }
 
-    /// The key of a server that answers as it is told.
-    pub fn told(&self, kms: &KmsFault) -> Backend {
+    /// The backend for the key of a mock KMS.
+    pub fn mock_backend(&self, kms: &MockKms) -> Backend {
         self.backend(ALIAS, kms.endpoint(), kms.public_key())
     }
 
-    /// A fresh key of the emulator.
+    /// The backend for a fresh Ed25519 key in the emulator.
     pub fn emulated(&self, kms: &Ministack) -> Backend {
         self.emulated_of(kms, Algorithm::Ed25519)
     }
 
-    /// The same of another algorithm.
+    /// The backend for a fresh key of any algorithm in the emulator.
     pub fn emulated_of(&self, kms: &Ministack, algorithm: Algorithm) -> Backend {
-        let made = kms.create_key_of(algorithm);
-        let id = made["KeyId"].as_str().unwrap();
-        let found = kms.call("GetPublicKey", &json!({ "KeyId": id }));
-        let der = STANDARD.decode(found["PublicKey"].as_str().unwrap()).unwrap();
-        // In DER the key's bytes stand last: 32, or a point with both its coordinates.
+        let metadata = kms.create_key_of(algorithm);
+        let id = metadata["KeyId"].as_str().unwrap();
+        let response = kms.call("GetPublicKey", &json!({ "KeyId": id }));
+        let der = STANDARD.decode(response["PublicKey"].as_str().unwrap()).unwrap();
+
+        // The key is at the end of the DER: 32 bytes, or an uncompressed point.
         let length = if algorithm == Algorithm::Ed25519 { 32 } else { 65 };
         let bytes = &der[der.len() - length..];
         let public_key = PublicKey::from_encoding(algorithm, bytes).unwrap();

@@ -1,7 +1,7 @@
-//! A KMS that answers as it is told: right, wrong, late or not at all.
+//! A mock of AWS KMS that answers correctly, incorrectly, late or not at all, as the test chooses.
 //!
-//! Speaks as much of AWS JSON 1.1 as GetPublicKey and Sign need. Included by the library's own tests,
-//! too.
+//! It implements enough of AWS JSON 1.1 for `GetPublicKey` and `Sign`. The library's unit tests
+//! include this file too.
 
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each user takes another part")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
@@ -22,36 +22,36 @@ use serde_json::{Value, json};
 
 /// The key's ARN.
 pub const ARN: &str = "arn:aws:kms:us-east-1:111122223333:key/mrk-0123";
-/// An alias of it.
+/// The key's alias.
 pub const ALIAS: &str = "alias/validator";
 
 /// How a call is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// As KMS does.
+    /// The correct response, as KMS would send it.
     Right,
-    /// The same, this much later.
+    /// The correct response, after a delay.
     Slow(Duration),
-    /// An error of AWS: HTTP status, code, message. In the message `{headers}` stands for all that the
-    /// request had, `{token}` for its session token.
+    /// An AWS error: HTTP status, code and message. In the message, `{headers}` expands to all
+    /// request headers and `{token}` to the session token.
     Error(u16, &'static str, &'static str),
-    /// HTTP 200, and no JSON.
+    /// HTTP 200 with a body that is not JSON.
     Garbage,
     /// HTTP 500 without a body.
     Broken,
-    /// The connection ends where the answer was to begin.
+    /// The connection is closed without a response.
     Closed,
-    /// HTTP 200 and megabytes.
+    /// HTTP 200 with a body of 8 MiB.
     Big,
-    /// A right answer with these fields replaced; `null` takes a field out.
+    /// The correct response with these fields replaced. `null` stands for a missing field.
     With(Value),
-    /// A signature of other bytes than were sent.
+    /// A signature over different bytes than were sent.
     OtherBytes,
-    /// Another key's signature, or its public half.
+    /// The signature or public key of another key.
     OtherKey,
 }
 
-/// A private key of one of the kinds that KMS has.
+/// A private key of a type that KMS supports.
 enum Secret {
     Ed25519(SigningKey),
     Secp256k1(k256::ecdsa::SigningKey),
@@ -67,31 +67,31 @@ struct Shared {
     connections: Mutex<Vec<TcpStream>>,
 }
 
-/// The running server; ends when dropped.
-pub struct KmsFault {
+/// The running mock server. It stops when dropped.
+pub struct MockKms {
     shared: Arc<Shared>,
     address: SocketAddr,
 }
 
-/// A call.
+/// A KMS operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     GetPublicKey,
     Sign,
 }
 
-impl KmsFault {
-    /// Serves the key of `seed`.
+impl MockKms {
+    /// Serves the Ed25519 key of `seed`.
     pub fn start(seed: [u8; 32]) -> Self {
         Self::start_on(seed, "127.0.0.1:0".parse().unwrap())
     }
 
-    /// Serves the key of `seed`, which a chain uses for `algorithm`.
+    /// Serves the key of `seed` for `algorithm`.
     pub fn start_of(algorithm: Algorithm, seed: [u8; 32]) -> Self {
         Self::serve(algorithm, seed, "127.0.0.1:0".parse().unwrap())
     }
 
-    /// The same on an address of before.
+    /// Serves the Ed25519 key of `seed` on a given address, such as that of a previous mock.
     pub fn start_on(seed: [u8; 32], address: SocketAddr) -> Self {
         Self::serve(Algorithm::Ed25519, seed, address)
     }
@@ -107,9 +107,10 @@ impl KmsFault {
             stopped: AtomicBool::new(false),
             connections: Mutex::new(Vec::new()),
         });
+
         let address = listener.local_addr().unwrap();
-        let of_thread = Arc::clone(&shared);
-        thread::spawn(move || accept(&listener, &of_thread));
+        let thread_state = Arc::clone(&shared);
+        thread::spawn(move || accept(&listener, &thread_state));
         Self { shared, address }
     }
 
@@ -125,34 +126,35 @@ impl KmsFault {
         PublicKey::from_encoding(self.shared.algorithm, &self.shared.key.public()).unwrap()
     }
 
-    /// From now on both calls are answered like this.
+    /// Sets how both operations are answered from now on.
     pub fn answer(&self, answer: Answer) {
         *self.shared.answers.lock().unwrap() = [answer.clone(), answer];
     }
 
-    /// From now on this call is answered like this.
+    /// Sets how one operation is answered from now on.
     pub fn answer_to(&self, call: Call, answer: Answer) {
         self.shared.answers.lock().unwrap()[call as usize] = answer;
     }
 
-    /// How often a call has come.
+    /// How many calls of this operation have arrived.
     pub fn calls(&self, call: Call) -> usize {
         self.shared.calls[call as usize].load(Ordering::SeqCst)
     }
 
-    /// The key ids that were asked for, in order.
+    /// The key IDs of all requests, in order.
     pub fn key_ids(&self) -> Vec<String> {
         self.shared.key_ids.lock().unwrap().clone()
     }
 }
 
-impl Drop for KmsFault {
+impl Drop for MockKms {
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::SeqCst);
         for connection in self.shared.connections.lock().unwrap().drain(..) {
             let _ = connection.shutdown(Shutdown::Both);
         }
-        // Wakes the listener, which then closes.
+
+        // Wake the listener, and wait until it has closed.
         let _ = TcpStream::connect(self.address);
         while TcpStream::connect(self.address).is_ok() {
             thread::yield_now();
@@ -169,13 +171,13 @@ fn accept(listener: &TcpListener, shared: &Arc<Shared>) {
         let shared = Arc::clone(shared);
         thread::spawn(move || {
             while serve(&stream, &shared).is_some() {}
-            // There is a clone of it.
+            // Dropping the stream would not close it, because `connections` holds a clone.
             let _ = stream.shutdown(Shutdown::Both);
         });
     }
 }
 
-/// Answers one request; `None` ends the connection.
+/// Answers one request. `None` closes the connection.
 fn serve(mut stream: &TcpStream, shared: &Shared) -> Option<()> {
     stream.set_nodelay(true).ok()?;
     let mut reader = BufReader::new(stream);
@@ -190,6 +192,7 @@ fn serve(mut stream: &TcpStream, shared: &Shared) -> Option<()> {
         }
         headers.push_str(&line);
     }
+
     let header = |name: &str| {
         let mut lines = headers.lines().filter_map(|line| line.split_once(": "));
         lines.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value)
@@ -201,6 +204,7 @@ fn serve(mut stream: &TcpStream, shared: &Shared) -> Option<()> {
         "TrentService.Sign" => Call::Sign,
         other => panic!("{other} is not served"),
     };
+
     let (status, code, body) =
         shared.answer(call, &serde_json::from_slice(&body).ok()?, &headers)?;
     let head = format!(
@@ -211,18 +215,20 @@ fn serve(mut stream: &TcpStream, shared: &Shared) -> Option<()> {
 }
 
 impl Shared {
-    /// Status, a header line for the error's code, body; `None` closes the connection.
-    fn answer(&self, call: Call, asked: &Value, headers: &str) -> Option<(u16, String, Vec<u8>)> {
-        let key_id = asked["KeyId"].as_str().unwrap().to_owned();
+    /// Returns the status, the header line for an error code, and the body. `None` closes the
+    /// connection.
+    fn answer(&self, call: Call, request: &Value, headers: &str) -> Option<(u16, String, Vec<u8>)> {
+        let key_id = request["KeyId"].as_str().unwrap().to_owned();
         self.key_ids.lock().unwrap().push(key_id);
         let answer = self.answers.lock().unwrap()[call as usize].clone();
-        // Who sees the count change may change the next answer.
+        // Count the call only now: a test that sees the count change may set the next answer.
         self.calls[call as usize].fetch_add(1, Ordering::SeqCst);
+
         let right = || match call {
             Call::GetPublicKey => self.public_key(&self.key),
-            Call::Sign => self.sign(&self.key, asked, b""),
+            Call::Sign => self.sign(&self.key, request, b""),
         };
-        let other = Secret::new(self.algorithm, [99; 32]);
+        let other_key = Secret::new(self.algorithm, [99; 32]);
         let value = match answer {
             Answer::Right => right(),
             Answer::Slow(time) => {
@@ -230,7 +236,8 @@ impl Shared {
                 right()
             }
             Answer::Error(status, code, message) => {
-                let token = headers.lines().find_map(|l| l.strip_prefix("x-amz-security-token: "));
+                let token =
+                    headers.lines().find_map(|line| line.strip_prefix("x-amz-security-token: "));
                 let message = message
                     .replace("{headers}", headers)
                     .replace("{token}", token.expect("a session token"));
@@ -249,10 +256,10 @@ impl Shared {
                 }
                 value
             }
-            Answer::OtherBytes => self.sign(&self.key, asked, b"!"),
+            Answer::OtherBytes => self.sign(&self.key, request, b"!"),
             Answer::OtherKey => match call {
-                Call::GetPublicKey => self.public_key(&other),
-                Call::Sign => self.sign(&other, asked, b""),
+                Call::GetPublicKey => self.public_key(&other_key),
+                Call::Sign => self.sign(&other_key, request, b""),
             },
         };
         Some((200, String::new(), value.to_string().into_bytes()))
@@ -281,27 +288,28 @@ impl Shared {
         })
     }
 
-    /// Signs what was sent and `more`.
-    fn sign(&self, key: &Secret, asked: &Value, more: &[u8]) -> Value {
-        let message = STANDARD.decode(asked["Message"].as_str().unwrap()).unwrap();
+    /// Signs the request's message, or different bytes if `suffix` is not empty.
+    fn sign(&self, key: &Secret, request: &Value, suffix: &[u8]) -> Value {
+        let message = STANDARD.decode(request["Message"].as_str().unwrap()).unwrap();
         let (signing, signature) = match key {
             Secret::Ed25519(key) => {
-                assert_eq!(asked["MessageType"], "RAW");
-                let signature = key.sign(&[message.as_slice(), more].concat());
+                assert_eq!(request["MessageType"], "RAW");
+                let signature = key.sign(&[message.as_slice(), suffix].concat());
                 ("ED25519_SHA_512", signature.to_bytes().to_vec())
             }
             Secret::Secp256k1(key) => {
-                assert_eq!(asked["MessageType"], "DIGEST");
+                assert_eq!(request["MessageType"], "DIGEST");
                 let mut digest: [u8; 32] = message.try_into().unwrap();
-                digest[0] ^= u8::from(!more.is_empty());
+                digest[0] ^= u8::from(!suffix.is_empty());
                 let low: k256::ecdsa::Signature = key.sign_prehash(&digest).unwrap();
-                // KMS gives either s.
+                // KMS does not normalise s, so return both the low and the high form.
                 let high = k256::ecdsa::Signature::from_scalars(low.r(), -low.s()).unwrap();
-                let made = if digest[31] & 1 == 0 { low } else { high };
-                ("ECDSA_SHA_256", made.to_der().as_bytes().to_vec())
+                let chosen = if digest[31] & 1 == 0 { low } else { high };
+                ("ECDSA_SHA_256", chosen.to_der().as_bytes().to_vec())
             }
         };
-        assert_eq!(asked["SigningAlgorithm"], signing);
+
+        assert_eq!(request["SigningAlgorithm"], signing);
         json!({
             "KeyId": ARN,
             "SigningAlgorithm": signing,
@@ -318,7 +326,7 @@ impl Secret {
         }
     }
 
-    /// As it stands in DER.
+    /// The public key as it appears in DER.
     fn public(&self) -> Vec<u8> {
         match self {
             Self::Ed25519(key) => key.verifying_key().to_bytes().to_vec(),

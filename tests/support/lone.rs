@@ -1,8 +1,8 @@
-//! The home of a node that signs alone with a key file, written by hand.
+//! A hand-written home for a standalone signer with a key file.
 
-// Each test binary uses its part of this.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
-// A panic in a test's helper is a failed test, too.
+// A panic in a helper fails the test, as intended.
 #![allow(clippy::unwrap_used)]
 
 use std::fs;
@@ -11,30 +11,31 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::ceremony::{CHAIN, Ended, cosigner_told, key_file};
+use super::ceremony::{CHAIN, CommandOutput, cosigner_with_stdin, key_file};
 
-pub(crate) struct Lone {
+pub(crate) struct StandaloneHome {
     root: TempDir,
 }
 
-impl Lone {
-    /// Without a watermark.
+impl StandaloneHome {
+    /// Creates the home without a watermark.
     pub(crate) fn new() -> Self {
-        let lone = Self { root: tempfile::tempdir().unwrap() };
-        set_mode(lone.root.path(), 0o700);
-        lone.write("key.json", &key_file());
-        lone.write(
+        let home = Self { root: tempfile::tempdir().unwrap() };
+        set_mode(home.root.path(), 0o700);
+        home.write("key.json", &key_file());
+        home.write(
             "cosigner.toml",
             &format!(
                 "[ops]\nlisten = \"\"\n\n[[chain]]\nid = \"{CHAIN}\"\n\
                  key = {{ backend = \"file\", path = \"key.json\" }}\n"
             ),
         );
+
         for directory in ["state", "state/watermarks"] {
-            fs::create_dir(lone.path(directory)).unwrap();
-            set_mode(&lone.path(directory), 0o700);
+            fs::create_dir(home.path(directory)).unwrap();
+            set_mode(&home.path(directory), 0o700);
         }
-        lone
+        home
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -47,15 +48,15 @@ impl Lone {
         self.path(name).display().to_string()
     }
 
-    /// `state …`.
-    pub(crate) fn state(&self, args: &[&str]) -> Ended {
-        self.told("", args)
+    /// Runs a `state` subcommand.
+    pub(crate) fn state(&self, args: &[&str]) -> CommandOutput {
+        self.state_with_stdin("", args)
     }
 
-    /// `state …` with this on its standard input.
-    pub(crate) fn told(&self, input: &str, args: &[&str]) -> Ended {
+    /// Runs a `state` subcommand with `input` on its standard input.
+    pub(crate) fn state_with_stdin(&self, input: &str, args: &[&str]) -> CommandOutput {
         let home = self.root.path().display().to_string();
-        cosigner_told(input, &[&["state"], args, &["--home", &home]].concat())
+        cosigner_with_stdin(input, &[&["state"], args, &["--home", &home]].concat())
     }
 }
 

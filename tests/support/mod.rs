@@ -1,6 +1,8 @@
-//! What the cluster tests, the real-node tests and the benchmark share: real processes on loopback.
+//! Helpers for the cluster tests, the real-node tests and the benchmark, which all run real
+//! processes on loopback.
 //!
-//! Nothing here knows how a cosigner works inside: it uses the binary, its files and its HTTP pages.
+//! These modules treat a cosigner as a black box: they use its binary, files and HTTP endpoints.
+//! The exceptions are `approved` and `starts`, which build internal values for in-process tests.
 
 #![allow(dead_code, reason = "every test binary uses another part of it")]
 #![allow(unreachable_pub, reason = "every test binary is a crate of its own")]

@@ -1,6 +1,6 @@
-//! Loopback ports that stay free while a member is dead.
+//! Loopback ports that stay free while their cosigner is down.
 
-/// A port that nobody listens on now, and that no other test uses, even in another test run.
+/// Returns an unbound port that no other test uses, even in a concurrent test run.
 pub fn free() -> u16 {
     cosigner::localnet::free_port().unwrap()
 }

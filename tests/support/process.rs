@@ -9,16 +9,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::wait;
 
-/// A running child whose two outputs go to one file. Killed when dropped.
+/// A running child whose stdout and stderr go to one file. It is killed when dropped.
 pub struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
-    /// Starts `command`; what it says is appended to `log`.
-    ///
-    /// Output of a program that a test starts again goes on in the same file.
+    /// Starts `command`, and appends its output to `log`, so that the log survives restarts.
     pub fn start(mut command: Command, log: &Path) -> Self {
         let file: File = OpenOptions::new().create(true).append(true).open(log).unwrap();
         let child = command
@@ -35,29 +33,29 @@ impl Process {
         kill_process(pid, signal).unwrap_or_else(|error| panic!("{signal:?} to {pid:?}: {error}"));
     }
 
-    /// `kill -9`, and waits until it is gone.
+    /// Sends SIGKILL, and waits for the process to exit.
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// SIGSTOP: the process hangs, its sockets stay open.
+    /// Sends SIGSTOP. The process hangs while its sockets stay open.
     pub fn stop(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// SIGCONT: goes on after [`stop`](Self::stop).
+    /// Sends SIGCONT, which resumes the process after [`stop`](Self::stop).
     pub fn cont(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// SIGTERM; waits for the end, at most 20 s.
+    /// Sends SIGTERM, and waits up to 20 s for the process to exit.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait(Duration::from_secs(20))
     }
 
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit by itself.
     pub fn wait(&mut self, limit: Duration) -> ExitStatus {
         let log = self.log.clone();
         wait::some(
@@ -67,12 +65,11 @@ impl Process {
         )
     }
 
-    /// The exit status, if the process has ended.
+    /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
-    /// Its number.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -82,7 +79,7 @@ impl Process {
         self.memory_kib("VmRSS:")
     }
 
-    /// The most that resident memory ever was, in KiB.
+    /// Peak resident memory in KiB.
     pub fn peak_kib(&self) -> u64 {
         self.memory_kib("VmHWM:")
     }
@@ -93,7 +90,7 @@ impl Process {
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
-    /// Where its output is.
+    /// The path of the log file.
     pub fn log(&self) -> &Path {
         &self.log
     }
@@ -101,16 +98,17 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail only if it has ended already.
+        // Both calls fail only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// The last `lines` lines of a file, for the message of a test that fails. Nothing of a pipe, which would have to be waited for.
+/// The last `lines` lines of a file, for a failure message. Returns nothing for a pipe, because
+/// reading it would block.
 pub fn tail(path: &Path, lines: usize) -> String {
     let text = if path.is_file() { fs::read(path) } else { Ok(Vec::new()) };
-    let text = text.map(|it| String::from_utf8_lossy(&it).into_owned()).unwrap_or_default();
+    let text = text.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default();
     let all: Vec<&str> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
 }

@@ -1,4 +1,4 @@
-//! Tells a request that was refused from one that was never judged.
+//! Distinguishes a request that was refused from one that was never decided.
 //!
 //! Silence alone proves nothing: on a busy machine, a signature that must not exist may simply be
 //! late. A request counts as refused only in these cases:
@@ -11,18 +11,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::asker::{Ask, Asker, Ending};
+use super::asker::{MockNode, NodeRequest, SignOutcome};
 use super::cluster::Cluster;
 use super::wait::TIMEOUT;
 
 /// How long a request stays open before the cosigners are asked why there is no answer.
 const SILENCE_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Parts of the rule's denials. Any other error only says that a cosigner has given up.
+/// Fragments of the rule's denials. Any other error only means that a cosigner has given up.
 const DENIALS: [&str; 4] = ["regression", "conflicting data", "no SignBytes found", "ceiling"];
 
-/// Why a request fails if some cosigners deny it and those that are down might not. A request that
-/// fails for want of an answer has another text.
+/// The failure text if some cosigners deny a request, while those that are offline might not. A
+/// request that fails because an answer is missing has a different text.
 const TOO_FEW_AGREED: &str = "too few cosigners could sign";
 
 /// The reason codes with which a cosigner reports that it cannot get a signature.
@@ -36,35 +36,39 @@ const CANNOT_SIGN: [&str; 6] = [
 ];
 
 #[track_caller]
-pub fn assert_refused(cluster: &Cluster, asker: &mut Asker, ask: &Ask) {
-    assert!(is_refused(cluster, asker, ask), "{} was signed", ask.fields.hrs());
+pub fn assert_refused(cluster: &Cluster, node: &mut MockNode, request: &NodeRequest) {
+    assert!(is_refused(cluster, node, request), "{} was signed", request.fields.hrs());
 }
 
 /// Whether a request is refused (`true`) or signed (`false`). Panics if there is no evidence of
 /// either.
 #[track_caller]
-pub fn is_refused(cluster: &Cluster, asker: &mut Asker, ask: &Ask) -> bool {
+pub fn is_refused(cluster: &Cluster, node: &mut MockNode, request: &NodeRequest) -> bool {
     let deadline = Instant::now() + TIMEOUT;
     let asked_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+
     loop {
-        let ending = asker.ask(ask, SILENCE_INTERVAL);
-        match &ending {
-            Ending::Signed(_) | Ending::Invalid(_) => return false,
-            Ending::Refused(text) if DENIALS.iter().any(|part| text.contains(part)) => return true,
-            Ending::Refused(_) | Ending::Silent => {}
+        let outcome = node.ask(request, SILENCE_INTERVAL);
+        match &outcome {
+            SignOutcome::Signed(_) | SignOutcome::Invalid(_) => return false,
+            SignOutcome::Refused(text) if DENIALS.iter().any(|part| text.contains(part)) => {
+                return true;
+            }
+            SignOutcome::Refused(_) | SignOutcome::Silent => {}
         }
 
-        let signers = signers(cluster, &asker.address());
-        if signers.iter().any(|status| too_few_agreed(status, ask, asked_at))
+        let signers = signers(cluster, &node.address());
+        if signers.iter().any(|status| too_few_agreed(status, request, asked_at))
             || (!signers.is_empty() && signers.iter().all(cannot_sign))
         {
             return true;
         }
+
         let reasons: Vec<_> = signers.iter().map(|status| &status["not_ready"]).collect();
         assert!(
             Instant::now() < deadline,
-            "{} was neither signed nor refused: {ending:?}; not ready: {reasons:?}",
-            ask.fields.hrs()
+            "{} was neither signed nor refused: {outcome:?}; not ready: {reasons:?}",
+            request.fields.hrs()
         );
     }
 }
@@ -82,12 +86,15 @@ fn cannot_sign(status: &Value) -> bool {
     codes.any(|code| CANNOT_SIGN.contains(&code))
 }
 
-fn too_few_agreed(status: &Value, ask: &Ask, asked_at: u64) -> bool {
-    let mut failures = status["chains"].as_array().unwrap().iter().map(|it| &it["last_failed"]);
+/// Whether the last failure in `status` is this request, and failed because too few cosigners
+/// agreed.
+fn too_few_agreed(status: &Value, request: &NodeRequest, asked_at: u64) -> bool {
+    let mut failures =
+        status["chains"].as_array().unwrap().iter().map(|chain| &chain["last_failed"]);
     failures.any(|failed| {
         failed["at"].as_u64().is_some_and(|at| at >= asked_at)
             && format!("{}/{}/{}", failed["height"], failed["round"], failed["step"])
-                == ask.fields.hrs().to_string()
+                == request.fields.hrs().to_string()
             && failed["text"].as_str().is_some_and(|text| text.contains(TOO_FEW_AGREED))
     })
 }

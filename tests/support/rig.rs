@@ -1,4 +1,4 @@
-//! Cosigners with a mock RPC, and another signer that has their key.
+//! A fixture for the chain check: cosigners with a mock RPC, and a foreign signer with their key.
 
 use std::fs;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,24 +12,24 @@ use cosigner::types::{ChainId, Timestamp};
 use ed25519_dalek::{Signer as _, SigningKey};
 use serde_json::Value;
 
-use super::asker::{Ask, Asker, Ending, Kind};
+use super::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::cli::run;
-use super::cluster::{CHAIN, Cluster, Shape};
+use super::cluster::{CHAIN, Cluster, ClusterSpec};
 use super::rpc::{Chain, SignedVote, serve, set_rpc};
 use super::wait::{self, TIMEOUT};
 
 pub struct Rig {
     pub cluster: Cluster,
-    pub asker: Asker,
+    pub asker: MockNode,
     pub url: String,
     chain: Arc<Mutex<Chain>>,
     key: SigningKey,
 }
 
 impl Rig {
-    /// No cosigner has `rpc` or is running yet. The chain has one block.
-    pub fn without_rpc(shape: Shape) -> Self {
-        let mut asker = Asker::listen();
+    /// Creates a stopped cluster without the `rpc` setting. The chain has one block.
+    pub fn without_rpc(shape: ClusterSpec) -> Self {
+        let mut asker = MockNode::listen();
         let cluster = Cluster::new(shape.validator_of_all(&asker.address()));
         asker.verify_with(cluster.public_key());
 
@@ -43,21 +43,21 @@ impl Rig {
         Self { cluster, asker, url, chain, key }
     }
 
-    /// All cosigners have `rpc`.
-    pub fn new(shape: Shape) -> Self {
+    /// Creates a stopped cluster in which all cosigners have the `rpc` setting.
+    pub fn new(shape: ClusterSpec) -> Self {
         let rig = Self::without_rpc(shape);
         rig.cluster.ids().into_iter().for_each(|id| set_rpc(&rig.cluster, id, &rig.url));
         rig
     }
 
-    /// The cosigners are running, and block 2 has their vote.
+    /// Starts the cosigners, and commits their vote in block 2.
     pub fn started(mut self) -> Self {
         self.start_all();
         self.sign_and_commit(2);
         self
     }
 
-    /// Does not wait for the cosigners to be ready.
+    /// Starts the cosigners without waiting for them to be ready.
     pub fn start_all(&mut self) {
         self.cluster.ids().into_iter().for_each(|id| self.cluster.start(id));
     }
@@ -66,7 +66,7 @@ impl Rig {
         self.chain.lock().unwrap()
     }
 
-    /// Serves another node, and returns its URL.
+    /// Serves the RPC of another node, and returns its URL.
     pub fn another_node(&self, chain: Chain) -> String {
         serve(&Arc::new(Mutex::new(chain)), hex::encode_upper(self.cluster.public_key().address()))
     }
@@ -74,15 +74,15 @@ impl Rig {
     /// Has the cosigners sign a precommit.
     #[track_caller]
     pub fn sign(&mut self, height: i64) -> SignedVote {
-        let ask = Ask::new(Kind::Precommit, height, [1; 32]);
-        let ending = self.asker.ask(&ask, TIMEOUT);
-        let Ending::Signed(signed) = ending else { panic!("height {height}: {ending:?}") };
+        let ask = NodeRequest::new(Kind::Precommit, height, [1; 32]);
+        let outcome = self.asker.ask(&ask, TIMEOUT);
+        let SignOutcome::Signed(signed) = outcome else { panic!("height {height}: {outcome:?}") };
         let time = signed.timestamp.unwrap();
         let fields = ask.fields.with_timestamp(Timestamp::new(time.seconds, time.nanos).unwrap());
         SignedVote { fields, signature: signed.signature }
     }
 
-    /// The same, and waits until a cosigner has examined the block with that vote.
+    /// Signs and commits a precommit, and waits until all running cosigners have checked its block.
     #[track_caller]
     pub fn sign_and_commit(&mut self, height: i64) {
         let vote = self.sign(height);
@@ -95,10 +95,10 @@ impl Rig {
         self.wait_compared(height);
     }
 
-    /// The precommit of the other signer. It differs from that of the cosigners in its timestamp, or
-    /// also in its block.
+    /// The foreign signer's precommit. It differs from the cosigners' precommit in its timestamp,
+    /// and also in its block unless `block` is 1.
     pub fn foreign(&self, height: i64, block: u8) -> SignedVote {
-        let fields = Ask::new(Kind::Precommit, height, [block; 32]).fields;
+        let fields = NodeRequest::new(Kind::Precommit, height, [block; 32]).fields;
         let signature = self.key.sign(&sign_bytes(&ChainId::new(CHAIN).unwrap(), &fields));
         SignedVote { fields, signature: signature.to_bytes().into() }
     }
@@ -106,8 +106,8 @@ impl Rig {
     /// Returns the error that the node gets for a prevote.
     #[track_caller]
     pub fn refuses(&mut self, height: i64) -> String {
-        match self.asker.ask(&Ask::new(Kind::Prevote, height, [2; 32]), TIMEOUT) {
-            Ending::Refused(why) => why,
+        match self.asker.ask(&NodeRequest::new(Kind::Prevote, height, [2; 32]), TIMEOUT) {
+            SignOutcome::Refused(reason) => reason,
             other => panic!("height {height}: {other:?}"),
         }
     }
@@ -116,7 +116,7 @@ impl Rig {
         self.cluster.try_status(id).map_or(Value::Null, |status| status["chains"][0].clone())
     }
 
-    /// Waits until all running cosigners report something about the chain.
+    /// Waits until the chain's status satisfies `is_true` on all running cosigners.
     pub fn wait_all(&self, is_true: impl Fn(&Value) -> bool) {
         for id in self.cluster.running() {
             let what = || format!("{}\n{}", self.status(id), self.cluster.log(id));
@@ -139,7 +139,7 @@ impl Rig {
             let command = scope.spawn(|| run(home, args, ""));
             while !command.is_finished() {
                 self.chain().letters.push('a');
-                // The time of a block.
+                // The block interval.
                 thread::sleep(Duration::from_millis(100));
             }
             command.join().unwrap()

@@ -1,18 +1,17 @@
-//! Random choices that can be made again: `COSIGNER_TEST_SEED=…` repeats a run's choices.
+//! Reproducible random choices: `COSIGNER_TEST_SEED=…` repeats those of an earlier run.
 
 use std::env;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// SplitMix64. Good enough to choose whom to kill, for nothing else.
+/// SplitMix64. It is good enough to choose which process to kill, but not for cryptography.
 pub struct Rng(u64);
 
 impl Rng {
-    /// The choices of this seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// Seeded from `COSIGNER_TEST_SEED`, else from the clock. Prints the seed.
+    /// Seeds from `COSIGNER_TEST_SEED` if it is set, otherwise from the clock. Prints the seed.
     pub fn from_environment() -> Self {
         let seed = env::var("COSIGNER_TEST_SEED").map_or_else(
             |_| {
@@ -36,7 +35,7 @@ impl Rng {
         word ^ (word >> 31)
     }
 
-    /// Another one, whose choices are its own.
+    /// Derives an independent generator.
     pub fn fork(&mut self) -> Self {
         Self(self.next())
     }

@@ -15,13 +15,14 @@ use serde_json::{Value, json};
 
 use super::cluster::{CHAIN, Cluster, edit};
 
-/// What a node's RPC knows, and was asked.
+/// The state of a mock node: its chain, its faults and the commits that were requested.
 #[derive(Default)]
 pub struct Chain {
-    /// A letter for each height from 1: commit, nil, absent, not in the set (`-`).
+    /// The validator's vote at each height from 1: `c` for commit, `n` for nil, `a` for absent, and
+    /// `-` if it is not in the validator set.
     pub letters: String,
     pub is_catching_up: bool,
-    /// Takes connections, and never answers.
+    /// Accepts connections, but never answers.
     pub hangs: bool,
     pub commits_asked: Vec<usize>,
     /// The validator's precommits by height. Other blocks with `c` name it without a signature.
@@ -32,11 +33,11 @@ pub struct Chain {
     pub evidence: BTreeMap<usize, [SignedVote; 2]>,
     /// Answers every request with this HTTP status, as a proxy does.
     pub fails_with: Option<u16>,
-    /// Answers the requests whose path begins like this with HTTP 502.
+    /// Answers requests whose path has this prefix with HTTP 502.
     pub fails_at: Option<&'static str>,
-    /// Does not answer `/consensus_state`, as a node that is waiting for its signer.
+    /// Does not answer `/consensus_state`, like a node that is waiting for its signer.
     pub is_busy: bool,
-    /// The chain that it serves, if not that of the tests.
+    /// The chain ID to report instead of [`CHAIN`].
     pub id: Option<&'static str>,
     /// The time of the newest block, if the node shows one.
     pub block_time: Option<SystemTime>,
@@ -51,7 +52,8 @@ pub struct SignedVote {
 }
 
 impl Chain {
-    /// Commits a vote at its height, after blocks without one. One more block makes the commit final.
+    /// Commits a vote at its height, filling any gap with blocks that lack the validator's vote.
+    /// Appends one more block, which makes the commit canonical.
     pub fn commit(&mut self, vote: SignedVote) {
         let height = usize::try_from(vote.fields.hrs().height.get()).unwrap();
         self.letters = format!("{:a<length$.length$}ca", self.letters, length = height - 1);
@@ -60,7 +62,7 @@ impl Chain {
 }
 
 impl SignedVote {
-    /// The vote as evidence has it. A commit has the same fields in two places.
+    /// The vote in the format of evidence. A commit has the same fields, split over two objects.
     fn to_json(&self, address: &str) -> Value {
         let Fields::Vote(Vote { kind, height, round, block_id, timestamp }) = &self.fields else {
             panic!("a proposal is in no commit");
@@ -81,14 +83,17 @@ impl SignedVote {
     }
 }
 
-/// Serves a chain on loopback until the tests end. Returns its URL.
+/// Serves a chain on loopback until the test process exits, and returns its URL. `address` is the
+/// validator's address in hex.
 pub fn serve(chain: &Arc<Mutex<Chain>>, address: String) -> String {
-    let (listener, chain) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::clone(chain));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let chain = Arc::clone(chain);
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
-        // A client may open a connection long before it sends a request, so each has its own thread.
+        // One thread per connection, because a client may connect long before it sends a request.
         for stream in listener.incoming().flatten() {
-            let (chain, address) = (Arc::clone(&chain), address.clone());
+            let chain = Arc::clone(&chain);
+            let address = address.clone();
             thread::spawn(move || serve_connection(stream, &chain, &address));
         }
     });
@@ -104,14 +109,15 @@ fn serve_connection(mut stream: TcpStream, chain: &Mutex<Chain>, address: &str) 
     let hangs = chain.hangs || (chain.is_busy && path == Some("/consensus_state"));
     let Some(path) = path.filter(|_| !hangs) else {
         drop(chain);
-        // Until the client gives up.
+        // Hold the connection open until the client gives up.
         let _ = std::io::copy(&mut stream, &mut std::io::sink());
         return;
     };
 
     let body = json!({ "result": answer(&mut chain, path, address) });
-    let broken = chain.fails_at.filter(|it| path.starts_with(it)).map(|_| 502);
-    let (status, latency) = (chain.fails_with.or(broken).unwrap_or(200), chain.latency);
+    let broken = chain.fails_at.filter(|prefix| path.starts_with(prefix)).map(|_| 502);
+    let status = chain.fails_with.or(broken).unwrap_or(200);
+    let latency = chain.latency;
     drop(chain);
 
     thread::sleep(latency);
@@ -138,7 +144,10 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
         let votes = [json!({ "prevotes": [prevote] })];
         return json!({ "round_state": { "height/round/step": format!("{open}/0/4"), "height_vote_set": votes } });
     }
-    let Some(height) = path.split(['?', '&']).find_map(|it| it.strip_prefix("height=")) else {
+
+    let Some(height) =
+        path.split(['?', '&']).find_map(|parameter| parameter.strip_prefix("height="))
+    else {
         let time = chain.block_time.map(|time| DateTime::<Utc>::from(time).to_rfc3339());
         let sync = json!({
             "latest_block_height": latest.to_string(),
@@ -147,20 +156,24 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
         });
         return json!({ "node_info": { "network": chain.id.unwrap_or(CHAIN) }, "sync_info": sync });
     };
+
     let height: usize = height.parse().unwrap();
     // A test may have shortened the chain since the cosigner read its height.
     let Some(letter) = chain.letters.as_bytes().get(height - 1).copied() else {
         return Value::Null;
     };
+
     if path.starts_with("/block") {
         let [first, second] = chain.evidence[&height].each_ref().map(|vote| vote.to_json(address));
         let evidence = [json!({ "value": { "vote_a": first, "vote_b": second } })];
         return json!({ "block": { "evidence": { "evidence": evidence } } });
     }
+
     if path.starts_with("/validators") {
         let address = if letter == b'-' { "00" } else { address };
         return json!({ "validators": [{ "address": address }], "total": "1" });
     }
+
     chain.commits_asked.push(height);
     let own = match letter {
         b'c' => json!({ "block_id_flag": 2, "validator_address": address }),
@@ -171,6 +184,7 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
         chain.votes.get(&height).map_or(json!({ "round": 0 }), |vote| vote.to_json(address));
     commit["signatures"] =
         json!([if chain.votes.contains_key(&height) { commit.clone() } else { own }]);
+
     let header =
         json!({ "evidence_hash": if chain.evidence.contains_key(&height) { "AB" } else { "" } });
     json!({ "canonical": height < latest, "signed_header": { "header": header, "commit": commit } })

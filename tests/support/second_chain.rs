@@ -5,27 +5,28 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use super::asker::{Ask, Asker, Ending, Kind};
-use super::cli::{run, told};
+use super::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use super::cli::{run, run_ok};
 use super::cluster::Cluster;
 use super::key;
 use super::wait::TIMEOUT;
 
 pub const SECOND: &str = "second-1";
 
-/// The key of another chain, and its validator.
-pub struct Second {
+/// The key of a second chain, and its mock node.
+pub struct SecondChain {
     pub directory: PathBuf,
     pub seed: [u8; 32],
-    pub asker: Asker,
+    pub asker: MockNode,
 }
 
-impl Second {
+impl SecondChain {
     pub fn new(cluster: &Cluster) -> Self {
         let directory = cluster.directory().to_owned();
-        let (mut asker, seed) =
-            (Asker::listen_for(SECOND), key::write_with_seed(&directory.join("second.json")));
+        let mut asker = MockNode::listen_for(SECOND);
+        let seed = key::write_with_seed(&directory.join("second.json"));
         asker.verify_with(key::public_of(&directory.join("second.json")));
+
         let passphrase = OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -39,10 +40,14 @@ impl Second {
         self.directory.join(name).display().to_string()
     }
 
+    /// Splits the key for the cluster's members into share files. `state` has the flags for the
+    /// initial watermark.
     pub fn split(&self, cluster: &Cluster, state: &[&str]) {
-        let list = cluster.home(1).join("cluster.toml");
-        let (key, out, validator) =
-            (self.path("second.json"), self.path("second"), self.asker.address());
+        let member_list = cluster.home(1).join("cluster.toml");
+        let key = self.path("second.json");
+        let out = self.path("second");
+        let validator = self.asker.address();
+
         let split = [
             "split-key",
             "--chain-id",
@@ -54,10 +59,11 @@ impl Second {
             "--key-file",
             &key,
         ];
-        let more = ["--members", list.to_str().unwrap(), "--out", &out, "--validator", &validator];
-        told(
+        let extra =
+            ["--members", member_list.to_str().unwrap(), "--out", &out, "--validator", &validator];
+        run_ok(
             cluster.home(1),
-            &[&split[..], &more, &["--passphrase-file", &self.path("passphrase")], state].concat(),
+            &[&split[..], &extra, &["--passphrase-file", &self.path("passphrase")], state].concat(),
             "",
         );
     }
@@ -73,32 +79,34 @@ impl Second {
 
     pub fn import_all(&self, cluster: &Cluster) -> String {
         let import = |id| {
-            let (code, said) = self.import(cluster, id);
-            assert_eq!(code, 0, "{said}");
-            said
+            let (code, output) = self.import(cluster, id);
+            assert_eq!(code, 0, "{output}");
+            output
         };
         cluster.ids().into_iter().map(import).collect()
     }
 
-    pub fn name_whole(
+    /// Adds the chain to a cosigner with the whole key in `file`, and a watermark at `height`.
+    pub fn init_whole_key(
         &self,
         cluster: &Cluster,
         id: usize,
         file: &str,
         height: &str,
     ) -> (i32, String) {
-        self.name_whole_with(cluster, id, file, &["--state-height", height])
+        self.init_whole_key_with(cluster, id, file, &["--state-height", height])
     }
 
-    pub fn name_whole_with(
+    pub fn init_whole_key_with(
         &self,
         cluster: &Cluster,
         id: usize,
         file: &str,
         state: &[&str],
     ) -> (i32, String) {
-        let (home, key, validator) =
-            (cluster.home(id).to_str().unwrap(), self.path(file), self.asker.address());
+        let home = cluster.home(id).to_str().unwrap();
+        let key = self.path(file);
+        let validator = self.asker.address();
         let init =
             ["init", "--join", home, "--chain-id", SECOND, "--backend", "file", "--path", &key];
         run(cluster.home(id), &[&init[..], &["--validator", &validator], state].concat(), "")
@@ -106,24 +114,25 @@ impl Second {
 
     #[track_caller]
     pub fn refuses(&mut self, height: i64) {
-        let ending = self.asker.ask(&Ask::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
-        assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+        let outcome = self.asker.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Refused(_)), "{outcome:?}");
     }
 }
 
 /// Adds chains with new keys to the homes of a stopped 2-of-n cluster. Returns a node for each.
-pub fn add_chains(cluster: &Cluster, chains: &[&str]) -> Vec<Asker> {
+pub fn add_chains(cluster: &Cluster, chains: &[&str]) -> Vec<MockNode> {
     let homes: Vec<&str> =
         cluster.ids().into_iter().map(|id| cluster.home(id).to_str().unwrap()).collect();
     let add = |chain: &&str| {
         let file = cluster.directory().join(format!("{chain}.json"));
         key::write_throwaway(&file);
-        let mut node = Asker::listen_for(chain);
+        let mut node = MockNode::listen_for(chain);
         node.verify_with(key::public_of(&file));
 
         let split = ["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"];
-        let more = ["--key-file", file.to_str().unwrap(), "--validator", &node.address(), "--join"];
-        told(cluster.home(1), &[&split[..], &more, &homes].concat(), "");
+        let extra =
+            ["--key-file", file.to_str().unwrap(), "--validator", &node.address(), "--join"];
+        run_ok(cluster.home(1), &[&split[..], &extra, &homes].concat(), "");
         node
     };
     chains.iter().map(add).collect()

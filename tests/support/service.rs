@@ -1,4 +1,4 @@
-//! A home with the gRPC service, and its callers.
+//! A cosigner home that runs the gRPC signer service, and clients for that service.
 
 #![allow(dead_code, reason = "every test binary uses another part of it")]
 #![allow(unreachable_pub, reason = "every test binary is a crate of its own")]
@@ -33,7 +33,7 @@ use super::cluster::{Backend, command};
 use super::process::{Process, tail};
 use super::{http, ports, secret, wait};
 
-/// Generated as the server is, from the same file.
+/// Generated from the same file as the server's code.
 #[allow(missing_docs, unused_qualifications, clippy::all, clippy::pedantic)]
 pub mod pb {
     include!("../../proto/signerservice.rs");
@@ -41,12 +41,12 @@ pub mod pb {
 
 use pb::signer_service_client::SignerServiceClient;
 
-/// How long anything here may take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// How long any operation may take on a busy machine.
+pub const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A home that is made by hand, or by `init`.
+/// A home that is created by hand, by `init` or by `split-key`.
 pub struct Home {
-    // Before the directory, so that the process is gone when its files are removed.
+    // Declared before the directory, so that the process is killed before its files are removed.
     process: Option<Process>,
     pub listen: SocketAddr,
     ops: SocketAddr,
@@ -55,14 +55,14 @@ pub struct Home {
     _directory: TempDir,
 }
 
-/// What a command ended with.
-pub struct Ended {
+/// The exit code of a command, and its combined stdout and stderr.
+pub struct CommandResult {
     pub code: i32,
-    pub said: String,
+    pub output: String,
 }
 
 impl Home {
-    /// Without any chain.
+    /// A home without any chain.
     pub fn bare() -> Self {
         let home = Self::empty();
         for directory in ["", "state", "state/watermarks"] {
@@ -74,24 +74,27 @@ impl Home {
         home
     }
 
-    /// A node alone that signs for `test-chain-1` with the Ed25519 key of this seed.
-    pub fn of_chain(seed: [u8; 32]) -> Self {
+    /// A standalone signer for `test-chain-1`, with the Ed25519 key of this seed.
+    pub fn with_whole_key(seed: [u8; 32]) -> Self {
         let home = Self::empty();
         let key = home.directory().join("priv_validator_key.json");
         secret::write(&key, ed25519_file(seed));
+
         let args = ["init", "--chain-id", "test-chain-1", "--backend", "file", "--never-signed"];
         let mut init = command();
         init.args(args).arg("--path").arg(&key).arg("--home").arg(&home.root);
-        let done = init.output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        let output = init.output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         home
     }
 
     /// Member 1 of a 2-of-3 cluster with shares of the key of this seed.
-    pub fn of_shares(seed: [u8; 32]) -> Self {
+    pub fn with_share(seed: [u8; 32]) -> Self {
         let mut home = Self::empty();
-        let (key, out) = (home.directory().join("key.json"), home.directory().join("out"));
+        let key = home.directory().join("key.json");
+        let out = home.directory().join("out");
         secret::write(&key, ed25519_file(seed));
+
         let mut split = command();
         split.args([
             "split-key",
@@ -104,16 +107,18 @@ impl Home {
         for _ in 0..3 {
             split.args(["--cosigner", &format!("127.0.0.1:{}", ports::free())]);
         }
-        let done = split.arg("--key-file").arg(&key).arg("--out").arg(&out).output().unwrap();
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        let output = split.arg("--key-file").arg(&key).arg("--out").arg(&out).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
         home.root = out.join("cosigner-1");
         home
     }
 
     fn empty() -> Self {
         let directory = tempfile::Builder::new().prefix("service-test.").tempdir().unwrap();
-        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        let (listen, ops) = (at(ports::free()), at(ports::free()));
+        let loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let listen = loopback(ports::free());
+        let ops = loopback(ports::free());
         let root = directory.path().join("home");
         let environment = Vec::new();
         Self { process: None, listen, ops, environment, root, _directory: directory }
@@ -127,61 +132,65 @@ impl Home {
         self.root.join(name)
     }
 
-    /// A file of the home, 0600.
+    /// Writes a file in the home, with permissions 0600.
     pub fn write(&self, name: &str, text: &str) {
         secret::write(self.path(name), text);
     }
 
-    /// Adds `[service]` with these lines below it, and an `[ops]` of its own.
+    /// Replaces `[service]` with a section that has these lines, and sets `[ops] listen`.
     pub fn service(&self, text: &str) {
         let old = fs::read_to_string(self.path("cosigner.toml")).unwrap();
         let mut table: toml::Table = old.parse().unwrap();
         table.insert("ops".into(), toml::toml! { listen = (self.ops.to_string()) }.into());
         table.remove("service");
-        let listen = match text.contains("listen = ") {
-            true => String::new(),
-            false => format!("listen = \"{}\"\n", self.listen),
+
+        let listen = if text.contains("listen = ") {
+            String::new()
+        } else {
+            format!("listen = \"{}\"\n", self.listen)
         };
         self.write("cosigner.toml", &format!("{table}\n[service]\n{listen}{text}"));
     }
 
-    /// `config check`.
-    pub fn check(&self) -> Ended {
+    /// Runs `config check`.
+    pub fn check(&self) -> CommandResult {
         self.command(&["config", "check"])
     }
 
-    /// A `start` that is expected to end by itself.
-    pub fn start_refused(&self) -> Ended {
+    /// Runs a `start` that is expected to exit by itself.
+    pub fn start_refused(&self) -> CommandResult {
         self.command(&["start"])
     }
 
-    fn command(&self, args: &[&str]) -> Ended {
+    fn command(&self, args: &[&str]) -> CommandResult {
         let mut command = command();
         command.args(args).arg("--home").arg(&self.root).envs(self.environment.iter().cloned());
         let log = self.directory().join("command.log");
         let _ = fs::remove_file(&log);
-        let status = Process::start(command, &log).wait(PATIENCE);
-        let mut said = String::new();
-        fs::File::open(&log).unwrap().read_to_string(&mut said).unwrap();
-        let code = status.code().unwrap_or_else(|| panic!("{status}: {said}"));
-        Ended { code, said }
+        let status = Process::start(command, &log).wait(SERVICE_TIMEOUT);
+
+        let mut text = String::new();
+        fs::File::open(&log).unwrap().read_to_string(&mut text).unwrap();
+        let code = status.code().unwrap_or_else(|| panic!("{status}: {text}"));
+        CommandResult { code, output: text }
     }
 
-    /// Starts the node and waits until the service listens.
+    /// Starts the cosigner, and waits until the service is listening.
     pub fn start(&mut self) {
         let mut command = command();
         command.args(["start", "--log-level", "debug"]).arg("--home").arg(&self.root);
         command.envs(self.environment.iter().cloned());
         self.process = Some(Process::start(command, &self.log_path()));
+
         let log = self.log_path();
         wait::until(
-            PATIENCE,
+            SERVICE_TIMEOUT,
             || tail(&log, 20),
             || std::net::TcpStream::connect(self.listen).is_ok(),
         );
     }
 
-    /// SIGTERM; the exit code.
+    /// Sends SIGTERM, and returns the exit code.
     pub fn terminate(&mut self) -> i32 {
         self.process.take().unwrap().terminate().code().unwrap()
     }
@@ -205,22 +214,22 @@ impl Home {
         keys.iter().find(|key| key["id"] == id).unwrap().clone()
     }
 
-    /// Waits for the cause of a key's fault; `None` is health.
+    /// Waits until a key's fault has this cause. `None` waits until the key is healthy.
     pub fn wait_fault(&self, id: &str, cause: Option<&str>) {
         wait::until(
-            PATIENCE,
+            SERVICE_TIMEOUT,
             || format!("{id} {cause:?}: {}", self.key_status(id)),
             || self.key_status(id)["key_fault"]["cause"].as_str() == cause,
         );
     }
 
-    /// A caller without TLS.
+    /// Connects a client without TLS.
     pub async fn client(&self) -> Client {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.listen)).unwrap();
         Client::new(endpoint.connect().await.unwrap())
     }
 
-    /// A caller with TLS, and this certificate.
+    /// Connects a client with TLS and an optional client certificate.
     pub async fn tls_client(
         &self,
         identity: Option<&Certificate>,
@@ -233,17 +242,21 @@ impl Home {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(AnyServer));
         let mut config = match identity {
-            Some(it) => {
-                let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(it.key.clone()));
+            Some(certificate) => {
+                let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(certificate.key.clone()));
                 let key = ring::sign::any_supported_type(&key).unwrap();
-                // Not compared with each other: a thief has the certificate alone.
-                let certified = CertifiedKey::new(vec![CertificateDer::from(it.der.clone())], key);
+                // The key is not checked against the certificate, so a test can present a stolen
+                // one.
+                let certified =
+                    CertifiedKey::new(vec![CertificateDer::from(certificate.der.clone())], key);
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let (connector, listen) = (TlsConnector::from(Arc::new(config)), self.listen);
+
+        let connector = TlsConnector::from(Arc::new(config));
+        let listen = self.listen;
         let connect = service_fn(move |_| {
             let connector = connector.clone();
             async move {
@@ -257,7 +270,7 @@ impl Home {
     }
 }
 
-/// A caller.
+/// A client of the signer service.
 #[derive(Clone)]
 pub struct Client(SignerServiceClient<Channel>);
 
@@ -294,7 +307,7 @@ impl Client {
     }
 }
 
-/// A refusal's code and text.
+/// Asserts that a call was refused with this status code and message.
 #[track_caller]
 pub fn assert_refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
     let status = result.unwrap_err();
@@ -315,11 +328,13 @@ impl Certificate {
         Self { der, key: key.serialize_der() }
     }
 
+    /// The certificate's fingerprint, as the configuration lists it.
     pub fn pin(&self) -> String {
         format!("sha256:{}", hex::encode(Sha256::digest(&self.der)))
     }
 
-    /// Writes both in PEM into a home, and gives back the lines of `[service]`.
+    /// Writes the certificate and its key into a home as PEM, and returns the lines for
+    /// `[service]`.
     pub fn install(&self, home: &Home) -> String {
         home.write("service.pem", &pem("CERTIFICATE", &self.der));
         home.write("service-key.pem", &pem("PRIVATE KEY", &self.key));
@@ -327,11 +342,11 @@ impl Certificate {
     }
 }
 
-fn pem(what: &str, der: &[u8]) -> String {
-    format!("-----BEGIN {what}-----\n{}\n-----END {what}-----\n", STANDARD.encode(der))
+fn pem(label: &str, der: &[u8]) -> String {
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
 }
 
-/// CometBFT's file of an Ed25519 key.
+/// An Ed25519 key file in CometBFT's format.
 pub fn ed25519_file(seed: [u8; 32]) -> String {
     let key = ed25519_dalek::SigningKey::from_bytes(&seed);
     let public = key.verifying_key().to_bytes();
@@ -346,7 +361,7 @@ pub fn ed25519_file(seed: [u8; 32]) -> String {
     .to_string()
 }
 
-/// `[[service.key]]` of a token or a KMS.
+/// The `[[service.key]]` entry for a key in a token or KMS.
 pub fn backend_key(id: &str, backend: &Backend) -> String {
     let fields = backend.flags.chunks(2).map(|pair| {
         let name = pair[0].trim_start_matches("--").replace('-', "_");
@@ -356,7 +371,7 @@ pub fn backend_key(id: &str, backend: &Backend) -> String {
     format!("[[service.key]]\nid = \"{id}\"\nkey = {{ {} }}\n", fields.join(", "))
 }
 
-/// `[[service.key]]` of a file in the home.
+/// The `[[service.key]]` entry for a key file in the home.
 pub fn file_key(id: &str, path: &str, algorithm: &str) -> String {
     format!(
         "[[service.key]]\nid = \"{id}\"\n\
@@ -364,7 +379,7 @@ pub fn file_key(id: &str, path: &str, algorithm: &str) -> String {
     )
 }
 
-/// Which server it is does not matter here.
+/// Accepts any server certificate, because these tests do not depend on the server's identity.
 #[derive(Debug)]
 struct AnyServer;
 

@@ -1,4 +1,4 @@
-//! What a cluster shall look like, and the homes that make it so.
+//! The specification of a test cluster, and the creation of its homes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,13 +12,14 @@ use super::ports;
 
 /// How a cluster signs.
 pub enum Mode {
-    /// So many shares of a key that `split-key` has split.
+    /// With this many shares of a key that `split-key` has split.
     Threshold(usize),
-    /// With one whole key in a file, as `init --backend file` makes it; alone if there is one member.
+    /// With a whole key in a file, as `init --backend file` sets it up. A single member is a
+    /// standalone signer.
     File,
-    /// With one whole key behind another backend.
+    /// With a whole key in another backend.
     Backend(Backend),
-    /// Not yet.
+    /// The cluster has no key yet.
     WithoutKey,
 }
 
@@ -26,52 +27,50 @@ pub enum Mode {
 pub struct Backend {
     /// `--backend` and the backend's flags.
     pub flags: Vec<String>,
-    /// What `init` and `start` find in their environment.
+    /// The environment variables for `init` and `start`.
     pub environment: Vec<(String, String)>,
     /// The consensus key.
     pub public_key: PublicKey,
 }
 
-/// What a cluster shall look like.
-pub struct Shape {
-    /// How it signs.
+/// The specification of a test cluster.
+pub struct ClusterSpec {
     pub mode: Mode,
-    /// n.
+    /// The number of cosigners, n.
     pub members: usize,
-    /// The id of its chain.
+    /// The chain ID.
     pub chain: &'static str,
-    /// What the key signs with.
     pub algorithm: Algorithm,
-    /// The chain's `privval_version`, the default if absent.
+    /// The chain's `privval_version`, or `None` for the default.
     pub privval_version: Option<&'static str>,
-    /// The consensus key; a fresh one if absent.
+    /// The consensus key, or `None` for a fresh one.
     pub key_file: Option<PathBuf>,
-    /// Which validator address each member dials. Members that are not named dial nobody.
+    /// The node addresses that each cosigner dials. Cosigners without an entry dial no node.
     pub validators: BTreeMap<usize, Vec<String>>,
-    /// Which `endpoint` of the backend each member uses, if not the one that `init` was given.
+    /// Per-cosigner overrides of the backend's `endpoint`.
     pub endpoints: BTreeMap<usize, String>,
-    /// `give_up_after` of the chain, the default if absent.
+    /// The chain's `give_up_after`, or `None` for the default.
     pub give_up_after: Option<&'static str>,
-    /// `raw_bytes` of the chain as each member has it; members that are not named leave it out.
+    /// The chain's `raw_bytes` for each cosigner. It stays unset for cosigners without an entry.
     pub raw_bytes: BTreeMap<usize, &'static str>,
-    /// `privval_version = "v2"` and `non_rp_extensions = true` of the chain.
+    /// Whether the chain has `privval_version = "v2"` and `non_rp_extensions = true`.
     pub v2: bool,
     /// Further settings of the chain.
     pub chain_settings: Vec<(&'static str, toml::Value)>,
     /// `--log-level`.
     pub log_level: &'static str,
-    /// Where the watermarks begin: the flags of `split-key` and `init` for that.
+    /// The flags of `split-key` and `init` that set the initial watermark.
     pub begin: Vec<String>,
-    /// The first start of each member waits for no other one.
+    /// Whether to run `state trust-disk`, so that the first start does not wait for peers.
     pub trusted: bool,
-    /// No member waits for the disk that all of them share here.
+    /// Whether the homes are in memory, so that the cosigners do not wait for their shared disk.
     pub in_memory: bool,
-    /// The program that makes the homes.
+    /// The binary that creates the homes.
     pub made_by: PathBuf,
 }
 
-impl Shape {
-    /// Whether there are others to ask.
+impl ClusterSpec {
+    /// Whether the key is split into shares.
     pub fn is_split(&self) -> bool {
         matches!(self.mode, Mode::Threshold(_))
     }
@@ -80,8 +79,8 @@ impl Shape {
         self.members > 1 || matches!(self.mode, Mode::Threshold(_))
     }
 
-    /// Also the first start of each member asks the others.
-    pub fn asking(mut self) -> Self {
+    /// Makes each cosigner run state recovery at its first start too.
+    pub fn with_state_recovery(mut self) -> Self {
         self.trusted = false;
         self
     }
@@ -92,32 +91,32 @@ impl Shape {
         self
     }
 
-    /// t of n, without validators.
+    /// A t-of-n cluster without nodes.
     pub fn new(threshold: usize, members: usize) -> Self {
-        Self::of(Mode::Threshold(threshold), members)
+        Self::from_mode(Mode::Threshold(threshold), members)
     }
 
-    /// Members that have no key yet.
+    /// A cluster that has no key yet.
     pub fn without_key(members: usize) -> Self {
-        Self::of(Mode::WithoutKey, members)
+        Self::from_mode(Mode::WithoutKey, members)
     }
 
-    /// So many members around one whole key in a file; 1 is a node alone.
+    /// Cosigners that share a whole key in a file. A single member is a standalone signer.
     pub fn file(members: usize) -> Self {
-        Self::of(Mode::File, members)
+        Self::from_mode(Mode::File, members)
     }
 
-    /// A node alone with this backend.
-    pub fn alone(backend: Backend) -> Self {
-        Self::around(backend, 1)
+    /// A standalone signer with this backend.
+    pub fn standalone(backend: Backend) -> Self {
+        Self::with_backend(backend, 1)
     }
 
-    /// So many members around the one key of this backend.
-    pub fn around(backend: Backend, members: usize) -> Self {
-        Self::of(Mode::Backend(backend), members)
+    /// Cosigners that share the whole key in this backend.
+    pub fn with_backend(backend: Backend, members: usize) -> Self {
+        Self::from_mode(Mode::Backend(backend), members)
     }
 
-    fn of(mode: Mode, members: usize) -> Self {
+    fn from_mode(mode: Mode, members: usize) -> Self {
         Self {
             mode,
             members,
@@ -127,7 +126,7 @@ impl Shape {
             key_file: None,
             validators: BTreeMap::new(),
             endpoints: BTreeMap::new(),
-            // So that a vote that cannot be signed ends within a test.
+            // Short, so that a vote that cannot be signed fails within the test.
             give_up_after: Some("3s"),
             raw_bytes: BTreeMap::new(),
             v2: false,
@@ -140,43 +139,40 @@ impl Shape {
         }
     }
 
-    /// Has another program make the homes.
+    /// Creates the homes with another binary.
     pub fn made_by(mut self, program: &Path) -> Self {
         self.made_by = program.to_owned();
         self
     }
 
-    /// For this chain.
     pub fn chain(mut self, chain: &'static str) -> Self {
         self.chain = chain;
         self
     }
 
-    /// With a key of this algorithm.
     pub fn algorithm(mut self, algorithm: Algorithm) -> Self {
         self.algorithm = algorithm;
         self
     }
 
-    /// The chain's `privval_version`.
     pub fn privval_version(mut self, version: &'static str) -> Self {
         self.privval_version = Some(version);
         self
     }
 
-    /// Any setting of the chain.
+    /// Adds an arbitrary setting of the chain.
     pub fn chain_setting(mut self, name: &'static str, value: impl Into<toml::Value>) -> Self {
         self.chain_settings.push((name, value.into()));
         self
     }
 
-    /// Begins elsewhere than with `--never-signed`.
+    /// Sets the initial watermark with this flag instead of `--never-signed`.
     pub fn begin(mut self, flag: &str, value: impl ToString) -> Self {
         self.begin = vec![flag.into(), value.to_string()];
         self
     }
 
-    /// The old signer still signs.
+    /// Stages the key, as if the old signer were still signing.
     pub fn state_later(mut self) -> Self {
         self.begin = vec!["--state-later".into()];
         self
@@ -202,87 +198,87 @@ impl Shape {
         self
     }
 
-    /// Shards this key instead of a throwaway one.
+    /// Uses this key instead of a throwaway one.
     pub fn key_file(mut self, path: PathBuf) -> Self {
         self.key_file = Some(path);
         self
     }
 
-    /// `--log-level`.
     pub fn log_level(mut self, level: &'static str) -> Self {
         self.log_level = level;
         self
     }
 
-    /// These members have this `raw_bytes`.
+    /// Sets `raw_bytes` for these members.
     pub fn raw_bytes(mut self, ids: &[usize], value: &'static str) -> Self {
         self.raw_bytes.extend(ids.iter().map(|&id| (id, value)));
         self
     }
 
-    /// The validators are CometBFT v2, and their application returns extensions without replay
-    /// protection.
+    /// Configures CometBFT v2 nodes whose application returns extensions without replay protection.
     pub fn v2(mut self) -> Self {
         self.v2 = true;
         self
     }
 
-    /// The chain's `give_up_after`.
     pub fn give_up_after(mut self, value: &'static str) -> Self {
         self.give_up_after = Some(value);
         self
     }
 }
 
-/// Writes the homes `out/cosigner-1` … as an operator would.
-pub(super) fn make_homes(shape: &Shape, key_file: &Path, out: &Path) {
-    let mut make = command_of(&shape.made_by);
+/// Creates the homes `out/cosigner-1` … as an operator would.
+pub(super) fn make_homes(shape: &ClusterSpec, key_file: &Path, out: &Path) {
+    let mut command = command_of(&shape.made_by);
     match &shape.mode {
         Mode::Threshold(threshold) => {
-            make.arg("split-key").arg("--key-file").arg(key_file);
-            make.args(["--threshold", &threshold.to_string()]);
+            command.arg("split-key").arg("--key-file").arg(key_file);
+            command.args(["--threshold", &threshold.to_string()]);
         }
         Mode::File => {
-            make.args(["init", "--backend", "file", "--path"]).arg(key_file);
+            command.args(["init", "--backend", "file", "--path"]).arg(key_file);
             if shape.algorithm != Algorithm::Ed25519 {
-                make.args(["--algorithm", shape.algorithm.name()]);
+                command.args(["--algorithm", shape.algorithm.name()]);
             }
         }
         Mode::Backend(backend) => {
-            make.arg("init").args(&backend.flags).envs(backend.environment.iter().cloned());
+            command.arg("init").args(&backend.flags).envs(backend.environment.iter().cloned());
         }
         Mode::WithoutKey => {
-            make.args(["init", "--members-only"]);
+            command.args(["init", "--members-only"]);
         }
     }
+
     if !matches!(shape.mode, Mode::WithoutKey) {
-        make.args(["--chain-id", shape.chain]).args(&shape.begin);
+        command.args(["--chain-id", shape.chain]).args(&shape.begin);
     }
     if shape.members == 1 {
         fs::create_dir(out).unwrap();
-        make.arg("--home").arg(out.join("cosigner-1"));
+        command.arg("--home").arg(out.join("cosigner-1"));
     } else {
         for _ in 0..shape.members {
-            make.args(["--cosigner", &format!("127.0.0.1:{}", ports::free())]);
+            command.args(["--cosigner", &format!("127.0.0.1:{}", ports::free())]);
         }
-        make.arg("--out").arg(out);
+        command.arg("--out").arg(out);
     }
-    let done = make.output().unwrap();
+
+    let output = command.output().unwrap();
     assert!(
-        done.status.success(),
-        "{make:?}: {}\n{}{}",
-        done.status,
-        String::from_utf8_lossy(&done.stdout),
-        String::from_utf8_lossy(&done.stderr),
+        output.status.success(),
+        "{command:?}: {}\n{}{}",
+        output.status,
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
     );
 }
 
-/// Loopback ports, validators, `endpoint`, `give_up_after` and `raw_bytes` for one home.
-pub(super) fn configure(home: &Path, ops: SocketAddr, shape: &Shape, id: usize) {
+/// Writes the `[ops]` address, the chain's settings and the node addresses into one home.
+pub(super) fn configure(home: &Path, ops: SocketAddr, shape: &ClusterSpec, id: usize) {
     let path = home.join("cosigner.toml");
     let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
     let ops = toml::toml! { listen = (ops.to_string()) };
     config.insert("ops".into(), ops.into());
+
     let chains = config.get_mut("chain").and_then(toml::Value::as_array_mut);
     for chain in chains.into_iter().flatten() {
         let chain = chain.as_table_mut().unwrap();
@@ -307,6 +303,7 @@ pub(super) fn configure(home: &Path, ops: SocketAddr, shape: &Shape, id: usize) 
             key.insert("endpoint".into(), endpoint.clone().into());
         }
     }
+
     let validators: Vec<toml::Value> = shape
         .validators
         .get(&id)
@@ -320,6 +317,7 @@ pub(super) fn configure(home: &Path, ops: SocketAddr, shape: &Shape, id: usize) 
         })
         .collect();
     config.insert("validator".into(), validators.into());
-    // Written in place: the mode stays.
+
+    // Writing in place preserves the file's permissions.
     fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
 }

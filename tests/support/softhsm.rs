@@ -1,4 +1,4 @@
-//! A token of SoftHSM2 in a directory of its own, and what is done to it from outside.
+//! A SoftHSM2 token in a temporary directory, and the faults that a test can inject into it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,12 +20,12 @@ const SO_PIN: &str = "so-pin-5678";
 const TOKEN: &str = "validators";
 const KEY: &str = "validator";
 
-/// RFC 8410: what stands before the seed in a private key's DER.
+/// The bytes in front of the seed in a private key's DER (RFC 8410).
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// Where Debian, and others, have the module.
-const MODULES: [&str; 4] = [
+/// The module's paths on Debian and other distributions.
+const MODULE_PATHS: [&str; 4] = [
     "/usr/lib/softhsm/libsofthsm2.so",
     "/usr/lib/x86_64-linux-gnu/softhsm/libsofthsm2.so",
     "/usr/lib/aarch64-linux-gnu/softhsm/libsofthsm2.so",
@@ -39,12 +39,12 @@ pub struct SoftHsm {
 }
 
 impl SoftHsm {
-    /// The key is made in the token, and has never been anywhere else.
+    /// A token with an Ed25519 key that was generated inside it.
     pub fn generated() -> Self {
         Self::generated_of(Algorithm::Ed25519)
     }
 
-    /// The same for another algorithm.
+    /// Like [`Self::generated`], for any algorithm.
     pub fn generated_of(algorithm: Algorithm) -> Self {
         let mut token = Self::empty();
         let (key_type, length) = match algorithm {
@@ -53,25 +53,28 @@ impl SoftHsm {
         };
         let key = ["--key-type", key_type, "--label", KEY, "--id", "01"];
         token.pkcs11_tool(&[&["--login", "--pin", PIN, "--keypairgen"][..], &key].concat());
+
         let listed = token.pkcs11_tool(&["--list-objects", "--type", "pubkey", "--label", KEY]);
         let point = listed.lines().find_map(|line| line.trim().strip_prefix("EC_POINT:")).unwrap();
-        // An OCTET STRING of it, or the key's bytes alone: they stand last.
+        // The point may be wrapped in an OCTET STRING. Either way, the key's bytes come last.
         let point = hex::decode(point.trim()).unwrap();
         let point = &point[point.len() - length..];
         token.public_key = PublicKey::from_encoding(algorithm, point).unwrap();
         token
     }
 
-    /// The key of this seed.
+    /// A token into which the Ed25519 key of this seed was imported.
     pub fn imported(seed: [u8; 32]) -> Self {
         let mut token = Self::empty();
         let path = token.directory.path().join("import.pem");
         let der = STANDARD.encode([&PKCS8_PREFIX[..], &seed].concat());
         let pem = format!("-----BEGIN PRIVATE KEY-----\n{der}\n-----END PRIVATE KEY-----\n");
         fs::write(&path, pem).unwrap();
-        let to = ["--token", TOKEN, "--label", KEY, "--id", "01", "--pin", PIN];
-        token.softhsm(&[&["--import", path.to_str().unwrap()][..], &to].concat());
+
+        let target = ["--token", TOKEN, "--label", KEY, "--id", "01", "--pin", PIN];
+        token.softhsm(&[&["--import", path.to_str().unwrap()][..], &target].concat());
         fs::remove_file(&path).unwrap();
+
         let key = SigningKey::from_bytes(&seed).verifying_key();
         token.public_key = PublicKey::ed25519(key.to_bytes());
         token
@@ -83,15 +86,17 @@ impl SoftHsm {
         fs::create_dir(token.tokens()).unwrap();
         let settings = format!("directories.tokendir = {}\n", token.tokens().display());
         fs::write(token.configuration(), settings).unwrap();
+
         let pins = ["--pin", PIN, "--so-pin", SO_PIN];
         token.softhsm(&[&["--init-token", "--free", "--label", TOKEN][..], &pins].concat());
         token.write_pin(PIN);
         token
     }
 
-    /// How `init` and `start` reach the key.
+    /// The flags and environment with which `init` and `start` reach the key.
     pub fn backend(&self) -> Backend {
-        let (module, pin_file) = (module(), self.pin_file());
+        let module = module();
+        let pin_file = self.pin_file();
         let path = |path: &Path| path.to_str().unwrap().to_owned();
         let flags = [
             ("--backend", "pkcs11".to_owned()),
@@ -108,17 +113,17 @@ impl SoftHsm {
         }
     }
 
-    /// Puts this PIN into the file that `cosigner` reads; the token keeps its own.
+    /// Writes the PIN file that `cosigner` reads. The token's own PIN does not change.
     pub fn write_pin(&self, pin: &str) {
         secret::write(self.pin_file(), format!("{pin}\n"));
     }
 
-    /// Moves the directory of tokens away, as when a mount is lost.
+    /// Moves the token directory away, as if a mount were lost.
     pub fn take_away(&self) {
         fs::rename(self.tokens(), self.away()).unwrap();
     }
 
-    /// The same, and leaves an empty directory: as if the token were pulled out of its slot.
+    /// Replaces the token directory with an empty one, as if the token were pulled out of its slot.
     pub fn pull_out(&self) {
         self.take_away();
         fs::create_dir(self.tokens()).unwrap();
@@ -126,7 +131,7 @@ impl SoftHsm {
 
     /// Puts the token back.
     pub fn bring_back(&self) {
-        // The module may have left a lock in the empty one.
+        // The module may have left a lock file in the empty directory.
         if self.tokens().exists() {
             fs::remove_dir_all(self.tokens()).unwrap();
         }
@@ -145,7 +150,7 @@ impl SoftHsm {
         self.directory.path().join("softhsm2.conf")
     }
 
-    /// Where `cosigner` finds the PIN.
+    /// The file from which `cosigner` reads the PIN.
     pub fn pin_file(&self) -> PathBuf {
         self.directory.path().join("pin")
     }
@@ -156,23 +161,23 @@ impl SoftHsm {
 
     fn pkcs11_tool(&self, arguments: &[&str]) -> String {
         let module = module();
-        let to = ["--module", module.to_str().unwrap(), "--token-label", TOKEN];
-        self.run("pkcs11-tool", &[&to[..], arguments].concat())
+        let target = ["--module", module.to_str().unwrap(), "--token-label", TOKEN];
+        self.run("pkcs11-tool", &[&target[..], arguments].concat())
     }
 
     fn run(&self, program: &str, arguments: &[&str]) -> String {
-        let done = Command::new(program)
+        let output = Command::new(program)
             .args(arguments)
             .env("SOFTHSM2_CONF", self.configuration())
             .output()
             .unwrap_or_else(|error| panic!("{program}: {error}: install softhsm2 and opensc"));
-        let said = String::from_utf8_lossy(&done.stderr);
-        assert!(done.status.success(), "{program} {arguments:?}: {said}");
-        String::from_utf8(done.stdout).unwrap()
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{program} {arguments:?}: {stderr}");
+        String::from_utf8(output.stdout).unwrap()
     }
 }
 
 fn module() -> PathBuf {
-    let there = MODULES.iter().map(PathBuf::from).find(|path| path.exists());
-    there.expect("libsofthsm2.so: install softhsm2 and opensc")
+    let installed = MODULE_PATHS.iter().map(PathBuf::from).find(|path| path.exists());
+    installed.expect("libsofthsm2.so: install softhsm2 and opensc")
 }

@@ -2,23 +2,25 @@
 
 use std::path::Path;
 
-use super::cli::told;
+use super::cli::run_ok;
 use super::cluster::Cluster;
 use super::wait::{self, TIMEOUT};
 
-pub fn waits(home: &Path) -> bool {
-    told(home, &["state", "show"], "").contains("until you activate the key with `cosigner begin`")
+/// Whether `state show` reports that the key is staged.
+pub fn has_staged_key(home: &Path) -> bool {
+    run_ok(home, &["state", "show"], "")
+        .contains("until you activate the key with `cosigner begin`")
 }
 
-/// Its state recovery has ended.
-pub fn wait_proven(cluster: &Cluster, id: usize) {
-    let is_proven = || {
-        let said = cluster.get(id, "/readyz").map(|answer| answer.body);
-        said.is_some_and(|said| {
-            (said.contains("ceiling_reached") || said.contains("the key is staged"))
-                && !said.contains("state_fenced")
-                && !said.contains("below_threshold")
+/// Waits until a cosigner with a staged key has finished state recovery and has a quorum.
+pub fn wait_recovered(cluster: &Cluster, id: usize) {
+    let is_recovered = || {
+        let readyz = cluster.get(id, "/readyz").map(|answer| answer.body);
+        readyz.is_some_and(|readyz| {
+            (readyz.contains("ceiling_reached") || readyz.contains("the key is staged"))
+                && !readyz.contains("state_fenced")
+                && !readyz.contains("below_threshold")
         })
     };
-    wait::until(TIMEOUT, || cluster.log(id), is_proven);
+    wait::until(TIMEOUT, || cluster.log(id), is_recovered);
 }

@@ -1,6 +1,7 @@
-//! How an engine of a member starts, decided as a node decides it, from values that a start could have read.
+//! Builds an engine's [`Start`] with the product's own decision logic, from values that a cosigner
+//! could read at startup.
 //!
-//! Included by the library's own tests and by the fuzzers, too.
+//! The library's unit tests and the fuzzers include this file too.
 
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each user takes another part")]
 
@@ -13,24 +14,26 @@ use cosigner::watermark::{BootId, BootRecordContent, Tag};
 const BOOT: BootId = BootId([1; 16]);
 const TAG: Tag = Tag([2; 16]);
 
-/// The boot record proves the disk.
+/// A start at which the boot record proves that the disk is current.
 pub fn proven() -> Start {
     with_boot_record(BTreeSet::new(), false)
 }
 
-/// So it does, because `state trust-disk` has written it.
+/// A start with a boot record that `state trust-disk` has written.
 pub fn trusted(members: BTreeSet<MemberId>) -> Start {
     with_boot_record(members, true)
 }
 
-/// The machine was rebooted.
+/// A start after a reboot, without a boot record.
 pub fn unproven(members: BTreeSet<MemberId>, is_lost: bool) -> Start {
     DiskAtStart { is_lost, ..DiskAtStart::default() }.start(&holders(members))
 }
 
 fn with_boot_record(members: BTreeSet<MemberId>, is_vouched_for: bool) -> Start {
     let boot_record = BootRecordContent::new(BOOT, TAG, BTreeMap::new());
-    let (boot, here, tag) = (Some(BOOT), Some(&boot_record), Some(TAG));
+    let boot = Some(BOOT);
+    let here = Some(&boot_record);
+    let tag = Some(TAG);
     DiskAtStart { boot, here, tag, is_vouched_for, ..DiskAtStart::default() }
         .start(&holders(members))
 }

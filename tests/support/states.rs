@@ -1,8 +1,9 @@
-//! State files of the programs that validators come from, signed as those programs would.
+//! State files of the signers that validators migrate from, signed as those signers would sign
+//! them.
 
-// Each test binary uses its part of this.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
-// A panic in a test's helper is a failed test, too.
+// A panic in a helper fails the test, as intended.
 #![allow(clippy::unwrap_used)]
 
 use base64::Engine as _;
@@ -21,13 +22,18 @@ pub(crate) struct Precommit {
 }
 
 impl Precommit {
-    /// By the ceremony's key.
+    /// Signs with the key of the `ceremony` module.
     pub(crate) fn new(chain: &str, height: i64, block: u8) -> Self {
-        Self::by(std::array::from_fn(|at| u8::try_from(at).unwrap()), chain, height, block)
+        Self::from_seed(
+            std::array::from_fn(|index| u8::try_from(index).unwrap()),
+            chain,
+            height,
+            block,
+        )
     }
 
-    /// By the key of another seed.
-    pub(crate) fn by(seed: [u8; 32], chain: &str, height: i64, block: u8) -> Self {
+    /// Signs with the key of another seed.
+    pub(crate) fn from_seed(seed: [u8; 32], chain: &str, height: i64, block: u8) -> Self {
         let hash = Some([block; 32]);
         let fields = Fields::Vote(Vote {
             kind: VoteKind::Precommit,
@@ -45,45 +51,55 @@ impl Precommit {
         hex::encode_upper(&self.sign_bytes)
     }
 
-    fn pair(&self) -> String {
-        let (signature, bytes) = (BASE64.encode(&self.signature), self.signbytes());
+    fn signature_fields(&self) -> String {
+        let signature = BASE64.encode(&self.signature);
+        let bytes = self.signbytes();
         format!(r#""signature": "{signature}", "signbytes": "{bytes}""#)
     }
 
-    /// `FilePVLastSignState`.
+    /// CometBFT's `FilePVLastSignState`.
     pub(crate) fn cometbft(&self) -> String {
-        format!(r#"{{"height": "{}", "round": 0, "step": 3, {}}}"#, self.height, self.pair())
+        format!(
+            r#"{{"height": "{}", "round": 0, "step": 3, {}}}"#,
+            self.height,
+            self.signature_fields()
+        )
     }
 
-    /// Horcrux, both of its files.
+    /// The format of both of Horcrux's state files.
     pub(crate) fn horcrux(&self) -> String {
         format!(
             r#"{{"height": "{}", "round": "0", "step": 3, "nonce_public": null, {}}}"#,
             self.height,
-            self.pair()
+            self.signature_fields()
         )
     }
 
-    /// What a share's state has for a signature is none of the key.
+    /// Horcrux's share state, whose signature is not valid for the whole key.
     pub(crate) fn share(&self) -> String {
         Self { signature: vec![9; 64], ..self.clone() }.horcrux()
     }
 
-    /// CometKMS as its Raft replicates it.
+    /// The state that CometKMS replicates with Raft.
     pub(crate) fn cometkms(&self) -> String {
-        format!(r#"{{"height": {}, "round": 0, "step": 3, {}}}"#, self.height, self.pair())
+        format!(
+            r#"{{"height": {}, "round": 0, "step": 3, {}}}"#,
+            self.height,
+            self.signature_fields()
+        )
     }
 }
 
-/// tmkms; its steps are CometBFT's minus one.
+/// The state file of tmkms, whose step numbers are one lower than CometBFT's.
 pub(crate) fn tmkms(height: i64, step: u8) -> String {
     format!(r#"{{"height":"{height}","round":"0","step":{step},"block_id":null}}"#)
 }
 
 /// `CHAIN_shard.json`, as Horcrux writes it.
-pub(crate) fn horcrux_shard(dealt: &Dealt, of: usize) -> String {
+pub(crate) fn horcrux_shard(dealt: &Dealt, member: usize) -> String {
     let key = [&[0x0a, 0x20], dealt.public_key.as_bytes()].concat();
-    let share = dealt.shares[&MemberId::new(u64::try_from(of).unwrap()).unwrap()].to_bytes();
-    let (key, share) = (BASE64.encode(key), BASE64.encode(share.as_slice()));
-    format!(r#"{{"pubKey":"{key}","privateShard":"{share}","id":{of}}}"#)
+    let share = dealt.shares[&MemberId::new(u64::try_from(member).unwrap()).unwrap()].to_bytes();
+    let key = BASE64.encode(key);
+    let share = BASE64.encode(share.as_slice());
+    format!(r#"{{"pubKey":"{key}","privateShard":"{share}","id":{member}}}"#)
 }

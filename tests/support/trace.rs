@@ -1,62 +1,88 @@
-//! What a process did to its files, in order, as `strace` has seen it.
+//! Records a process's file operations with `strace`, and parses them in order.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The calls that change files, and those that make changes durable.
+/// The system calls that change files or make changes durable.
 const CALLS: &str = "openat,creat,close,lseek,write,writev,pwrite64,pwritev,pwritev2,fsync,fdatasync,\
      ftruncate,fallocate,rename,renameat,renameat2,link,linkat,unlink,unlinkat,mkdir,mkdirat,rmdir";
 
-/// What a call does.
+/// The effect of a system call on files.
 #[derive(Clone, Debug)]
-pub enum Act {
-    /// Opens, makes or empties a file.
-    Open { path: PathBuf, creates: bool, truncates: bool, appends: bool },
-    /// Forgets a position.
-    Close { fd: u32 },
-    /// Moves the position of a file to where the call returns.
-    Seek { fd: u32 },
-    /// Writes at a place, or where the position is. `durable`: only then does the call return.
-    Write { fd: u32, path: PathBuf, at: Option<u64>, data: Vec<u8>, durable: bool },
-    /// Makes durable what was written to a file, or the names in a directory.
-    Sync { path: PathBuf },
-    /// Sets the length.
-    Truncate { path: PathBuf, length: u64 },
-    /// Gives a file another name.
-    Rename { from: PathBuf, to: PathBuf },
-    /// Takes a name away.
-    Remove { path: PathBuf },
-    /// Makes a directory.
-    MakeDirectory { path: PathBuf },
+pub enum FileOperation {
+    /// Opens, creates or truncates a file.
+    Open {
+        path: PathBuf,
+        creates: bool,
+        truncates: bool,
+        appends: bool,
+    },
+    /// Closes a descriptor, which discards its position.
+    Close {
+        fd: u32,
+    },
+    /// Moves a descriptor's position to the offset that the call returns.
+    Seek {
+        fd: u32,
+    },
+    /// Writes at offset `at`, or else at the current position. If `durable` is set, the call
+    /// returns only when the data is on disk.
+    Write {
+        fd: u32,
+        path: PathBuf,
+        at: Option<u64>,
+        data: Vec<u8>,
+        durable: bool,
+    },
+    /// Makes a file's data or a directory's entries durable.
+    Sync {
+        path: PathBuf,
+    },
+    /// Sets a file's length.
+    Truncate {
+        path: PathBuf,
+        length: u64,
+    },
+    Rename {
+        from: PathBuf,
+        to: PathBuf,
+    },
+    /// Removes a file or directory.
+    Remove {
+        path: PathBuf,
+    },
+    MakeDirectory {
+        path: PathBuf,
+    },
 }
 
-/// One instant of the trace. Calls of several threads overlap.
+/// The start or end of a call, by its index in the trace. Calls of different threads overlap.
 #[derive(Clone, Copy, Debug)]
-pub enum Moment {
+pub enum TraceEvent {
     /// A call has begun.
     Begin(usize),
-    /// It has returned this; negative if it has failed.
+    /// A call has returned this value, which is negative if it failed.
     End(usize, i64),
 }
 
-/// All of it.
+/// A parsed trace.
 #[derive(Debug, Default)]
 pub struct Trace {
     /// The calls, in the order in which they began.
-    pub acts: Vec<Act>,
-    /// What happened, in order.
-    pub moments: Vec<Moment>,
+    pub operations: Vec<FileOperation>,
+    /// The starts and ends of the calls, in order.
+    pub events: Vec<TraceEvent>,
 }
 
-/// Has a command traced into a file. What is spawned is the command's own process: signals reach it, and
-/// the tracer ends with it.
+/// Wraps a command so that its trace is written to `to`. The spawned process is the command itself,
+/// so signals reach it, and the tracer exits with it.
 pub fn traced(inner: &Command, to: &Path) -> Command {
     let trace = format!("trace={CALLS}");
     wrapped(inner, &["-y", "-xx", "-s", "4194304", "-e", &trace], to)
 }
 
-/// The same with other options of `strace`.
+/// Like [`traced`], with custom `strace` options.
 pub fn wrapped(inner: &Command, options: &[&str], to: &Path) -> Command {
     let mut outer = Command::new("strace");
     outer.args(["-D", "-f", "-o"]).arg(to).args(options);
@@ -70,7 +96,7 @@ pub fn wrapped(inner: &Command, options: &[&str], to: &Path) -> Command {
     outer
 }
 
-/// Whether `strace` is there and may trace. Says so if not.
+/// Whether `strace` is installed and permitted to trace. If not, prints that `what` is skipped.
 pub fn is_possible(what: &str) -> bool {
     let tried = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
     let possible = tried.is_ok_and(|status| status.success());
@@ -81,24 +107,27 @@ pub fn is_possible(what: &str) -> bool {
 }
 
 impl Trace {
-    /// Reads what [`traced`] has written.
+    /// Parses the output of [`traced`].
     pub fn parse(text: &str) -> Self {
         let mut trace = Self::default();
         let mut open_calls: BTreeMap<&str, usize> = BTreeMap::new();
         for line in text.lines() {
             let Some((pid, rest)) = line.split_once(' ') else { continue };
             let rest = rest.trim_start();
+
             if rest.starts_with("<... ") {
                 if let Some(call) = open_calls.remove(pid) {
                     trace.end(call, rest);
                 }
                 continue;
             }
+
             let Some((name, arguments)) = rest.split_once('(') else { continue };
-            // `???` is the call of a thread that was killed before it was looked at.
+            // `???` is the call of a thread that was killed before `strace` could inspect it.
             if name.starts_with(['+', '-', '?']) {
                 continue;
             }
+
             let (arguments, unfinished) = match arguments.strip_suffix("<unfinished ...>") {
                 Some(arguments) => (arguments, true),
                 None => {
@@ -106,9 +135,10 @@ impl Trace {
                 }
             };
             let Some(act) = act(name, arguments.trim_end()) else { continue };
-            let call = trace.acts.len();
-            trace.acts.push(act);
-            trace.moments.push(Moment::Begin(call));
+
+            let call = trace.operations.len();
+            trace.operations.push(act);
+            trace.events.push(TraceEvent::Begin(call));
             if unfinished {
                 open_calls.insert(pid, call);
             } else {
@@ -121,15 +151,15 @@ impl Trace {
     fn end(&mut self, call: usize, line: &str) {
         let returned = line.rsplit_once(" = ").map_or("-1", |(_, returned)| returned);
         let number = returned.split([' ', '<']).next().and_then(|number| number.parse().ok());
-        // A process that was killed has got no answer.
+        // The call of a killed process has no return value.
         if let Some(number) = number {
-            self.moments.push(Moment::End(call, number));
+            self.events.push(TraceEvent::End(call, number));
         }
     }
 }
 
-/// The call as it concerns files; `None` for one that does not.
-fn act(name: &str, arguments: &str) -> Option<Act> {
+/// Parses a call into a file operation, or returns `None` if it does not concern a file.
+fn act(name: &str, arguments: &str) -> Option<FileOperation> {
     let arguments = arguments.strip_suffix(')').unwrap_or(arguments);
     let parts: Vec<&str> = arguments.split(", ").collect();
     let strings: Vec<Vec<u8>> = arguments.split('"').skip(1).step_by(2).map(unescape).collect();
@@ -137,15 +167,17 @@ fn act(name: &str, arguments: &str) -> Option<Act> {
     let path = || parts.first().and_then(|fd| path_of(fd));
     let fd = || parts.first()?.split('<').next()?.parse().ok();
     let number = |from_end: usize| parts.get(parts.len().checked_sub(from_end)?)?.parse().ok();
+
     Some(match name {
         "openat" | "creat" => {
             let has = |flag: &str| name == "creat" || arguments.contains(flag);
             let appends = arguments.contains("O_APPEND");
-            let (creates, truncates) = (has("O_CREAT"), has("O_TRUNC"));
-            Act::Open { path: named(0)?, creates, truncates, appends }
+            let creates = has("O_CREAT");
+            let truncates = has("O_TRUNC");
+            FileOperation::Open { path: named(0)?, creates, truncates, appends }
         }
-        "close" => Act::Close { fd: fd()? },
-        "lseek" => Act::Seek { fd: fd()? },
+        "close" => FileOperation::Close { fd: fd()? },
+        "lseek" => FileOperation::Seek { fd: fd()? },
         "write" | "writev" | "pwrite64" | "pwritev" | "pwritev2" => {
             let at = match name {
                 "pwrite64" | "pwritev" => Some(number(1)?),
@@ -153,18 +185,20 @@ fn act(name: &str, arguments: &str) -> Option<Act> {
                 _ => None,
             };
             let durable = arguments.ends_with("RWF_DSYNC");
-            Act::Write { fd: fd()?, path: path()?, at, data: strings.concat(), durable }
+            FileOperation::Write { fd: fd()?, path: path()?, at, data: strings.concat(), durable }
         }
-        "fsync" | "fdatasync" => Act::Sync { path: path()? },
-        "ftruncate" => Act::Truncate { path: path()?, length: number(1)? },
-        "rename" | "renameat" | "renameat2" => Act::Rename { from: named(0)?, to: named(1)? },
-        "unlink" | "unlinkat" | "rmdir" => Act::Remove { path: named(0)? },
-        "mkdir" | "mkdirat" => Act::MakeDirectory { path: named(0)? },
+        "fsync" | "fdatasync" => FileOperation::Sync { path: path()? },
+        "ftruncate" => FileOperation::Truncate { path: path()?, length: number(1)? },
+        "rename" | "renameat" | "renameat2" => {
+            FileOperation::Rename { from: named(0)?, to: named(1)? }
+        }
+        "unlink" | "unlinkat" | "rmdir" => FileOperation::Remove { path: named(0)? },
+        "mkdir" | "mkdirat" => FileOperation::MakeDirectory { path: named(0)? },
         other => panic!("the process has called {other}, which this test does not know"),
     })
 }
 
-/// `4<\x2f…>`.
+/// Extracts the path from a descriptor such as `4<\x2f…>`.
 fn path_of(descriptor: &str) -> Option<PathBuf> {
     let (_, path) = descriptor.split_once('<')?;
     Some(as_path(&unescape(path.split('>').next()?)))
@@ -174,14 +208,14 @@ fn as_path(bytes: &[u8]) -> PathBuf {
     PathBuf::from(String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// `\x2f\x74…`; anything else, such as `socket:[7]`, stays as it is.
+/// Decodes `\x2f\x74…`. Anything else, such as `socket:[7]`, is returned unchanged.
 fn unescape(text: &str) -> Vec<u8> {
     let digits: String = text.split("\\x").collect();
     hex::decode(digits).unwrap_or_else(|_| text.as_bytes().to_vec())
 }
 
 #[test]
-fn calls_of_several_threads_are_read_in_the_order_of_their_ends() {
+fn interleaved_system_calls_are_parsed_in_order() {
     let text = "\
 7   pwritev2(4<\\x2f\\x61>, [{iov_base=\"\\x01\\x02\", iov_len=2}], 1, 4096, RWF_DSYNC <unfinished ...>
 8   write(2<\\x2f\\x6c>, \"\\x68\\x69\", 2) = 2
@@ -190,23 +224,30 @@ fn calls_of_several_threads_are_read_in_the_order_of_their_ends() {
 8   fdatasync(5<\\x2f\\x62> <unfinished ...>
 8   +++ killed by SIGKILL +++
 ";
+
     let trace = Trace::parse(text);
-    let [first, said, opened, synced] = trace.acts.as_slice() else { panic!("{trace:?}") };
+    let [first, second, opened, synced] = trace.operations.as_slice() else { panic!("{trace:?}") };
     assert!(
-        matches!(first, Act::Write { fd: 4, at: Some(4096), data, durable: true, .. } if *data == [1, 2])
+        matches!(first, FileOperation::Write { fd: 4, at: Some(4096), data, durable: true, .. } if *data == [1, 2])
     );
-    assert!(matches!(said, Act::Write { at: None, data, durable: false, .. } if data == b"hi"));
-    assert!(matches!(opened, Act::Open { path, creates: true, .. } if path == Path::new("/b")));
-    assert!(matches!(synced, Act::Sync { path } if path == Path::new("/b")));
+    assert!(
+        matches!(second, FileOperation::Write { at: None, data, durable: false, .. } if data == b"hi")
+    );
+    assert!(
+        matches!(opened, FileOperation::Open { path, creates: true, .. } if path == Path::new("/b"))
+    );
+    assert!(matches!(synced, FileOperation::Sync { path } if path == Path::new("/b")));
+
     let order: Vec<(bool, usize)> = trace
-        .moments
+        .events
         .iter()
         .map(|moment| match moment {
-            Moment::Begin(call) => (true, *call),
-            Moment::End(call, _) => (false, *call),
+            TraceEvent::Begin(call) => (true, *call),
+            TraceEvent::End(call, _) => (false, *call),
         })
         .collect();
-    let (begins, ends) = (true, false);
+    let begins = true;
+    let ends = false;
     assert_eq!(
         order,
         [(begins, 0), (begins, 1), (ends, 1), (ends, 0), (begins, 2), (ends, 2), (begins, 3)]

@@ -1,17 +1,17 @@
-//! One vote after the other, while something else is done to the cluster.
+//! Requests a stream of votes while a test changes the cluster.
 
 use super::wait::TIMEOUT;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::asker::{Ask, Asker, Ending, Kind};
-use super::cluster::{Cluster, Shape};
+use super::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use super::cluster::{Cluster, ClusterSpec};
 
-/// Between two votes. Short enough that votes fall into every step of a change.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The delay between two votes. It is short enough that votes fall into every step of a change.
+const VOTE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Ends the votes, also when the test fails.
+/// Stops the votes when dropped, so that they also stop if the test panics.
 pub struct Stop<'f>(pub &'f AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -20,54 +20,57 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// When a vote was asked for, and how long it took.
+/// When a vote was requested, and how long it took.
 pub type Vote = (Instant, Duration);
 
-/// Has one height after the other signed, each of them.
-pub fn vote_until(stopped: &AtomicBool, validator: &mut Asker) -> Vec<Vote> {
+/// Requests precommits at consecutive heights until `stopped` is set. Each one must be signed.
+pub fn vote_until(stopped: &AtomicBool, node: &mut MockNode) -> Vec<Vote> {
     let mut votes = Vec::new();
     while !stopped.load(Ordering::Relaxed) {
-        let (height, begun) = (votes.len() as i64 + 1, Instant::now());
-        let ending = validator.ask(&Ask::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
-        assert!(matches!(ending, Ending::Signed(_)), "height {height} is lost: {ending:?}");
-        votes.push((begun, begun.elapsed()));
-        thread::sleep(PAUSE);
+        let height = votes.len() as i64 + 1;
+        let started_at = Instant::now();
+        let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height} is lost: {outcome:?}");
+        votes.push((started_at, started_at.elapsed()));
+        thread::sleep(VOTE_INTERVAL);
     }
+
     assert!(!votes.is_empty(), "stopped before the first vote");
     votes
 }
 
-/// Starts a cluster whose members all dial one node, and has height 1 signed.
-pub fn started(shape: Shape) -> (Cluster, Asker) {
-    let mut asker = Asker::listen();
-    let mut cluster = Cluster::new(shape.validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
+/// Starts a cluster whose cosigners all dial one node, and has it sign height 1.
+pub fn started(shape: ClusterSpec) -> (Cluster, MockNode) {
+    let mut node = MockNode::listen();
+    let mut cluster = Cluster::new(shape.validator_of_all(&node.address()));
+    node.verify_with(cluster.public_key());
     cluster.start_all();
-    signs(&mut asker, 1);
+    signs(&mut node, 1);
     cluster.wait_all_ready();
-    (cluster, asker)
+    (cluster, node)
 }
 
 /// Asserts that a precommit at this height is signed.
 #[track_caller]
-pub fn signs(asker: &mut Asker, height: i64) {
-    let ending = asker.ask(&Ask::new(Kind::Precommit, height, [1; 32]), TIMEOUT);
-    assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
+pub fn signs(node: &mut MockNode, height: i64) {
+    let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [1; 32]), TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
 }
 
-/// Has one height after the other signed meanwhile. Returns the next one.
-pub fn while_voting(asker: &mut Asker, action: impl FnOnce()) -> i64 {
+/// Runs `action` while consecutive heights from 2 are being signed. Returns the next height.
+pub fn while_voting(node: &mut MockNode, action: impl FnOnce()) -> i64 {
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         let voting = scope.spawn(|| {
             let heights = (2..).take_while(|_| !is_done.load(Ordering::Relaxed));
-            let block = |height: &i64| {
-                signs(asker, *height);
-                // The time of a block.
+            let sign_block = |height: &i64| {
+                signs(node, *height);
+                // The block interval.
                 thread::sleep(Duration::from_millis(50));
             };
-            heights.inspect(block).last().unwrap_or(1) + 1
+            heights.inspect(sign_block).last().unwrap_or(1) + 1
         });
+
         let stop = Stop(&is_done);
         action();
         drop(stop);

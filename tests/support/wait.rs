@@ -1,4 +1,4 @@
-//! Waiting for something that another process does: a deadline, never a fixed sleep.
+//! Waits for another process by polling until a deadline, never by a fixed sleep.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,16 +12,16 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_INTERVAL: Duration = Duration::from_millis(80);
 
-/// Looks until `look` finds something; panics with `what` when `limit` has passed.
+/// Polls until `poll` returns a value. Panics with `what` when `limit` has passed.
 pub fn some<T>(
     limit: Duration,
     what: impl FnOnce() -> String,
-    mut look: impl FnMut() -> Option<T>,
+    mut poll: impl FnMut() -> Option<T>,
 ) -> T {
     let start = Instant::now();
     let mut interval = FIRST_INTERVAL;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(start.elapsed() < limit, "waited {limit:?} in vain for {}", what());
@@ -30,7 +30,7 @@ pub fn some<T>(
     }
 }
 
-/// Looks until `holds` is true; panics with `what` when `limit` has passed.
+/// Polls until `holds` is true. Panics with `what` when `limit` has passed.
 pub fn until(limit: Duration, what: impl FnOnce() -> String, mut holds: impl FnMut() -> bool) {
     some(limit, what, || holds().then_some(()));
 }

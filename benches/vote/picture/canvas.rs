@@ -1,22 +1,22 @@
-//! Shapes and words of an SVG that grows downwards.
+//! Drawing primitives for an SVG that grows downwards.
 
 use std::fmt::{Arguments, Write};
 
-/// As wide as GitHub shows a README, so that the letters keep their size there.
+/// The width at which GitHub shows a README, so that the text is not scaled there.
 const WIDTH: f64 = 880.0;
 
-/// Left free on each side.
+/// The margin on each side.
 pub(super) const MARGIN: f64 = 32.0;
 
-/// Where the names end and the drawing begins, in both parts.
+/// Where the names end and the plot begins, in both kinds of chart.
 pub(super) const PLOT_LEFT: f64 = 236.0;
 
 pub(super) const PLOT_RIGHT: f64 = WIDTH - MARGIN - 12.0;
 
-/// From one line of a name to the next.
+/// The line spacing of a wrapped name.
 pub(super) const NAME_LEADING: f64 = 15.0;
 
-/// Opaque, so that the ink is readable whatever is behind the picture.
+/// An opaque background keeps the text readable on any page.
 const PAPER: &str = "#fffff8";
 pub(super) const INK: &str = "#2b2b2b";
 pub(super) const QUIET: &str = "#77756e";
@@ -25,7 +25,7 @@ pub(super) const LIGHT: &str = "#d3dae0";
 pub(super) const DARK: &str = "#8fa3b3";
 pub(super) const FLOOR: &str = "#b5482f";
 
-/// Letters are no wider than this on average, in em, in any of the usual fonts.
+/// An upper bound on the average letter width in common fonts, in em.
 const LETTER_WIDTH: f64 = 0.6;
 
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ pub(super) const NAME: Font = Font { size: 12.0, colour: INK };
 pub(super) const LABEL: Font = Font { size: 10.5, colour: INK };
 pub(super) const NOTE: Font = Font { size: 10.5, colour: QUIET };
 
-/// Which end of the words is at the given place.
+/// Which part of a text is placed at the given position.
 #[derive(Clone, Copy)]
 pub(super) enum Anchor {
     Start,
@@ -49,22 +49,22 @@ pub(super) enum Anchor {
 #[derive(Default)]
 pub(super) struct Canvas {
     shapes: String,
-    /// Everything above is drawn.
+    /// The lower edge of the space used so far.
     bottom: f64,
 }
 
 impl Canvas {
-    /// Takes so much more of the height and returns where it ends.
-    pub(super) fn down(&mut self, height: f64) -> f64 {
+    /// Reserves `height` more pixels and returns the new lower edge.
+    pub(super) fn advance(&mut self, height: f64) -> f64 {
         self.bottom += height;
         self.bottom
     }
 
-    pub(super) fn words(&mut self, x: f64, baseline: f64, font: Font, anchor: Anchor, words: &str) {
+    pub(super) fn label(&mut self, x: f64, baseline: f64, font: Font, anchor: Anchor, words: &str) {
         self.text(x, baseline, font, anchor, &escaped(words));
     }
 
-    /// A label that begins at `x`, with its number in quieter ink.
+    /// Draws a label that starts at `x`, followed by its number in a lighter colour.
     pub(super) fn numbered(&mut self, x: f64, baseline: f64, words: &str, number: &str) {
         let inside = format!(r#"{} <tspan fill="{QUIET}">{number}</tspan>"#, escaped(words));
         self.text(x, baseline, LABEL, Anchor::Start, &inside);
@@ -81,23 +81,30 @@ impl Canvas {
         ));
     }
 
-    /// Words at the left edge in as many lines as they need, around the height `middle`.
+    /// Draws a wrapped name at the left edge, centred vertically on `middle`.
     pub(super) fn name(&mut self, middle: f64, lines: &[String]) {
         let first = middle - NAME_LEADING * (lines.len() as f64 - 1.0) / 2.0 + NAME.size * 0.35;
         for (index, line) in lines.iter().enumerate() {
             let baseline = first + NAME_LEADING * index as f64;
-            self.words(MARGIN, baseline, NAME, Anchor::Start, line);
+            self.label(MARGIN, baseline, NAME, Anchor::Start, line);
         }
     }
 
     pub(super) fn bar(&mut self, [from, to]: [f64; 2], middle: f64, height: f64, colour: &str) {
-        let (top, width) = (middle - height / 2.0, to - from);
+        let top = middle - height / 2.0;
+        let width = to - from;
         self.shape(format_args!(
             r#"<rect x="{from:.1}" y="{top:.1}" width="{width:.1}" height="{height}" fill="{colour}"/>"#
         ));
     }
 
-    pub(super) fn upright(&mut self, x: f64, [top, bottom]: [f64; 2], width: f64, colour: &str) {
+    pub(super) fn vertical_line(
+        &mut self,
+        x: f64,
+        [top, bottom]: [f64; 2],
+        width: f64,
+        colour: &str,
+    ) {
         self.shape(format_args!(
             r#"<path d="M{x:.1} {top:.1}V{bottom:.1}" stroke="{colour}" stroke-width="{width}"/>"#
         ));
@@ -108,7 +115,9 @@ impl Canvas {
     }
 
     pub(super) fn finish(self, title: &str) -> String {
-        let (height, shapes, title) = (self.bottom + MARGIN, self.shapes, escaped(title));
+        let height = self.bottom + MARGIN;
+        let shapes = self.shapes;
+        let title = escaped(title);
         format!(
             r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height:.0}" viewBox="0 0 {WIDTH} {height:.0}" role="img" font-family="system-ui, -apple-system, 'Segoe UI', Helvetica, Arial, sans-serif">
 <title>{title}</title>
@@ -123,12 +132,12 @@ impl Canvas {
     }
 }
 
-/// At least as much as the words take.
+/// An upper bound on the width of the text.
 pub(super) fn width(words: &str, font: Font) -> f64 {
     words.chars().count() as f64 * font.size * LETTER_WIDTH
 }
 
-/// A name in lines that end before the drawing begins.
+/// Wraps a name into lines that fit to the left of the plot.
 pub(super) fn name_lines(name: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in name.split_whitespace() {

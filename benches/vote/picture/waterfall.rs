@@ -1,4 +1,4 @@
-//! What happened where while one vote was signed, on one linear axis.
+//! Draws the timeline of one vote on a linear axis, with one lane per process.
 
 use super::canvas::{Canvas, INK, LABEL, LIGHT, PLOT_LEFT, PLOT_RIGHT, QUIET, name_lines, width};
 use super::scale::{LEGEND_HEIGHT, Scale};
@@ -6,46 +6,46 @@ use crate::row::Moment;
 
 const BAR_HEIGHT: f64 = 8.0;
 
-/// From one level of labels to the next.
-const LEVEL: f64 = 14.0;
+/// The vertical distance between levels of labels.
+const LEVEL_HEIGHT: f64 = 14.0;
 
-/// What a lane takes besides its labels.
+/// The height of a lane without its labels.
 const BETWEEN_LANES: f64 = 32.0;
 
-/// Between a mark's upright and its label, and between two labels.
+/// The gap between a marker line and its label, and between two labels.
 const GAP: f64 = 4.0;
 
-/// The axis is at least as long, in µs.
-const SHORTEST: f64 = 10.0;
+/// The minimum length of the axis, in µs.
+const MIN_AXIS_MICROS: f64 = 10.0;
 
-/// What happened at one place.
+/// The steps of one process.
 struct Lane<'report> {
     place: &'report str,
     moments: Vec<&'report Moment>,
-    /// How high the label of each moment is.
+    /// The level of each moment's label.
     levels: Vec<usize>,
 }
 
 pub(super) fn draw(canvas: &mut Canvas, moments: &[Moment]) {
     let scale = scale(moments);
     let lanes = lanes(moments, &scale);
-    let top = canvas.down(10.0);
+    let top = canvas.advance(10.0);
     scale.grid(canvas, [top, top + lanes.iter().map(Lane::height).sum::<f64>()], "µs");
     for lane in &lanes {
         lane.draw(canvas, &scale);
     }
-    canvas.down(LEGEND_HEIGHT);
+    canvas.advance(LEGEND_HEIGHT);
 }
 
-/// So wide that the last labels still end on the paper.
+/// Picks the widest scale at which all labels still fit on the canvas.
 fn scale(moments: &[Moment]) -> Scale {
-    let greatest = moments.iter().map(|moment| moment.at).fold(SHORTEST, f64::max);
+    let greatest = moments.iter().map(|moment| moment.at).fold(MIN_AXIS_MICROS, f64::max);
     let room = |moment: &Moment| PLOT_RIGHT - PLOT_LEFT - label_width(moment);
-    let pixels = moments.iter().map(|moment| room(moment) / moment.at.max(SHORTEST));
+    let pixels = moments.iter().map(|moment| room(moment) / moment.at.max(MIN_AXIS_MICROS));
     Scale::linear(greatest, pixels.fold(f64::INFINITY, f64::min))
 }
 
-/// A lane for each place, in the order in which the vote came there.
+/// One lane per process, in the order in which the vote reached them.
 fn lanes<'report>(moments: &'report [Moment], scale: &Scale) -> Vec<Lane<'report>> {
     let mut lanes: Vec<Lane<'_>> = Vec::new();
     for moment in moments {
@@ -56,20 +56,21 @@ fn lanes<'report>(moments: &'report [Moment], scale: &Scale) -> Vec<Lane<'report
             }
         }
     }
+
     for lane in &mut lanes {
         lane.levels = levels(&lane.moments, scale);
     }
     lanes
 }
 
-/// Every label is higher than all the later ones that begin below it: so neither a label nor the
-/// upright that leads to it meets another label.
+/// Puts each label above all later labels that start beneath it, so that neither a label nor its
+/// marker line crosses another label.
 fn levels(moments: &[&Moment], scale: &Scale) -> Vec<usize> {
     let mut levels = vec![0; moments.len()];
     for (index, moment) in moments.iter().enumerate().rev() {
-        let end = scale.place(moment.at) + label_width(moment);
+        let end = scale.position(moment.at) + label_width(moment);
         let later = moments.iter().zip(&levels).skip(index + 1);
-        let below = later.filter(|(later, _)| scale.place(later.at) < end);
+        let below = later.filter(|(later, _)| scale.position(later.at) < end);
         levels[index] = below.map(|(_, level)| level + 1).max().unwrap_or(0);
     }
     levels
@@ -82,21 +83,27 @@ fn label_width(moment: &Moment) -> f64 {
 impl Lane<'_> {
     fn height(&self) -> f64 {
         let levels = self.levels.iter().max().map_or(0, |highest| highest + 1);
-        LEVEL * levels as f64 + BETWEEN_LANES
+        LEVEL_HEIGHT * levels as f64 + BETWEEN_LANES
     }
 
     fn draw(&self, canvas: &mut Canvas, scale: &Scale) {
-        let middle = canvas.down(self.height()) - BAR_HEIGHT;
+        let middle = canvas.advance(self.height()) - BAR_HEIGHT;
         canvas.name(middle, &name_lines(self.place));
         for pair in self.moments.windows(2) {
-            let ends = [scale.place(pair[0].at), scale.place(pair[1].at)];
+            let ends = [scale.position(pair[0].at), scale.position(pair[1].at)];
             canvas.bar(ends, middle, BAR_HEIGHT, LIGHT);
         }
+
         for (moment, level) in self.moments.iter().zip(&self.levels) {
-            let x = scale.place(moment.at);
-            let baseline = middle - 10.0 - LEVEL * *level as f64;
-            canvas.upright(x, [baseline - 8.0, middle + BAR_HEIGHT / 2.0], 0.75, QUIET);
-            canvas.upright(x, [middle - BAR_HEIGHT / 2.0, middle + BAR_HEIGHT / 2.0], 1.5, INK);
+            let x = scale.position(moment.at);
+            let baseline = middle - 10.0 - LEVEL_HEIGHT * *level as f64;
+            canvas.vertical_line(x, [baseline - 8.0, middle + BAR_HEIGHT / 2.0], 0.75, QUIET);
+            canvas.vertical_line(
+                x,
+                [middle - BAR_HEIGHT / 2.0, middle + BAR_HEIGHT / 2.0],
+                1.5,
+                INK,
+            );
             canvas.numbered(x + GAP, baseline, &moment.step, &format!("{:.0}", moment.at));
         }
     }

@@ -1,4 +1,4 @@
-//! Shares of a BLS key sign what the whole key signs.
+//! Tests that the shares of a BLS key produce the same signatures as the whole key.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use crate::frost::{PublicShareIn, combine};
 use crate::types::Threshold;
 use crate::types::bls::tests::vectors;
 
-type Held = BTreeMap<MemberId, ShareIn<Bls12381>>;
+type MemberShares = BTreeMap<MemberId, ShareIn<Bls12381>>;
 
 fn members(n: u16) -> BTreeSet<MemberId> {
     (1..=n).map(|id| MemberId::new(id.into()).unwrap()).collect()
@@ -31,14 +31,15 @@ fn signed<'s>(
         .collect()
 }
 
-/// All dealers deal by way of bytes; gives the key and the new shares.
-fn carry_out(plan: &PlanIn<Bls12381>, present: &Held, n: u16) -> (PublicKey, Held) {
+/// Runs a plan, passing each dealing through its byte encoding. Returns the key and the new shares.
+fn run_plan(plan: &PlanIn<Bls12381>, present: &MemberShares, n: u16) -> (PublicKey, MemberShares) {
     let deal = |dealer| (dealer, plan.deal(dealer, present.get(&dealer), &mut SysRng).unwrap());
     let mut all: BTreeMap<_, _> = plan.dealers().into_iter().map(deal).collect();
     let sent = all.iter().map(|(dealer, (dealing, _))| {
         (*dealer, DealingIn::from_bytes(plan, &dealing.to_bytes()).unwrap())
     });
     let transcript = plan.transcript(sent.collect()).unwrap();
+
     let share = |member| {
         let parts =
             all.iter_mut().map(|(dealer, (_, parts))| (*dealer, parts.remove(&member).unwrap()));
@@ -48,7 +49,7 @@ fn carry_out(plan: &PlanIn<Bls12381>, present: &Held, n: u16) -> (PublicKey, Hel
 }
 
 #[test]
-fn shares_make_the_signatures_of_cometbft_byte_for_byte() {
+fn bls_threshold_signatures_match_the_cometbft_vectors() {
     for vector in vectors() {
         let dealt = dealt(&vector.private, 2, 3);
         assert_eq!(dealt.public_key, vector.public);
@@ -64,7 +65,7 @@ fn shares_make_the_signatures_of_cometbft_byte_for_byte() {
 }
 
 #[test]
-fn shares_that_cannot_sign_are_not_proven() {
+fn bls_share_check_rejects_a_share_from_another_split() {
     let mut dealt = dealt(&[7; 32], 2, 3);
     let (last, foreign) = self::dealt(&[7; 32], 2, 3).shares.pop_last().unwrap();
     dealt.verifying_shares.insert(last, foreign.verifying_share());
@@ -75,40 +76,44 @@ fn shares_that_cannot_sign_are_not_proven() {
 }
 
 #[test]
-fn members_make_a_key_and_renew_it_for_others_and_former_shares_do_not_fit() {
+fn bls_reshare_keeps_the_dkg_key_and_old_shares_do_not_combine() {
     let plan = PlanIn::new_key([1; 32], Threshold::new(2, 3).unwrap(), members(3)).unwrap();
-    let (key, first) = carry_out(&plan, &Held::new(), 3);
+    let (key, first) = run_plan(&plan, &MemberShares::new(), 3);
+
     let dealers: BTreeMap<MemberId, PublicShareIn<Bls12381>> =
         first.iter().take(2).map(|(id, share)| (*id, share.verifying_share())).collect();
     let point = Bls12381::point_of(&key).unwrap();
-    let plan = PlanIn::of_key([2; 32], Threshold::new(3, 4).unwrap(), members(4), &point, &dealers)
-        .unwrap();
-    let (same, renewed) = carry_out(&plan, &first, 4);
+    let plan =
+        PlanIn::from_key([2; 32], Threshold::new(3, 4).unwrap(), members(4), &point, &dealers)
+            .unwrap();
+    let (same, reshared) = run_plan(&plan, &first, 4);
     assert_eq!(same, key);
+
     let accepts = |shares| {
         BlsKey::decode(key.as_bytes()).unwrap().accepts(b"m", sum(&shares).unwrap().as_bytes())
     };
     assert!(
         accepts(signed(first.iter().skip(1), b"m"))
-            && accepts(signed(renewed.iter().skip(1), b"m"))
+            && accepts(signed(reshared.iter().skip(1), b"m"))
     );
-    assert!(!accepts(signed(first.iter().take(1).chain(renewed.iter().skip(2)), b"m")));
+    assert!(!accepts(signed(first.iter().take(1).chain(reshared.iter().skip(2)), b"m")));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 12, rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn any_t_sign_as_the_whole_key_and_fewer_do_not(
+    fn bls_threshold_matches_the_whole_key_and_fewer_shares_do_not(
         mut private: [u8; 32],
         message: Vec<u8>,
         order in (2..=9_u16).prop_flat_map(|n| Just(Vec::from_iter(members(n))).prop_shuffle()),
     ) {
         private[0] &= 0x3f;
         let n = u16::try_from(order.len()).unwrap();
-        let (dealt, t) = (dealt(&private, n / 2 + 1, n), usize::from(n / 2 + 1));
+        let dealt = dealt(&private, n / 2 + 1, n);
+let t = usize::from(n / 2 + 1);
         let whole = BlsSecret::from_bytes(&private).unwrap().sign(&message);
-        let of = |count: usize| sum(&signed(order[..count].iter().map(|id| (id, &dealt.shares[id])), &message)).unwrap();
-        prop_assert!(of(t).as_bytes() == whole && of(t - 1).as_bytes() != whole);
+        let signed_by = |count: usize| sum(&signed(order[..count].iter().map(|id| (id, &dealt.shares[id])), &message)).unwrap();
+        prop_assert!(signed_by(t).as_bytes() == whole && signed_by(t - 1).as_bytes() != whole);
     }
 }

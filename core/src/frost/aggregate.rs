@@ -1,4 +1,8 @@
-//! What is public about one signature: who signs what with which commitments, and all that follows.
+//! The signing package, which holds the public values of one signature, and the aggregation of
+//! signature shares.
+//!
+//! The aggregate signature is verified before it is returned (I5). Individual shares are checked
+//! only if that fails, to identify the signers that sent invalid ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +15,11 @@ use super::hash::{self, BindingFactors};
 use super::{FrostError, NonceCommitment, RawShare, VerifyingKey, VerifyingShare, lagrange};
 use crate::types::{MemberId, PublicKey};
 
-/// A message, its signers, and the values computed from both. Every member makes it for itself: a
-/// group commitment or challenge that came from a coordinator would break the scheme.
+/// The signers of one message, and the values derived from their commitments and the message.
 ///
-/// The values are kept, so that a coordinator signs and aggregates with what it has.
+/// Every cosigner computes its own package. Accepting a group commitment or challenge from the
+/// coordinator would break the scheme. The values are cached, so that the coordinator computes them
+/// once for both signing and aggregation.
 #[derive(Clone, Debug)]
 pub struct SigningPackage {
     key: VerifyingKey,
@@ -23,22 +28,22 @@ pub struct SigningPackage {
     signers: BTreeMap<MemberId, Signer>,
 }
 
-/// One signer's part. All of it is public.
+/// The values of one signer, all of which are public.
 #[derive(Clone, Debug)]
 pub(super) struct Signer {
     commitment: NonceCommitment,
     binding_factor: Scalar,
-    /// λc: how much of the secret share goes into the signature share.
+    /// λc, the factor by which the secret share enters the signature share.
     weight: Scalar,
 }
 
 impl SigningPackage {
-    /// Computes each signer's own binding factor, the group commitment and the challenge
-    /// (RFC 9591 §4.4 to §4.6). Signers are ordered by their number.
+    /// Computes each signer's binding factor, the group commitment and the challenge (RFC 9591 §4.4
+    /// to §4.6). Signers are ordered by member ID.
     ///
     /// # Errors
-    /// [`FrostError::NoSigners`]; [`FrostError::GroupCommitmentIsIdentity`], which cannot be
-    /// brought about on purpose.
+    /// [`FrostError::NoSigners`]; [`FrostError::GroupCommitmentIsIdentity`], which an attacker
+    /// cannot provoke.
     pub fn new(
         key: &VerifyingKey,
         commitments: &BTreeMap<MemberId, NonceCommitment>,
@@ -47,10 +52,12 @@ impl SigningPackage {
         if commitments.is_empty() {
             return Err(FrostError::NoSigners);
         }
+
         let list = commitments.iter().map(|(member, commitment)| (*member, commitment.encoded()));
         let prefix = hash::binding_input_prefix(key.as_bytes(), message, list);
         let factors = BindingFactors::new(&prefix);
-        let factors: Vec<_> = commitments.keys().map(|member| factors.of(*member)).collect();
+        let factors: Vec<_> =
+            commitments.keys().map(|member| factors.for_signer(*member)).collect();
 
         // Variable time: commitments, factors and their sum are public.
         let bindings = commitments.values().map(NonceCommitment::binding);
@@ -73,15 +80,15 @@ impl SigningPackage {
         Ok(Self { key: *key, group_commitment, challenge, signers: signers.collect() })
     }
 
-    /// Who signs, in ascending order.
+    /// The signers, in ascending order.
     pub fn signers(&self) -> impl ExactSizeIterator<Item = MemberId> + '_ {
         self.signers.keys().copied()
     }
 
-    /// Checks one member's share (RFC 9591 §5.4): zB = D + ρE + λcP.
+    /// Verifies one cosigner's signature share (RFC 9591 §5.4): zB = D + ρE + λcP.
     ///
     /// # Errors
-    /// [`FrostError::InvalidShares`] naming the member, also for a scalar that is not canonical;
+    /// [`FrostError::InvalidShares`] naming the cosigner, also for a non-canonical scalar;
     /// [`FrostError::NotASigner`].
     pub fn verify_share(
         &self,
@@ -90,78 +97,90 @@ impl SigningPackage {
         share: RawShare,
     ) -> Result<(), FrostError> {
         let signer = self.signer(member)?;
-        if (Part { member, signer, share, verifying_share }).is_valid() {
+        if (SubmittedShare { member, signer, share, verifying_share }).is_valid() {
             return Ok(());
         }
         Err(FrostError::InvalidShares { culprits: BTreeSet::from([member]) })
     }
 
-    /// Adds the shares up to a signature and verifies that, once and strictly, over this package's
-    /// message and key (I5). Only if it does not verify are the shares checked one by one.
+    /// Sums the shares into a signature, and verifies it strictly against this package's message
+    /// and key (I5). The shares are checked individually only if the signature is invalid.
     ///
     /// # Errors
-    /// [`FrostError::WrongSigners`] unless there is one share of each signer and no other;
-    /// [`FrostError::NoVerifyingShare`]; [`FrostError::InvalidShares`] with everyone whose share
-    /// is wrong; [`FrostError::InvalidAggregate`] if all of them are right and their sum is not.
+    /// [`FrostError::WrongSigners`] unless there is exactly one share per signer;
+    /// [`FrostError::NoVerifyingShare`]; [`FrostError::InvalidShares`] naming every signer whose
+    /// share is invalid; [`FrostError::InvalidAggregate`] if all shares are valid but their sum is
+    /// not.
     pub fn aggregate(
         &self,
         shares: &BTreeMap<MemberId, RawShare>,
         verifying_shares: &BTreeMap<MemberId, VerifyingShare>,
     ) -> Result<[u8; 64], FrostError> {
         let parts = self.parts(shares, verifying_shares)?;
-        let complete = parts.iter().map(|part| part.share.decode()).sum::<Option<Scalar>>();
-        if let Some(z) = complete
+
+        let sum = parts.iter().map(|part| part.share.decode()).sum::<Option<Scalar>>();
+        if let Some(z) = sum
             && self.key.accepts(&self.group_commitment, &self.challenge, &z)
         {
             let mut signature = [0; 64];
             signature.copy_from_slice([self.group_commitment, z.to_bytes()].as_flattened());
             return Ok(signature);
         }
-        let wrong = parts.iter().filter(|part| !part.is_valid());
-        let culprits: BTreeSet<_> = wrong.map(|part| part.member).collect();
+
+        let invalid = parts.iter().filter(|part| !part.is_valid());
+        let culprits: BTreeSet<_> = invalid.map(|part| part.member).collect();
         if culprits.is_empty() {
             return Err(FrostError::InvalidAggregate);
         }
         Err(FrostError::InvalidShares { culprits })
     }
 
-    /// Whether it was made for this key and message.
-    pub(crate) fn is_over(&self, key: &PublicKey, message: &[u8]) -> bool {
-        let own = self.key.as_bytes();
-        key.as_bytes() == own
-            && hash::challenge(&self.group_commitment, own, message) == self.challenge
+    /// Whether the package was built for this key and message.
+    pub(crate) fn is_for(&self, key: &PublicKey, message: &[u8]) -> bool {
+        let package_key = self.key.as_bytes();
+        key.as_bytes() == package_key
+            && hash::challenge(&self.group_commitment, package_key, message) == self.challenge
     }
 
-    /// A signer's values.
+    /// Looks up the values of one signer.
     pub(super) fn signer(&self, member: MemberId) -> Result<&Signer, FrostError> {
         let unknown = || FrostError::NotASigner { member, signers: self.signers().collect() };
         self.signers.get(&member).ok_or_else(unknown)
     }
 
-    /// Each signer with its share and with what that is checked against.
+    /// Pairs each signer with its signature share and its verifying share.
     fn parts<'a>(
         &'a self,
         shares: &BTreeMap<MemberId, RawShare>,
         verifying_shares: &'a BTreeMap<MemberId, VerifyingShare>,
-    ) -> Result<Vec<Part<'a>>, FrostError> {
-        let (mut parts, mut missing, mut unknown) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    ) -> Result<Vec<SubmittedShare<'a>>, FrostError> {
+        let mut parts = Vec::new();
+        let mut missing = BTreeSet::new();
+        let mut unknown = BTreeSet::new();
         for (member, signer) in &self.signers {
             match (shares.get(member), verifying_shares.get(member)) {
                 (None, _) => drop(missing.insert(*member)),
                 (_, None) => drop(unknown.insert(*member)),
                 (Some(share), Some(verifying_share)) => {
-                    parts.push(Part { member: *member, signer, share: *share, verifying_share });
+                    parts.push(SubmittedShare {
+                        member: *member,
+                        signer,
+                        share: *share,
+                        verifying_share,
+                    });
                 }
             }
         }
-        let unasked = |member: &&MemberId| !self.signers.contains_key(*member);
-        let foreign: BTreeSet<_> = shares.keys().filter(unasked).copied().collect();
+
+        let is_not_signer = |member: &&MemberId| !self.signers.contains_key(*member);
+        let foreign: BTreeSet<_> = shares.keys().filter(is_not_signer).copied().collect();
         if !missing.is_empty() || !foreign.is_empty() {
             return Err(FrostError::WrongSigners { missing, foreign });
         }
         if !unknown.is_empty() {
             return Err(FrostError::NoVerifyingShare(unknown));
         }
+
         Ok(parts)
     }
 
@@ -185,20 +204,22 @@ impl Signer {
     }
 }
 
-/// One signer's share and all that it takes to check it.
-struct Part<'a> {
+/// One signer's signature share, with everything that is needed to verify it.
+struct SubmittedShare<'a> {
     member: MemberId,
     signer: &'a Signer,
     share: RawShare,
     verifying_share: &'a VerifyingShare,
 }
 
-impl Part<'_> {
-    /// Whether z is canonical and ρE + λcP − zB + D the identity. Variable time: all is public.
+impl SubmittedShare<'_> {
+    /// Whether z is canonical and ρE + λcP − zB + D is the identity. Runs in variable time, because
+    /// all inputs are public.
     fn is_valid(&self) -> bool {
         let Some(z) = self.share.decode() else {
             return false;
         };
+
         let Signer { commitment, binding_factor, weight } = self.signer;
         let scalars = [*binding_factor, *weight, -z];
         let points =

@@ -1,4 +1,5 @@
-//! The groups in which keys are split. Dealing, renewing and interpolating are the same polynomials in each.
+//! The groups in which keys can be split. Dealing, resharing and interpolation use the same
+//! polynomial arithmetic in each group.
 
 use std::fmt::Debug;
 
@@ -14,15 +15,15 @@ use super::key::decode;
 use super::{FrostError, PointKind, VerifyingKey, hash};
 use crate::types::{Algorithm, MemberId, PublicKey};
 
-/// The group of a kind of key that can be split.
+/// The group of a key type that can be split.
 pub trait Curve: Copy + Debug + Eq + Send + Sync + 'static {
-    /// Of the keys.
+    /// The signature algorithm of keys in this group.
     const ALGORITHM: Algorithm;
-    /// 32 bytes, little-endian.
+    /// A scalar, encoded as 32 little-endian bytes.
     type Scalar: PrimeField<Repr = [u8; 32]> + Zeroize;
-    /// Only those that [`Self::decode`] has checked are known to be of prime order.
+    /// A point. It is known to be of prime order only if [`Self::decode`] has checked it.
     type Point: Group<Scalar = Self::Scalar>;
-    /// The same as `vsss-rs` wants it.
+    /// The point type in the form that `vsss-rs` requires.
     type PrimePoint: Group<Scalar = Self::Scalar>
         + GroupEncoding
         + Default
@@ -31,13 +32,13 @@ pub trait Curve: Copy + Debug + Eq + Send + Sync + 'static {
     /// A compressed point.
     type Bytes: Copy + Ord + Debug + Send + Sync + AsRef<[u8]> + for<'b> TryFrom<&'b [u8]>;
 
-    /// The base point times a scalar, in constant time.
+    /// Multiplies the base point by a scalar, in constant time.
     fn mul_base(scalar: &Self::Scalar) -> Self::Point;
 
     /// Compresses a point.
     fn encode(point: &Self::Point) -> Self::Bytes;
 
-    /// Takes only canonical points of prime order.
+    /// Decodes a point. Accepts only canonical encodings of points of prime order.
     fn decode(bytes: &Self::Bytes, kind: PointKind) -> Result<Self::Point, FrostError>;
 
     /// Reduces uniform bytes to a uniform scalar.
@@ -50,17 +51,18 @@ pub trait Curve: Copy + Debug + Eq + Send + Sync + 'static {
         commitment: &Self::Bytes,
     ) -> Self::Scalar;
 
-    /// The scalar of a private key as its file has it, and the public key that signers of whole keys derive from that.
+    /// Derives the secret scalar and the public key from a private key in its key file format. The
+    /// public key is the one that a signer with the whole key would derive.
     fn key_pair(private: &[u8; 32]) -> Option<(Zeroizing<Self::Scalar>, PublicKey)>;
 
-    /// The consensus key that a point is.
+    /// Converts a point to a consensus key.
     fn public_key(point: &Self::Point) -> PublicKey;
 
-    /// The point of a consensus key, which must be of this kind and of prime order.
+    /// Converts a consensus key to a point. The key must be of this type and of prime order.
     fn point_of(key: &PublicKey) -> Result<Self::Point, FrostError>;
 }
 
-/// Keys that sign by FROST.
+/// The group of Ed25519 keys, which sign with FROST.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ed25519;
 
@@ -91,11 +93,13 @@ impl Curve for Ed25519 {
         hash::proof_challenge(dealer, public, commitment)
     }
 
-    /// The scalar of a seed: SHA-512, first half, clamped, modulo the group order (RFC 8032 §5.1.5).
+    /// The scalar is the first half of the seed's SHA-512 hash, clamped and reduced modulo the
+    /// group order (RFC 8032 §5.1.5).
     fn key_pair(seed: &[u8; 32]) -> Option<(Zeroizing<Scalar>, PublicKey)> {
         let mut hash = Zeroizing::new([0; 64]);
         Sha512::new().chain_update(seed).finalize_into((&mut *hash).into());
         let clamped = Zeroizing::new(clamp_integer(*hash.first_chunk()?));
+
         let public_key = ed25519_dalek::SigningKey::from_bytes(seed).verifying_key().to_bytes();
         Some((
             Zeroizing::new(Scalar::from_bytes_mod_order(*clamped)),
@@ -112,7 +116,7 @@ impl Curve for Ed25519 {
     }
 }
 
-/// A member's number as a scalar.
+/// Converts a member ID to a scalar.
 pub(super) fn identifier<C: Curve>(member: MemberId) -> C::Scalar {
     u64::from(member.get()).into()
 }

@@ -1,4 +1,4 @@
-//! Splitting a validator's key: run once, offline, in a short process.
+//! Splits a validator's key into shares. This runs once, offline, in a short-lived process.
 
 pub(crate) mod prove;
 
@@ -13,10 +13,10 @@ use super::vsss::split;
 use super::{Curve, Ed25519, PublicShareIn, ShareIn};
 use crate::types::{MemberId, PublicKey, Threshold};
 
-/// An Ed25519 key, split.
+/// An Ed25519 key that has been split into shares.
 pub type Dealt = DealtIn<Ed25519>;
 
-/// A key, split. Dropping it wipes the shares.
+/// A key that has been split into shares. Dropping it wipes the shares.
 pub struct DealtIn<C: Curve> {
     /// The validator's public key.
     pub public_key: PublicKey,
@@ -27,10 +27,11 @@ pub struct DealtIn<C: Curve> {
     pub(super) threshold: Threshold,
 }
 
-/// Splits the key of an Ed25519 seed (RFC 8032 §5.1.5) among members 1 to n, so that any t can sign.
+/// Splits the key of an Ed25519 seed (RFC 8032 §5.1.5) among members 1 to n, so that any t of them
+/// can sign.
 ///
 /// # Errors
-/// [`DealError`], and then nothing has been split.
+/// [`DealError`]. No shares are returned in that case.
 pub fn deal(
     seed: &[u8; 32],
     threshold: Threshold,
@@ -40,14 +41,15 @@ pub fn deal(
     deal_among(seed, threshold, &members.collect::<Result<_, _>>()?, rng)
 }
 
-/// As [`deal`], among the members of a cluster that some may have left, so that numbers are missing.
+/// Like [`deal`], but for a given set of members. Their IDs have gaps if members have left.
 ///
-/// What is shared is the clamped scalar, reduced: the seed itself cannot be recovered from shares.
-/// Each share is checked against the commitments to the polynomial by the library and again
-/// here, and the commitments against the public key. [`Dealt::prove`] then tries the shares out.
+/// The shared secret is the clamped and reduced scalar, so the seed cannot be recovered from the
+/// shares. Both `vsss-rs` and this module check each share against the commitments to the
+/// polynomial. The commitments are checked against the public key. Call [`Dealt::prove`] afterwards
+/// to test the shares by signing.
 ///
 /// # Errors
-/// [`DealError`], and then nothing has been split; also unless these members are n.
+/// [`DealError`], also if there are not exactly n members. No shares are returned in that case.
 pub fn deal_among(
     seed: &[u8; 32],
     threshold: Threshold,
@@ -57,7 +59,7 @@ pub fn deal_among(
     deal_in(seed, threshold, members, rng)
 }
 
-/// As [`deal_among`], for the private key of any group, as its file has it.
+/// Like [`deal_among`], but for any group. `private` is the key in its key file format.
 pub(crate) fn deal_in<C: Curve>(
     private: &[u8; 32],
     threshold: Threshold,
@@ -67,15 +69,16 @@ pub(crate) fn deal_in<C: Curve>(
     if threshold.n() == 1 {
         return Err(DealError::WholeKey);
     }
+
     let (secret, public_key) =
         C::key_pair(private).ok_or(DealError::Sharing(vsss_rs::Error::InvalidSecret))?;
 
     let split = split::<C>(&secret, threshold.t(), members, rng)?;
 
     let first = split.commitments.first().map(C::public_key);
-    let fits = split.commitments.len() == usize::from(threshold.t())
+    let matches_key = split.commitments.len() == usize::from(threshold.t())
         && first.as_ref() == Some(&public_key);
-    if !fits {
+    if !matches_key {
         return Err(DealError::Commitments { public_key });
     }
     if !all_distinct::<C>(&split.commitments) {
@@ -99,34 +102,38 @@ pub(crate) fn deal_in<C: Curve>(
         dealt.shares.insert(member, share);
         dealt.verifying_shares.insert(member, verifying_share);
     }
+
     dealt.check_members()?;
     Ok(dealt)
 }
 
 impl<C: Curve> DealtIn<C> {
-    /// Each of n members has a share, and the public share that belongs to it.
+    /// Checks that each of the n members has a share and the matching public share.
     pub(super) fn check_members(&self) -> Result<(), DealError> {
         let n = usize::from(self.threshold.n());
-        let are_all = self.shares.len() == n && self.verifying_shares.len() == n;
+        let is_complete = self.shares.len() == n && self.verifying_shares.len() == n;
+
         for (&member, public) in &self.verifying_shares {
-            let own = self.shares.get(&member).map(ShareIn::verifying_share);
-            if !are_all || own.as_ref() != Some(public) {
+            let derived = self.shares.get(&member).map(ShareIn::verifying_share);
+            if !is_complete || derived.as_ref() != Some(public) {
                 return Err(DealError::Share(member));
             }
         }
+
         Ok(())
     }
 }
 
-/// Whether the committed coefficients differ from each other and from zero. A generator that returns
-/// zeros would deal the key itself to everyone, and every check of the shares would pass.
+/// Whether the committed coefficients differ from each other and from zero. With a random number
+/// generator that returns zeros, every share would be the key itself, and all other checks would
+/// pass.
 pub(super) fn all_distinct<C: Curve>(commitments: &[C::Point]) -> bool {
     let with_zero = commitments.iter().copied().chain([C::Point::identity()]);
     let distinct: BTreeSet<_> = with_zero.map(|point| C::encode(&point)).collect();
     distinct.len() > commitments.len()
 }
 
-/// The committed polynomial at `x`, in the exponent, by Horner's rule.
+/// Evaluates the committed polynomial at `x`, in the exponent, by Horner's rule.
 pub(super) fn evaluate<C: Curve>(commitments: &[C::Point], x: u16) -> C::Point {
     let x = C::Scalar::from(x.into());
     commitments.iter().rev().fold(C::Point::identity(), |sum, point| sum * x + point)

@@ -1,15 +1,19 @@
-//! New shares without a dealer: distributed key generation, and resharing.
+//! Creates shares without a trusted dealer: distributed key generation (DKG) and resharing.
 //!
-//! Some members, the dealers, each deal a random polynomial to the members of a new list, and each
-//! of these adds up what it got. The constant terms decide what comes out. Random ones make a new
-//! key, which no machine ever holds. Members that hold a key deal their weighted shares of it, and
-//! the sum is the same key: so shares are renewed, moved to other members, and get another
-//! threshold.
+//! Some cosigners act as dealers. Each dealer picks a random polynomial and sends one evaluation of
+//! it to each receiver. A receiver's new share is the sum of the evaluations that it gets. The
+//! constant terms determine the key:
 //!
-//! A [`Dealing`] is public; each receiver also gets one secret [`SharePart`]. Shares fit together
-//! only if all members have the same dealings: they must compare [`Transcript::hash`] before any of
-//! them uses its share. The shares from before still sign. Who hands a key over has to see to it
-//! that they are never used with the new ones.
+//! - In a DKG they are random, which creates a new key that no machine ever holds.
+//! - In a reshare they are the dealers' weighted shares, which sum to the existing key. The new
+//!   shares can have other holders and another threshold.
+//!
+//! A [`Dealing`] is public. Each receiver also gets one secret [`SharePart`] from each dealer.
+//!
+//! The caller has two duties. The new shares are consistent only if all cosigners saw the same
+//! dealings, so they must compare [`Transcript::hash`] before any of them uses its share. And the
+//! previous shares can still sign, so the caller must ensure that they are never used together with
+//! the new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,37 +41,40 @@ pub type SharePart = SharePartIn<Ed25519>;
 pub type Transcript = TranscriptIn<Ed25519>;
 type Parts<C> = BTreeMap<MemberId, SharePartIn<C>>;
 
-/// Who deals what to whom. All members begin with the same plan.
+/// The dealers, receivers and threshold of one DKG or reshare. All cosigners start from the same
+/// plan.
 #[derive(Clone, Debug)]
 pub struct PlanIn<C: Curve> {
-    /// What the shares are for, so that dealings of another occasion give another hash.
+    /// Identifies the operation, so that dealings from another operation give a different hash.
     context: [u8; 32],
     threshold: Threshold,
     receivers: BTreeSet<MemberId>,
     source: Source<C>,
 }
 
+/// Where the dealers' secrets come from.
 #[derive(Clone, Debug)]
 enum Source<C: Curve> {
     /// Every receiver deals a random secret.
     NewKey,
-    /// The dealers hold this key. Each deals λᵢ·sᵢ, whose public half is known: λᵢ·Yᵢ.
+    /// The dealers hold shares of this key. Each deals λᵢ·sᵢ, whose public value λᵢ·Yᵢ is in
+    /// `weighted`.
     Key { key: C::Bytes, weighted: BTreeMap<MemberId, C::Point> },
 }
 
-/// What one dealer says to everybody: commitments to the coefficients of its polynomial (Feldman),
-/// and a proof that it knows its secret.
+/// A dealer's public message: Feldman commitments to the coefficients of its polynomial, and a
+/// proof that it knows its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DealingIn<C: Curve> {
     commitments: Vec<C::Point>,
-    /// R and z.
+    /// The Schnorr proof (R, z).
     proof: (C::Bytes, [u8; 32]),
 }
 
-/// What one dealer gives to one receiver, secretly: its polynomial at the receiver's id.
+/// A dealer's secret message to one receiver: its polynomial evaluated at the receiver's ID.
 pub struct SharePartIn<C: Curve>(ShareIn<C>);
 
-/// The dealings of all dealers, checked. Every member comes to the same one.
+/// The verified dealings of all dealers. Every cosigner should arrive at the same transcript.
 #[derive(Debug)]
 pub struct TranscriptIn<C: Curve> {
     dealings: BTreeMap<MemberId, DealingIn<C>>,
@@ -77,7 +84,7 @@ pub struct TranscriptIn<C: Curve> {
 }
 
 impl<C: Curve> PlanIn<C> {
-    /// All `receivers` make a new key together.
+    /// Plans a DKG, in which all `receivers` create a new key together.
     ///
     /// # Errors
     /// [`DkgError::Receivers`].
@@ -89,11 +96,13 @@ impl<C: Curve> PlanIn<C> {
         Self::new(context, threshold, receivers, Source::NewKey)
     }
 
-    /// `dealers`, enough of those that hold the key with this point, deal it to `receivers`.
+    /// Plans a reshare, in which `dealers` deal `key` to `receivers`. The dealers must be at least
+    /// a threshold of the key's current holders.
     ///
     /// # Errors
-    /// [`DkgError::Receivers`]; [`DkgError::NotTheKey`] if the dealers do not hold it together.
-    pub fn of_key(
+    /// [`DkgError::Receivers`]; [`DkgError::NotTheKey`] if the dealers' public shares do not
+    /// reconstruct the key.
+    pub fn from_key(
         context: [u8; 32],
         threshold: Threshold,
         receivers: BTreeSet<MemberId>,
@@ -107,6 +116,7 @@ impl<C: Curve> PlanIn<C> {
         if weighted.values().sum::<C::Point>() != *key {
             return Err(DkgError::NotTheKey(dealers.keys().copied().collect()));
         }
+
         Self::new(context, threshold, receivers, Source::Key { key: C::encode(key), weighted })
     }
 
@@ -116,14 +126,14 @@ impl<C: Curve> PlanIn<C> {
         receivers: BTreeSet<MemberId>,
         source: Source<C>,
     ) -> Result<Self, DkgError> {
-        // One member alone would hold the whole key.
+        // A single receiver would hold the whole key.
         if receivers.len() != usize::from(threshold.n()) || receivers.len() < 2 {
             return Err(DkgError::Receivers { threshold, receivers });
         }
         Ok(Self { context, threshold, receivers, source })
     }
 
-    /// The members that deal.
+    /// The cosigners that act as dealers.
     pub fn dealers(&self) -> BTreeSet<MemberId> {
         match &self.source {
             Source::NewKey => self.receivers.clone(),
@@ -131,19 +141,19 @@ impl<C: Curve> PlanIn<C> {
         }
     }
 
-    /// Deals for `me`, once: what everybody gets, and one part for each receiver. `share` is the
-    /// present share of the key, or `None` for a new key.
+    /// Creates `me`'s public dealing and one secret part for each receiver. Call it only once per
+    /// plan. `share` is `me`'s current share of the key, or `None` for a new key.
     ///
     /// # Errors
-    /// [`DkgError::Randomness`], [`DkgError::NotRandom`]; [`DkgError::NotADealer`] also for a share
-    /// that is not this member's.
+    /// [`DkgError::Randomness`], [`DkgError::NotRandom`]; [`DkgError::NotADealer`], also if `share`
+    /// does not belong to `me`.
     pub fn deal(
         &self,
         me: MemberId,
         share: Option<&ShareIn<C>>,
         rng: &mut impl TryCryptoRng,
     ) -> Result<(DealingIn<C>, Parts<C>), DkgError> {
-        // The constant term, then random coefficients up to the degree t − 1.
+        // The constant term comes first, followed by random coefficients up to degree t − 1.
         let mut polynomial = Zeroizing::new(Vec::with_capacity(self.threshold.t().into()));
         polynomial.push(match (&self.source, share) {
             (Source::NewKey, None) => random_scalar::<C>(rng)?,
@@ -155,6 +165,7 @@ impl<C: Curve> PlanIn<C> {
         for _ in 1..self.threshold.t() {
             polynomial.push(random_scalar::<C>(rng)?);
         }
+
         let commitments: Vec<C::Point> = polynomial.iter().map(C::mul_base).collect();
         if !all_distinct::<C>(&commitments) {
             return Err(DkgError::NotRandom);
@@ -162,9 +173,10 @@ impl<C: Curve> PlanIn<C> {
 
         let proof = prove::<C>(me, polynomial.first().unwrap_or(&C::Scalar::ZERO), rng)?;
         let dealing = DealingIn { commitments, proof };
-        if !self.dealers().contains(&me) || self.fault(me, &dealing).is_some() {
+        if !self.dealers().contains(&me) || self.find_fault(me, &dealing).is_some() {
             return Err(DkgError::NotADealer(me));
         }
+
         let part = |&receiver: &MemberId| {
             let x = identifier::<C>(receiver);
             let value = polynomial.iter().rev().fold(C::Scalar::ZERO, |sum, term| sum * x + term);
@@ -174,65 +186,72 @@ impl<C: Curve> PlanIn<C> {
         Ok((dealing, self.receivers.iter().map(part).collect::<Result<_, DkgError>>()?))
     }
 
-    /// Takes the dealings of all dealers.
+    /// Verifies the dealings of all dealers and combines them into a transcript.
     ///
     /// # Errors
-    /// [`DkgError::WrongDealers`]; [`DkgError::Invalid`] names everyone whose dealing is not valid,
-    /// which all members see alike.
+    /// [`DkgError::WrongDealers`]; [`DkgError::Invalid`] names every dealer whose dealing is
+    /// invalid. Any cosigner that has the same dealings gets the same result.
     pub fn transcript(
         &self,
         dealings: BTreeMap<MemberId, DealingIn<C>>,
     ) -> Result<TranscriptIn<C>, DkgError> {
-        same_members(&self.dealers(), &dealings)?;
-        let fault = |(&dealer, dealing)| Some((dealer, self.fault(dealer, dealing)?));
+        check_dealers(&self.dealers(), &dealings)?;
+        let fault = |(&dealer, dealing)| Some((dealer, self.find_fault(dealer, dealing)?));
         let culprits: BTreeMap<_, _> = dealings.iter().filter_map(fault).collect();
         if !culprits.is_empty() {
             return Err(DkgError::Invalid { culprits });
         }
 
-        // The sum of all polynomials is the one on which the new shares lie.
+        // The new shares lie on the sum of all polynomials.
         let all = || dealings.values();
         let degrees = 0..usize::from(self.threshold.t());
         let sum: Vec<C::Point> = degrees
             .map(|degree| all().filter_map(|dealing| dealing.commitments.get(degree)).sum())
             .collect();
+
         let share = |&receiver: &MemberId| {
             let point = evaluate::<C>(&sum, receiver.get());
             Ok((receiver, PublicShareIn::from_bytes(&C::encode(&point))?))
         };
         let shares: Result<_, FrostError> = self.receivers.iter().map(share).collect();
         let key = evaluate::<C>(&sum, 0);
-        // Only dealers who have agreed on it can make their secrets cancel out.
+
+        // The secrets can cancel out only if the dealers collude.
         let verifying_shares = shares.map_err(|_| DkgError::NotRandom)?;
         let public_key = C::public_key(&key);
         C::point_of(&public_key).map_err(|_| DkgError::NotRandom)?;
+
         let hash = self.hash(&dealings);
         Ok(TranscriptIn { dealings, public_key, verifying_shares, hash })
     }
 
-    /// What is wrong with a dealing.
-    fn fault(&self, dealer: MemberId, dealing: &DealingIn<C>) -> Option<DkgFault> {
+    /// Returns what is wrong with a dealing, or `None` if it is valid.
+    fn find_fault(&self, dealer: MemberId, dealing: &DealingIn<C>) -> Option<DkgFault> {
         let DealingIn { commitments, proof } = dealing;
         if commitments.len() != usize::from(self.threshold.t()) {
             return Some(DkgFault::Threshold);
         }
+
         let constant = commitments.first()?;
         if let Source::Key { weighted, .. } = &self.source
             && weighted.get(&dealer) != Some(constant)
         {
             return Some(DkgFault::NotItsShare);
         }
-        // Without it, a dealer could name the key itself as its share, and deal what nobody knows.
-        (!knows::<C>(dealer, constant, proof)).then_some(DkgFault::Proof)
+
+        // Without the proof, a dealer could name the key itself as its share, and deal a secret
+        // that it does not know.
+        (!is_valid_proof::<C>(dealer, constant, proof)).then_some(DkgFault::Proof)
     }
 
-    /// Over the plan and all dealings. Every list comes with its length.
+    /// Hashes the plan and all dealings. Each list of members is prefixed with its length.
     fn hash(&self, dealings: &BTreeMap<MemberId, DealingIn<C>>) -> [u8; 32] {
         let mut hash = Sha256::new_with_prefix(b"cosigner: dealings, 1");
         let members = |hash: &mut Sha256, members: &BTreeSet<MemberId>| {
             hash.update(C::Scalar::from(members.len() as u64).to_repr());
             members.iter().for_each(|member| hash.update(member.get().to_be_bytes()));
         };
+
         hash.update(self.context);
         hash.update(self.threshold.t().to_be_bytes());
         members(&mut hash, &self.receivers);
@@ -241,16 +260,17 @@ impl<C: Curve> PlanIn<C> {
             Source::NewKey => hash.update([0]),
             Source::Key { key, .. } => hash.update([&[1], key.as_ref()].concat()),
         }
+
         dealings.values().for_each(|dealing| hash.update(dealing.to_bytes()));
         hash.finalize().into()
     }
 }
 
 impl PlanIn<Ed25519> {
-    /// [`Self::of_key`] for a key that is decoded.
+    /// Like [`Self::from_key`], but takes a decoded Ed25519 key.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Self::from_key`].
     pub fn reshare(
         context: [u8; 32],
         threshold: Threshold,
@@ -258,27 +278,31 @@ impl PlanIn<Ed25519> {
         key: &VerifyingKey,
         dealers: &BTreeMap<MemberId, VerifyingShare>,
     ) -> Result<Self, DkgError> {
-        Self::of_key(context, threshold, receivers, &key.point, dealers)
+        Self::from_key(context, threshold, receivers, &key.point, dealers)
     }
 }
 
 impl<C: Curve> DealingIn<C> {
-    /// The commitments, compressed, then the proof: one more point, and a scalar.
+    /// Encodes the dealing: the compressed commitments, followed by the proof's point and scalar.
     pub fn to_bytes(&self) -> Vec<u8> {
         let points = self.commitments.iter().map(C::encode).chain([self.proof.0]);
         points.flat_map(|point| point.as_ref().to_vec()).chain(self.proof.1).collect()
     }
 
-    /// Takes a dealing for this plan.
+    /// Decodes a dealing for this plan.
     ///
     /// # Errors
-    /// [`DkgFault::Threshold`] for another length, [`DkgFault::Point`].
+    /// [`DkgFault::Threshold`] if the length is wrong, [`DkgFault::Point`].
     pub fn from_bytes(plan: &PlanIn<C>, bytes: &[u8]) -> Result<Self, DkgFault> {
         let (points, response) = bytes.split_last_chunk().ok_or(DkgFault::Threshold)?;
         let points = points.chunks(size_of::<C::Bytes>()).map(|point| point.try_into().ok());
         let points: Vec<C::Bytes> = points.collect::<Option<_>>().ok_or(DkgFault::Threshold)?;
-        let fits = |(_, points): &(_, &[C::Bytes])| points.len() == usize::from(plan.threshold.t());
-        let (commitment, points) = points.split_last().filter(fits).ok_or(DkgFault::Threshold)?;
+
+        let has_t_points =
+            |(_, points): &(_, &[C::Bytes])| points.len() == usize::from(plan.threshold.t());
+        let (commitment, points) =
+            points.split_last().filter(has_t_points).ok_or(DkgFault::Threshold)?;
+
         let commitments = points.iter().map(|point| C::decode(point, PointKind::DealtCommitment));
         let commitments = commitments.collect::<Result<_, _>>().map_err(DkgFault::Point)?;
         Ok(Self { commitments, proof: (*commitment, *response) })
@@ -286,7 +310,7 @@ impl<C: Curve> DealingIn<C> {
 }
 
 impl<C: Curve> SharePartIn<C> {
-    /// Takes a part: 32 bytes, little-endian.
+    /// Decodes a part from 32 little-endian bytes.
     ///
     /// # Errors
     /// [`FrostError`] as for [`ShareIn::from_bytes`].
@@ -301,38 +325,41 @@ impl<C: Curve> SharePartIn<C> {
 }
 
 impl<C: Curve> TranscriptIn<C> {
-    /// The key that the new shares are of.
+    /// The key that the new shares belong to.
     pub const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }
 
-    /// The public half of every new share.
+    /// The new public share of every receiver.
     pub const fn verifying_shares(&self) -> &BTreeMap<MemberId, PublicShareIn<C>> {
         &self.verifying_shares
     }
 
-    /// What all members compare before any of them uses its share.
+    /// The hash that all cosigners must compare before any of them uses its share.
     pub const fn hash(&self) -> &[u8; 32] {
         &self.hash
     }
 
-    /// Adds up the parts that `me` got from all dealers.
+    /// Computes `me`'s new share by summing the parts that it received from all dealers.
     ///
     /// # Errors
-    /// [`DkgError::WrongDealers`]; [`DkgError::Invalid`] names the dealers whose parts do not fit.
-    /// Anybody who is shown such a part can check it with [`Self::accepts`].
+    /// [`DkgError::WrongDealers`]; [`DkgError::Invalid`] names the dealers whose parts do not match
+    /// their commitments. Any cosigner that is shown such a part can check it with
+    /// [`Self::accepts`].
     pub fn signing_share(
         &self,
         me: MemberId,
         parts: &BTreeMap<MemberId, SharePartIn<C>>,
     ) -> Result<ShareIn<C>, DkgError> {
-        same_members(&self.dealings.keys().copied().collect(), parts)?;
-        let false_parts = parts.iter().filter(|(dealer, part)| !self.accepts(**dealer, me, part));
+        check_dealers(&self.dealings.keys().copied().collect(), parts)?;
+
+        let invalid_parts = parts.iter().filter(|(dealer, part)| !self.accepts(**dealer, me, part));
         let culprits: BTreeMap<_, _> =
-            false_parts.map(|(&dealer, _)| (dealer, DkgFault::Part)).collect();
+            invalid_parts.map(|(&dealer, _)| (dealer, DkgFault::Part)).collect();
         if !culprits.is_empty() {
             return Err(DkgError::Invalid { culprits });
         }
+
         let sum = Zeroizing::new(parts.values().map(|part| part.0.scalar()).sum::<C::Scalar>());
         ShareIn::from_scalar(*sum).map_err(|_| DkgError::NotRandom)
     }
@@ -345,16 +372,18 @@ impl<C: Curve> TranscriptIn<C> {
     }
 }
 
-fn same_members<T>(
-    wanted: &BTreeSet<MemberId>,
+/// Checks that `found` has an entry for exactly the expected dealers.
+fn check_dealers<T>(
+    expected: &BTreeSet<MemberId>,
     found: &BTreeMap<MemberId, T>,
 ) -> Result<(), DkgError> {
     let found: BTreeSet<MemberId> = found.keys().copied().collect();
-    if *wanted == found {
+    if *expected == found {
         return Ok(());
     }
-    let missing = wanted.difference(&found).copied().collect();
-    Err(DkgError::WrongDealers { missing, foreign: found.difference(wanted).copied().collect() })
+
+    let missing = expected.difference(&found).copied().collect();
+    Err(DkgError::WrongDealers { missing, foreign: found.difference(expected).copied().collect() })
 }
 
 fn random_scalar<C: Curve>(rng: &mut impl TryCryptoRng) -> Result<C::Scalar, DkgError> {
@@ -364,8 +393,9 @@ fn random_scalar<C: Curve>(rng: &mut impl TryCryptoRng) -> Result<C::Scalar, Dkg
     Ok(C::reduce(&wide))
 }
 
-/// Proves knowledge of a secret, so that nobody can choose its own after those of the others and
-/// decide the sum: a Schnorr signature R ‖ z over the dealer and the public half.
+/// Proves knowledge of a secret, with a Schnorr signature R ‖ z over the dealer's ID and the
+/// secret's public value. This stops a dealer from deriving its commitment from those of the other
+/// dealers in order to control the sum.
 fn prove<C: Curve>(
     dealer: MemberId,
     secret: &C::Scalar,
@@ -377,7 +407,8 @@ fn prove<C: Curve>(
     Ok((commitment, response.to_repr()))
 }
 
-fn knows<C: Curve>(
+/// Verifies a proof that was made by [`prove`].
+fn is_valid_proof<C: Curve>(
     dealer: MemberId,
     public: &C::Point,
     (commitment, response): &(C::Bytes, [u8; 32]),

@@ -1,4 +1,4 @@
-//! Why something was refused.
+//! The errors of signing, dealing and distributed key generation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,10 +9,10 @@ use crate::types::{Algorithm, MemberId, MemberIdError, PublicKey, Threshold};
 /// Why a step of FROST failed. No variant carries anything secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrostError {
-    /// No randomness, so no nonces. There is no fallback.
+    /// The random number generator failed. There is no fallback source for nonces.
     #[error("cannot generate nonces, because the system's random number generator failed: {0}")]
     Randomness(String),
-    /// The bytes are no signing share: not below the group order.
+    /// The bytes of a signing share are not a scalar below the group order.
     #[error(
         "the signing share is not a scalar below the group order. Check that this is the right file"
     )]
@@ -20,13 +20,13 @@ pub enum FrostError {
     /// The signing share is zero.
     #[error("the signing share is zero. Check that this is the right file")]
     ShareIsZero,
-    /// The key is of another kind than the shares, or of one that cannot be split.
+    /// The key's type differs from that of the shares, or cannot be split.
     #[error("the key type {0} does not match the type of the shares")]
     NotEd25519(Algorithm),
-    /// A point that must not be calculated with (RFC 9591 §3.1, `DeserializeElement`).
+    /// A point is unsafe to compute with (RFC 9591 §3.1, `DeserializeElement`).
     #[error("the {kind} {fault}")]
     Point {
-        /// Which one.
+        /// The role of the point.
         kind: PointKind,
         /// What is wrong with it.
         fault: PointFault,
@@ -34,29 +34,29 @@ pub enum FrostError {
     /// A signing package needs signers.
     #[error("the signing package has no signers")]
     NoSigners,
-    /// The commitments cancel out. They were chosen so.
+    /// The nonce commitments cancel out, so they were not chosen at random.
     #[error("the group commitment is the identity, so the commitments were not generated randomly")]
     GroupCommitmentIsIdentity,
-    /// The package is about others.
+    /// The cosigner is not a signer of the package.
     #[error("cosigner {member} is not one of the signers {signers:?}")]
     NotASigner {
-        /// Who was looked for.
+        /// The cosigner that was looked up.
         member: MemberId,
-        /// Who signs.
+        /// The signers of the package.
         signers: Vec<MemberId>,
     },
-    /// The package holds another commitment for this member than the nonces have.
+    /// The package's commitment for this cosigner does not match the nonces.
     #[error(
         "the signing package has commitment {} for cosigner {member}, but the nonces have {}",
         hex::encode(named.0),
         hex::encode(own.0)
     )]
     OtherCommitment {
-        /// Whose.
+        /// The cosigner that tried to sign.
         member: MemberId,
-        /// In the package.
+        /// The commitment in the package.
         named: Box<RawCommitment>,
-        /// Of the nonces.
+        /// The commitment that belongs to the nonces.
         own: Box<RawCommitment>,
     },
     /// The shares are not exactly those of the package's signers.
@@ -66,20 +66,20 @@ pub enum FrostError {
     WrongSigners {
         /// Signers without a share.
         missing: BTreeSet<MemberId>,
-        /// Shares without a signer.
+        /// Cosigners that sent a share but are not signers.
         foreign: BTreeSet<MemberId>,
     },
-    /// A signer whose share cannot be checked.
+    /// These signers have no verifying share, so their signature shares cannot be checked.
     #[error("the member list is incomplete: it has no verifying share for {0:?}")]
     NoVerifyingShare(BTreeSet<MemberId>),
-    /// These members sent shares that do not verify, and all others sent shares that do.
+    /// These cosigners sent invalid shares. The shares of all other signers are valid.
     #[error("invalid signature shares from {culprits:?}")]
     InvalidShares {
-        /// Who sent them.
+        /// The cosigners that sent them.
         culprits: BTreeSet<MemberId>,
     },
-    /// Every share verifies, their sum does not: the verifying shares do not belong to the key, or
-    /// the signers are fewer than its threshold.
+    /// Every share is valid, but their sum is not. Either the verifying shares do not belong to the
+    /// key, or there are fewer signers than its threshold.
     #[error(
         "every share is valid, but the signature is not. Either there are fewer signers than the \
          threshold, or the member list belongs to another key"
@@ -90,7 +90,7 @@ pub enum FrostError {
     InvalidSignature,
 }
 
-/// Which point was refused.
+/// The role of a point that was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PointKind {
     /// The validator's public key.
@@ -105,12 +105,12 @@ pub enum PointKind {
     DealtCommitment,
 }
 
-/// Why a point was refused.
+/// Why a point was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PointFault {
     /// No point of the curve has this encoding.
     NotOnCurve,
-    /// The point has another, canonical encoding.
+    /// The encoding is not the point's canonical one.
     NotCanonical,
     /// The neutral element.
     Identity,
@@ -118,10 +118,10 @@ pub enum PointFault {
     Torsion,
 }
 
-static NOBODY: BTreeSet<MemberId> = BTreeSet::new();
+static NO_CULPRITS: BTreeSet<MemberId> = BTreeSet::new();
 
 impl FrostError {
-    /// The members that this error proves to have misbehaved; mostly none.
+    /// The cosigners that this error proves to have misbehaved. Empty for most errors.
     pub fn culprits(&self) -> &BTreeSet<MemberId> {
         match self {
             Self::InvalidShares { culprits } => culprits,
@@ -137,7 +137,7 @@ impl FrostError {
             | Self::WrongSigners { .. }
             | Self::NoVerifyingShare(_)
             | Self::InvalidAggregate
-            | Self::InvalidSignature => &NOBODY,
+            | Self::InvalidSignature => &NO_CULPRITS,
         }
     }
 }
@@ -165,111 +165,111 @@ impl fmt::Display for PointFault {
     }
 }
 
-/// Why a key was not split. Nothing may be written then.
+/// Why a key was not split. The caller must not write any shares after this error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DealError {
     /// One share would be the whole key.
     #[error("a 1-of-1 key cannot be split. Use it as a key file")]
     WholeKey,
-    /// No randomness.
+    /// The random number generator failed.
     #[error("the key was not split, because the system's random number generator failed: {0}")]
     Randomness(String),
-    /// More members than ids.
+    /// There are more members than valid member IDs.
     #[error(transparent)]
     Member(#[from] MemberIdError),
-    /// The sharing library refused.
+    /// The secret is invalid, or `vsss-rs` failed or returned inconsistent output.
     #[error("the key could not be split: {0}")]
     Sharing(vsss_rs::Error),
-    /// Commitments of the wrong number, to another base point, or to another secret.
+    /// The number of commitments is wrong, or they commit to another secret.
     #[error("the commitments of the split do not match public key {public_key:?}")]
     Commitments {
         /// The key that was to be split.
         public_key: PublicKey,
     },
-    /// The polynomial's coefficients are not random: each share might be the whole key.
+    /// The polynomial's coefficients are not random, so each share might be the whole key.
     #[error(
         "the system's random number generator returned repeated values or zeros. Do not use this \
          machine for keys"
     )]
     NotRandom,
-    /// A share is not where the commitments say, missing, or not the member's public share.
+    /// A share is missing, or does not match the commitments or the member's public share.
     #[error(
         "the share of cosigner {0} does not match its commitments. Nothing was written. Try again"
     )]
     Share(MemberId),
-    /// These members, who are enough, cannot sign.
+    /// A set of t members failed to sign the test message.
     #[error(
         "cosigners {signers:?} could not sign together: {error}. Nothing was written. Try again"
     )]
     Subset {
-        /// Who.
+        /// The members of the set.
         signers: Vec<MemberId>,
-        /// Why not.
+        /// Why signing failed.
         error: FrostError,
     },
 }
 
-/// Why there are no new shares. Nothing has changed then.
+/// Why a DKG or reshare produced no new shares. Nothing has changed in that case.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DkgError {
-    /// No randomness.
+    /// The random number generator failed.
     #[error("no shares were generated, because the system's random number generator failed: {0}")]
     Randomness(String),
-    /// Coefficients that repeat, or secrets that cancel out.
+    /// Coefficients repeat, or secrets cancel out.
     #[error("the random numbers repeat or cancel out. Do not use this machine for keys")]
     NotRandom,
-    /// Not as many receivers as the threshold says, or only one.
+    /// The number of receivers differs from the threshold's n, or is less than two.
     #[error(
         "a {t}-of-{n} threshold is not valid for cosigners {receivers:?}",
         t = threshold.t(), n = threshold.n()
     )]
     Receivers {
-        /// The threshold.
+        /// The threshold of the plan.
         threshold: Threshold,
-        /// The members.
+        /// The receivers of the plan.
         receivers: BTreeSet<MemberId>,
     },
-    /// Too few holders of the key, or of another one.
+    /// The dealers are fewer than the key's threshold, or hold shares of another key.
     #[error("the shares of cosigners {0:?} do not reconstruct the key")]
     NotTheKey(BTreeSet<MemberId>),
-    /// The plan has no such dealer, or it has another share.
+    /// The cosigner is not a dealer in the plan, or its share does not match the plan.
     #[error("cosigner {0} has no share to contribute to this operation")]
     NotADealer(MemberId),
-    /// Not exactly the dealers of the plan.
+    /// The senders are not exactly the dealers of the plan.
     #[error(
         "contributions are missing from cosigners {missing:?}, and were not expected from \
          cosigners {foreign:?}"
     )]
     WrongDealers {
-        /// Dealers from which nothing has come.
+        /// Dealers that have sent nothing.
         missing: BTreeSet<MemberId>,
-        /// Others.
+        /// Senders that are not dealers.
         foreign: BTreeSet<MemberId>,
     },
-    /// These dealers cheat, or their machines do.
+    /// These dealers are malicious or faulty.
     #[error("{}", culprits.iter().map(|(member, fault)| format!("cosigner {member} {fault}")).collect::<Vec<_>>().join("; "))]
     Invalid {
-        /// What each has done.
+        /// The fault of each dealer.
         culprits: BTreeMap<MemberId, DkgFault>,
     },
 }
 
-/// What is wrong with what a member has dealt.
+/// What is wrong with a dealer's contribution.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DkgFault {
-    /// Commitments of another number.
+    /// The number of commitments does not match the threshold.
     #[error("sent a contribution for a different threshold")]
     Threshold,
-    /// A commitment that must not be calculated with.
+    /// A commitment is unsafe to compute with.
     #[error("sent an invalid commitment: {0}")]
     Point(FrostError),
-    /// The constant term is not its weighted share.
+    /// The constant term is not the dealer's weighted share.
     #[error("contributed something other than its own share of the key")]
     NotItsShare,
-    /// Its proof does not hold.
+    /// The proof of knowledge is invalid.
     #[error("did not prove that it knows the secret behind its contribution")]
     Proof,
-    /// A secret part that its commitments contradict.
+    /// A secret part does not match the dealer's commitments.
     #[error("sent a contribution that does not match its commitments")]
     Part,
 }

@@ -6,10 +6,10 @@ use zeroize::Zeroizing;
 
 use crate::types::MemberId;
 
-/// `contextString` of RFC 9591 §6.1. Plain concatenation, no length prefixes anywhere.
+/// The `contextString` of RFC 9591 §6.1. Inputs are concatenated without length prefixes.
 const CONTEXT: &[u8] = b"FROST-ED25519-SHA512-v1";
 
-/// What every signer's binding factor is computed from, hashed once (RFC 9591 §4.4).
+/// The hash state that the binding factors of all signers start from (RFC 9591 §4.4).
 pub(super) struct BindingFactors(Sha512);
 
 impl BindingFactors {
@@ -18,35 +18,38 @@ impl BindingFactors {
         Self(tagged(b"rho").chain_update(prefix))
     }
 
-    /// H1 over the prefix and the identifier: this signer's own factor, never one for all
-    /// (RFC 9591 §5.2 warns of that shortcut: it weakens unforgeability).
-    pub(super) fn of(&self, member: MemberId) -> Scalar {
+    /// Computes H1 over the prefix and the signer's identifier. Each signer must have its own
+    /// factor: RFC 9591 §5.2 warns that a shared factor weakens unforgeability.
+    pub(super) fn for_signer(&self, member: MemberId) -> Scalar {
         Scalar::from_hash(self.0.clone().chain_update(identifier(member).as_bytes()))
     }
 }
 
-/// A member's identifier: its number as a scalar.
+/// Converts a member ID to its FROST identifier.
 pub(super) fn identifier(member: MemberId) -> Scalar {
     Scalar::from(member.get())
 }
 
-/// `group_public_key ‖ H4(message) ‖ H5(commitment list)`, 160 bytes (RFC 9591 §4.4). The list must
-/// come in ascending order of ids (§4.3).
+/// Returns the 160 bytes `group_public_key ‖ H4(message) ‖ H5(commitment list)` (RFC 9591 §4.4).
+/// `commitments` must be in ascending order of member ID (§4.3).
 pub(super) fn binding_input_prefix<'c>(
     public_key: &[u8; 32],
     message: &[u8],
     commitments: impl Iterator<Item = (MemberId, &'c [u8; 64])>,
 ) -> Vec<u8> {
     let message = tagged(b"msg").chain_update(message).finalize();
+
     let mut list = tagged(b"com");
     for (member, commitment) in commitments {
         list.update(identifier(member).as_bytes());
         list.update(commitment);
     }
+
     [public_key.as_slice(), &message, &list.finalize()].concat()
 }
 
-/// H2, the challenge of RFC 8032: no context, so that the result is an ordinary signature.
+/// H2, the challenge of RFC 8032. It has no context string, so that the result is an ordinary
+/// Ed25519 signature.
 pub(super) fn challenge(
     group_commitment: &[u8; 32],
     public_key: &[u8; 32],

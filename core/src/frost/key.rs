@@ -1,4 +1,4 @@
-//! Shares and keys, and the checks that stand before arithmetic with foreign points.
+//! Secret shares, public shares and public keys, and the validation of untrusted points.
 
 use std::fmt;
 
@@ -36,7 +36,7 @@ pub struct PublicShareIn<C: Curve> {
 /// A public share of an Ed25519 key.
 pub type VerifyingShare = PublicShareIn<Ed25519>;
 
-/// The validator's public key, its point decoded and checked.
+/// The validator's public key, decoded and validated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct VerifyingKey {
     pub(super) point: EdwardsPoint,
@@ -44,7 +44,7 @@ pub struct VerifyingKey {
 }
 
 impl<C: Curve> ShareIn<C> {
-    /// Takes a share: 32 bytes, little-endian.
+    /// Decodes a share from 32 little-endian bytes.
     ///
     /// # Errors
     /// [`FrostError::ShareNotCanonical`] at or above the group order, [`FrostError::ShareIsZero`].
@@ -66,7 +66,7 @@ impl<C: Curve> ShareIn<C> {
         Zeroizing::new(self.0.to_repr())
     }
 
-    /// The public share that belongs to it.
+    /// The matching public share.
     pub fn verifying_share(&self) -> PublicShareIn<C> {
         let point = C::mul_base(self.scalar());
         PublicShareIn { point, bytes: C::encode(&point) }
@@ -78,7 +78,7 @@ impl<C: Curve> ShareIn<C> {
 }
 
 impl<C: Curve> PublicShareIn<C> {
-    /// Takes a compressed point of prime order.
+    /// Decodes a compressed point, which must be of prime order.
     ///
     /// # Errors
     /// [`FrostError::Point`].
@@ -87,12 +87,13 @@ impl<C: Curve> PublicShareIn<C> {
         Ok(Self { point, bytes: *bytes })
     }
 
-    /// The same for bytes of any length.
+    /// Like [`Self::from_bytes`], but takes a slice. A slice of the wrong length is an error.
     ///
     /// # Errors
     /// [`FrostError::Point`].
     pub fn from_slice(bytes: &[u8]) -> Result<Self, FrostError> {
-        let (kind, fault) = (PointKind::VerifyingShare, PointFault::NotOnCurve);
+        let kind = PointKind::VerifyingShare;
+        let fault = PointFault::NotOnCurve;
         Self::from_bytes(&bytes.try_into().map_err(|_| FrostError::Point { kind, fault })?)
     }
 
@@ -107,20 +108,22 @@ impl<C: Curve> PublicShareIn<C> {
 }
 
 impl VerifyingKey {
-    /// Takes a consensus key, which must be of prime order as every key made from a seed is.
+    /// Decodes a consensus key. It must be of prime order, as every key derived from a seed is.
     ///
     /// # Errors
     /// [`FrostError::NotEd25519`], [`FrostError::Point`].
     pub fn from_public_key(key: &PublicKey) -> Result<Self, FrostError> {
-        let refused = || FrostError::NotEd25519(key.algorithm());
+        let wrong_algorithm = || FrostError::NotEd25519(key.algorithm());
         if key.algorithm() != Algorithm::Ed25519 {
-            return Err(refused());
+            return Err(wrong_algorithm());
         }
-        let bytes = key.as_bytes().try_into().map_err(|_| refused())?;
+
+        let bytes = key.as_bytes().try_into().map_err(|_| wrong_algorithm())?;
         let point = decode(&bytes, PointKind::PublicKey)?;
         let library = ed25519_dalek::VerifyingKey::from_bytes(&bytes).map_err(|_| {
             FrostError::Point { kind: PointKind::PublicKey, fault: PointFault::NotOnCurve }
         })?;
+
         Ok(Self { point, library })
     }
 
@@ -129,7 +132,7 @@ impl VerifyingKey {
         self.library.as_bytes()
     }
 
-    /// The strict check of a signature: what it accepts, every other Ed25519 rule accepts.
+    /// Verifies a signature strictly. Every other Ed25519 rule accepts a signature that passes.
     ///
     /// # Errors
     /// [`FrostError::InvalidSignature`].
@@ -138,27 +141,31 @@ impl VerifyingKey {
         self.library.verify_strict(message, &signature).map_err(|_| FrostError::InvalidSignature)
     }
 
-    /// The same check where the challenge is known already: R = zB − cA, compared as bytes. With
-    /// B and A of prime order the right side is too, so R needs no decoding and no torsion check,
-    /// provided that it is not the identity.
+    /// Like [`Self::verify`], for a challenge that is already known. Compares R with zB − cA as
+    /// bytes.
+    ///
+    /// B and A are of prime order, so the right side is too. R therefore needs no decoding and no
+    /// torsion check, but the caller must ensure that it is not the identity.
     pub(super) fn accepts(
         &self,
         group_commitment: &[u8; 32],
         challenge: &Scalar,
         response: &Scalar,
     ) -> bool {
-        let found =
+        let expected =
             EdwardsPoint::vartime_double_scalar_mul_basepoint(challenge, &-self.point, response);
-        found.compress().as_bytes() == group_commitment
+        expected.compress().as_bytes() == group_commitment
     }
 }
 
-/// RFC 9591 §6.1, `DeserializeElement`: everything but canonical points of prime order is refused.
+/// Decodes a point, and accepts only canonical encodings of points of prime order (RFC 9591 §6.1,
+/// `DeserializeElement`).
 pub(super) fn decode(bytes: &[u8; 32], kind: PointKind) -> Result<EdwardsPoint, FrostError> {
     let refuse = |fault| Err(FrostError::Point { kind, fault });
     let Some(point) = CompressedEdwardsY(*bytes).decompress() else {
         return refuse(PointFault::NotOnCurve);
     };
+
     if point.compress().as_bytes() != bytes {
         return refuse(PointFault::NotCanonical);
     }
@@ -168,6 +175,7 @@ pub(super) fn decode(bytes: &[u8; 32], kind: PointKind) -> Result<EdwardsPoint, 
     if !point.is_torsion_free() {
         return refuse(PointFault::Torsion);
     }
+
     Ok(point)
 }
 

@@ -1,5 +1,7 @@
-//! Interpolation at zero: Lagrange coefficients (RFC 9591 §4.2, `derive_interpolating_value`), the threshold of public shares, and a
-//! key from its shares, on a machine that is trusted with it.
+//! Lagrange interpolation at zero (RFC 9591 §4.2, `derive_interpolating_value`).
+//!
+//! It weights signature shares, derives the threshold from public shares, and reconstructs a key
+//! from its shares on a machine that is trusted with the key.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -12,8 +14,8 @@ use super::curve::identifier;
 use super::{Curve, PublicShareIn, ShareIn, VerifyingKey, VerifyingShare};
 use crate::types::{MemberId, PublicKey};
 
-/// The inverses of 1 to 14. Two ids differ by no more, so signing never waits for an inversion,
-/// which would cost as much as a third of a share.
+/// The inverses of 1 to 14, which covers every difference between two member IDs. An inversion
+/// during signing would cost a third as much as a signature share.
 static INVERSES: LazyLock<[Scalar; 14]> = LazyLock::new(|| {
     let mut differences = 1_u16..;
     let mut inverses = [(); 14].map(|()| differences.next().map_or(Scalar::ZERO, Scalar::from));
@@ -21,7 +23,7 @@ static INVERSES: LazyLock<[Scalar; 14]> = LazyLock::new(|| {
     inverses
 });
 
-/// The factor by which `member`'s share counts among `signers`: Π xⱼ / (xⱼ − xᵢ) over the others.
+/// The Lagrange coefficient of `member` among `signers`: Π xⱼ / (xⱼ − xᵢ) over the other signers.
 pub(super) fn coefficient<'a>(
     member: MemberId,
     signers: impl Iterator<Item = &'a MemberId>,
@@ -37,27 +39,30 @@ pub(super) fn coefficient<'a>(
     coefficient
 }
 
-/// 1 / `difference`, which must not be zero.
+/// Returns 1 / `difference`. `difference` must not be zero.
 fn inverse(difference: u16) -> Scalar {
     let known = difference.checked_sub(1).and_then(|index| INVERSES.get(usize::from(index)));
     known.copied().unwrap_or_else(|| Scalar::from(difference).invert())
 }
 
-/// The same in any group, where nothing waits for it.
+/// Like [`coefficient`], but for any group and without precomputed inverses, so it is slower.
 pub(crate) fn weight<'a, C: Curve>(
     member: MemberId,
     signers: impl Iterator<Item = &'a MemberId>,
 ) -> C::Scalar {
-    let (own, one) = (identifier::<C>(member), C::Scalar::ONE);
+    let own = identifier::<C>(member);
+    let one = C::Scalar::ONE;
     let others = signers.filter(|other| **other != member).map(|other| identifier::<C>(*other));
-    let (above, below) =
-        others.fold((one, one), |(above, below), other| (above * other, below * (other - own)));
-    // No two members have one number.
-    above * below.invert().unwrap_or(C::Scalar::ZERO)
+    let (numerator, denominator) = others.fold((one, one), |(numerator, denominator), other| {
+        (numerator * other, denominator * (other - own))
+    });
+
+    // Member IDs are distinct, so the denominator is never zero.
+    numerator * denominator.invert().unwrap_or(C::Scalar::ZERO)
 }
 
-/// How many of these shares sign together: t if all of them lie on one polynomial of degree t − 1, which
-/// is the key at zero. `None` if they are not all shares of this key.
+/// Derives the threshold from public shares. Returns t if all of them lie on one polynomial of
+/// degree t − 1 whose value at zero is the key, and `None` if they are not all shares of this key.
 #[must_use]
 pub fn threshold_of(
     key: &VerifyingKey,
@@ -66,6 +71,7 @@ pub fn threshold_of(
     threshold_in(&key.point, shares)
 }
 
+/// Like [`threshold_of`], but for any group.
 pub(crate) fn threshold_in<C: Curve>(
     key: &C::Point,
     shares: &BTreeMap<MemberId, PublicShareIn<C>>,
@@ -77,17 +83,21 @@ pub(crate) fn threshold_in<C: Curve>(
         });
         weighted.sum::<C::Point>() == *key
     };
-    // The first t give the key, and no fewer: so their polynomial has exactly the degree t − 1.
+
+    // Find the smallest t for which the first t shares give the key. Their polynomial then has
+    // degree exactly t − 1.
     let t = (1..=members.len()).find(|&t| members.get(..t).is_some_and(gives_key))?;
     let (first, others) = members.split_at_checked(t)?;
-    // The key and all but one of them determine it. Each other share gives the key with these only if it lies there.
+
+    // The key and t − 1 of these shares determine the polynomial. Another share gives the key
+    // together with those t − 1 only if it lies on the same polynomial.
     let (_, fixed) = first.split_first()?;
-    let is_there = |other: &MemberId| gives_key(&[fixed, &[*other]].concat());
-    if others.iter().all(is_there) { u16::try_from(t).ok() } else { None }
+    let is_on_polynomial = |other: &MemberId| gives_key(&[fixed, &[*other]].concat());
+    if others.iter().all(is_on_polynomial) { u16::try_from(t).ok() } else { None }
 }
 
-/// Puts the scalar of a key together, 32 bytes, little-endian. `None` if these shares are too few,
-/// or not all of this key.
+/// Reconstructs the secret scalar of a key, as 32 little-endian bytes. Returns `None` if there are
+/// too few shares, or if they do not all belong to this key.
 #[must_use]
 pub fn combine<C: Curve>(
     shares: &BTreeMap<MemberId, ShareIn<C>>,
@@ -104,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_inverse_is_one() {
+    fn inverse_times_its_input_is_one() {
         for difference in 1..=20 {
             assert_eq!(inverse(difference) * Scalar::from(difference), Scalar::ONE);
         }
@@ -113,16 +123,18 @@ mod tests {
     #[test]
     fn any_set_of_signers_recovers_a_polynomial_of_lower_degree() {
         let ids: Vec<_> = (1..=15).map(|id| MemberId::new(id).unwrap()).collect();
-        let at = |x: Scalar| {
+        let evaluate = |x: Scalar| {
             let coefficients = [3_u64, 1 << 60, 5, 77, 11].map(Scalar::from);
             coefficients.iter().rev().fold(Scalar::ZERO, |sum, c| sum * x + c)
         };
+
         for skip in 0..10 {
             for step in [1, 2, 3] {
                 let set: Vec<_> = ids.iter().copied().skip(skip).step_by(step).take(5).collect();
-                let shares =
-                    set.iter().map(|id| coefficient(*id, set.iter()) * at(Scalar::from(id.get())));
-                let recovered = shares.sum::<Scalar>() == at(Scalar::ZERO);
+                let shares = set
+                    .iter()
+                    .map(|id| coefficient(*id, set.iter()) * evaluate(Scalar::from(id.get())));
+                let recovered = shares.sum::<Scalar>() == evaluate(Scalar::ZERO);
                 assert_eq!(recovered, set.len() == 5, "{set:?}");
             }
         }

@@ -1,4 +1,10 @@
-//! Round one: nonces and the commitments to them (RFC 9591 §5.1).
+//! Round one: nonces and their commitments (RFC 9591 §5.1).
+//!
+//! Signing twice with the same nonces can reveal the share, so a nonce is used at most once (I4).
+//! [`Nonces`] cannot be cloned or serialized, and signing consumes it. Each nonce is derived from
+//! fresh randomness, a per-process secret and a counter, so it stays unique even if the random
+//! number generator repeats itself. The secret and the counter do not protect against a copy of the
+//! process's memory, such as a resumed VM snapshot.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,20 +16,20 @@ use zeroize::Zeroizing;
 
 use super::{FrostError, PointFault, PointKind, RawCommitment, hash};
 
-/// 32 secret bytes of this process that go into every nonce, so that bad outputs of the system's
-/// generator later on do not give a share away (RFC 9591 §4.1 hashes randomness and a secret).
+/// A per-process secret that is hashed into every nonce, so that a later failure of the system's
+/// random number generator cannot reveal a share (RFC 9591 §4.1). Wiped when dropped.
 ///
-/// The RFC takes the signing share for it. A secret of its own serves all keys of a cosigner, whose
-/// nonces are made before anyone knows what they will sign. A count goes in with it: even a
-/// generator that repeats itself cannot make a nonce twice (I4). Wiped when dropped.
+/// The RFC uses the signing share as this secret. A cosigner generates nonces before it knows which
+/// key will use them, so it has one separate secret for all its keys. A counter is hashed in too,
+/// so that even a generator that repeats itself cannot produce a nonce twice (I4).
 pub struct HedgeSecret {
     secret: Box<Zeroizing<[u8; 32]>>,
     used: AtomicU64,
 }
 
-/// The secret half of one commitment: to be used once, then gone (I4).
+/// The secret nonces behind one commitment. They can be used only once (I4).
 ///
-/// `sign` takes it by value, and it is wiped when dropped, also when signing fails:
+/// `sign` takes them by value. They are wiped when dropped, even if signing fails:
 ///
 /// ```
 /// # use cosigner_core::frost::{Nonces, SigningPackage, SigningShare, sign};
@@ -32,7 +38,7 @@ pub struct HedgeSecret {
 /// # }
 /// ```
 ///
-/// It cannot be used twice, copied or printed:
+/// They cannot be used twice, cloned or printed:
 ///
 /// ```compile_fail
 /// # use cosigner_core::frost::{Nonces, SigningPackage, SigningShare, sign};
@@ -58,7 +64,7 @@ pub struct Nonces {
     commitment: RawCommitment,
 }
 
-/// A commitment whose two points are of prime order.
+/// A validated nonce commitment. Both points are of prime order.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NonceCommitment {
     hiding: EdwardsPoint,
@@ -73,7 +79,7 @@ const EIGHTH: [u8; 32] = [
     0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x06,
 ];
 
-/// Makes a pair of nonces and the commitment to it (RFC 9591 §5.1, `commit`).
+/// Generates a pair of nonces and their commitment (RFC 9591 §5.1, `commit`).
 ///
 /// # Errors
 /// [`FrostError::Randomness`] if the generator fails.
@@ -81,12 +87,13 @@ pub fn commit(
     hedge: &HedgeSecret,
     rng: &mut impl TryCryptoRng,
 ) -> Result<(Nonces, NonceCommitment), FrostError> {
-    let (hiding, binding) = (random(rng)?, random(rng)?);
+    let hiding = random(rng)?;
+    let binding = random(rng)?;
     Ok(Nonces::generate((&hiding, &*hedge.next()), (&binding, &*hedge.next())))
 }
 
 impl HedgeSecret {
-    /// Draws one, usually once per process.
+    /// Generates a secret, usually once per process.
     ///
     /// # Errors
     /// [`FrostError::Randomness`] if the generator fails.
@@ -94,7 +101,8 @@ impl HedgeSecret {
         Ok(Self { secret: Box::new(random(rng)?), used: AtomicU64::new(0) })
     }
 
-    /// The secret and the next count: never the same bytes again.
+    /// Returns the secret followed by the next counter value, so no two calls return the same
+    /// bytes.
     fn next(&self) -> Zeroizing<[u8; 40]> {
         let count = self.used.fetch_add(1, Ordering::Relaxed);
         let mut bytes = Zeroizing::new([0; 40]);
@@ -106,16 +114,18 @@ impl HedgeSecret {
 }
 
 impl Nonces {
-    /// Both nonces, each from its random bytes and its secret, and the commitment to them.
+    /// Derives both nonces and their commitment. Each argument is a pair of random bytes and a
+    /// secret.
     pub(super) fn generate(
         hiding: (&[u8; 32], &[u8]),
         binding: (&[u8; 32], &[u8]),
     ) -> (Self, NonceCommitment) {
         let hiding = Box::new(Zeroizing::new(hash::nonce(hiding.0, hiding.1)));
         let binding = Box::new(Zeroizing::new(hash::nonce(binding.0, binding.1)));
+
         let eighth = Scalar::from_bytes_mod_order(EIGHTH);
         let eighth_of = |nonce: &Scalar| EdwardsPoint::mul_base(&Zeroizing::new(nonce * eighth));
-        let public = NonceCommitment::of([eighth_of(&hiding), eighth_of(&binding)]);
+        let public = NonceCommitment::from_eighths([eighth_of(&hiding), eighth_of(&binding)]);
         (Self { hiding, binding, commitment: public.raw }, public)
     }
 
@@ -134,12 +144,12 @@ impl Nonces {
 }
 
 impl NonceCommitment {
-    fn of(eighths: [EdwardsPoint; 2]) -> Self {
-        let points = with_wholes(eighths);
+    fn from_eighths(eighths: [EdwardsPoint; 2]) -> Self {
+        let points = with_full_points(eighths);
         Self::from_parts(&points, EdwardsPoint::compress_batch(&points))
     }
 
-    /// From two eighths and their wholes, and the encodings of the four.
+    /// Builds a commitment from the four points of `with_full_points` and their encodings.
     fn from_parts(
         &[_, _, hiding, binding]: &[EdwardsPoint; 4],
         encoded: [CompressedEdwardsY; 4],
@@ -149,7 +159,7 @@ impl NonceCommitment {
         Self { hiding, binding, encoded: join(&[third, fourth]), raw }
     }
 
-    /// The commitment as it travels.
+    /// The commitment in wire format.
     pub const fn raw(&self) -> RawCommitment {
         self.raw
     }
@@ -169,29 +179,34 @@ impl NonceCommitment {
 }
 
 impl RawCommitment {
-    /// Decodes both points and multiplies them by the cofactor: only elements of prime order enter the
-    /// arithmetic, as RFC 9591 §6.1 wants of `DeserializeElement`.
+    /// Decodes both points and multiplies them by the cofactor, so that only elements of prime
+    /// order enter the arithmetic. RFC 9591 §6.1 requires this of `DeserializeElement`.
     ///
-    /// A small-order part would otherwise give signatures that CometBFT accepts and other verifiers reject.
+    /// A small-order component would otherwise produce signatures that CometBFT accepts and other
+    /// verifiers reject.
     ///
     /// # Errors
-    /// [`FrostError::Point`] if one is not on the curve, not canonical, or nothing but such a part.
+    /// [`FrostError::Point`] if a point is not on the curve, is not canonical, or is of small
+    /// order.
     pub fn decode(&self) -> Result<NonceCommitment, FrostError> {
-        self.if_canonical(NonceCommitment::of(self.decompress()?))
+        self.check_canonical(NonceCommitment::from_eighths(self.decompress()?))
     }
 
-    /// [`Self::decode`] for many: they share one inversion in the field.
+    /// Like [`Self::decode`] for a batch of commitments, which share one field inversion.
     ///
     /// # Errors
-    /// As there, for the first that is refused.
+    /// The same as for [`Self::decode`]. Only the first error that is found is returned.
     pub fn decode_all(list: &[Self]) -> Result<Vec<NonceCommitment>, FrostError> {
-        let points = list.iter().map(|raw| Ok(with_wholes(raw.decompress()?)));
+        let points = list.iter().map(|raw| Ok(with_full_points(raw.decompress()?)));
         let points = points.collect::<Result<Vec<_>, FrostError>>()?;
+
         let encoded = EdwardsPoint::compress_batch_alloc(points.as_flattened());
         let (encoded, _) = encoded.as_chunks();
-        let made = points.iter().zip(encoded);
-        let made = made.map(|(points, encoded)| NonceCommitment::from_parts(points, *encoded));
-        list.iter().zip(made).map(|(raw, made)| raw.if_canonical(made)).collect()
+
+        let decoded = points.iter().zip(encoded);
+        let decoded =
+            decoded.map(|(points, encoded)| NonceCommitment::from_parts(points, *encoded));
+        list.iter().zip(decoded).map(|(raw, decoded)| raw.check_canonical(decoded)).collect()
     }
 
     fn decompress(&self) -> Result<[EdwardsPoint; 2], FrostError> {
@@ -200,21 +215,24 @@ impl RawCommitment {
         Ok([hiding, decompress(binding, PointKind::BindingCommitment)?])
     }
 
-    fn if_canonical(&self, made: NonceCommitment) -> Result<NonceCommitment, FrostError> {
-        if made.raw != *self {
+    /// Returns `decoded` if its canonical encoding is exactly these bytes.
+    fn check_canonical(&self, decoded: NonceCommitment) -> Result<NonceCommitment, FrostError> {
+        if decoded.raw != *self {
             let (hiding, _) = self.0.split_at(32);
-            let kind = match made.raw.0.starts_with(hiding) {
-                true => PointKind::BindingCommitment,
-                false => PointKind::HidingCommitment,
+            let kind = if decoded.raw.0.starts_with(hiding) {
+                PointKind::BindingCommitment
+            } else {
+                PointKind::HidingCommitment
             };
             return Err(FrostError::Point { kind, fault: PointFault::NotCanonical });
         }
-        Ok(made)
+
+        Ok(decoded)
     }
 }
 
-/// The wholes last.
-fn with_wholes([hiding, binding]: [EdwardsPoint; 2]) -> [EdwardsPoint; 4] {
+/// Returns the two wire points, followed by the same points multiplied by the cofactor.
+fn with_full_points([hiding, binding]: [EdwardsPoint; 2]) -> [EdwardsPoint; 4] {
     [hiding, binding, hiding.mul_by_cofactor(), binding.mul_by_cofactor()]
 }
 
@@ -222,7 +240,8 @@ fn decompress(bytes: &[u8], kind: PointKind) -> Result<EdwardsPoint, FrostError>
     let point = CompressedEdwardsY::from_slice(bytes).ok().and_then(|bytes| bytes.decompress());
     let refuse = |fault| FrostError::Point { kind, fault };
     let point = point.ok_or(refuse(PointFault::NotOnCurve))?;
-    // Eight times it is the identity.
+
+    // Multiplying such a point by the cofactor gives the identity.
     if point.is_small_order() {
         return Err(refuse(PointFault::Identity));
     }

@@ -1,14 +1,15 @@
-//! Round two: one member's signature share (RFC 9591 §5.2).
+//! Round two: one cosigner's signature share (RFC 9591 §5.2).
 
 use zeroize::Zeroizing;
 
 use super::{FrostError, Nonces, RawShare, SigningPackage, SigningShare};
 use crate::types::MemberId;
 
-/// Makes `me`'s share of the package's signature, and uses the nonces up whatever happens (I4).
+/// Computes `me`'s signature share for the package. Consumes the nonces even if it fails (I4).
 ///
-/// z = d + ρe + λcs. Only ρ and λc are public; what is not is multiplied and added in constant time
-/// and wiped. How many signers the package has is the caller's to check: it knows the threshold.
+/// The share is z = d + ρe + λcs, where only ρ and λc are public. The secret values are multiplied
+/// and added in constant time, and then wiped. The caller must check the number of signers, because
+/// this function does not know the threshold.
 ///
 /// # Errors
 /// [`FrostError::NotASigner`]; [`FrostError::OtherCommitment`] unless the package holds exactly
@@ -20,7 +21,8 @@ pub fn sign(
     package: &SigningPackage,
 ) -> Result<RawShare, FrostError> {
     let signer = package.signer(me)?;
-    let (named, own) = (signer.commitment().raw(), nonces.commitment());
+    let named = signer.commitment().raw();
+    let own = nonces.commitment();
     if named != own {
         return Err(FrostError::OtherCommitment {
             member: me,
@@ -28,6 +30,7 @@ pub fn sign(
             own: Box::new(own),
         });
     }
+
     let mut z = Zeroizing::new(nonces.binding() * signer.binding_factor());
     *z += nonces.hiding();
     let key_part = Zeroizing::new(share.scalar() * signer.weight());

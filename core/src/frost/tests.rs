@@ -1,4 +1,4 @@
-//! Tests of the module as a whole.
+//! Shared helpers for the FROST tests, and a benchmark.
 
 mod dealing;
 mod dkg;
@@ -17,13 +17,13 @@ use super::deal::{Dealt, deal, deal_among};
 use super::*;
 use crate::types::{MemberId, PublicKey, Threshold};
 
-/// A generator for tests: the same seed gives the same run.
-struct Seeded {
+/// A deterministic random number generator.
+struct SeededRng {
     seed: u64,
     drawn: u64,
 }
 
-impl Seeded {
+impl SeededRng {
     fn new(seed: u64) -> Self {
         Self { seed, drawn: 0 }
     }
@@ -46,7 +46,7 @@ impl Seeded {
     }
 }
 
-impl TryRng for Seeded {
+impl TryRng for SeededRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -63,15 +63,15 @@ impl TryRng for Seeded {
     }
 }
 
-impl TryCryptoRng for Seeded {}
+impl TryCryptoRng for SeededRng {}
 
-/// A generator that always does the same: fails, or returns one byte for ever.
-enum Broken {
+/// A random number generator that always fails, or always returns the same byte.
+enum BrokenRng {
     Fails,
     Repeats(u8),
 }
 
-impl TryRng for Broken {
+impl TryRng for BrokenRng {
     type Error = std::fmt::Error;
 
     fn try_next_u32(&mut self) -> Result<u32, std::fmt::Error> {
@@ -95,21 +95,21 @@ impl TryRng for Broken {
     }
 }
 
-impl TryCryptoRng for Broken {}
+impl TryCryptoRng for BrokenRng {}
 
 fn id(number: u64) -> MemberId {
     MemberId::new(number).unwrap()
 }
 
 fn dealt(t: u16, n: u16) -> Dealt {
-    deal(&[42; 32], Threshold::new(t, n).unwrap(), &mut Seeded::new(1)).unwrap()
+    deal(&[42; 32], Threshold::new(t, n).unwrap(), &mut SeededRng::new(1)).unwrap()
 }
 
 fn key(dealt: &Dealt) -> VerifyingKey {
     VerifyingKey::from_public_key(&dealt.public_key).unwrap()
 }
 
-/// One signing session of some members, before anyone signed.
+/// A signing session after round one, before any cosigner has signed.
 struct Session {
     nonces: BTreeMap<MemberId, Nonces>,
     commitments: BTreeMap<MemberId, NonceCommitment>,
@@ -117,19 +117,22 @@ struct Session {
 }
 
 fn session(dealt: &Dealt, signers: &[u64], message: &[u8], seed: u64) -> Session {
-    let mut rng = Seeded::new(seed);
+    let mut rng = SeededRng::new(seed);
     let hedge = HedgeSecret::random(&mut rng).unwrap();
-    let (mut nonces, mut commitments) = (BTreeMap::new(), BTreeMap::new());
+
+    let mut nonces = BTreeMap::new();
+    let mut commitments = BTreeMap::new();
     for number in signers {
         let (secret, public) = commit(&hedge, &mut rng).unwrap();
         nonces.insert(id(*number), secret);
         commitments.insert(id(*number), public);
     }
+
     let package = SigningPackage::new(&key(dealt), &commitments, message).unwrap();
     Session { nonces, commitments, package }
 }
 
-/// The shares of everyone in the session, and what is needed to aggregate them.
+/// Runs round two for all signers. Returns the package and the signature shares.
 fn signed(dealt: &Dealt, session: Session) -> (SigningPackage, BTreeMap<MemberId, RawShare>) {
     let Session { nonces, package, .. } = session;
     let share = |(member, nonces)| {
@@ -145,17 +148,18 @@ fn culprits(numbers: &[u64]) -> BTreeSet<MemberId> {
 
 #[test]
 #[ignore = "prints times; step: slow-unit"]
-fn times_of_each_step() {
+fn benchmark_each_frost_step() {
     const RUNS: u32 = 500;
     let report = |what: &str, start: Instant| {
         println!("{what:36} {:7.1} µs", start.elapsed().as_secs_f64() * 1e6 / f64::from(RUNS));
     };
-    let mut rng = Seeded::new(3);
+    let mut rng = SeededRng::new(3);
     let hedge = HedgeSecret::random(&mut rng).unwrap();
 
     let start = Instant::now();
     let pairs: Vec<_> = (0..RUNS).map(|_| commit(&hedge, &mut rng).unwrap()).collect();
     report("commit", start);
+
     let start = Instant::now();
     let decoded = pairs.iter().all(|(_, public)| public.raw().decode().is_ok());
     report("decode and check a commitment", start);
@@ -167,6 +171,7 @@ fn times_of_each_step() {
         let key = key(&dealt);
         let sessions: Vec<_> =
             (0..RUNS).map(|run| session(&dealt, &signers, &[9; 122], run.into())).collect();
+
         let start = Instant::now();
         for session in &sessions {
             SigningPackage::new(&key, &session.commitments, &[9; 122]).unwrap();
@@ -180,11 +185,13 @@ fn times_of_each_step() {
             package.aggregate(shares, &dealt.verifying_shares).unwrap();
         }
         report(&format!("{t}-of-{n}: aggregate and verify"), start);
+
         let start = Instant::now();
         for (package, shares) in &ready {
             package.verify_share(id(1), &dealt.verifying_shares[&id(1)], shares[&id(1)]).unwrap();
         }
         report(&format!("{t}-of-{n}: verify one share"), start);
+
         let (package, shares) = ready.pop().unwrap();
         let signature = package.aggregate(&shares, &dealt.verifying_shares).unwrap();
         let start = Instant::now();

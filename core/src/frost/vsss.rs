@@ -1,8 +1,9 @@
-//! The one place that knows `vsss-rs`: Shamir's sharing with Feldman's commitments.
+//! Shamir's secret sharing with Feldman commitments, as a wrapper around `vsss-rs`.
 //!
-//! Its values can be copied and printed and do not wipe themselves. So it is made to keep them in
-//! storage of ours that does, and none of them leaves this file; what remains are copies on the
-//! stack of a process that ends soon. Nothing of it is trusted: `deal` checks all that it returns.
+//! The library's values can be copied and printed, and do not wipe themselves. This module gives it
+//! storage that is wiped on drop, and does not let those values escape. Copies may remain on the
+//! stack, but the process is short-lived. The library is not trusted: `deal` checks everything that
+//! it returns.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -23,10 +24,10 @@ use crate::types::MemberId;
 type Share<C> = PrimeFieldShare<<C as Curve>::Scalar>;
 type Verifier<C> = ValueGroup<<C as Curve>::PrimePoint>;
 
-/// A secret, split.
+/// The shares of a secret, and the commitments to their polynomial.
 pub(super) struct Split<C: Curve> {
-    shares: Wiped<C>,
-    /// The polynomial's coefficients times the base point, that of the secret first.
+    shares: ZeroizingShares<C>,
+    /// The polynomial's coefficients times the base point, starting with the secret.
     pub(super) commitments: Vec<C::Point>,
 }
 
@@ -37,17 +38,18 @@ impl<C: Curve> Split<C> {
     }
 }
 
-/// Splits `secret` among these members, and has the library check its own shares against its own commitments.
+/// Splits `secret` among `members`, and has the library verify the shares against its commitments.
 pub(super) fn split<C: Curve>(
     secret: &C::Scalar,
     t: u16,
     members: &BTreeSet<MemberId>,
     rng: &mut impl TryCryptoRng,
 ) -> Result<Split<C>, DealError> {
-    let mut rng = Latch { rng, failed: None };
+    let mut rng = ErrorLatchingRng { rng, error: None };
     let mut intercept = IdentifierPrimeField(*secret);
     let ids = members.iter().map(|member| IdentifierPrimeField(identifier::<C>(*member)));
-    // The default generator is the group's base point, and the set that comes back says so.
+
+    // `None` selects the group's base point as the generator. `commitments` checks this.
     let split = Dealer::<C>::split_secret_with_participant_ids_iter_and_verifiers(
         t.into(),
         members.len(),
@@ -57,7 +59,8 @@ pub(super) fn split<C: Curve>(
         ids,
     );
     intercept.0.zeroize();
-    if let Some(error) = rng.failed {
+
+    if let Some(error) = rng.error {
         return Err(DealError::Randomness(error));
     }
     let (shares, verifiers) = split.map_err(DealError::Sharing)?;
@@ -65,35 +68,38 @@ pub(super) fn split<C: Curve>(
     Ok(Split { shares, commitments })
 }
 
+/// Verifies the generator and every share, and returns the commitments.
 fn commitments<C: Curve>(
-    shares: &Wiped<C>,
+    shares: &ZeroizingShares<C>,
     verifiers: &impl FeldmanVerifierSet<Share<C>, Verifier<C>>,
 ) -> Result<Vec<C::Point>, Error> {
     if verifiers.generator().0.into() != C::Point::generator() {
         return Err(Error::InvalidGenerator("not the base point of the group"));
     }
+
     for share in &shares.0 {
         verifiers.verify_share(share)?;
     }
+
     Ok(verifiers.verifiers().iter().map(|point| point.0.into()).collect())
 }
 
-/// Feldman's scheme of `vsss-rs` over storage that wipes itself.
+/// Configures the Feldman scheme of `vsss-rs` to use storage that is wiped on drop.
 struct Dealer<C>(PhantomData<C>);
 
 impl<C: Curve> Shamir<Share<C>> for Dealer<C> {
-    type InnerPolynomial = Wiped<C>;
-    type ShareSet = Wiped<C>;
+    type InnerPolynomial = ZeroizingShares<C>;
+    type ShareSet = ZeroizingShares<C>;
 }
 
 impl<C: Curve> Feldman<Share<C>, Verifier<C>> for Dealer<C> {
     type VerifierSet = Vec<Verifier<C>>;
 }
 
-/// The polynomial's coefficients or the shares.
-struct Wiped<C: Curve>(Vec<Share<C>>);
+/// Storage for the polynomial's coefficients or for the shares. Wiped when dropped.
+struct ZeroizingShares<C: Curve>(Vec<Share<C>>);
 
-impl<C: Curve> Polynomial<Share<C>> for Wiped<C> {
+impl<C: Curve> Polynomial<Share<C>> for ZeroizingShares<C> {
     fn create(size_hint: usize) -> Self {
         Self(vec![Share::<C>::default(); size_hint])
     }
@@ -107,25 +113,25 @@ impl<C: Curve> Polynomial<Share<C>> for Wiped<C> {
     }
 }
 
-impl<C: Curve> WriteableShareSet<Share<C>> for Wiped<C> {
+impl<C: Curve> WriteableShareSet<Share<C>> for ZeroizingShares<C> {
     fn create(size_hint: usize) -> Self {
         Self(vec![Share::<C>::default(); size_hint])
     }
 }
 
-impl<C: Curve> AsRef<[Share<C>]> for Wiped<C> {
+impl<C: Curve> AsRef<[Share<C>]> for ZeroizingShares<C> {
     fn as_ref(&self) -> &[Share<C>] {
         &self.0
     }
 }
 
-impl<C: Curve> AsMut<[Share<C>]> for Wiped<C> {
+impl<C: Curve> AsMut<[Share<C>]> for ZeroizingShares<C> {
     fn as_mut(&mut self) -> &mut [Share<C>] {
         &mut self.0
     }
 }
 
-impl<C: Curve> Drop for Wiped<C> {
+impl<C: Curve> Drop for ZeroizingShares<C> {
     fn drop(&mut self) {
         for share in &mut self.0 {
             // The library keeps the polynomial's higher coefficients in the identifiers.
@@ -135,40 +141,40 @@ impl<C: Curve> Drop for Wiped<C> {
     }
 }
 
-/// Lets a generator that can fail serve a library that takes none: remembers the failure, and what
-/// was made after it is thrown away.
-struct Latch<'a, R> {
+/// Adapts a fallible random number generator for a library that needs an infallible one. It records
+/// any failure, and the caller must then discard the library's output.
+struct ErrorLatchingRng<'a, R> {
     rng: &'a mut R,
-    failed: Option<String>,
+    error: Option<String>,
 }
 
-impl<R: TryCryptoRng> Latch<'_, R> {
-    fn keep<T: Default>(&mut self, drawn: Result<T, R::Error>) -> T {
+impl<R: TryCryptoRng> ErrorLatchingRng<'_, R> {
+    fn unwrap_or_record<T: Default>(&mut self, drawn: Result<T, R::Error>) -> T {
         drawn.unwrap_or_else(|error| {
-            self.failed = Some(error.to_string());
+            self.error = Some(error.to_string());
             T::default()
         })
     }
 }
 
-impl<R: TryCryptoRng> TryRng for Latch<'_, R> {
+impl<R: TryCryptoRng> TryRng for ErrorLatchingRng<'_, R> {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
         let drawn = self.rng.try_next_u32();
-        Ok(self.keep(drawn))
+        Ok(self.unwrap_or_record(drawn))
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
         let drawn = self.rng.try_next_u64();
-        Ok(self.keep(drawn))
+        Ok(self.unwrap_or_record(drawn))
     }
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         let drawn = self.rng.try_fill_bytes(bytes);
-        self.keep(drawn);
+        self.unwrap_or_record(drawn);
         Ok(())
     }
 }
 
-impl<R: TryCryptoRng> TryCryptoRng for Latch<'_, R> {}
+impl<R: TryCryptoRng> TryCryptoRng for ErrorLatchingRng<'_, R> {}

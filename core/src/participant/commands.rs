@@ -10,7 +10,7 @@ use crate::watermark::{Event, FileCondition, Transition};
 /// What operators can do to the key of a running cosigner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyCommand {
-    /// Sets a ceiling, unless there is a lower one.
+    /// Sets a ceiling, unless a lower one is already set.
     Pause(Height),
     /// Removes the ceiling of an active key.
     Unpause {
@@ -31,16 +31,21 @@ impl Participant {
     ) -> Option<Transition> {
         let state = self.chains.get(chain)?;
         let record = &state.record;
+
         match command {
-            // Raising a ceiling would lift it for some heights, which nobody has approved.
-            KeyCommand::Pause(height) if record.set_ceiling().is_some_and(|set| set < height) => {
+            // Raising a ceiling would lift it for some heights, which no operator has approved.
+            KeyCommand::Pause(height)
+                if record.configured_ceiling().is_some_and(|set| set < height) =>
+            {
                 None
             }
-            KeyCommand::Pause(height) => self.activate(chain, Event::SetCeiling(Some(height)), now),
+            KeyCommand::Pause(height) => {
+                self.apply_event(chain, Event::SetCeiling(Some(height)), now)
+            }
 
             // The other signer has signed more than this watermark shows.
             KeyCommand::HandOver if record.suspended_at().is_some() => None,
-            KeyCommand::HandOver => self.activate(chain, Event::HandOver, now),
+            KeyCommand::HandOver => self.apply_event(chain, Event::HandOver, now),
 
             // The raise below would activate the key.
             KeyCommand::Unpause { .. } if !record.state().is_active() => None,
@@ -49,14 +54,14 @@ impl Participant {
                     record.allows_rise_to(above, now, state.height_jump).then_some(())?;
                     // The next transition includes this one, so no crash can separate them (I2).
                     let _raised =
-                        self.activate(chain, Event::Raise(above, FileCondition::Current), now);
+                        self.apply_event(chain, Event::Raise(above, FileCondition::Current), now);
                 }
-                self.activate(chain, Event::SetCeiling(None), now)
+                self.apply_event(chain, Event::SetCeiling(None), now)
             }
         }
     }
 
-    /// The hash of the shares with which this cosigner signs. `None` while their holders are
+    /// The setup hash of the shares that this cosigner signs with. `None` while the holders are
     /// changing, because cosigners that it does not know of may then have signed.
     pub fn settled_setup(&self, chain: &ChainId) -> Option<SetupHash> {
         let state = self.chains.get(chain)?;

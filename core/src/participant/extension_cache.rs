@@ -1,35 +1,37 @@
-//! Extensions that a link has carried. A later request can name one by its digest and need not
-//! repeat its bytes.
+//! Caches the extensions that a link has carried, so that a later request can refer to one by its
+//! digest instead of repeating its bytes.
 
 use std::collections::VecDeque;
 
 use crate::privval::Extension;
 
-/// Most extensions kept for one link: those of a few open sessions.
-const MOST_CACHED: usize = 4;
-/// Most bytes kept for one link: two extensions of the greatest length, with both kinds of bytes.
-const MOST_CACHED_BYTES: usize = 4 << 20;
+/// The maximum number of extensions cached for one link, enough for a few open sessions.
+const MAX_CACHED_EXTENSIONS: usize = 4;
+/// The maximum number of bytes cached for one link: two extensions of the maximum length, each with
+/// and without replay protection.
+const MAX_CACHED_BYTES: usize = 4 << 20;
 
-/// The extensions that one link has carried lately, oldest first. Dropped with the link.
+/// The extensions that one link has recently carried, oldest first. Dropped with the link.
 #[derive(Default)]
 pub(super) struct ExtensionCache(VecDeque<Extension>);
 
 impl ExtensionCache {
-    /// Keeps an extension, and drops the oldest ones over the limits.
+    /// Caches an extension, and evicts the oldest ones that exceed the limits.
     pub(super) fn insert(&mut self, extension: &Extension) {
-        if !extension.is_worth_naming() || extension.total_bytes() > MOST_CACHED_BYTES {
+        if !extension.should_send_digest() || extension.total_bytes() > MAX_CACHED_BYTES {
             return;
         }
-        self.0.retain(|known| known != extension);
+
+        self.0.retain(|cached| cached != extension);
         self.0.push_back(extension.clone());
-        while self.0.len() > MOST_CACHED || self.bytes() > MOST_CACHED_BYTES {
+        while self.0.len() > MAX_CACHED_EXTENSIONS || self.bytes() > MAX_CACHED_BYTES {
             self.0.pop_front();
         }
     }
 
-    /// The extension with this digest, if it is still kept.
+    /// The extension with this digest, if it is still cached.
     pub(super) fn get(&self, digest: &[u8; 32]) -> Option<Extension> {
-        self.0.iter().find(|known| known.digest() == *digest).cloned()
+        self.0.iter().find(|cached| cached.digest() == *digest).cloned()
     }
 
     fn bytes(&self) -> usize {
@@ -42,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_few_and_not_many_bytes() {
+    fn extension_cache_limits_entries_and_bytes() {
         let mut cache = ExtensionCache::default();
         let all: Vec<_> = (0..6_u8).map(|byte| Extension::new(vec![byte; 2000])).collect();
         all.iter().for_each(|extension| cache.insert(extension));
@@ -51,13 +53,13 @@ mod tests {
 
         for byte in 0..9 {
             cache.insert(&Extension::new(vec![byte; 1 << 20]).with_non_rp(vec![byte; 1 << 20]));
-            assert!(cache.bytes() <= MOST_CACHED_BYTES);
+            assert!(cache.bytes() <= MAX_CACHED_BYTES);
         }
         assert_eq!(cache.0.len(), 2);
     }
 
     #[test]
-    fn one_that_is_never_named_takes_no_place() {
+    fn extension_cache_skips_short_extensions() {
         let mut cache = ExtensionCache::default();
         let all: Vec<_> = (0..4_u8).map(|byte| Extension::new(vec![byte; 2000])).collect();
         all.iter().for_each(|extension| cache.insert(extension));
@@ -66,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_again_is_the_newest() {
+    fn reinserted_extension_becomes_the_newest_cache_entry() {
         let mut cache = ExtensionCache::default();
         let all: Vec<_> = (0..5_u8).map(|byte| Extension::new(vec![byte; 2000])).collect();
         for index in [0, 1, 2, 3, 0, 4] {

@@ -11,7 +11,7 @@ use crate::frost::{NonceCommitment, Nonces, RawCommitment};
 /// Target size of a pool: enough for about 16 blocks of a chain with vote extensions.
 pub const POOL_TARGET: usize = 64;
 
-/// This member's nonces for one coordinator.
+/// This cosigner's nonces for one coordinator.
 #[derive(Default)]
 pub(super) struct NoncePool {
     nonces: HashMap<RawCommitment, (Nonces, NonceCommitment)>,
@@ -22,7 +22,7 @@ impl NoncePool {
         self.nonces.insert(commitment.raw(), (nonces, commitment));
     }
 
-    /// I4: removes the nonces from the pool, whatever happens next.
+    /// I4: removes the nonces from the pool, even if the request later fails.
     pub(super) fn take(&mut self, commitment: &RawCommitment) -> Option<(Nonces, NonceCommitment)> {
         self.nonces.remove(commitment)
     }

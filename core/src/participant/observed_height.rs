@@ -1,5 +1,5 @@
-//! The highest height that others have signed, for the rule. It is looked up only if the record of
-//! this member would allow a large rise.
+//! Tracks the highest height that the cluster is known to have signed, for the height jump limit.
+//! That height is looked up only if this cosigner's own record would allow a large jump.
 
 use super::Participant;
 use crate::types::{ChainId, Height};
@@ -21,7 +21,8 @@ impl Participant {
     /// Records the height of a verified signature of this chain.
     pub fn observe(&mut self, chain: &ChainId, verified: &Verified) {
         if let Some(state) = self.chains.get_mut(chain) {
-            state.observed = Some(ObservedHeight::of(verified.fields()).or(state.observed));
+            state.observed =
+                Some(ObservedHeight::from_fields(verified.fields()).or(state.observed));
         }
     }
 }

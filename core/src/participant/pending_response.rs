@@ -1,4 +1,7 @@
-//! Pending responses, which must wait for a write, and ready responses, which may leave.
+//! Holds shares and approvals back until their watermark is on disk (I3).
+//!
+//! They are created inside a [`PendingResponse`], which cannot be sent. Only the receipt of a write
+//! that covers it turns it into a [`ReadyResponse`]. Denials and failures need no receipt.
 
 use std::sync::Arc;
 
@@ -14,21 +17,20 @@ use crate::state_current::StateCurrent;
 use crate::types::{Hrs, Timestamp};
 use crate::watermark::{Denial, Watermarked};
 
-/// Who asked this member for shares.
+/// The coordinator that asked this cosigner for shares or an approval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Caller {
-    /// The coordinator of this node.
+    /// The coordinator in this process.
     Own,
     /// The coordinator at the other end of this link.
     Link(LinkId),
 }
 
-/// Shares or an approval that must not leave before a write that covers their watermark has returned
-/// (I3).
+/// Shares or an approval that must not leave until a write that covers them has completed (I3).
 pub struct PendingResponse {
     /// I8: no response can be created without it.
     pub(super) _state_current: StateCurrent,
-    /// Only a receipt for this one releases it.
+    /// Only a receipt for this key releases the response.
     pub(super) key: Arc<ChainKey>,
     pub(super) caller: Caller,
     pub(super) session: SessionId,
@@ -41,23 +43,24 @@ pub(super) enum Payload {
     /// Shares, each with the package from which it was computed.
     Shares(Vec<(SetShare, SigningPackage)>),
     BlsShares(Vec<SignatureShare>),
-    /// An approval of a whole key's use.
+    /// An approval to use a whole key.
     Approval(Approval),
 }
 
-/// Accompanies an answer to the coordinator of this node.
+/// Data that accompanies an answer to the local coordinator.
 #[derive(Default)]
 pub struct Evidence {
-    /// The packages from which the shares were computed, for the aggregate of this node.
+    /// The packages from which the shares were computed, for the local aggregation.
     pub(super) packages: Vec<(u32, SigningPackage)>,
-    /// An approval, for the approval set of this node.
+    /// The receipt of an approval, for the local approval set.
     approval: Option<OwnApproval>,
 }
 
-/// An answer that may leave, to another coordinator or to that of this node.
+/// A response that may be sent to a coordinator, whether remote or local.
 ///
-/// Only [`PendingResponse::release`] can put shares or an approval into it, and it requires the receipt
-/// of a durable write. So I3 holds for what this node sends and for what it aggregates.
+/// Only [`PendingResponse::release`] can put shares or an approval into it, and that requires the
+/// receipt of a durable write. So I3 holds both for what this cosigner sends and for what it
+/// aggregates.
 pub struct ReadyResponse {
     caller: Caller,
     answer: Answer,
@@ -65,9 +68,9 @@ pub struct ReadyResponse {
 }
 
 impl Evidence {
-    /// Takes the package of a signing set out.
+    /// Removes and returns the package of a signing set.
     pub fn take_package(&mut self, set: u32) -> Option<SigningPackage> {
-        let index = self.packages.iter().position(|(it, _)| *it == set)?;
+        let index = self.packages.iter().position(|(id, _)| *id == set)?;
         Some(self.packages.swap_remove(index).1)
     }
 
@@ -82,30 +85,35 @@ impl PendingResponse {
         self.fields.hrs()
     }
 
-    /// I3: releases the answer only with a receipt for this chain and key at or above these fields.
-    /// Returns itself if the receipt covers less.
+    /// I3: releases the response only with a receipt for this chain and key, at or above these
+    /// fields. Otherwise returns the response unchanged.
     pub(super) fn release(self, receipt: &Watermarked) -> Result<ReadyResponse, Box<Self>> {
         let key = &self.key;
         if !receipt.covers(&key.chain, &key.id, self.hrs()) {
             return Err(Box::new(self));
         }
+
         self.log_shares(key);
         let sets = self.sets();
         let mut evidence = Evidence::default();
         let body = match self.payload {
             Payload::Approval(approval) => {
-                let (session, needed) = (self.session, usize::from(key.threshold.t()));
+                let session = self.session;
+                let needed = usize::from(key.threshold.t());
                 evidence.approval = Some(OwnApproval { session, approval, needed });
                 AnswerBody::Approval(approval)
             }
             Payload::BlsShares(shares) => AnswerBody::BlsShares(shares),
-            Payload::Shares(made) => {
+            Payload::Shares(computed) => {
                 let shares;
-                (shares, evidence.packages) =
-                    made.into_iter().map(|(it, package)| (it, (it.set, package))).unzip();
+                (shares, evidence.packages) = computed
+                    .into_iter()
+                    .map(|(share, package)| (share, (share.set, package)))
+                    .unzip();
                 AnswerBody::Shares(shares)
             }
         };
+
         let answer = Answer { session: self.session, sets, body };
         Ok(ReadyResponse { caller: self.caller, answer, evidence })
     }
@@ -119,7 +127,7 @@ impl PendingResponse {
     fn sets(&self) -> Vec<u32> {
         match &self.payload {
             Payload::Approval(_) | Payload::BlsShares(_) => Vec::new(),
-            Payload::Shares(made) => made.iter().map(|(share, _)| share.set).collect(),
+            Payload::Shares(computed) => computed.iter().map(|(share, _)| share.set).collect(),
         }
     }
 
@@ -129,8 +137,9 @@ impl PendingResponse {
         if !tracing::enabled!(target: "cosigner::gave", tracing::Level::DEBUG) {
             return;
         }
+
         let content = content_digest(key, &self.fields);
-        let note = |set: u32, what: &'static str| {
+        let log = |set: u32, what: &'static str| {
             debug!(
                 target: "cosigner::gave",
                 chain = %key.chain,
@@ -142,12 +151,13 @@ impl PendingResponse {
                 "{what}",
             );
         };
+
         match &self.payload {
-            Payload::Approval(_) => note(0, "gave a grant"),
-            Payload::BlsShares(_) => note(0, "gave a share"),
-            Payload::Shares(made) => {
-                let of_the_vote = made.iter().filter(|(share, _)| share.part == Part::Vote);
-                of_the_vote.for_each(|(share, _)| note(share.set, "gave a share"));
+            Payload::Approval(_) => log(0, "gave a grant"),
+            Payload::BlsShares(_) => log(0, "gave a share"),
+            Payload::Shares(computed) => {
+                let vote_shares = computed.iter().filter(|(share, _)| share.part == Part::Vote);
+                vote_shares.for_each(|(share, _)| log(share.set, "gave a share"));
             }
         }
     }
@@ -184,12 +194,12 @@ impl ReadyResponse {
         Self { caller, answer, evidence: Evidence::default() }
     }
 
-    /// Who asked.
+    /// The coordinator that sent the request.
     pub const fn caller(&self) -> Caller {
         self.caller
     }
 
-    /// The answer, and its evidence for the coordinator of this node.
+    /// The answer, and its evidence for the local coordinator.
     pub fn into_parts(self) -> (Answer, Evidence) {
         (self.answer, self.evidence)
     }

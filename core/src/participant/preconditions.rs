@@ -10,10 +10,10 @@ use crate::protocol::{Failure, SigningSet};
 use crate::state_current::StateCurrent;
 use crate::types::{Incarnation, KeyId, MemberId, SetupHash};
 
-/// Most signing sets in one request.
-const MOST_SETS: usize = 16;
+/// The maximum number of signing sets in one request.
+const MAX_SIGNING_SETS: usize = 16;
 
-/// This member, and what it knows of the incarnations of others.
+/// This cosigner's identity and disk state, and the incarnations that it has recorded of its peers.
 pub(super) struct LocalMember<'a> {
     me: MemberId,
     incarnation: Incarnation,
@@ -22,15 +22,15 @@ pub(super) struct LocalMember<'a> {
 }
 
 impl<'a> LocalMember<'a> {
-    pub(super) const fn of(own: &'a Participant) -> Self {
-        let Participant { me, incarnation, state_current, ref incarnations, .. } = *own;
+    pub(super) const fn new(participant: &'a Participant) -> Self {
+        let Participant { me, incarnation, state_current, ref incarnations, .. } = *participant;
         Self { me, incarnation, incarnations, state_current }
     }
 }
 
-/// Checks that the request names this key and a setup of it, that the watermark can be written, and
-/// that the disk of this member is proven to be current (I8). Returns the key in that setup.
-pub(super) fn key<'s>(
+/// Checks that the request names this key and a usable setup of it, that no watermark write has
+/// failed, and that this cosigner's disk is proven current (I8). Returns the key in that setup.
+pub(super) fn check_key<'s>(
     state: &'s ChainState,
     local: &LocalMember<'_>,
     key: KeyId,
@@ -42,23 +42,24 @@ pub(super) fn key<'s>(
     if key != state.key.id {
         return Err(Failure::UnknownKey);
     }
+
     let key = state.generation(setup).ok_or(Failure::OtherSetup)?;
-    Ok((local.state_current.filter(|it| it.covers(key)).ok_or(Failure::Fenced)?, key))
+    Ok((local.state_current.filter(|receipt| receipt.covers(key)).ok_or(Failure::Fenced)?, key))
 }
 
-/// As [`key`]. Also checks that the key is split.
-pub(super) fn split_key<'s>(
+/// Runs [`check_key`], and also checks that the key is split.
+pub(super) fn check_split_key<'s>(
     state: &'s ChainState,
     local: &LocalMember<'_>,
-    named: KeyId,
+    key_id: KeyId,
     setup: SetupHash,
 ) -> Result<(StateCurrent, &'s Arc<ChainKey>), Failure> {
-    let (state_current, key) = key(state, local, named, setup)?;
+    let (state_current, key) = check_key(state, local, key_id, setup)?;
     if key.is_whole() { Err(Failure::Malformed) } else { Ok((state_current, key)) }
 }
 
 /// Checks that a named signer is a member, and that its incarnation is not superseded as far as
-/// this member knows.
+/// this cosigner knows.
 pub(super) fn check_signer(
     key: &ChainKey,
     local: &LocalMember<'_>,
@@ -68,8 +69,9 @@ pub(super) fn check_signer(
     if !key.members.contains(&member) {
         return Err(Failure::Malformed);
     }
-    // I8: the request must name the present incarnation of this member, and for every other member
-    // none below the recorded one. The check runs in the same critical section as the rule and the
+
+    // I8: the request must name this cosigner's current incarnation, and no incarnation of a peer
+    // below the recorded one. The check runs in the same critical section as the rule and the
     // write.
     if member == local.me && incarnation != local.incarnation {
         return Err(Failure::OtherIncarnation);
@@ -80,15 +82,16 @@ pub(super) fn check_signer(
     Ok(())
 }
 
-/// Checks that each set has t members, this one included, each in its present incarnation.
-pub(super) fn sets(
+/// Checks that each set has t members including this cosigner, each in its current incarnation.
+pub(super) fn check_sets(
     key: &ChainKey,
     local: &LocalMember<'_>,
     sets: &[SigningSet],
 ) -> Result<(), Failure> {
-    if !key.has_nonces() || sets.is_empty() || sets.len() > MOST_SETS {
+    if !key.has_nonces() || sets.is_empty() || sets.len() > MAX_SIGNING_SETS {
         return Err(Failure::Malformed);
     }
+
     for set in sets {
         if set.signers.len() != usize::from(key.threshold.t()) {
             return Err(Failure::Malformed);

@@ -1,5 +1,5 @@
-//! The member's side of raw bytes: takes the nonces, checks the bytes against its own settings, and
-//! gives a share.
+//! One cosigner's part in signing raw bytes: it spends the nonces, checks the bytes against its own
+//! settings, and gives a share.
 //!
 //! Raw bytes have no watermark, because I3 applies only to what could be a vote. [`RawAllowed`]
 //! proves that these bytes cannot be one, and only a [`RawAllowed`] is signed here.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tracing::debug;
 
 use super::pending_response::Caller;
-use super::work::Spent;
+use super::work::SpentNonces;
 use super::{ChainState, Participant, preconditions};
 use crate::key::ChainKey;
 use crate::privval::{RawAllowed, RawMessage, RawRefused};
@@ -18,8 +18,9 @@ use crate::state_current::StateCurrent;
 use crate::types::{ChainId, MemberId};
 use crate::watermark::KeyUse;
 
-/// Most requests for raw bytes that may wait to be computed. Further ones are refused as busy.
-const MOST_WAITING: usize = 8;
+/// The maximum number of raw-bytes requests that may wait to be computed. Further requests are
+/// refused as busy.
+const MAX_WAITING_RAW_REQUESTS: usize = 8;
 
 /// Why a cosigner does not sign raw bytes.
 #[derive(Debug, thiserror::Error)]
@@ -34,17 +35,17 @@ pub enum RawDenial {
 
 /// Spent nonces, and the raw bytes to sign with them.
 pub struct RawWork {
-    /// I8: raw bytes are not a vote, but a member that may be superseded gives no share at all.
+    /// I8: raw bytes are not a vote, but a cosigner that may be superseded gives no share at all.
     _state_current: StateCurrent,
     caller: Caller,
     session: SessionId,
     key: Arc<ChainKey>,
     allowed: RawAllowed,
-    sets: Vec<Spent>,
+    sets: Vec<SpentNonces>,
 }
 
-/// An answer about raw bytes. Only [`RawWork::compute`] can put shares into it, and it
-/// requires the receipt.
+/// A response to a raw-bytes request. Only [`RawWork::compute`] can put shares into it, and that
+/// requires the receipts [`StateCurrent`] and [`RawAllowed`].
 pub struct RawReadyResponse {
     caller: Caller,
     answer: RawAnswer,
@@ -55,7 +56,7 @@ impl RawReadyResponse {
         Self { caller, answer: RawAnswer { session, sets, body } }
     }
 
-    /// Who asked, and the answer.
+    /// The caller and the answer to send to it.
     pub fn into_parts(self) -> (Caller, RawAnswer) {
         (self.caller, self.answer)
     }
@@ -81,10 +82,12 @@ impl Participant {
         Some(self.chains.get(chain)?.allow_raw(message))
     }
 
-    /// Checks a request for raw bytes. `waiting` is the number of requests that are already
-    /// admitted. The nonces that the request names leave the pool whatever the answer is, and move
-    /// into the work: they can sign neither a vote nor other bytes (I4).
-    /// The error is the answer to send instead of shares.
+    /// Checks a raw-bytes request. `waiting` is the number of requests that are already admitted.
+    /// The nonces that the request names leave the pool even if it is refused. They move into the
+    /// returned work, so they can sign neither a vote nor other bytes (I4).
+    ///
+    /// # Errors
+    /// The response to send instead of shares.
     pub fn admit_raw(
         &mut self,
         caller: Caller,
@@ -98,17 +101,20 @@ impl Participant {
 
         // I4: take the nonces out of the pool before any check can fail.
         let taken = self.spend(caller, &request.sets);
+
         let Some(state) = self.chains.get(&request.chain) else {
             return Err(failure(Failure::UnknownKey));
         };
-        let local = preconditions::LocalMember::of(self);
+        let local = preconditions::LocalMember::new(self);
         let (state_current, key) =
-            preconditions::split_key(state, &local, request.key, request.setup).map_err(failure)?;
+            preconditions::check_split_key(state, &local, request.key, request.setup)
+                .map_err(failure)?;
         if key.has_nonces() || !request.sets.is_empty() {
-            preconditions::sets(key, &local, &request.sets).map_err(failure)?;
+            preconditions::check_sets(key, &local, &request.sets).map_err(failure)?;
         }
         let sets = taken.ok_or_else(|| failure(Failure::UnknownNonce))?;
-        if waiting >= MOST_WAITING {
+
+        if waiting >= MAX_WAITING_RAW_REQUESTS {
             return Err(failure(Failure::Busy));
         }
         let allowed = state.allow_raw(&request.message).map_err(|denial| match denial {
@@ -116,6 +122,7 @@ impl Participant {
             RawDenial::KeyInactive => failure(Failure::State),
             RawDenial::Bytes(refused) => answer(RawAnswerBody::Refused(refused.to_string())),
         })?;
+
         Ok(RawWork {
             _state_current: state_current,
             caller,
@@ -128,7 +135,7 @@ impl Participant {
 }
 
 impl RawWork {
-    /// Whether the computation is long enough to delay other requests.
+    /// Whether the computation is slow enough to delay other requests.
     pub fn is_long(&self) -> bool {
         self.key.is_slow()
     }
@@ -136,15 +143,16 @@ impl RawWork {
     /// Computes the shares of member `me`.
     pub fn compute(self, me: MemberId) -> RawReadyResponse {
         let Self { caller, session, key, allowed, sets, .. } = self;
-        if let Some(own) = key.bls() {
+        if let Some(bls_shares) = key.bls() {
             log_shares(&key.chain, session, &allowed, &[0]);
-            let body = RawAnswerBody::BlsShare(own.sign(allowed.as_bytes()));
+            let body = RawAnswerBody::BlsShare(bls_shares.sign(allowed.as_bytes()));
             return RawReadyResponse::new(caller, session, Vec::new(), body);
         }
-        let ids: Vec<u32> = sets.iter().map(Spent::set_id).collect();
-        let share = |spent: Spent| {
-            let shared = spent.share(me, &key, allowed.as_bytes(), &|_| None);
-            shared.map(|(share, _)| share)
+
+        let ids: Vec<u32> = sets.iter().map(SpentNonces::set_id).collect();
+        let share = |spent: SpentNonces| {
+            let result = spent.share(me, &key, allowed.as_bytes(), &|_| None);
+            result.map(|(share, _)| share)
         };
         let body = match sets.into_iter().map(share).collect::<Result<Vec<_>, _>>() {
             Ok(shares) => {

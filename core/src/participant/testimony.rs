@@ -1,4 +1,5 @@
-//! A cosigner's part in the chain check: what it says about a vote, and suspending and resuming its key.
+//! A cosigner's part in the chain check: testifying about a vote, and suspending and resuming its
+//! key.
 
 use super::Participant;
 use crate::provenance::{Claim, ForeignVote, Statement, Testimony};
@@ -9,12 +10,15 @@ impl Participant {
     /// What this cosigner says about a claim. Returns `None` if it does not serve the chain.
     pub fn testify(&self, chain: &ChainId, claim: &Claim) -> Option<Statement> {
         let state = self.chains.get(chain)?;
-        // A disk that may have been rolled back does not know what its cosigner has agreed to (I8).
-        let can_tell = self.state_current.is_some() && !state.is_over(&state.key);
-        let testimony = match can_tell {
-            true => state.agreements.testify(&state.record, claim),
-            false => Testimony::Unknown,
+
+        // A disk that may be rolled back does not show what its cosigner has agreed to (I8).
+        let can_testify = self.state_current.is_some() && !state.is_retired(&state.key);
+        let testimony = if can_testify {
+            state.agreements.testify(&state.record, claim)
+        } else {
+            Testimony::Unknown
         };
+
         let mut incarnations = self.incarnations.clone();
         incarnations.insert(self.me, self.incarnation);
         Some(Statement {
@@ -33,15 +37,16 @@ impl Participant {
         foreign: &ForeignVote,
         now: UnixMillis,
     ) -> Option<Transition> {
-        // A state recovery counts the writes of its own.
+        // State recovery assumes that every watermark write during the recovery is its own.
         self.state_current.as_ref()?;
         let state = self.chains.get_mut(chain)?;
 
-        // The key may have been resumed above the vote while the others were being asked.
+        // The key may have been resumed above the vote while the peers were being asked.
         let vote = foreign.vote();
         if state.agreements.testify(&state.record, &vote.claim()) != Testimony::Denied {
             return None;
         }
+
         let next = transition(Some(&state.record), Event::Suspend(vote.fields()), now).ok()?;
         state.record = next.record().clone();
         Some(next)
@@ -54,9 +59,9 @@ impl Participant {
         above: Height,
         now: UnixMillis,
     ) -> Option<Transition> {
-        // Another member may ask for this, and must not be able to stop the key permanently.
+        // A peer may request this, and must not be able to stop the key permanently.
         let state = self.chains.get(chain)?;
         state.record.allows_rise_to(above, now, state.height_jump).then_some(())?;
-        self.activate(chain, Event::Resume(above), now)
+        self.apply_event(chain, Event::Resume(above), now)
     }
 }

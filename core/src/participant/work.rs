@@ -1,4 +1,4 @@
-//! The shares of one admitted request: spent nonces, and the arithmetic that uses them.
+//! Computes the signature shares of one admitted request from its spent nonces.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,62 +17,65 @@ pub struct Work {
     pub(super) state_current: StateCurrent,
     pub(super) caller: Caller,
     pub(super) session: SessionId,
-    /// The key in the generation of shares that was asked for.
+    /// The key, in the generation of shares that the request named.
     pub(super) key: Arc<ChainKey>,
     pub(super) fields: Fields,
     pub(super) extension: Option<Extension>,
-    /// The extension's bytes without replay protection, if this member's own settings allow them.
+    /// The extension's bytes without replay protection, if this cosigner's settings allow them.
     pub(super) non_rp: Option<RawAllowed>,
-    /// None for a BLS key.
-    pub(super) spent: Vec<Spent>,
+    /// Empty for a BLS key, which needs no nonces.
+    pub(super) spent: Vec<SpentNonces>,
 }
 
 /// One signing set with the nonces taken for it. They have left their pool and cannot be copied:
 /// signing a vote or raw bytes takes them by value (I4).
-pub(super) struct Spent {
+pub(super) struct SpentNonces {
     pub(super) set: SigningSet,
     pub(super) nonces: Nonces,
     pub(super) commitment: NonceCommitment,
 }
 
 impl Work {
-    /// Who asked.
+    /// The coordinator that sent the request.
     pub const fn caller(&self) -> Caller {
         self.caller
     }
 
-    /// In which session.
+    /// The signing session of the request.
     pub const fn session(&self) -> SessionId {
         self.session
     }
 
-    /// For which chain.
+    /// The chain of the request.
     pub fn chain(&self) -> &ChainId {
         &self.key.chain
     }
 
-    /// Whether the computation is long enough to delay other requests.
+    /// Whether the computation is slow enough to delay other requests.
     pub fn is_long(&self) -> bool {
         self.key.is_slow() || self.extension.as_ref().is_some_and(Extension::is_long)
     }
 
-    /// The commitments of all signers in its sets.
+    /// The commitments of all signers in the request's signing sets.
     pub fn commitments(&self) -> impl Iterator<Item = &RawCommitment> {
         self.spent
             .iter()
             .flat_map(|spent| spent.set.signers.values().map(|signer| &signer.commitment))
     }
 
-    /// Computes the shares. The result stays closed until their watermark is on disk (I3). `known`
-    /// finds commitments that are already decoded.
-    /// The error is the answer to send instead.
+    /// Computes the shares. The result cannot be released until their watermark is on disk (I3).
+    /// `known` looks up commitments that are already decoded.
+    ///
+    /// # Errors
+    /// The response to send instead of shares.
     pub fn pending_response(
         self,
         me: MemberId,
         known: impl Fn(&RawCommitment) -> Option<NonceCommitment>,
     ) -> Result<PendingResponse, Box<ReadyResponse>> {
-        let (caller, session) = (self.caller, self.session);
-        let sets = self.spent.iter().map(Spent::set_id).collect();
+        let caller = self.caller;
+        let session = self.session;
+        let sets = self.spent.iter().map(SpentNonces::set_id).collect();
         self.shares(me, known).map_err(|_| {
             Box::new(ReadyResponse::failure(caller, session, sets, Failure::Malformed))
         })
@@ -87,10 +90,12 @@ impl Work {
     ) -> Result<PendingResponse, FrostError> {
         let Self { state_current, caller, session, key, fields, extension, non_rp, spent } = self;
         let vote = key.sign_bytes(&fields);
-        let is_wanted = key.is_split_bls() || spent.iter().any(|it| it.set.part == Part::Extension);
-        let extension = extension.filter(|_| is_wanted);
-        let extension = extension.map(|it| it.sign_bytes(&key.chain, fields.hrs()));
-        let share = |spent: Spent| {
+        let wants_extension =
+            key.is_split_bls() || spent.iter().any(|nonces| nonces.set.part == Part::Extension);
+        let extension = extension.filter(|_| wants_extension);
+        let extension = extension.map(|wanted| wanted.sign_bytes(&key.chain, fields.hrs()));
+
+        let share = |spent: SpentNonces| {
             let message = match spent.set.part {
                 Part::Vote => Some(vote.as_slice()),
                 Part::Extension => extension.as_deref(),
@@ -99,24 +104,26 @@ impl Work {
             // `admit` has refused sets for a part that the request does not have.
             spent.share(me, &key, message.ok_or(FrostError::NoSigners)?, &known)
         };
+
         let payload = match key.bls() {
-            Some(own) => {
+            Some(bls_shares) => {
                 let parts = [
                     Some(vote.as_slice()),
                     extension.as_deref(),
                     non_rp.as_ref().map(RawAllowed::as_bytes),
                 ];
                 Payload::BlsShares(
-                    parts.into_iter().flatten().map(|message| own.sign(message)).collect(),
+                    parts.into_iter().flatten().map(|message| bls_shares.sign(message)).collect(),
                 )
             }
             None => Payload::Shares(spent.into_iter().map(share).collect::<Result<_, _>>()?),
         };
+
         Ok(PendingResponse { _state_current: state_current, key, caller, session, fields, payload })
     }
 }
 
-impl Spent {
+impl SpentNonces {
     pub(super) const fn set_id(&self) -> u32 {
         self.set.id
     }
@@ -128,7 +135,8 @@ impl Spent {
         message: &[u8],
         known: &impl Fn(&RawCommitment) -> Option<NonceCommitment>,
     ) -> Result<(SetShare, SigningPackage), FrostError> {
-        let (mut commitments, mut unknown) = (BTreeMap::new(), Vec::new());
+        let mut commitments = BTreeMap::new();
+        let mut unknown = Vec::new();
         for (&member, signer) in &self.set.signers {
             let own = (member == me).then(|| self.commitment.clone());
             match own.or_else(|| known(&signer.commitment)) {
@@ -136,9 +144,11 @@ impl Spent {
                 None => unknown.push((member, signer.commitment)),
             }
         }
+
         let (members, unknown): (Vec<MemberId>, Vec<RawCommitment>) = unknown.into_iter().unzip();
         commitments.extend(members.into_iter().zip(RawCommitment::decode_all(&unknown)?));
-        // `check` has refused requests for shares of a whole key.
+
+        // `check_share_request` has refused requests for shares of a whole key.
         let package = key.package(&commitments, message)?;
         let share = sign(self.nonces, me, &key.split()?.share, &package)?;
         Ok((SetShare { set: self.set.id, part: self.set.part, share }, package))

@@ -1,7 +1,9 @@
-//! Canonical sign bytes, written by hand: gogoproto emits empty messages where prost drops them.
+//! Encodes and decodes canonical sign bytes.
 //!
-//! Layout: CometBFT `types/canonical.go`, `proto/tendermint/types/canonical.proto`; the same bytes in
-//! every release from v0.34 to v0.40 and in v1 and v2. All start with a uvarint of their length.
+//! The encoder is written by hand, because gogoproto emits empty messages that prost would drop.
+//! The layout comes from CometBFT's `types/canonical.go` and
+//! `proto/tendermint/types/canonical.proto`. It is the same in every release from v0.34 to v0.40,
+//! and in v1 and v2. All sign bytes start with their length as a uvarint.
 
 use prost::Message as _;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
@@ -21,13 +23,13 @@ const TYPE_PROPOSAL: u64 = 32;
 /// Why bytes are not the canonical sign bytes of a vote or proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CanonicalError {
-    /// A field, length or tag is cut off or of the wrong wire type.
+    /// A field, length or tag is truncated or has the wrong wire type.
     #[error("the sign bytes are malformed")]
     Malformed,
-    /// They decode, but writing what they say again gives other bytes.
+    /// The bytes decode, but re-encoding them gives different bytes.
     #[error("the sign bytes are not in canonical form")]
     NotCanonical,
-    /// The type is none of prevote 1, precommit 2, proposal 32.
+    /// The type is not 1 (prevote), 2 (precommit) or 32 (proposal).
     #[error("the sign bytes have the unknown type {0}")]
     Type(u64),
     /// A hash has a length other than 0 or 32.
@@ -39,7 +41,7 @@ pub enum CanonicalError {
     /// Timestamp out of range.
     #[error(transparent)]
     Timestamp(#[from] TimestampError),
-    /// Chain id out of range.
+    /// The chain ID is invalid.
     #[error(transparent)]
     ChainId(#[from] ChainIdError),
 }
@@ -79,6 +81,7 @@ pub(super) fn encode(chain: &ChainId, fields: &Fields, encoding: VoteEncoding) -
             put_bytes(&mut body, 7, chain.as_str().as_bytes());
         }
     }
+
     delimited(&body)
 }
 
@@ -91,9 +94,10 @@ pub fn extension_sign_bytes(
     round: Round,
     extension: &[u8],
 ) -> Vec<u8> {
-    // One allocation and one copy: it may be a megabyte.
+    // Allocate and copy only once, because an extension may be a megabyte long.
     let length = extension_body_len(chain, height, round, extension.len());
     let mut bytes = Vec::with_capacity(length.saturating_add(10));
+
     encode_varint(length as u64, &mut bytes);
     put_bytes(&mut bytes, 1, extension);
     put_sfixed64(&mut bytes, 2, height.get());
@@ -102,7 +106,7 @@ pub fn extension_sign_bytes(
     bytes
 }
 
-/// Length of [`extension_sign_bytes`] for an extension of so many bytes.
+/// The length of [`extension_sign_bytes`] for an extension of `extension` bytes.
 #[must_use]
 pub fn extension_sign_bytes_len(
     chain: &ChainId,
@@ -115,25 +119,26 @@ pub fn extension_sign_bytes_len(
 }
 
 fn extension_body_len(chain: &ChainId, height: Height, round: Round, extension: usize) -> usize {
-    let bytes = |length: usize| match length {
+    let bytes_field_len = |length: usize| match length {
         0 => 0,
         _ => length.saturating_add(1 + encoded_len_varint(length as u64)),
     };
-    let fixed = |is_zero: bool| if is_zero { 0 } else { 9 };
-    bytes(extension)
-        .saturating_add(fixed(height.get() == 0))
-        .saturating_add(fixed(round.get() == 0))
-        .saturating_add(bytes(chain.as_str().len()))
+    let fixed_field_len = |is_zero: bool| if is_zero { 0 } else { 9 };
+
+    bytes_field_len(extension)
+        .saturating_add(fixed_field_len(height.get() == 0))
+        .saturating_add(fixed_field_len(round.get() == 0))
+        .saturating_add(bytes_field_len(chain.as_str().len()))
 }
 
-/// Left out for nil (`types/canonical.go`, `CanonicalizeBlockID`).
+/// Writes the block ID, or nothing for nil (`types/canonical.go`, `CanonicalizeBlockID`).
 fn put_block_id(out: &mut Vec<u8>, number: u64, fields: &Fields) {
     if let Some(present) = fields.block_id() {
         put_message(out, number, &block_id(Some(present)));
     }
 }
 
-/// Reads canonical sign bytes back. Only bytes that [`sign_bytes`] would write are accepted.
+/// Parses canonical sign bytes. Accepts only bytes that [`sign_bytes`] would write.
 ///
 /// # Errors
 /// [`CanonicalError`] says what is wrong with them.
@@ -151,7 +156,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(ChainId, Fields, VoteEncoding), Ca
     if length != body.len() as u64 {
         return Err(CanonicalError::Malformed);
     }
-    // Canonical sign bytes begin with their type. Whatever the decoder tolerates is refused below.
+
+    // Canonical sign bytes start with their type. The re-encoding below rejects any non-canonical
+    // input that the decoder tolerates.
     let malformed = |_| CanonicalError::Malformed;
     let (chain, fields, encoding) = match body {
         [0x08, 32, ..] => {
@@ -160,6 +167,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(ChainId, Fields, VoteEncoding), Ca
         }
         _ => vote(CanonicalVote::decode(body).map_err(malformed)?)?,
     };
+
     if encode(&chain, &fields, encoding) != bytes {
         return Err(CanonicalError::NotCanonical);
     }
@@ -171,6 +179,7 @@ fn vote(vote: CanonicalVote) -> Result<(ChainId, Fields, VoteEncoding), Canonica
         Some(time) => (Timestamp::new(time.seconds, time.nanos)?, VoteEncoding::Standard),
         None => (Timestamp::GO_ZERO, VoteEncoding::NoTimestamp),
     };
+
     let fields = Fields::Vote(Vote {
         height: Height::new(vote.height)?,
         round: round(vote.round)?,
@@ -182,6 +191,7 @@ fn vote(vote: CanonicalVote) -> Result<(ChainId, Fields, VoteEncoding), Canonica
             other => return Err(CanonicalError::Type(i64::from(other).cast_unsigned())),
         },
     });
+
     Ok((chain_id(vote.chain_id)?, fields, encoding))
 }
 

@@ -1,15 +1,15 @@
-//! In what a chain's validators differ beyond what their messages show.
+//! Per-chain protocol settings that cannot be detected from a node's messages.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// How the validators of one chain speak, as its operator says: it cannot be told from the wire.
+/// The variant of the privval protocol that a chain's nodes use, as configured by the operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
-    /// Which line of releases.
+    /// The CometBFT release line.
     pub version: Version,
-    /// Whether v2's vote extensions without replay protection are signed: bytes of the application
-    /// with nothing around them.
+    /// Whether to sign v2's vote extensions without replay protection. They are application bytes
+    /// that are signed without any envelope.
     pub non_rp_extensions: bool,
     /// Whether raw bytes are signed, and in which form.
     pub raw_bytes: RawBytes,
@@ -21,34 +21,37 @@ pub enum Version {
     /// v0.34 to v0.40, and v1.
     #[default]
     V1,
-    /// v2: other encodings of secp256k1eth keys, extensions without replay protection.
+    /// v2, which encodes secp256k1eth keys differently and adds extensions without replay
+    /// protection.
     V2,
 }
 
-/// Raw bytes signed with a consensus key. What could be a vote, a proposal or an extension is never signed.
+/// Which requests to sign raw bytes a chain accepts. Bytes that could be a vote, a proposal or an
+/// extension are never signed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RawBytes {
-    /// None.
+    /// Raw bytes are not signed.
     #[default]
     Off,
-    /// `SignBytesRequest` of v1 and v2: the bytes as they are.
+    /// `SignBytesRequest` of v1 and v2. The bytes are signed unchanged.
     SignBytes,
-    /// Celestia's `SignRawBytesRequest`: with its prefix, chain and unique id.
+    /// Celestia's `SignRawBytesRequest`. The bytes are signed with a prefix, the chain ID and a
+    /// unique ID.
     Celestia,
 }
 
-/// Not one of the words.
+/// A setting has a value that is not one of the allowed values.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {allowed}, found {found:?}")]
-pub struct UnknownWord {
-    /// The words.
+pub struct UnknownValue {
+    /// The allowed values.
     pub allowed: &'static str,
-    /// What was found.
+    /// The value that was found.
     pub found: String,
 }
 
 impl Version {
-    /// The word of `cosigner.toml`.
+    /// The value in `cosigner.toml`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::V1 => "v1",
@@ -58,7 +61,7 @@ impl Version {
 }
 
 impl RawBytes {
-    /// The word of `cosigner.toml`.
+    /// The value in `cosigner.toml`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Off => "off",
@@ -69,28 +72,28 @@ impl RawBytes {
 }
 
 impl FromStr for Version {
-    type Err = UnknownWord;
+    type Err = UnknownValue;
 
-    fn from_str(text: &str) -> Result<Self, UnknownWord> {
+    fn from_str(text: &str) -> Result<Self, UnknownValue> {
         match text {
             "v1" => Ok(Self::V1),
             "v2" => Ok(Self::V2),
             other => {
                 let allowed = "\"v1\" (v0.34 to v0.40 and v1) or \"v2\"";
-                Err(UnknownWord { allowed, found: other.to_owned() })
+                Err(UnknownValue { allowed, found: other.to_owned() })
             }
         }
     }
 }
 
 impl FromStr for RawBytes {
-    type Err = UnknownWord;
+    type Err = UnknownValue;
 
-    fn from_str(text: &str) -> Result<Self, UnknownWord> {
+    fn from_str(text: &str) -> Result<Self, UnknownValue> {
         [Self::Off, Self::SignBytes, Self::Celestia]
             .into_iter()
             .find(|form| form.name() == text)
-            .ok_or_else(|| UnknownWord {
+            .ok_or_else(|| UnknownValue {
                 allowed: "\"off\", \"sign_bytes\" or \"celestia\"",
                 found: text.to_owned(),
             })

@@ -1,4 +1,4 @@
-//! Vote extensions: bytes of the application that travel with a precommit for a block.
+//! Vote extensions: application data that is attached to a precommit for a block.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -13,16 +13,16 @@ use crate::types::{ChainId, Hrs, Signature};
 /// Longest vote extension of either kind, in bytes (`types/vote.go`, `MaxVoteExtensionSize`).
 pub const MAX_EXTENSION_BYTES: usize = 1024 * 1024;
 
-/// From this on, in bytes, hashing takes so long that other requests would notice.
-const LONG_BYTES: usize = 32 * 1024;
+/// Hashing an extension longer than this would noticeably delay other requests.
+const MAX_INLINE_HASH_BYTES: usize = 32 * 1024;
 
-/// Shorter ones, in bytes, are sent again rather than named.
-const WORTH_NAMING_BYTES: usize = 1024;
+/// Extensions up to this length are sent again in full instead of being referenced by digest.
+const MAX_RESEND_BYTES: usize = 1024;
 
-/// Hashed in front of the bytes, so that a digest is one of nothing else.
+/// The domain separator of [`Extension::digest`].
 const DOMAIN: &[u8] = b"cosigner vote extension v1";
 
-/// What an application attached to a precommit. Cheap to clone: the bytes are shared.
+/// The data that an application attached to a precommit. Clones share the bytes.
 #[derive(Clone)]
 pub struct Extension(Arc<Inner>);
 
@@ -32,34 +32,37 @@ struct Inner {
     digest: OnceLock<[u8; 32]>,
 }
 
-/// The signatures of one extension: each of the bytes that it has is signed, or none is.
+/// The signatures of one extension. Either all its parts are signed, or none is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExtensionSignature {
-    /// Over `CanonicalVoteExtension`.
+    /// The signature over `CanonicalVoteExtension`.
     pub replay_protected: Signature,
-    /// Over the bytes of v2 without replay protection, exactly if the extension has them.
+    /// The signature over v2's bytes without replay protection. Present exactly if the extension
+    /// has those bytes.
     pub non_rp: Option<Signature>,
 }
 
 impl Extension {
-    /// An extension of v0.38 to v1, perhaps empty.
+    /// Creates an extension as in v0.38 to v1. It may be empty.
     pub fn new(bytes: impl Into<Bytes>) -> Self {
-        let (bytes, digest) = (bytes.into(), OnceLock::new());
+        let bytes = bytes.into();
+        let digest = OnceLock::new();
         Self(Arc::new(Inner { bytes, non_rp: None, digest }))
     }
 
-    /// The same with v2's bytes without replay protection, perhaps empty.
+    /// Returns a copy that also has v2's bytes without replay protection, which may be empty.
     pub fn with_non_rp(&self, non_rp: impl Into<Bytes>) -> Self {
-        let (bytes, non_rp) = (self.0.bytes.clone(), Some(non_rp.into()));
+        let bytes = self.0.bytes.clone();
+        let non_rp = Some(non_rp.into());
         Self(Arc::new(Inner { bytes, non_rp, digest: OnceLock::new() }))
     }
 
-    /// What is signed with height, round and chain around it.
+    /// The replay-protected bytes, which are signed together with height, round and chain ID.
     pub fn bytes(&self) -> &Bytes {
         &self.0.bytes
     }
 
-    /// v2's bytes without replay protection. `Some`, perhaps empty, where the chain signs them.
+    /// v2's bytes without replay protection. `Some`, possibly empty, if the chain signs them.
     pub fn non_rp(&self) -> Option<&Bytes> {
         self.0.non_rp.as_ref()
     }
@@ -69,7 +72,8 @@ impl Extension {
         extension_sign_bytes(chain, hrs.height, hrs.round, self.bytes())
     }
 
-    /// Names all its bytes. Computed once for all clones; takes some milliseconds for the longest.
+    /// A hash of both parts. It is computed once for all clones, and takes a few milliseconds for
+    /// the longest extension.
     pub fn digest(&self) -> [u8; 32] {
         let Inner { bytes, non_rp, digest } = &*self.0;
         *digest.get_or_init(|| {
@@ -83,19 +87,19 @@ impl Extension {
         })
     }
 
-    /// Bytes of both kinds together.
+    /// The combined length of both parts.
     pub fn total_bytes(&self) -> usize {
         self.bytes().len().saturating_add(self.non_rp().map_or(0, Bytes::len))
     }
 
-    /// Whether hashing it is work for a thread of its own.
+    /// Whether the extension is long enough that it should be hashed on a separate thread.
     pub fn is_long(&self) -> bool {
-        self.total_bytes() > LONG_BYTES
+        self.total_bytes() > MAX_INLINE_HASH_BYTES
     }
 
-    /// Whether its digest is sent in place of bytes that the other end has.
-    pub fn is_worth_naming(&self) -> bool {
-        self.total_bytes() > WORTH_NAMING_BYTES
+    /// Whether to send the digest instead of the bytes to a peer that already has them.
+    pub fn should_send_digest(&self) -> bool {
+        self.total_bytes() > MAX_RESEND_BYTES
     }
 }
 
@@ -108,22 +112,23 @@ impl PartialEq for Extension {
 
 impl Eq for Extension {}
 
-/// Lengths only: it may be a megabyte, and no log shows it.
+/// Shows only the lengths. An extension may be a megabyte long, and is never logged.
 impl fmt::Debug for Extension {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Extension");
-        shown.field("bytes", &self.bytes().len());
-        shown.field("non_rp", &self.non_rp().map(Bytes::len)).finish()
+        let mut builder = f.debug_struct("Extension");
+        builder.field("bytes", &self.bytes().len());
+        builder.field("non_rp", &self.non_rp().map(Bytes::len)).finish()
     }
 }
 
-/// What is to be signed: one signature over the fields, perhaps those of an extension.
+/// A request for a signature over a vote or proposal, and possibly over a vote extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignRequest {
-    /// The checked vote or proposal.
+    /// The validated vote or proposal.
     pub fields: Fields,
-    /// `Some`, perhaps empty, exactly for a precommit for a block whose validator did not ask to skip
-    /// it. Right for every release: those without extensions do not look at the extra signature.
+    /// The extension to sign, possibly empty. It is `Some` exactly for a precommit for a block,
+    /// unless the node asked to skip it. This works with every release, because releases without
+    /// extensions ignore the extra signature.
     pub extension: Option<Extension>,
 }
 
@@ -132,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_tells_where_one_kind_of_bytes_ends_and_the_other_begins() {
+    fn extension_digest_separates_protected_and_non_rp_bytes() {
         let digests = [
             Extension::new("ab").digest(),
             Extension::new("ab").with_non_rp("").digest(),
@@ -146,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_have_another_digest_also_if_the_first_was_known() {
+    fn adding_non_rp_bytes_invalidates_the_cached_digest() {
         let first = Extension::new("ab");
         let digest = first.digest();
         assert_ne!(first.with_non_rp("c").digest(), digest);
     }
 
     #[test]
-    fn debug_shows_no_bytes() {
+    fn extension_debug_output_hides_the_bytes() {
         let shown = format!("{:?}", Extension::new("secret").with_non_rp("secret"));
         assert_eq!(shown, "Extension { bytes: 6, non_rp: Some(6) }");
     }

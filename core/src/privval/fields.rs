@@ -1,24 +1,25 @@
-//! What a validator asks to have signed, as checked fields. Cosigners exchange these, never bytes.
+//! The validated fields of votes and proposals. Cosigners exchange these fields, never sign bytes.
 
 use crate::types::{Height, Hrs, Round, Step, Timestamp};
 
-/// A 32-byte block or part-set hash. CometBFT panics on any other length, we refuse it.
+/// A 32-byte block or part-set hash. Other lengths are rejected, because CometBFT panics on them.
 pub type Hash = [u8; 32];
 
-/// The block a vote or proposal is for. The nil block is an absent `BlockId`; one in which everything
-/// is empty means the same, and is treated so wherever [`Fields`] are read.
+/// The block that a vote or proposal is for. Nil is represented by an absent `BlockId`. A `BlockId`
+/// whose fields are all empty also means nil, and [`Fields::block_id`] treats it that way.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct BlockId {
-    /// Header hash; absent when the validator left it empty.
+    /// The header hash, or `None` if the node left it empty.
     pub hash: Option<Hash>,
     /// Number of parts.
     pub parts_total: u32,
-    /// Merkle root of the parts; absent when the validator left it empty.
+    /// The Merkle root of the parts, or `None` if the node left it empty.
     pub parts_hash: Option<Hash>,
 }
 
 impl BlockId {
-    /// A block id, or `None` for nil: everything empty (CometBFT `types/block.go`, `BlockID.IsZero`).
+    /// Creates a block ID. Returns `None` for nil, where all fields are empty (CometBFT
+    /// `types/block.go`, `BlockID.IsZero`).
     pub fn new(hash: Option<Hash>, parts_total: u32, parts_hash: Option<Hash>) -> Option<Self> {
         let block_id = Self { hash, parts_total, parts_hash };
         (!block_id.is_nil()).then_some(block_id)
@@ -49,7 +50,7 @@ pub struct Vote {
     pub round: Round,
     /// The block, `None` for nil.
     pub block_id: Option<BlockId>,
-    /// The validator's clock.
+    /// The time on the node's clock.
     pub timestamp: Timestamp,
 }
 
@@ -64,7 +65,7 @@ pub struct Proposal {
     pub pol_round: i32,
     /// The block, `None` for nil.
     pub block_id: Option<BlockId>,
-    /// The validator's clock.
+    /// The time on the node's clock.
     pub timestamp: Timestamp,
 }
 
@@ -84,11 +85,11 @@ pub enum FieldsDiff {
     Identical,
     /// Only the timestamp differs.
     TimestampOnly,
-    /// Something that matters differs.
+    /// A field other than the timestamp differs.
     Different,
 }
 
-/// The kinds of signature that a validator asks for, in the words of logs and status.
+/// The kinds of signature that a node requests, as named in logs and status output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// `proposal`
@@ -109,7 +110,7 @@ impl Fields {
         Hrs { height, round, step: self.kind().step() }
     }
 
-    /// What kind of signature it is.
+    /// Whether this is a proposal, a prevote or a precommit.
     pub const fn kind(&self) -> Kind {
         match self {
             Self::Vote(Vote { kind: VoteKind::Prevote, .. }) => Kind::Prevote,
@@ -118,7 +119,7 @@ impl Fields {
         }
     }
 
-    /// The validator's clock.
+    /// The time on the node's clock.
     pub const fn timestamp(&self) -> Timestamp {
         match self {
             Self::Vote(vote) => vote.timestamp,
@@ -138,7 +139,7 @@ impl Fields {
         }
     }
 
-    /// The same with another timestamp.
+    /// Returns a copy with another timestamp.
     pub fn with_timestamp(&self, timestamp: Timestamp) -> Self {
         let mut fields = self.clone();
         match &mut fields {
@@ -148,7 +149,7 @@ impl Fields {
         fields
     }
 
-    /// How these fields relate to others; the whole block id is compared.
+    /// Compares these fields with `other`, including the whole block ID.
     pub fn diff(&self, other: &Self) -> FieldsDiff {
         if self == other {
             FieldsDiff::Identical
@@ -159,20 +160,20 @@ impl Fields {
         }
     }
 
-    /// [`Self::diff`] by its name in 0.1.0.
+    /// The name of [`Self::diff`] in 0.1.0.
     #[doc(hidden)]
     pub fn likeness(&self, other: &Self) -> FieldsDiff {
         self.diff(other)
     }
 
-    /// A precommit for a block: the only vote that carries an extension.
+    /// Whether this is a precommit for a block, the only vote that can carry an extension.
     pub const fn may_carry_extension(&self) -> bool {
         matches!(self.kind(), Kind::Precommit) && self.block_id().is_some()
     }
 }
 
 impl Kind {
-    /// The word of logs and status.
+    /// The name in logs and status output.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Proposal => "proposal",
@@ -181,7 +182,7 @@ impl Kind {
         }
     }
 
-    /// The step it is signed at.
+    /// The consensus step at which this kind is signed.
     pub const fn step(self) -> Step {
         match self {
             Self::Proposal => Step::Propose,

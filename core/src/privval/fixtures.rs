@@ -1,5 +1,5 @@
-//! What several test modules of `privval` need. The bytes come from CometBFT v0.38.25: key of the seed
-//! 00..1f, chain `test-chain-1`, height 12345, one timestamp, one block.
+//! Fixtures for the tests of `privval`. The bytes come from CometBFT v0.38.25, with the key of seed
+//! 00..1f, chain `test-chain-1`, height 12345, and a fixed timestamp and block.
 
 use proptest::prelude::*;
 
@@ -8,15 +8,15 @@ use crate::types::{ChainId, Height, Round, Timestamp};
 
 pub(super) const CHAIN: &str = "test-chain-1";
 pub(super) const ADDRESS: &str = "56475aa75463474c0285df5dbf2bcab73da65135";
-/// A block id's body: hash aa×32, 7 parts, their hash bb×32.
+/// An encoded block ID: hash aa×32, 7 parts, part-set hash bb×32.
 pub(super) const BLOCK: &str = "0a20aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa\
     122408071220bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
-/// The body of 2024-01-02T03:04:05.000000006Z.
+/// The encoded timestamp 2024-01-02T03:04:05.000000006Z.
 pub(super) const TIME: &str = "08a5facdac061006";
-/// The body of Go's zero time.
+/// Go's zero time, encoded.
 pub(super) const GO_ZERO_TIME: &str = "088092b8c398feffffff01";
 
-/// Bytes of several pieces of hex.
+/// Concatenates and decodes pieces of hex.
 pub(super) fn bytes(pieces: &[&str]) -> Vec<u8> {
     hex::decode(pieces.concat()).unwrap()
 }
@@ -53,7 +53,7 @@ pub(super) fn proposal(round: i32, pol_round: i32) -> Fields {
     })
 }
 
-/// The request of the vector: a precommit with extension "ext".
+/// The request of the test vector: a precommit with the extension "ext".
 pub(super) fn vote_request() -> proto::SignVoteRequest {
     let vote = proto::Vote {
         r#type: 2,
@@ -66,6 +66,7 @@ pub(super) fn vote_request() -> proto::SignVoteRequest {
         extension: b"ext".to_vec(),
         ..proto::Vote::default()
     };
+
     let chain_id = CHAIN.to_owned();
     proto::SignVoteRequest { vote: Some(vote), chain_id, skip_extension_signing: false }
 }
@@ -88,7 +89,7 @@ fn proto_block() -> proto::BlockId {
     proto::BlockId { hash: vec![0xaa; 32], part_set_header: Some(parts) }
 }
 
-/// The body of a message around one request.
+/// Encodes a privval message that contains `sum`, without a length prefix.
 pub(super) fn message(sum: impl Into<Option<proto::message::Sum>>) -> Vec<u8> {
     prost::Message::encode_to_vec(&proto::Message { sum: sum.into() })
 }
@@ -105,6 +106,7 @@ pub(super) fn any_fields() -> impl Strategy<Value = Fields> {
     let round = prop_oneof![Just(0), Just(i32::MAX), 0..=i32::MAX];
     let seconds = prop_oneof![Just(0), -62_135_596_800..253_402_300_800_i64];
     let nanos = prop_oneof![Just(0), 0..1_000_000_000];
+
     (0..3, height, round, -1..i32::MAX, any_block(), seconds, nanos).prop_map(
         |(kind, height, round, pol_round, block_id, seconds, nanos)| {
             let height = Height::new(height).unwrap();

@@ -1,4 +1,12 @@
-//! Raw bytes that a consensus key may sign, because they can be no vote, proposal or extension.
+//! Decides which raw bytes a consensus key may sign.
+//!
+//! Raw bytes have no height, so the watermark does not cover them. If they could encode a vote, a
+//! raw signature could be a double sign. They are therefore signed only with a [`RawAllowed`],
+//! which proves that they are not a vote, a proposal or a vote extension (I3).
+//!
+//! Everything that consensus signs is a length-prefixed protobuf message, so input of that shape is
+//! refused. Input of exactly 32 bytes gets a narrower check, so that hashes can be signed. The
+//! check says nothing about what the bytes mean to the application.
 
 use std::fmt;
 
@@ -11,7 +19,7 @@ use super::proto;
 use super::wire::{delimited, put_bytes};
 use crate::types::ChainId;
 
-/// In front of everything that Celestia signs raw (`types/signable.go` there).
+/// The prefix of all raw bytes that Celestia signs (celestia-core, `types/signable.go`).
 const CELESTIA_PREFIX: &[u8] = b"COMET::RAW_BYTES::SIGN";
 
 /// The length of a SHA-256 hash.
@@ -20,24 +28,24 @@ const HASH_BYTES: usize = 32;
 /// Longest raw message, in bytes.
 pub const MAX_RAW_BYTES: usize = 1024 * 1024;
 
-/// A request to sign raw bytes, as a validator makes it and cosigners exchange it.
+/// A request to sign raw bytes, as a node sends it and cosigners exchange it.
 ///
-/// What `Debug` shows is how long it is: the bytes are the application's, and never logged.
+/// `Debug` shows only the length, because the bytes belong to the application and are never logged.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RawMessage {
-    /// `SignBytesRequest` of v1 and v2: these bytes.
+    /// `SignBytesRequest` of v1 and v2. The bytes are signed unchanged.
     Plain(Vec<u8>),
-    /// Celestia's `SignRawBytesRequest`; the chain is the connection's.
+    /// Celestia's `SignRawBytesRequest`. The chain ID is that of the connection.
     Celestia {
-        /// What the application wants signed.
+        /// The bytes that the application wants signed.
         raw_bytes: Vec<u8>,
-        /// What for.
+        /// Identifies the purpose of the signature.
         unique_id: String,
     },
 }
 
-/// Receipt: these bytes may be signed raw on their chain. They are nothing
-/// that consensus signs on any chain, so a signature over them is worth nothing as a vote.
+/// Proof that these bytes may be signed raw on their chain. Consensus never signs them on any
+/// chain, so their signature cannot be used as a vote.
 ///
 /// ```
 /// # use cosigner_core::privval::{Dialect, RawAllowed, RawMessage};
@@ -57,34 +65,34 @@ pub struct RawAllowed(Bytes);
 /// Why raw bytes are not signed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RawRefused {
-    /// The chain does not want it.
+    /// The chain's settings do not allow this form of request.
     #[error(
         "raw bytes are not signed, because they could encode a conflicting vote (raw_bytes = \
          \"{configured}\" for this chain)"
     )]
     Off {
-        /// What the chain's settings say.
+        /// The chain's `raw_bytes` setting.
         configured: RawBytes,
     },
-    /// It could be a vote, a proposal or an extension.
+    /// The bytes could be a vote, a proposal or an extension.
     #[error("these bytes decode as a {0}, so they are never signed as raw bytes")]
     Consensus(&'static str),
-    /// Bytes as they are that say of themselves that they are Celestia's.
+    /// Plain bytes start with Celestia's prefix, and so could pass for a Celestia message.
     #[error(
         "these bytes start with Celestia's SignRawBytes prefix, but were not sent in a \
          SignRawBytes request"
     )]
     CelestiaPrefix,
-    /// Celestia signs nothing without a name, and no empty bytes.
+    /// Celestia requires both a unique ID and non-empty bytes.
     #[error("{0} cannot be empty")]
     Empty(&'static str),
-    /// Too much of it.
+    /// The bytes are longer than [`MAX_RAW_BYTES`].
     #[error("the request has {found} raw bytes, but the limit is {MAX_RAW_BYTES}")]
     TooLong {
         /// Length found, in bytes.
         found: usize,
     },
-    /// The chain does not want v2's extensions without replay protection.
+    /// The chain's settings do not allow v2's extensions without replay protection.
     #[error(
         "vote extensions without replay protection (CometBFT v2) are not signed for this chain. To \
          sign them, set privval_version = \"v2\" and non_rp_extensions = true"
@@ -93,7 +101,8 @@ pub enum RawRefused {
 }
 
 impl RawAllowed {
-    /// Builds what is to be signed and lets it pass if it can be nothing else.
+    /// Builds the bytes to sign, and accepts them if they cannot be mistaken for a consensus
+    /// message.
     pub fn new(
         chain: &ChainId,
         dialect: &Dialect,
@@ -101,22 +110,26 @@ impl RawAllowed {
     ) -> Result<Self, RawRefused> {
         match (message, dialect.raw_bytes) {
             (RawMessage::Plain(bytes), RawBytes::SignBytes) => {
-                // A key that signs for two chains must not sign for one in the name of the other.
+                // If one key serves two chains, a plain request on one chain must not produce a
+                // Celestia signature for the other.
                 if bytes.starts_with(CELESTIA_PREFIX) {
                     return Err(RawRefused::CelestiaPrefix);
                 }
                 Self::checked(bytes.clone())
             }
-            // Of any content: the prefix keeps what is signed apart from all that consensus signs, and
-            // celestia-core has its compact blocks signed in the same form as votes, length first.
+            // Any content is allowed, because the prefix separates the signed bytes from all
+            // consensus messages. celestia-core needs this: its compact blocks are length-prefixed
+            // protobuf, like votes.
             (RawMessage::Celestia { raw_bytes, unique_id }, RawBytes::Celestia) => {
-                // As celestia-core's `RawBytesMessageSignBytes` has it, in its words.
+                // The checks and field names are those of celestia-core's
+                // `RawBytesMessageSignBytes`.
                 if unique_id.is_empty() {
                     return Err(RawRefused::Empty("uniqueID"));
                 }
                 if raw_bytes.is_empty() {
                     return Err(RawRefused::Empty("rawBytes"));
                 }
+
                 let mut request = Vec::with_capacity(raw_bytes.len().saturating_add(128));
                 put_bytes(&mut request, 1, chain.as_str().as_bytes());
                 put_bytes(&mut request, 2, raw_bytes);
@@ -127,13 +140,13 @@ impl RawAllowed {
         }
     }
 
-    /// An extension of v2 without replay protection: the application's bytes as they are.
+    /// Checks a v2 extension without replay protection, whose bytes are signed unchanged.
     ///
-    /// Empty ones pass, and have to: v2 wants their signature, too. It is worth nothing elsewhere: whatever
-    /// consensus signs begins with its length, so that none of it is the empty string.
+    /// Empty extensions must be accepted, because v2 requires their signature too. That signature
+    /// is useless elsewhere: every consensus message starts with its length, so none is empty.
     pub fn non_rp_extension(dialect: &Dialect, bytes: &Bytes) -> Result<Self, RawRefused> {
         match dialect.non_rp_extensions {
-            // As above: not in the name of another chain.
+            // As in `new`, these bytes must not pass for a Celestia message on another chain.
             true if bytes.starts_with(CELESTIA_PREFIX) => Err(RawRefused::CelestiaPrefix),
             true => Self::checked(bytes.clone()),
             false => Err(RawRefused::NonRpExtensions),
@@ -146,14 +159,14 @@ impl RawAllowed {
         Ok(Self(bytes))
     }
 
-    /// The bytes.
+    /// The bytes to sign.
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
 impl RawMessage {
-    /// Length of what the validator wants signed, in bytes.
+    /// The length of the application's bytes.
     pub fn len(&self) -> usize {
         self.bytes().len()
     }
@@ -163,7 +176,7 @@ impl RawMessage {
         self.bytes().is_empty()
     }
 
-    /// SHA-256 of what the validator wants signed: what logs may show of it.
+    /// The SHA-256 hash of the application's bytes, which may be logged in their place.
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.bytes()).into()
     }
@@ -192,24 +205,28 @@ impl fmt::Debug for RawAllowed {
     }
 }
 
-/// Refuses everything that any decoder of CometBFT's canonical messages, of any chain and any fork of
-/// it, could take for one.
+/// Refuses any bytes that a decoder could take for one of CometBFT's canonical messages, on any
+/// chain and in any fork.
 ///
-/// They all begin with their own length, and go on as protobuf. So whatever begins with its own length
-/// and goes on as protobuf is refused, whichever fields it has: some decoders skip what they do not
-/// know, some also what they know with another type.
+/// Every canonical message is protobuf with a length prefix. All bytes of that shape are refused,
+/// whichever fields they contain, because some decoders skip unknown fields, and some also skip
+/// known fields of the wrong wire type.
 ///
-/// That would refuse one hash in 18 000, and Berachain has two signed for each proposal. So bytes of that length are refused only
-/// if CometBFT could have written them: nobody verifies a signature over bytes that he has not written himself.
+/// That rule would refuse one hash in 18,000, and Berachain requests signatures over two hashes for
+/// each proposal. Input of a hash's length is therefore refused only if CometBFT could have written
+/// it. This is safe because a verifier checks a signature only against sign bytes that it has
+/// encoded itself.
 fn check(bytes: &[u8]) -> Result<(), RawRefused> {
     if bytes.len() > MAX_RAW_BYTES {
         return Err(RawRefused::TooLong { found: bytes.len() });
     }
+
     let mut body = bytes;
     let delimited = varint(&mut body).is_some_and(|length| length == body.len() as u64);
     if !delimited || !is_message(body) || (bytes.len() == HASH_BYTES && !is_canonical(body)) {
         return Ok(());
     }
+
     Err(RawRefused::Consensus(if proto::CanonicalVote::decode(body).is_ok() {
         "canonical vote"
     } else if proto::CanonicalProposal::decode(body).is_ok() {
@@ -221,27 +238,30 @@ fn check(bytes: &[u8]) -> Result<(), RawRefused> {
     }))
 }
 
-/// Whether a vote, proposal or extension of some chain is written exactly like this.
+/// Whether `body` is exactly the encoding of a vote, proposal or extension of some chain.
 fn is_canonical(body: &[u8]) -> bool {
-    fn is_written_so<M: prost::Message + Default>(body: &[u8], chain: fn(&M) -> &[u8]) -> bool {
-        M::decode(body).is_ok_and(|it| !chain(&it).is_empty() && it.encode_to_vec() == body)
+    fn round_trips<M: prost::Message + Default>(body: &[u8], chain: fn(&M) -> &[u8]) -> bool {
+        M::decode(body)
+            .is_ok_and(|message| !chain(&message).is_empty() && message.encode_to_vec() == body)
     }
-    is_written_so::<proto::CanonicalVote>(body, |it| &it.chain_id)
-        || is_written_so::<proto::CanonicalProposal>(body, |it| &it.chain_id)
-        || is_written_so::<proto::CanonicalVoteExtension>(body, |it| &it.chain_id)
+
+    round_trips::<proto::CanonicalVote>(body, |vote| &vote.chain_id)
+        || round_trips::<proto::CanonicalProposal>(body, |proposal| &proposal.chain_id)
+        || round_trips::<proto::CanonicalVoteExtension>(body, |extension| &extension.chain_id)
 }
 
-/// Whether bytes can be cut into protobuf fields. Looser than any decoder: field numbers may be 0 or
-/// too large, groups may begin and end anywhere.
+/// Whether `body` can be split into protobuf fields. This is more lenient than any decoder: field
+/// numbers may be 0 or too large, and groups may start and end anywhere.
 fn is_message(mut body: &[u8]) -> bool {
     while !body.is_empty() {
-        let Some(rest) = after_field(body) else { return false };
+        let Some(rest) = skip_field(body) else { return false };
         body = rest;
     }
     true
 }
 
-fn after_field(mut body: &[u8]) -> Option<&[u8]> {
+/// Skips one protobuf field and returns the remaining bytes, or `None` if the field is malformed.
+fn skip_field(mut body: &[u8]) -> Option<&[u8]> {
     let length = match varint(&mut body)? & 7 {
         0 => varint(&mut body).map(|_| 0)?,
         1 => 8,
@@ -253,7 +273,8 @@ fn after_field(mut body: &[u8]) -> Option<&[u8]> {
     body.get(usize::try_from(length).ok()?..)
 }
 
-/// A number of at most ten bytes. What is beyond 64 bits is dropped, as Go's generated decoders do.
+/// Reads a varint of at most ten bytes. Drops any bits beyond the 64th, as Go's generated decoders
+/// do.
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..70).step_by(7) {

@@ -1,7 +1,8 @@
-//! Replies to a validator, byte for byte as gogoproto writes them.
+//! Encodes replies to a node, byte for byte as gogoproto would.
 //!
-//! Nodes up to v0.39, v1 and v2 refuse replies above 10 240 bytes and lose step when one comes, so a
-//! reply never holds the extension, and descriptions are cut.
+//! Nodes up to v0.39, and v1 and v2, reject replies longer than 10,240 bytes and then lose their
+//! place in the stream. A reply therefore never includes the extension, and error descriptions are
+//! truncated.
 
 use std::fmt;
 
@@ -22,29 +23,29 @@ const SIGNED_PROPOSAL_RESPONSE: u64 = 6;
 const PING_RESPONSE: u64 = 8;
 const SIGN_BYTES_RESPONSE: u64 = 10;
 
-/// An answer to a validator's request.
+/// A reply to a node's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The consensus public key.
     PublicKey {
         /// The key.
         key: PublicKey,
-        /// Who asks: not all releases write all keys alike.
+        /// The node's release line, which determines how some key types are encoded.
         version: Version,
     },
     /// The vote or proposal, signed.
     Signed(Box<SignedReply>),
     /// A signature over raw bytes.
     SignedBytes(Signature),
-    /// "I am here".
+    /// The response to a ping.
     Ping,
-    /// The zero-length message: CometBFT asks again after 100 ms.
+    /// The zero-length message. CometBFT retries the request after 100 ms.
     Empty,
-    /// A permanent refusal (`RemoteSignerError`): CometBFT does not ask again, the vote is lost.
+    /// A permanent refusal (`RemoteSignerError`). CometBFT does not retry, so the vote is lost.
     Error {
         /// Kind of the request that this answers.
         kind: ReplyKind,
-        /// For the validator's log; cut at 2 KiB.
+        /// The text for the node's log, truncated to 2 KiB.
         description: String,
     },
 }
@@ -62,17 +63,18 @@ pub enum ReplyKind {
     Bytes,
 }
 
-/// What a signed reply repeats of its request. Made by [`super::parse`] only.
+/// The parts of a request that its signed reply repeats. Only the parser ([`super::parse`]) creates
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Echo {
     fields: Fields,
     validator_address: Option<[u8; 20]>,
     validator_index: i32,
-    extension_asked: bool,
-    non_rp_asked: bool,
+    extension_requested: bool,
+    non_rp_requested: bool,
 }
 
-/// A signed vote or proposal. Made by [`Echo::signed`] only.
+/// A signed vote or proposal. Only [`Echo::signed`] creates it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedReply {
     echo: Echo,
@@ -80,19 +82,19 @@ pub struct SignedReply {
     extension_signature: Option<ExtensionSignature>,
 }
 
-/// A reply that would make the validator panic.
+/// Why a reply was not built: it would make the node panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
-    /// CometBFT stops for good if this is missing where extensions are enabled.
+    /// CometBFT halts if this signature is missing while extensions are enabled.
     #[error("the extension's signature is missing")]
     ExtensionSignatureMissing,
-    /// CometBFT stops for good on an extension signature on a prevote or nil precommit.
+    /// CometBFT halts if a prevote or nil precommit has an extension signature.
     #[error("the reply has an extension signature that was not requested")]
     ExtensionSignatureUnasked,
-    /// CometBFT v2 stops for good if either signature of an extension is missing.
+    /// CometBFT v2 halts if either signature of an extension is missing.
     #[error("the signature of the extension without replay protection is missing")]
     NonRpSignatureMissing,
-    /// Nobody asked for a signature over raw bytes.
+    /// The request had no extension without replay protection.
     #[error("the reply has an unrequested signature for an extension without replay protection")]
     NonRpSignatureUnasked,
 }
@@ -107,8 +109,8 @@ impl Echo {
             fields: request.fields.clone(),
             validator_address,
             validator_index,
-            extension_asked: request.extension.is_some(),
-            non_rp_asked: request.extension.as_ref().and_then(Extension::non_rp).is_some(),
+            extension_requested: request.extension.is_some(),
+            non_rp_requested: request.extension.as_ref().and_then(Extension::non_rp).is_some(),
         }
     }
 
@@ -120,35 +122,37 @@ impl Echo {
         }
     }
 
-    /// The signed reply. `timestamp` is the one that the signature covers: the request's or, for a
-    /// repeated vote, the first one's.
+    /// Builds the signed reply. `timestamp` is the one that the signature covers. For a repeated
+    /// vote, that is the timestamp of the first request.
     ///
     /// # Errors
-    /// [`ReplyError`] unless exactly the asked-for signatures of an extension are there.
+    /// [`ReplyError`] unless the extension signatures are exactly those that were requested.
     pub fn signed(
         mut self,
         signature: Signature,
         timestamp: Timestamp,
         extension_signature: Option<ExtensionSignature>,
     ) -> Result<Reply, ReplyError> {
-        match (self.extension_asked, &extension_signature) {
+        match (self.extension_requested, &extension_signature) {
             (true, None) => return Err(ReplyError::ExtensionSignatureMissing),
             (false, Some(_)) => return Err(ReplyError::ExtensionSignatureUnasked),
             (true, Some(_)) | (false, None) => {}
         }
+
         let non_rp = extension_signature.as_ref().is_some_and(|both| both.non_rp.is_some());
-        match (self.non_rp_asked, non_rp) {
+        match (self.non_rp_requested, non_rp) {
             (true, false) => return Err(ReplyError::NonRpSignatureMissing),
             (false, true) => return Err(ReplyError::NonRpSignatureUnasked),
             (true, true) | (false, false) => {}
         }
+
         self.fields = self.fields.with_timestamp(timestamp);
         Ok(Reply::Signed(Box::new(SignedReply { echo: self, signature, extension_signature })))
     }
 }
 
 impl ReplyKind {
-    /// CometBFT's answer to a request for a chain that this signer does not serve.
+    /// CometBFT's error text for a request for a chain that the signer does not serve.
     pub const fn wrong_chain(self) -> &'static str {
         match self {
             Self::PublicKey => "unable to provide pubkey",
@@ -158,8 +162,8 @@ impl ReplyKind {
         }
     }
 
-    /// What CometBFT puts before the reason.
-    const fn refusal(self) -> &'static str {
+    /// The text that CometBFT puts before the reason of an error.
+    const fn error_prefix(self) -> &'static str {
         match self {
             Self::PublicKey => "unable to provide pubkey",
             Self::Vote => "error signing vote",
@@ -181,19 +185,19 @@ impl fmt::Display for ReplyKind {
 }
 
 impl Reply {
-    /// A refusal for a reason, in CometBFT's form: `error signing vote: conflicting data`.
+    /// Builds a refusal in CometBFT's format, such as `error signing vote: conflicting data`.
     #[must_use]
     pub fn error(kind: ReplyKind, reason: impl fmt::Display) -> Self {
-        Self::Error { kind, description: format!("{}: {reason}", kind.refusal()) }
+        Self::Error { kind, description: format!("{}: {reason}", kind.error_prefix()) }
     }
 
-    /// The refusal of a chain that is not served here.
+    /// Builds the refusal for a chain that this cosigner does not serve.
     #[must_use]
     pub fn wrong_chain(kind: ReplyKind) -> Self {
         Self::Error { kind, description: kind.wrong_chain().to_owned() }
     }
 
-    /// The message with its length prefix, ready to be written.
+    /// Encodes the reply with its length prefix, ready to be sent.
     pub fn encode(&self) -> Vec<u8> {
         let mut message = Vec::with_capacity(512);
         match self {
@@ -216,13 +220,15 @@ impl Reply {
                 put_message(&mut message, response_number(*kind), &error(*kind, description));
             }
         }
+
         delimited(&message)
     }
 }
 
 impl SignedReply {
-    /// `Vote` or `Proposal` with its signatures. Block id and timestamp are never left out, the
-    /// extension always: nodes take only signatures and timestamp from here.
+    /// Encodes the `Vote` or `Proposal` with its signatures. The block ID and timestamp are always
+    /// written. The extension is always omitted, because nodes take only the signatures and the
+    /// timestamp from the reply.
     fn body(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(384);
         match &self.echo.fields {
@@ -240,6 +246,7 @@ impl SignedReply {
                 put_bytes(&mut body, 6, address.map_or(&[], |address| address.as_slice()));
                 put_int(&mut body, 7, self.echo.validator_index);
                 put_bytes(&mut body, 8, self.signature.as_bytes());
+
                 if let Some(extension) = &self.extension_signature {
                     put_bytes(&mut body, 10, extension.replay_protected.as_bytes());
                     let non_rp = extension.non_rp.as_ref();
@@ -256,6 +263,7 @@ impl SignedReply {
                 put_bytes(&mut body, 7, self.signature.as_bytes());
             }
         }
+
         body
     }
 }
@@ -269,9 +277,11 @@ const fn response_number(kind: ReplyKind) -> u64 {
     }
 }
 
-/// Readable by every release, for most keys: up to v0.40 they read field 1 and skip the rest, v1 and v2
-/// read 3 and 4. Field numbers within field 1 are those of v0.40; v2 has others, and another form of
-/// secp256k1eth keys.
+/// Encodes a `PubKeyResponse` that every release can read, for most key types. Releases up to v0.40
+/// read field 1 and skip the rest, while v1 and v2 read fields 3 and 4.
+///
+/// The field numbers inside field 1 are those of v0.40. v2 uses different numbers, and a different
+/// encoding of secp256k1eth keys.
 fn public_key(key: &PublicKey, version: Version) -> Vec<u8> {
     let (number, bytes) = match (key.algorithm(), version) {
         (Algorithm::Ed25519, _) => (1, key.as_bytes().to_vec()),
@@ -279,24 +289,28 @@ fn public_key(key: &PublicKey, version: Version) -> Vec<u8> {
         (Algorithm::Bls12381, _) => (3, key.as_bytes().to_vec()),
         (Algorithm::MlDsa65, _) => (4, key.as_bytes().to_vec()),
         (Algorithm::Secp256k1Eth, Version::V1) => (5, key.as_bytes().to_vec()),
-        // Both coordinates. A key that is no point has signed nothing, and gets no further than here.
+        // v2 expects the uncompressed point. A key that is not a valid point has signed nothing,
+        // and is sent as empty bytes.
         (Algorithm::Secp256k1Eth, Version::V2) => {
             (4, key.uncompressed().map_or_else(Vec::new, |point| point.to_vec()))
         }
     };
-    let mut old = Vec::with_capacity(bytes.len().saturating_add(8));
-    put_bytes(&mut old, number, &bytes);
+
+    let mut legacy_key = Vec::with_capacity(bytes.len().saturating_add(8));
+    put_bytes(&mut legacy_key, number, &bytes);
+
     let mut response = Vec::with_capacity(bytes.len().saturating_mul(2).saturating_add(32));
-    put_message(&mut response, 1, &old);
+    put_message(&mut response, 1, &legacy_key);
     put_bytes(&mut response, 3, &bytes);
     put_bytes(&mut response, 4, key.algorithm().name().as_bytes());
     response
 }
 
-/// The response of a kind with nothing but an error in it. What Go declares non-nullable is there.
+/// Encodes a response that contains only an error, plus the fields that Go declares non-nullable.
 fn error(kind: ReplyKind, description: &str) -> Vec<u8> {
     let mut error = Vec::with_capacity(description.len().saturating_add(8));
-    put_bytes(&mut error, 2, cut(description).as_bytes());
+    put_bytes(&mut error, 2, truncate(description).as_bytes());
+
     let mut empty = Vec::with_capacity(32);
     let block_id_number = match kind {
         ReplyKind::Vote => Some(4),
@@ -307,6 +321,7 @@ fn error(kind: ReplyKind, description: &str) -> Vec<u8> {
         put_message(&mut empty, number, &block_id(None));
         put_message(&mut empty, number + 1, &timestamp_body(Timestamp::GO_ZERO));
     }
+
     let mut response = Vec::with_capacity(error.len().saturating_add(40));
     if kind != ReplyKind::Bytes {
         put_message(&mut response, 1, &empty);
@@ -315,8 +330,8 @@ fn error(kind: ReplyKind, description: &str) -> Vec<u8> {
     response
 }
 
-/// The longest beginning within the limit that ends between characters.
-fn cut(description: &str) -> &str {
+/// Truncates a description to the length limit, at a character boundary.
+fn truncate(description: &str) -> &str {
     let end = description.floor_char_boundary(MAX_DESCRIPTION_BYTES);
     description.get(..end).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! From a validator's message to checked fields. No byte of a request reaches a key unchecked.
+//! Parses a node's messages into validated fields. No byte of a request is signed unvalidated.
 
 use prost::Message as _;
 
@@ -11,48 +11,50 @@ use super::raw::{RawAllowed, RawMessage, RawRefused};
 use super::reply::{Echo, Reply, ReplyKind};
 use crate::types::{ChainId, ChainIdError, Height, HrsError, Round, Timestamp, TimestampError};
 
-/// What a validator asks for.
+/// A request from a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// The consensus public key. Asked at start and once per height.
+    /// The consensus public key. A node requests it at startup and once per height.
     PublicKey {
-        /// The chain, as sent; of a permitted form, perhaps not one of ours.
+        /// The chain ID. It is well-formed, but may not be a configured chain.
         chain: String,
     },
     /// A signature over a vote or proposal.
     Sign {
-        /// The chain, as sent; of a permitted form, perhaps not one of ours.
+        /// The chain ID. It is well-formed, but may not be a configured chain.
         chain: String,
-        /// What is to be signed.
+        /// The vote or proposal to sign.
         request: SignRequest,
-        /// Makes the reply.
+        /// Builds the reply.
         echo: Box<Echo>,
     },
-    /// "Are you there", every 3.3 s of silence.
+    /// A keepalive, which a node sends after every 3.3 s of silence.
     Ping,
-    /// A signature over raw bytes (`SignBytes` of v1 and v2, Celestia's `SignRawBytes`), which could
-    /// be those of a conflicting vote: [`super::RawAllowed`] says whether they may be signed.
+    /// A signature over raw bytes (`SignBytes` of v1 and v2, or Celestia's `SignRawBytes`). The
+    /// bytes could encode a conflicting vote, so [`super::RawAllowed`] decides whether they may be
+    /// signed.
     Raw {
-        /// The chain, as sent by Celestia; of a permitted form, perhaps not one of ours. v1 and v2 name
-        /// none.
+        /// The chain ID, which only Celestia sends. It is well-formed, but may not be a configured
+        /// chain.
         chain: Option<String>,
-        /// What is to be signed.
+        /// The bytes to sign.
         message: RawMessage,
     },
-    /// Nothing that we know. CometBFT's own signer answers with [`Reply::Empty`].
+    /// An unknown message. CometBFT's own signer answers it with [`Reply::Empty`].
     Unknown,
 }
 
 /// Why a message is not a request that can be served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// It does not decode. Its sender is not a validator, or the stream is out of step: close it.
+    /// The message does not decode. The sender is not a node, or the stream is out of sync, so the
+    /// caller must close the connection.
     #[error("the message is not a valid CometBFT privval message: {0}")]
     Malformed(#[from] prost::DecodeError),
-    /// It decodes, and what it says cannot be signed.
+    /// The message decodes, but its content is invalid.
     #[error("{kind} request refused: {reason}")]
     Invalid {
-        /// How to answer.
+        /// The kind of error reply to send.
         kind: ReplyKind,
         /// What is wrong.
         reason: InvalidRequest,
@@ -62,7 +64,7 @@ pub enum RequestError {
 /// What is wrong with a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
-    /// Not of the form that CometBFT allows in a genesis file.
+    /// The chain ID is not one that CometBFT allows in a genesis file.
     #[error(transparent)]
     ChainId(#[from] ChainIdError),
     /// A vote request without a vote.
@@ -71,48 +73,49 @@ pub enum InvalidRequest {
     /// A proposal request without a proposal.
     #[error("the request contains no proposal")]
     MissingProposal,
-    /// Only votes are signed as votes.
+    /// A vote request has a type other than prevote or precommit.
     #[error("vote type {0} is neither 1 (prevote) nor 2 (precommit)")]
     VoteType(i32),
-    /// Only proposals are signed as proposals.
+    /// A proposal request has a type other than proposal.
     #[error("proposal type {0} is not 32")]
     ProposalType(i32),
     /// Height or round is negative.
     #[error(transparent)]
     Hrs(#[from] HrsError),
-    /// A time that Go cannot hold.
+    /// The timestamp is outside the range that gogoproto accepts.
     #[error(transparent)]
     Timestamp(#[from] TimestampError),
-    /// Less than −1, which stands for none.
+    /// The proof-of-lock round is less than −1, which stands for none.
     #[error("proof-of-lock round {0} is less than -1")]
     PolRound(i32),
-    /// CometBFT panics on hashes of other lengths.
+    /// A hash or address has the wrong length. CometBFT panics on such hashes.
     #[error("the {what} has {found} bytes, but must have 0 or {expected}")]
     Length {
-        /// Which field.
+        /// The name of the field.
         what: &'static str,
         /// Its length when present, in bytes.
         expected: usize,
         /// Length found, in bytes.
         found: usize,
     },
-    /// In the words of CometBFT's `privval/file.go`.
+    /// A prevote or nil precommit has an extension. The text is from CometBFT's `privval/file.go`.
     #[error("unexpected vote extension - extensions are only allowed in non-nil precommits")]
     UnexpectedExtension,
-    /// A protobuf `string` that is none.
+    /// A protobuf `string` field is not valid UTF-8.
     #[error("{0} is not UTF-8")]
     NotText(&'static str),
-    /// CometBFT v2 signs these as they are, so that they could be a vote of this or another chain.
+    /// The chain does not allow extensions without replay protection. CometBFT v2 signs them
+    /// unchanged, so they could encode a vote for this or another chain.
     #[error(
         "vote extensions without replay protection (CometBFT v2) are not signed. Use an \
          application that does not return them, or set privval_version = \"v2\" and \
          non_rp_extensions = true for this chain"
     )]
     NonRpExtension,
-    /// The chain signs extensions without replay protection, and not these bytes.
+    /// The chain allows extensions without replay protection, but these bytes are refused.
     #[error("cannot sign a vote extension without replay protection: {0}")]
     RawRefused(#[from] RawRefused),
-    /// CometBFT gossips no longer ones.
+    /// The extension is longer than any that CometBFT gossips.
     #[error("the vote extension has {found} bytes, but the limit is {MAX_EXTENSION_BYTES}")]
     ExtensionTooLong {
         /// Its length in bytes.
@@ -121,7 +124,7 @@ pub enum InvalidRequest {
 }
 
 impl RequestError {
-    /// The answer that keeps the connection, or `None`: close it.
+    /// The error reply to send, or `None` if the caller must close the connection.
     pub fn reply(&self) -> Option<Reply> {
         match self {
             Self::Malformed(_) => None,
@@ -130,19 +133,19 @@ impl RequestError {
     }
 }
 
-/// Reads one message body (without its length prefix) of any CometBFT release, for a chain that signs
-/// nothing raw.
+/// Parses one message body (without its length prefix) from any CometBFT release, for a chain that
+/// signs no raw bytes.
 ///
 /// # Errors
-/// [`RequestError`]; it knows its own reply.
+/// [`RequestError`]. [`RequestError::reply`] says how to answer it.
 pub fn parse(body: &[u8]) -> Result<Request, RequestError> {
     parse_for(body, &Dialect::default())
 }
 
-/// Reads one message body (without its length prefix) as the validators of a chain speak.
+/// Parses one message body (without its length prefix) in the given dialect.
 ///
 /// # Errors
-/// [`RequestError`]; it knows its own reply.
+/// [`RequestError`]. [`RequestError::reply`] says how to answer it.
 pub fn parse_for(body: &[u8], dialect: &Dialect) -> Result<Request, RequestError> {
     let (kind, result) = match proto::Message::decode(body)?.sum {
         Some(Sum::PubKeyRequest(request)) => (ReplyKind::PublicKey, public_key(request)),
@@ -159,6 +162,7 @@ pub fn parse_for(body: &[u8], dialect: &Dialect) -> Result<Request, RequestError
         )
         | None => return Ok(Request::Unknown),
     };
+
     result.map_err(|reason| RequestError::Invalid { kind, reason })
 }
 
@@ -169,6 +173,7 @@ fn public_key(request: proto::PubKeyRequest) -> Result<Request, InvalidRequest> 
 fn vote(request: proto::SignVoteRequest, dialect: &Dialect) -> Result<Request, InvalidRequest> {
     let chain = chain(request.chain_id)?;
     let vote = request.vote.ok_or(InvalidRequest::MissingVote)?;
+
     let kind = match vote.r#type {
         1 => VoteKind::Prevote,
         2 => VoteKind::Precommit,
@@ -181,16 +186,21 @@ fn vote(request: proto::SignVoteRequest, dialect: &Dialect) -> Result<Request, I
         block_id: block_id(vote.block_id)?,
         timestamp: timestamp(vote.timestamp)?,
     });
+
     let address = optional("validator address", &vote.validator_address)?;
-    let (index, skip) = (vote.validator_index, request.skip_extension_signing);
+    let index = vote.validator_index;
+    let skip = request.skip_extension_signing;
     let extension = extension(&fields, vote.extension, vote.non_rp_extension, skip, dialect)?;
+
     let request = SignRequest { fields, extension };
     let echo = Box::new(Echo::new(&request, address, index));
     Ok(Request::Sign { chain, request, echo })
 }
 
-/// The extension to sign. Where a chain signs those without replay protection, every extension has one,
-/// perhaps empty: v2 stops for good if either signature is missing.
+/// Returns the extension to sign, if any.
+///
+/// If the chain signs extensions without replay protection, every extension gets that part, even if
+/// it is empty. v2 halts if either signature is missing.
 fn extension(
     fields: &Fields,
     bytes: Vec<u8>,
@@ -201,23 +211,29 @@ fn extension(
     if !dialect.non_rp_extensions && !non_rp.is_empty() {
         return Err(InvalidRequest::NonRpExtension);
     }
+
     if !fields.may_carry_extension() {
         let empty = bytes.is_empty() && non_rp.is_empty();
         return if empty { Ok(None) } else { Err(InvalidRequest::UnexpectedExtension) };
     }
+
     let longest = bytes.len().max(non_rp.len());
     if longest > MAX_EXTENSION_BYTES {
         return Err(InvalidRequest::ExtensionTooLong { found: longest });
     }
+
     if skip {
         return Ok(None);
     }
+
     let extension = Extension::new(bytes);
     if !dialect.non_rp_extensions {
         return Ok(Some(extension));
     }
+
     let extension = extension.with_non_rp(non_rp);
-    // Early and in the words of the reason; each cosigner looks at it again before it signs.
+    // Check early, so that the node gets a specific reason. Each cosigner checks again before it
+    // signs.
     if let Some(non_rp) = extension.non_rp() {
         RawAllowed::non_rp_extension(dialect, non_rp)?;
     }
@@ -233,6 +249,7 @@ fn proposal(request: proto::SignProposalRequest) -> Result<Request, InvalidReque
     if proposal.pol_round < -1 {
         return Err(InvalidRequest::PolRound(proposal.pol_round));
     }
+
     let fields = Fields::Proposal(Proposal {
         height: Height::new(proposal.height)?,
         round: Round::new(proposal.round)?,
@@ -240,18 +257,22 @@ fn proposal(request: proto::SignProposalRequest) -> Result<Request, InvalidReque
         block_id: block_id(proposal.block_id)?,
         timestamp: timestamp(proposal.timestamp)?,
     });
+
     let request = SignRequest { fields, extension: None };
     let echo = Box::new(Echo::new(&request, None, 0));
     Ok(Request::Sign { chain, request, echo })
 }
 
-/// Two messages share one number. Field 1 alone is v1's, which has no others; Celestia never leaves
-/// out bytes and id. Whether the chain wants that form is not asked here.
+/// Parses `SignBytesRequest` (v1) or `SignRawBytesRequest` (Celestia), which share a field number.
+///
+/// v1's message has only field 1, while Celestia always sends the bytes and the unique ID too.
+/// [`RawAllowed`] checks later whether the chain allows that form.
 fn raw(request: proto::SignBytesRequest) -> Result<Request, InvalidRequest> {
     let proto::SignBytesRequest { value, raw_bytes, unique_id } = request;
     if raw_bytes.is_empty() && unique_id.is_empty() {
         return Ok(Request::Raw { chain: None, message: RawMessage::Plain(value) });
     }
+
     let text = |what, bytes| String::from_utf8(bytes).map_err(|_| InvalidRequest::NotText(what));
     let chain = Some(chain(text("the chain ID", value)?)?);
     let unique_id = text("the unique ID", unique_id)?;
@@ -270,7 +291,7 @@ fn block_id(block_id: Option<proto::BlockId>) -> Result<Option<BlockId>, Invalid
     Ok(BlockId::new(hash, parts.total, parts_hash))
 }
 
-/// An absent submessage is Go's zero time, year 1; an empty one is the epoch.
+/// An absent timestamp means Go's zero time (year 1). An empty one means the Unix epoch.
 fn timestamp(timestamp: Option<proto::Timestamp>) -> Result<Timestamp, InvalidRequest> {
     match timestamp {
         None => Ok(Timestamp::GO_ZERO),
@@ -278,7 +299,7 @@ fn timestamp(timestamp: Option<proto::Timestamp>) -> Result<Timestamp, InvalidRe
     }
 }
 
-/// Bytes that are either absent or of one length.
+/// Parses a field that must be either empty or exactly `N` bytes long.
 fn optional<const N: usize>(
     what: &'static str,
     bytes: &[u8],

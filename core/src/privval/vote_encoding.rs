@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::canonical::{self, CanonicalError};
-use super::dialect::UnknownWord;
+use super::dialect::UnknownValue;
 use super::fields::Fields;
 use crate::types::{ChainId, Timestamp};
 
@@ -55,7 +55,7 @@ impl VoteEncoding {
 
     /// The encoding that the node that requested `fields` appears to use: only nodes that do not
     /// sign a vote's timestamp leave it unset. `None` for a proposal, which always has one.
-    pub fn of_request(fields: &Fields) -> Option<Self> {
+    pub fn from_request(fields: &Fields) -> Option<Self> {
         match fields {
             Fields::Vote(vote) if vote.timestamp == Timestamp::GO_ZERO => Some(Self::NoTimestamp),
             Fields::Vote(_) => Some(Self::Standard),
@@ -74,11 +74,11 @@ impl VoteEncoding {
 }
 
 impl FromStr for VoteEncoding {
-    type Err = UnknownWord;
+    type Err = UnknownValue;
 
-    fn from_str(text: &str) -> Result<Self, UnknownWord> {
+    fn from_str(text: &str) -> Result<Self, UnknownValue> {
         let found = Self::ALL.iter().copied().find(|encoding| encoding.name() == text);
-        found.ok_or_else(|| UnknownWord {
+        found.ok_or_else(|| UnknownValue {
             allowed: "\"standard\" or \"no_timestamp\"",
             found: text.to_owned(),
         })

@@ -1,3 +1,5 @@
+//! Tests what a cosigner testifies about a vote, and when a vote is judged foreign.
+
 use ed25519_dalek::{Signer as _, SigningKey};
 
 use super::Testimony::{Agreed, Covered, Denied, Unknown};
@@ -42,18 +44,19 @@ fn a_cosigner_denies_only_votes_above_its_start_that_it_never_agreed_to() {
     [vote(6, 0), vote(6, 1), vote(8, 0)].iter().for_each(|vote| memory.add(vote));
 
     let claims = [claim(5, 9), claim(6, 0), claim(6, 1), claim(6, 2), claim(7, 0), claim(9, 0)];
-    let said = claims.map(|claim| memory.testify(&record(8), &claim));
-    assert_eq!(said, [Covered, Agreed, Agreed, Denied, Denied, Denied]);
+    let testimonies = claims.map(|claim| memory.testify(&record(8), &claim));
+    assert_eq!(testimonies, [Covered, Agreed, Agreed, Denied, Denied, Denied]);
 }
 
 #[test]
-fn a_vote_that_has_left_the_memory_is_not_denied() {
+fn vote_evicted_from_the_agreements_is_not_denied() {
     let mut memory = Agreements::above(None);
     let last = i64::try_from(MAX_AGREEMENTS).unwrap() + 2;
     (1..=last).for_each(|at| memory.add(&vote(at, 0)));
 
-    let said = [claim(2, 0), claim(3, 0), claim(3, 1)].map(|it| memory.testify(&record(last), &it));
-    assert_eq!(said, [Covered, Agreed, Denied]);
+    let testimonies =
+        [claim(2, 0), claim(3, 0), claim(3, 1)].map(|seen| memory.testify(&record(last), &seen));
+    assert_eq!(testimonies, [Covered, Agreed, Denied]);
 }
 
 #[test]
@@ -66,36 +69,37 @@ fn a_timestamp_that_is_not_signed_is_not_compared() {
 }
 
 #[test]
-fn votes_that_another_signer_is_meant_to_make_are_not_denied() {
+fn votes_expected_from_another_signer_are_not_denied() {
     let limited = after(&record(5), Event::SetCeiling(Some(height(7))));
     for (record, expected) in [
-        (Record::before_begin(NOW), [Covered, Covered]),
+        (Record::staged(NOW), [Covered, Covered]),
         (after(&record(5), Event::HandOver), [Covered, Covered]),
         (after(&record(5), Event::LeaveOut), [Covered, Covered]),
         (after(&limited, Event::Suspend(&vote(6, 0))), [Denied, Covered]),
         (limited, [Denied, Covered]),
     ] {
         let memory = Agreements::above(None);
-        let said = [claim(7, 0), claim(8, 0)].map(|claim| memory.testify(&record, &claim));
-        assert_eq!(said, expected, "{record:?}");
+        let testimonies = [claim(7, 0), claim(8, 0)].map(|claim| memory.testify(&record, &claim));
+        assert_eq!(testimonies, expected, "{record:?}");
     }
 }
 
 #[test]
 fn votes_of_the_chain_before_a_reset_are_not_denied() {
-    let (reset, memory) = (after(&record(900), Event::Reset), Agreements::above(None));
-    let said = [-5, 60, 61].map(|later| memory.testify(&reset, &claim(900, later)));
-    assert_eq!(said, [Covered, Covered, Denied]);
+    let reset = after(&record(900), Event::Reset);
+    let memory = Agreements::above(None);
+    let testimonies = [-5, 60, 61].map(|later| memory.testify(&reset, &claim(900, later)));
+    assert_eq!(testimonies, [Covered, Covered, Denied]);
 }
 
 #[test]
 fn a_step_without_content_is_denied_only_above_the_watermark() {
     let memory = Agreements::above(None);
-    let said = [5, 6].map(|at| memory.testify(&record(5), &Claim::Step(vote(at, 0).hrs())));
-    assert_eq!(said, [Covered, Denied]);
+    let testimonies = [5, 6].map(|at| memory.testify(&record(5), &Claim::Step(vote(at, 0).hrs())));
+    assert_eq!(testimonies, [Covered, Denied]);
 }
 
-/// Of the first incarnation of a member, for a threshold of three.
+/// A statement from a member in its first incarnation, with a threshold of three.
 fn statement(member: u64, testimony: Testimony, setup: u8) -> Statement {
     let member = MemberId::new(member).unwrap();
     let incarnations = [(member, Incarnation { number: 1, id: [0; 16] })].into();
@@ -103,11 +107,14 @@ fn statement(member: u64, testimony: Testimony, setup: u8) -> Statement {
 }
 
 #[test]
-fn the_denial_of_an_incarnation_that_another_cosigner_knows_to_be_superseded_does_not_count() {
+fn denial_from_a_superseded_incarnation_is_ignored() {
     for (number, expected) in [(1, Provenance::Foreign), (2, Provenance::Undecided)] {
-        let [own, mut witness, copy] = [1, 2, 3].map(|member| statement(member, Denied, 1));
-        witness.incarnations.insert(copy.member, Incarnation { number, id: [0; 16] });
-        assert_eq!(judge(&own, &[witness, copy].map(|it| (it.member, it)).into()), expected);
+        let [own, mut peer, copy] = [1, 2, 3].map(|member| statement(member, Denied, 1));
+        peer.incarnations.insert(copy.member, Incarnation { number, id: [0; 16] });
+        assert_eq!(
+            judge(&own, &[peer, copy].map(|statement| (statement.member, statement)).into()),
+            expected
+        );
     }
 }
 
@@ -116,7 +123,7 @@ fn a_vote_is_foreign_only_if_a_threshold_with_the_same_shares_deny_it() {
     let judged = |own, others: &[(Testimony, u8)]| {
         let others =
             (2..).zip(others).map(|(id, &(testimony, setup))| statement(id, testimony, setup));
-        judge(&statement(1, own, 1), &others.map(|it| (it.member, it)).collect())
+        judge(&statement(1, own, 1), &others.map(|other| (other.member, other)).collect())
     };
 
     assert_eq!(judged(Denied, &[(Denied, 1), (Denied, 1), (Agreed, 1)]), Provenance::Foreign);
@@ -130,7 +137,8 @@ fn a_vote_is_foreign_only_if_a_threshold_with_the_same_shares_deny_it() {
 fn only_a_signature_of_this_key_for_this_chain_is_proof() {
     let key = SigningKey::from_bytes(&[7; 32]);
     let verifier = Verifier::new(&PublicKey::ed25519(key.verifying_key().to_bytes())).unwrap();
-    let (encoding, chain) = (VoteEncoding::default(), ChainId::new("c").unwrap());
+    let encoding = VoteEncoding::default();
+    let chain = ChainId::new("c").unwrap();
     let signed = key.sign(&encoding.sign_bytes(&chain, &vote(5, 0)));
     let signature = Signature::new(Algorithm::Ed25519, signed.to_bytes());
     let verify = |chain: &str, fields| {

@@ -1,10 +1,13 @@
-//! State recovery (I8): which answers a member needs before it may sign, if its disk may have gone
-//! back in time. This module is pure: it counts answers and returns the next step.
+//! Decides which answers a cosigner needs before it may sign, if its disk may be rolled back (I8).
+//! This module is pure: it counts answers and returns the next step.
 //!
-//! In a 2-of-3 cluster, member 1 may have signed with 2 or with 3, and only that one knows it: both must answer. While holders
-//! change, or the answers name other holders than this disk does, all that can have signed must.
+//! Every signing set that included this cosigner must also include a peer that has answered. In a
+//! 2-of-3 cluster, cosigner 1 may have signed with 2 or with 3, and only that peer knows it, so
+//! both must answer. All peers that may have signed must answer while the holders are changing, or
+//! if too few answers name the same holders as this disk.
 //!
-//! An exhaustive search (`tests/model` in the repository) has determined the conditions. Each has a test that fails without it.
+//! An exhaustive search (`tests/model` in the repository) has determined the conditions. Each has a
+//! test that fails without it. They assume that the peers answer truthfully.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,27 +15,28 @@ use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody
 use crate::types::{
     CertificatePin, ChainId, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis,
 };
-use crate::watermark::{Elsewhere, Told};
+use crate::watermark::{InactiveReason, PeerReport};
 
 /// The answers to the state recovery of one incarnation.
 pub(super) struct RecoveryAnswers {
     me: MemberId,
-    /// n − t + 1. With one fewer, a signing set could exist without any member that has answered.
+    /// The minimum number of answers, normally n − t + 1. With one fewer, a signing set could exist
+    /// in which no peer has answered.
     needed: usize,
     asked: Incarnation,
-    /// The members that can have signed, as this one knows them.
+    /// The members that may have signed, according to this cosigner's own disk.
     signers: KnownSigners,
-    /// How many have to tell that a machine was replaced.
-    tellers: usize,
-    given: BTreeMap<MemberId, Given>,
-    /// Answers that do not count, and why.
-    passed_over: BTreeMap<MemberId, PassedOver>,
-    /// The unreadable chain that no answer knew.
-    unknown: Option<ChainId>,
+    /// How many peers must report that a machine was replaced or that a member has left.
+    required_reports: usize,
+    received: BTreeMap<MemberId, PeerAnswer>,
+    /// The peers whose answers do not count, with the reasons.
+    ignored: BTreeMap<MemberId, IgnoreReason>,
+    /// The last chain with an unreadable watermark that no answer included.
+    unknown_chain: Option<ChainId>,
 }
 
-/// The answer of one member.
-struct Given {
+/// The answer of one peer.
+struct PeerAnswer {
     incarnation: Incarnation,
     watermarks: Vec<KnownWatermark>,
     incarnations: BTreeMap<MemberId, Incarnation>,
@@ -40,11 +44,11 @@ struct Given {
     replaced: BTreeMap<MemberId, CertificatePin>,
 }
 
-/// Why the answer of a member does not count.
+/// Why a peer's answer does not count.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PassedOver {
-    /// It reports a height further above that on this disk than a height may jump. The member may
-    /// be dishonest.
+pub enum IgnoreReason {
+    /// The peer reports a height that exceeds the allowed jump from this disk's watermark. The peer
+    /// may be malicious.
     #[error(
         "it reports that chain {chain} has signed at {reported}, which exceeds the allowed height \
          jump from this disk's {own}. If the report is correct, stop this cosigner and run \
@@ -53,23 +57,23 @@ pub enum PassedOver {
     TooFar {
         /// The chain.
         chain: ChainId,
-        /// The reported H/R/S.
+        /// The reported height, round and step.
         reported: Hrs,
-        /// The H/R/S on this disk.
+        /// The height, round and step on this disk.
         own: Hrs,
     },
-    /// It reports more chains than a cluster has. The member may be dishonest.
+    /// The peer reports more chains than a cluster has. The peer may be malicious.
     #[error(
         "it reports {reported} chains and keys that are unknown to this cosigner, but the limit is \
          {most}"
     )]
     TooMany {
-        /// How many it reports.
+        /// The number of unknown chains and keys in the answer.
         reported: usize,
-        /// How many are accepted.
+        /// The maximum that is accepted.
         most: usize,
     },
-    /// No answer knows the chain, so the content of the unreadable file is lost.
+    /// No answer includes the chain, so the content of the unreadable file is lost.
     #[error(
         "it has no watermark for chain {chain}, and this cosigner's own is unreadable. Stop this \
          cosigner and run `cosigner state raise --height H` with a height that the chain has not \
@@ -79,7 +83,7 @@ pub enum PassedOver {
         /// The chain.
         chain: ChainId,
     },
-    /// Another machine has taken the place of the one that has answered, and this disk does not know it.
+    /// The machine that answered has been replaced, and this cosigner has not accepted the new one.
     #[error(
         "the other cosigners report that its machine was replaced, so the old machine must not run \
          again. The new machine's fingerprint is {certificate}. Compare it with \
@@ -91,7 +95,7 @@ pub enum PassedOver {
         /// The certificate of the new machine.
         certificate: CertificatePin,
     },
-    /// Another process of that member has begun a later incarnation.
+    /// Another process with the peer's member ID has started a later incarnation.
     #[error(
         "it answered as incarnation {reported}, but another process with its member ID has started \
          incarnation {known}"
@@ -109,67 +113,91 @@ pub enum PassedOver {
 pub enum Progress {
     /// More answers are needed.
     Wait,
-    /// An incarnation with this number is known: begin a new one above it.
+    /// A peer knows an incarnation with this number. Start a new one above it.
     BeginAbove(u64),
     /// There are enough answers: adopt them.
     Enough,
 }
 
-/// An empty set says nothing.
-fn lacks(members: &BTreeSet<MemberId>, member: MemberId) -> bool {
+/// Whether `members` is known not to include `member`. An empty set means "unknown".
+fn excludes(members: &BTreeSet<MemberId>, member: MemberId) -> bool {
     !members.is_empty() && !members.contains(&member)
 }
 
 impl RecoveryAnswers {
     pub(super) fn new(me: MemberId, needed: usize, asked: Incarnation) -> Self {
-        let (given, passed_over) = (BTreeMap::new(), BTreeMap::new());
-        let (signers, tellers) = (KnownSigners::default(), 1);
-        Self { me, needed, asked, signers, tellers, given, passed_over, unknown: None }
+        let received = BTreeMap::new();
+        let ignored = BTreeMap::new();
+        let signers = KnownSigners::default();
+        let required_reports = 1;
+        Self {
+            me,
+            needed,
+            asked,
+            signers,
+            required_reports,
+            received,
+            ignored,
+            unknown_chain: None,
+        }
     }
 
-    /// Takes the members that can have signed, as this one knows them now, and how many have to tell what stops it.
-    pub(super) fn know_signers(&mut self, signers: KnownSigners, tellers: usize) {
-        (self.signers, self.tellers) = (signers, tellers);
+    /// Updates the members that may have signed according to this disk, and the number of reports
+    /// that confirm a replacement or a departure.
+    pub(super) fn set_signers(&mut self, signers: KnownSigners, required_reports: usize) {
+        (self.signers, self.required_reports) = (signers, required_reports);
     }
 
-    /// Whether every signature that this member may have taken part in is known to one that has answered.
+    /// Whether every signature that this cosigner may have contributed to is known to a peer that
+    /// has answered.
     pub(super) fn is_enough(&self) -> bool {
-        // This disk would go on letting the old machine in, and the next one that goes back could sign with both.
-        if self.passed_over.values().any(|why| matches!(why, PassedOver::Replaced { .. })) {
+        // This cosigner would keep accepting the old machine, so the next rolled-back cosigner
+        // could sign together with the two of them.
+        if self.ignored.values().any(|reason| matches!(reason, IgnoreReason::Replaced { .. })) {
             return false;
         }
-        let has_agreed = match self.signers.members.is_empty() && self.somebody_signs() {
-            // It has no share: what enough others say together.
-            true => self.known_signers().any(|known| self.have_agreed_on(&known.members)),
-            false => self.have_agreed_on(&self.signers.members),
+
+        let has_agreed = if self.signers.members.is_empty() && self.has_known_signers() {
+            // This cosigner has no share, so it accepts any list of signers that enough peers agree
+            // on.
+            self.known_signers().any(|known| self.have_agreed_on(&known.members))
+        } else {
+            self.have_agreed_on(&self.signers.members)
         };
         if has_agreed && !self.signers.is_changing {
             return true;
         }
-        self.counted().count() >= self.needed && self.somebody_signs() && self.missing().is_empty()
+
+        self.counted().count() >= self.needed
+            && self.has_known_signers()
+            && self.missing().is_empty()
     }
 
-    /// Whether enough members have answered that know no other signers than these.
+    /// Whether enough peers have reported exactly these signers, with no change in progress.
     fn have_agreed_on(&self, signers: &BTreeSet<MemberId>) -> bool {
-        // Who names nobody does not agree: it may be a member that has joined, of a release that tells only what it serves.
-        let agrees = |(member, given): &(&MemberId, &Given)| {
-            let told = &given.signers;
+        // An empty list does not count as agreement. It may come from a new member on an older
+        // release, which reports only the chains that it serves.
+        let agrees = |(member, answer): &(&MemberId, &PeerAnswer)| {
+            let reported = &answer.signers;
             let is_signer = signers.is_empty() || signers.contains(member);
-            told.members == *signers && !told.is_changing && is_signer
+            reported.members == *signers && !reported.is_changing && is_signer
         };
-        let needed = match self.signers.members.is_empty() && !signers.is_empty() {
-            true => self.needed.max(Threshold::in_every_set(signers.len())),
-            false => self.needed,
+
+        let needed = if self.signers.members.is_empty() && !signers.is_empty() {
+            self.needed.max(Threshold::in_every_set(signers.len()))
+        } else {
+            self.needed
         };
         self.counted_by_member().filter(agrees).count() >= needed
     }
 
-    /// Whether anybody has said who can have signed.
-    fn somebody_signs(&self) -> bool {
+    /// Whether this disk or a counted answer names any signer.
+    fn has_known_signers(&self) -> bool {
         self.known_signers().next().is_some()
     }
 
-    /// Those whose answers are missing where too few agree with this disk: all that can have signed, whoever says so.
+    /// The peers that must still answer if too few agree with this disk: every member that this
+    /// disk or any counted answer names as a possible signer.
     pub(super) fn missing(&self) -> BTreeSet<MemberId> {
         let all = self.known_signers().flat_map(|known| known.members.iter().copied());
         let counted: BTreeSet<MemberId> = self
@@ -180,165 +208,206 @@ impl RecoveryAnswers {
         all.filter(|member| !counted.contains(member)).collect()
     }
 
-    /// Whether a member's shares are over, and nobody says that it has left: it does not know who has signed since. Who has no share
-    /// of the generation in force has left, also while the others still count it among those that can have signed.
+    /// Whether a member's shares are retired although no answer says that it has left. Such a
+    /// member does not know who has signed since. A member without a share of the active generation
+    /// has left, even while its peers still list it as a possible signer.
     fn has_lost_its_share(&self, member: MemberId) -> bool {
-        self.says_its_shares_are_over(member) && self.tell_that_it_has_left(member) == 0
+        self.reports_retired_shares(member) && self.count_departure_reports(member) == 0
     }
 
-    fn says_its_shares_are_over(&self, member: MemberId) -> bool {
-        let told = self.given.get(&member).map(|given| &given.signers);
-        told.is_some_and(|told| told.members.is_empty() && told.is_changing)
+    /// Whether the member's own answer says that its shares are retired. `ChainState::signers`
+    /// encodes this as an empty list with `is_changing` set.
+    fn reports_retired_shares(&self, member: MemberId) -> bool {
+        let reported = self.received.get(&member).map(|answer| &answer.signers);
+        reported.is_some_and(|reported| reported.members.is_empty() && reported.is_changing)
     }
 
-    /// Whether a member has no share in force: by its own word or by this disk, for no other need have answered; or by enough others.
+    /// Whether a member has no active share. Its own answer or this disk is sufficient evidence,
+    /// because no other peer may have answered. Otherwise enough peers must report it.
     fn holds_no_share(&self, member: MemberId) -> bool {
-        let is_told = self.tell_that_it_has_left(member) >= self.tellers;
-        is_told || self.says_its_shares_are_over(member) || lacks(&self.signers.present, member)
+        let is_confirmed = self.count_departure_reports(member) >= self.required_reports;
+        is_confirmed
+            || self.reports_retired_shares(member)
+            || excludes(&self.signers.present, member)
     }
 
-    /// How many answers say that a member has no share, or none of the generation in force.
-    fn tell_that_it_has_left(&self, member: MemberId) -> usize {
-        let told = self.counted_answers().map(|given| &given.signers);
-        told.filter(|told| lacks(&told.members, member) || lacks(&told.present, member)).count()
+    /// How many answers say that a member has no share, or none of the active generation.
+    fn count_departure_reports(&self, member: MemberId) -> usize {
+        let reported = self.counted_answers().map(|answer| &answer.signers);
+        reported
+            .filter(|reported| {
+                excludes(&reported.members, member) || excludes(&reported.present, member)
+            })
+            .count()
     }
 
-    /// Whoever says so: a member that has dropped the key names no signers any more, not even itself.
+    /// Whether this disk or any counted answer names the member as a signer, or none names any
+    /// signer. The member's own answer is not enough: once it has dropped the key, it names no
+    /// signers, not even itself.
     fn can_have_signed(&self, member: MemberId) -> bool {
-        !self.somebody_signs() || self.known_signers().any(|known| known.members.contains(&member))
+        !self.has_known_signers()
+            || self.known_signers().any(|known| known.members.contains(&member))
     }
 
     fn known_signers(&self) -> impl Iterator<Item = &KnownSigners> {
-        let told = self.counted_answers().map(|given| &given.signers);
-        std::iter::once(&self.signers).chain(told).filter(|known| !known.members.is_empty())
+        let reported = self.counted_answers().map(|answer| &answer.signers);
+        std::iter::once(&self.signers).chain(reported).filter(|known| !known.members.is_empty())
     }
 
-    /// Takes an answer. `recorded` holds the incarnations that this member knows. The newest answer
-    /// of each peer counts.
-    pub(super) fn answer(
+    /// Processes an answer. `recorded` holds the incarnations that this cosigner has recorded. Only
+    /// the newest answer of each peer counts.
+    pub(super) fn add_answer(
         &mut self,
         from: MemberId,
         answer: RecoveryAnswer,
         recorded: &BTreeMap<MemberId, Incarnation>,
     ) -> Progress {
-        // An answer to an earlier incarnation proves nothing about this one.
+        // An answer to another incarnation proves nothing about the current one.
         if answer.asked != self.asked || from == self.me {
             return Progress::Wait;
         }
+
         let (incarnation, watermarks, incarnations, signers, replaced) = match answer.body {
-            RecoveryBody::Refused(later) => return self.above(&[later]),
+            RecoveryBody::Refused(later) => return self.check_own_incarnation(&[later]),
             RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced } => {
                 (incarnation, watermarks, incarnations, signers, replaced)
             }
         };
-        let progress = self.above(&incarnations);
+        let progress = self.check_own_incarnation(&incarnations);
         if progress != Progress::Wait {
             return progress;
         }
+
         let incarnations = incarnations.into_iter().collect();
-        self.given.insert(from, Given { incarnation, watermarks, incarnations, signers, replaced });
-        self.passed_over.remove(&from);
-        self.pass_over_superseded(recorded);
-        self.pass_over_replaced();
+        self.received
+            .insert(from, PeerAnswer { incarnation, watermarks, incarnations, signers, replaced });
+        self.ignored.remove(&from);
+        self.ignore_superseded(recorded);
+        self.ignore_replaced();
+
         if self.is_enough() { Progress::Enough } else { Progress::Wait }
     }
 
     /// Records an answer that does not count.
-    pub(super) fn pass_over(&mut self, from: MemberId, why: PassedOver) {
-        self.given.remove(&from);
-        self.passed_over.insert(from, why);
+    pub(super) fn ignore(&mut self, from: MemberId, reason: IgnoreReason) {
+        self.received.remove(&from);
+        self.ignored.insert(from, reason);
     }
 
-    /// Records that no answer knows a chain whose file cannot be read; `true` if that is new.
-    pub(super) fn pass_over_ignorant(&mut self, chain: &ChainId) -> bool {
+    /// Ignores all answers so far, because none includes a chain whose file is unreadable. Returns
+    /// `false` if the previous call was for the same chain.
+    pub(super) fn ignore_all_lacking_chain(&mut self, chain: &ChainId) -> bool {
         for member in self.counted().collect::<Vec<_>>() {
-            self.pass_over(member, PassedOver::Ignorant { chain: chain.clone() });
+            self.ignore(member, IgnoreReason::Ignorant { chain: chain.clone() });
         }
-        self.unknown.replace(chain.clone()).as_ref() != Some(chain)
+        self.unknown_chain.replace(chain.clone()).as_ref() != Some(chain)
     }
 
-    /// Looks for a later incarnation of this very member: another process has begun it, or this
-    /// disk has lost it.
-    fn above(&self, incarnations: &[(MemberId, Incarnation)]) -> Progress {
-        let later = incarnations.iter().find(|(member, it)| *member == self.me && *it > self.asked);
+    /// Checks for a later incarnation of this cosigner. Either another process has started it, or
+    /// this disk has lost it.
+    fn check_own_incarnation(&self, incarnations: &[(MemberId, Incarnation)]) -> Progress {
+        let later = incarnations
+            .iter()
+            .find(|(member, incarnation)| *member == self.me && *incarnation > self.asked);
         later.map_or(Progress::Wait, |(_, later)| Progress::BeginAbove(later.number))
     }
 
-    /// Discards answers of superseded processes: their disks may be outdated.
-    fn pass_over_superseded(&mut self, recorded: &BTreeMap<MemberId, Incarnation>) {
-        for (&member, &Given { incarnation: reported, .. }) in &self.given {
-            let others = self.given.values().filter_map(|given| given.incarnations.get(&member));
+    /// Ignores the answers of superseded processes, because their disks may be stale.
+    fn ignore_superseded(&mut self, recorded: &BTreeMap<MemberId, Incarnation>) {
+        for (&member, &PeerAnswer { incarnation: reported, .. }) in &self.received {
+            let others =
+                self.received.values().filter_map(|answer| answer.incarnations.get(&member));
             if let Some(&known) =
-                others.chain(recorded.get(&member)).max().filter(|it| **it > reported)
+                others.chain(recorded.get(&member)).max().filter(|highest| **highest > reported)
             {
-                self.passed_over.insert(member, PassedOver::Superseded { reported, known });
+                self.ignored.insert(member, IgnoreReason::Superseded { reported, known });
             }
         }
     }
 
-    /// Discards answers of machines in whose place there are others: they do not know what those have signed.
-    fn pass_over_replaced(&mut self) {
-        self.passed_over.retain(|_, why| !matches!(why, PassedOver::Replaced { .. }));
-        let named = self.given.values().flat_map(|given| given.replaced.keys());
+    /// Ignores the answers of replaced machines, which do not know what their replacements have
+    /// signed.
+    fn ignore_replaced(&mut self) {
+        self.ignored.retain(|_, reason| !matches!(reason, IgnoreReason::Replaced { .. }));
+
+        let named = self.received.values().flat_map(|answer| answer.replaced.keys());
         for &member in named.filter(|member| **member != self.me) {
-            let others = self.given.iter().filter(|(teller, _)| **teller != member);
-            let told: Vec<_> = others.filter_map(|(_, it)| it.replaced.get(&member)).collect();
-            if let Some(&&certificate) = told.first().filter(|_| told.len() >= self.tellers) {
-                self.passed_over.insert(member, PassedOver::Replaced { certificate });
+            let others = self.received.iter().filter(|(reporter, _)| **reporter != member);
+            let reported: Vec<_> =
+                others.filter_map(|(_, answer)| answer.replaced.get(&member)).collect();
+            if let Some(&&certificate) =
+                reported.first().filter(|_| reported.len() >= self.required_reports)
+            {
+                self.ignored.insert(member, IgnoreReason::Replaced { certificate });
             }
         }
     }
 
-    /// Whether an answer counts although some, but too few, tell that its machine was replaced.
-    pub(super) fn has_doubted_machine(&self) -> bool {
-        self.counted().any(|member| self.given.values().any(|it| it.replaced.contains_key(&member)))
+    /// Whether an answer still counts although some peers, but too few, report that its machine was
+    /// replaced.
+    pub(super) fn has_unconfirmed_replacement(&self) -> bool {
+        self.counted().any(|member| {
+            self.received.values().any(|answer| answer.replaced.contains_key(&member))
+        })
     }
 
-    /// Members whose answers count.
+    /// The peers whose answers count.
     pub(super) fn counted(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.counted_by_member().map(|(member, _)| *member)
     }
 
-    /// Answers that do not count, and why.
-    pub(super) const fn passed_over(&self) -> &BTreeMap<MemberId, PassedOver> {
-        &self.passed_over
+    /// The peers whose answers do not count, with the reasons.
+    pub(super) const fn ignored(&self) -> &BTreeMap<MemberId, IgnoreReason> {
+        &self.ignored
     }
 
     /// Every chain and key in the answers that count.
     pub(super) fn reported_chains(&self) -> BTreeSet<(ChainId, KeyId)> {
-        let all = self.counted_answers().flat_map(|given| &given.watermarks);
+        let all = self.counted_answers().flat_map(|answer| &answer.watermarks);
         all.map(|reported| (reported.chain.clone(), reported.key)).collect()
     }
 
-    /// What the answers that count tell of one chain and key.
-    pub(super) fn told(&self, chain: &ChainId, key: &KeyId, now: UnixMillis) -> Vec<Told> {
-        let all = self
-            .counted_by_member()
-            .flat_map(|(member, given)| given.watermarks.iter().map(move |it| (member, it)));
-        let of = all.filter(|(_, reported)| reported.chain == *chain && reported.key == *key);
-        let told = |(member, reported): (&MemberId, &KnownWatermark)| {
-            // A member that has joined counts every chain as left out until it has a share. That says nothing of those who sign.
+    /// What the counted answers report about one chain and key.
+    pub(super) fn reports_for(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        now: UnixMillis,
+    ) -> Vec<PeerReport> {
+        let all = self.counted_by_member().flat_map(|(member, answer)| {
+            answer.watermarks.iter().map(move |watermark| (member, watermark))
+        });
+        let matching = all.filter(|(_, reported)| reported.chain == *chain && reported.key == *key);
+
+        let to_report = |(member, reported): (&MemberId, &KnownWatermark)| {
+            // A new member treats every chain as left out until it has a share. That says nothing
+            // about the cosigners that are signing.
             let has_no_share = reported.is_idle && !self.can_have_signed(*member);
-            let elsewhere =
-                reported.elsewhere.filter(|it| !has_no_share || *it != Elsewhere::LeftOut);
-            // Who has left may not have heard of it, nor that the others have taken the chain out since.
+            let elsewhere = reported
+                .elsewhere
+                .filter(|limit| !has_no_share || *limit != InactiveReason::LeftOut);
+
+            // A removed member may not know that it was removed, or that the others have since
+            // stopped serving the chain.
             let is_idle = reported.is_idle || self.holds_no_share(*member);
-            KnownWatermark { elsewhere, is_idle, ..reported.clone() }.told(now)
+            KnownWatermark { elsewhere, is_idle, ..reported.clone() }.to_report(now)
         };
-        of.map(told).collect()
+
+        matching.map(to_report).collect()
     }
 
-    /// Every incarnation of another member in any answer.
+    /// Every incarnation of a peer in any answer, including ignored answers.
     pub(super) fn incarnations(&self) -> impl Iterator<Item = (MemberId, Incarnation)> + '_ {
-        let all = self.given.values().flat_map(|given| &given.incarnations);
-        all.filter(|(member, _)| **member != self.me).map(|(member, it)| (*member, *it))
+        let all = self.received.values().flat_map(|answer| &answer.incarnations);
+        all.filter(|(member, _)| **member != self.me)
+            .map(|(member, incarnation)| (*member, *incarnation))
     }
 
-    fn counted_answers(&self) -> impl Iterator<Item = &Given> {
-        self.counted_by_member().map(|(_, given)| given)
+    fn counted_answers(&self) -> impl Iterator<Item = &PeerAnswer> {
+        self.counted_by_member().map(|(_, answer)| answer)
     }
 
-    fn counted_by_member(&self) -> impl Iterator<Item = (&MemberId, &Given)> {
-        self.given.iter().filter(|(member, _)| !self.passed_over.contains_key(member))
+    fn counted_by_member(&self) -> impl Iterator<Item = (&MemberId, &PeerAnswer)> {
+        self.received.iter().filter(|(member, _)| !self.ignored.contains_key(member))
     }
 }

@@ -1,11 +1,11 @@
-//! Chains that this process does not serve. It signs nothing for them, but others rely on what it tells of them: who has
-//! shares of their keys, and what was signed.
+//! Chains that this process does not serve. It signs nothing for them, but recovering peers rely on
+//! its reports of who holds shares of their keys, and of what was signed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
-use crate::watermark::{Event, Record, Reports, Told, Transition, transition};
+use crate::watermark::{Event, PeerReport, Record, Reports, Transition, transition};
 
 /// A watermark file of a chain that this process does not serve.
 pub struct UnconfiguredChain {
@@ -13,48 +13,50 @@ pub struct UnconfiguredChain {
     pub chain: ChainId,
     /// The key.
     pub key: KeyId,
-    /// Its record.
+    /// The record in the file.
     pub record: Record,
 }
 
-/// A key of the member list whose chain this process does not serve.
+/// A key in the member list whose chain this process does not serve.
 pub struct UnservedKey {
     /// The chain.
     pub chain: ChainId,
     /// The key.
     pub key: KeyId,
-    /// The members that can have signed with it, as far as this one knows; nobody if this one has no share.
+    /// The members that may have signed with the key, as far as this cosigner knows. Empty if this
+    /// cosigner has no share.
     pub signers: KnownSigners,
-    /// How many of them sign.
+    /// The threshold of the key.
     pub threshold: Threshold,
-    /// The generation of its shares that is in force; 0 for a whole key.
+    /// The active generation of shares, or 0 for a whole key.
     pub generation: u32,
-    /// Whether this member has one of them.
+    /// Whether this cosigner has a share of that generation.
     pub has_share: bool,
 }
 
-/// What this member holds of chains that it does not serve. It changes while the process runs: a member that has joined
-/// serves a chain only after its next start.
+/// The keys and records of the chains that this cosigner does not serve. They can change while the
+/// process is running, because a new member serves a chain only after its next start.
 pub struct UnservedChains {
     records: BTreeMap<(ChainId, KeyId), Record>,
     keys: BTreeMap<(ChainId, KeyId), UnservedKey>,
-    /// For a key that the member list does not have: the lowest that there may be.
+    /// The threshold assumed for a key that is not in the member list: the lowest one possible.
     majority: Threshold,
 }
 
 impl UnservedChains {
-    /// `members` is the number of members in the list.
+    /// Collects the files and keys found at startup. `members` is the size of the member list.
     pub fn new(files: Vec<UnconfiguredChain>, keys: Vec<UnservedKey>, members: usize) -> Self {
         let records = files.into_iter().map(|file| ((file.chain, file.key), file.record));
         let majority = u16::try_from(members).ok().and_then(|n| Threshold::majority(n).ok());
-        let majority = majority.unwrap_or(Threshold::ALONE);
+        let majority = majority.unwrap_or(Threshold::STANDALONE);
         let mut unserved = Self { records: records.collect(), keys: BTreeMap::new(), majority };
-        keys.into_iter().for_each(|key| unserved.hold(key, None));
+        keys.into_iter().for_each(|key| unserved.update_key(key, None));
         unserved
     }
 
-    /// This member holds other shares than before, or has learnt what was signed with them.
-    pub fn hold(&mut self, key: UnservedKey, record: Option<Record>) {
+    /// Updates a key after this cosigner has received other shares of it, or has learned what was
+    /// signed with them.
+    pub fn update_key(&mut self, key: UnservedKey, record: Option<Record>) {
         let id = (key.chain.clone(), key.key);
         if let Some(record) = record {
             self.records.insert(id.clone(), record);
@@ -62,7 +64,7 @@ impl UnservedChains {
         self.keys.insert(id, key);
     }
 
-    /// The chains of whose keys this member has a share in force.
+    /// The chains for which this cosigner has a share of the active generation.
     pub fn shares(&self) -> impl Iterator<Item = &ChainId> {
         self.keys.values().filter(|key| key.has_share).map(|key| &key.chain)
     }
@@ -77,37 +79,40 @@ impl UnservedChains {
         self.records.get(&(chain.clone(), *key))
     }
 
-    /// The members that can have signed with each key.
+    /// For each key, the members that may have signed with it.
     pub(super) fn signers(&self) -> impl Iterator<Item = KnownSigners> + '_ {
         self.keys.iter().filter_map(|(id, key)| {
             if !key.signers.members.is_empty() {
                 return Some(key.signers.clone());
             }
-            // Shares are over here, so this member may have left: as of a chain that is served, it does not know who has signed since.
-            let has_left = self.records.get(id).is_some_and(|record| record.lowest() > 0);
+
+            // Shares have been retired, so this cosigner may have been removed. As with a served
+            // chain, it does not know who has signed since.
+            let has_left = self.records.get(id).is_some_and(|record| record.min_generation() > 0);
             has_left.then(|| KnownSigners { is_changing: true, ..KnownSigners::default() })
         })
     }
 
-    /// What others are told of each file.
+    /// The watermark of each file, as reported to peers.
     pub fn watermarks(&self) -> impl Iterator<Item = KnownWatermark> + '_ {
         self.records.iter().map(|(id, record)| {
-            // As of a chain that is served: while holders change, former shares are over.
+            // As with a served chain, previous shares are retired while the holders are changing.
             let changing = self.keys.get(id).filter(|key| key.signers.is_changing);
-            let in_force = changing.map_or(0, |key| key.generation);
+            let active_generation = changing.map_or(0, |key| key.generation);
             KnownWatermark {
                 is_idle: true,
-                ..KnownWatermark::of(id.0.clone(), id.1, record, in_force)
+                ..KnownWatermark::from_record(id.0.clone(), id.1, record, active_generation)
             }
         })
     }
 
-    /// Merges every record with those that others tell, also of chains that this disk does not know: it may be older than they
-    /// are, and the next member that asks must learn of them here, too. Returns what has to be written.
+    /// Merges every record with the peers' reports, and returns the records to write. This includes
+    /// chains that this disk does not know. The disk may predate them, and the next recovering peer
+    /// must be able to learn of them from this cosigner.
     pub(super) fn merge(
         &mut self,
         reported: BTreeSet<(ChainId, KeyId)>,
-        told: impl Fn(&ChainId, &KeyId) -> Vec<Told>,
+        reports_for: impl Fn(&ChainId, &KeyId) -> Vec<PeerReport>,
         now: UnixMillis,
     ) -> Vec<(ChainId, KeyId, Transition)> {
         let all: BTreeSet<_> = reported.into_iter().chain(self.records.keys().cloned()).collect();
@@ -115,7 +120,7 @@ impl UnservedChains {
         for id in all {
             let threshold = self.keys.get(&id).map_or(self.majority, |key| key.threshold);
             let own = self.records.get(&id);
-            let reports = Reports { told: &told(&id.0, &id.1), threshold, lowest: 0 };
+            let reports = Reports { told: &reports_for(&id.0, &id.1), threshold, lowest: 0 };
             if let Ok(next) = transition(own, Event::LearnUnserved(reports), now)
                 && own != Some(next.record())
             {
@@ -123,6 +128,7 @@ impl UnservedChains {
                 changed.push((id.0, id.1, next));
             }
         }
+
         changed
     }
 }
@@ -131,16 +137,18 @@ impl UnservedChains {
 mod tests {
     use super::*;
     use crate::types::Height;
-    use crate::watermark::Elsewhere;
+    use crate::watermark::InactiveReason;
 
     #[test]
-    fn a_chain_of_which_this_disk_knows_nothing_counts_as_left_out() {
+    fn chain_unknown_to_the_local_disk_is_recorded_as_left_out() {
         let id = (ChainId::new("c").unwrap(), KeyId::from_bytes([7; 32]));
-        let told = Record::floor(Height::new(9).unwrap(), UnixMillis(1));
+        let reported = Record::floor(Height::new(9).unwrap(), UnixMillis(1));
         let mut unserved = UnservedChains::new(Vec::new(), Vec::new(), 3);
-        let tell = |_: &ChainId, _: &KeyId| vec![Told::from(told.clone()); 2];
-        let changed = unserved.merge(BTreeSet::from([id.clone()]), tell, UnixMillis(1));
-        let expected = told.clone().with_elsewhere(Some(Elsewhere::LeftOut));
+        let reports_for = |_: &ChainId, _: &KeyId| vec![PeerReport::from(reported.clone()); 2];
+
+        let changed = unserved.merge(BTreeSet::from([id.clone()]), reports_for, UnixMillis(1));
+
+        let expected = reported.clone().with_elsewhere(Some(InactiveReason::LeftOut));
         let [(chain, key, next)] = &changed[..] else { panic!("{changed:?}") };
         assert_eq!((chain, key, next.record()), (&id.0, &id.1, &expected));
     }

@@ -1,11 +1,12 @@
 //! The verdict on the disk of a standalone signer (I8). Pure functions.
 //!
 //! A standalone signer has no peers to ask, so it trusts its disk unless something on its machine
-//! contradicts it. Each watermark file counts its writes, and a file is *stale* if it has fewer than
-//! the evidence requires. Boot records vanish at a reboot, so a stale file is also noted on the disk.
-//! It stays stale until `state raise` gives it a count above the note.
+//! contradicts it. Each watermark file counts its writes, and a file is *stale* if it has fewer
+//! than the evidence requires. Boot records vanish at a reboot, so a stale file is also noted on
+//! the disk. It stays stale until `state raise` gives it a count above the note.
 //!
-//! The limit: a disk that is restored across a reboot leaves no evidence, except in its own history.
+//! A disk that is restored across a reboot leaves no evidence, except in its own history, so such a
+//! rollback can go undetected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,13 +32,13 @@ pub struct StandaloneDisk {
     pub seen: WriteCounts,
     /// The counts that earlier verdicts have noted on the disk.
     pub noted: WriteCounts,
-    /// The served chains with which a start has run in this boot.
+    /// The served chains with which the signer has started in this boot.
     pub started: BTreeSet<ChainId>,
-    /// The files that are older than the history beside them.
+    /// The files that are older than the vote history on the same disk.
     pub behind_history: BTreeSet<String>,
-    /// Whether the disk is from before a start in this boot. Any of its files may then be stale,
-    /// even one that this start did not serve.
-    pub lacks_a_start: bool,
+    /// Whether the disk predates a start in this boot. Any of its files may then be stale, even one
+    /// whose chain that start did not serve.
+    pub predates_a_start: bool,
 }
 
 impl StandaloneDisk {
@@ -50,12 +51,15 @@ impl StandaloneDisk {
         }
     }
 
-    /// The receipt that a start needs. Fails with the served chains whose files are stale.
+    /// The receipt that a start needs.
+    ///
+    /// # Errors
+    /// The served chains whose files are stale.
     pub fn start(&self) -> Result<StateCurrent, BTreeMap<ChainId, Unproven>> {
         StateCurrent::alone(&self.served, &self.required(), &self.counts())
     }
 
-    /// What `state raise` may assume about the file of a key, if that is not damaged.
+    /// What `state raise` may assume about the file of a key, provided that it is not damaged.
     pub fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
         if self.start().is_err_and(|stale| stale.contains_key(chain)) {
             FileCondition::RolledBack
@@ -68,10 +72,10 @@ impl StandaloneDisk {
 
     /// What has to be noted on the disk, so that this verdict outlasts a reboot.
     pub fn notes(&self) -> WriteCounts {
-        // Another home on this machine may have a key that is handed over here. But a stale staged
-        // key would be activated a second time.
+        // Another home directory on this machine may be using a key that is handed over here. A
+        // stale staged key must still be noted, or it would be activated a second time.
         let is_own = |file: &&Stored| {
-            self.lacks_a_start || file.record.state().is_active() || file.record.awaits_begin()
+            self.predates_a_start || file.record.state().is_active() || file.record.is_staged()
         };
         let served = self.served.iter().map(|(chain, key)| file_name(chain, key));
         self.stale(served.chain(self.files.iter().filter(is_own).map(Stored::file_name)))
@@ -83,8 +87,8 @@ impl StandaloneDisk {
         stale.map(|(name, count)| (name, count.saturating_add(MAX_WRITES_PER_CHANGE))).collect()
     }
 
-    /// A count above that of every copy of a file. Only the operator's word that the new watermark
-    /// is above every signature justifies it.
+    /// A write count above that of every copy of a file. Use it only when the operator has
+    /// confirmed that the new watermark is above every signature.
     pub fn count_above_every_copy(&self, chain: &ChainId, key: &KeyId, now: UnixMillis) -> u64 {
         self.required().remove(&file_name(chain, key)).unwrap_or(0).max(sequence_at(now))
     }
@@ -93,7 +97,7 @@ impl StandaloneDisk {
     pub fn required(&self) -> WriteCounts {
         let suspect = self.counts().into_iter();
         let suspect = suspect
-            .filter(|(name, _)| self.lacks_a_start || self.behind_history.contains(name))
+            .filter(|(name, _)| self.predates_a_start || self.behind_history.contains(name))
             .map(|(name, count)| (name, count.saturating_add(MAX_WRITES_PER_CHANGE)));
 
         let mut required = self.noted.clone();
@@ -104,9 +108,10 @@ impl StandaloneDisk {
         required
     }
 
-    /// The required counts of those of these files that are stale or missing.
+    /// The required count of each of these files that is stale or missing.
     fn stale(&self, names: impl IntoIterator<Item = String>) -> WriteCounts {
-        let (required, counts) = (self.required(), self.counts());
+        let required = self.required();
+        let counts = self.counts();
         let if_stale = |name: String| {
             let count = required.get(&name).filter(|count| counts.get(&name) < Some(count))?;
             Some((name, *count))
@@ -130,11 +135,12 @@ mod tests {
         ChainId::new(name).unwrap()
     }
 
-    fn name(of: &str) -> String {
-        file_name(&chain(of), &KEY)
+    fn name(chain_name: &str) -> String {
+        file_name(&chain(chain_name), &KEY)
     }
 
-    /// Serves `served`. `unserved` is still active, and `exported` is handed over. Each file has 100 writes.
+    /// A disk with three chains: `served` is served, `unserved` is still active, and `exported` is
+    /// handed over. Each file has 100 writes.
     fn disk() -> StandaloneDisk {
         let active = Record::never_signed(UnixMillis(1));
         let exported = transition(Some(&active), Event::HandOver, UnixMillis(1)).unwrap();
@@ -144,6 +150,7 @@ mod tests {
             seq: 100,
             record: record.clone(),
         };
+
         StandaloneDisk {
             served: [(chain("served"), KEY)].into(),
             files: vec![
@@ -179,7 +186,7 @@ mod tests {
         for evidence in [
             StandaloneDisk { seen: [(name("served"), 101)].into(), ..disk() },
             StandaloneDisk { behind_history: [name("served")].into(), ..disk() },
-            StandaloneDisk { lacks_a_start: true, ..disk() },
+            StandaloneDisk { predates_a_start: true, ..disk() },
         ] {
             let mut later = rebooted(&evidence);
             for disk in [&evidence, &later] {
@@ -193,14 +200,14 @@ mod tests {
     }
 
     #[test]
-    fn a_handed_over_file_is_noted_only_if_the_whole_disk_is_known_to_be_older() {
+    fn handed_over_file_is_noted_only_if_the_whole_disk_is_rolled_back() {
         let all = ["served", "unserved", "exported"].map(name);
         let noted = |disk: StandaloneDisk| all.clone().map(|name| disk.notes().contains_key(&name));
         let seen = all.clone().map(|name| (name, 101)).into();
 
         assert_eq!(noted(disk()), [false; 3]);
         assert_eq!(noted(StandaloneDisk { seen, ..disk() }), [true, true, false]);
-        assert_eq!(noted(StandaloneDisk { lacks_a_start: true, ..disk() }), [true; 3]);
+        assert_eq!(noted(StandaloneDisk { predates_a_start: true, ..disk() }), [true; 3]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The decisions that a disk is current.
+//! Tests the decisions about whether a disk is current.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ fn writes(watermark: u64) -> BTreeMap<String, u64> {
     [("watermark".to_owned(), watermark), (INCARNATIONS.to_owned(), 3)].into()
 }
 
-fn three() -> Holders {
+fn three_holders() -> Holders {
     Holders {
         me: MemberId::FIRST,
         present: members(1..=3),
@@ -27,21 +27,24 @@ fn three() -> Holders {
     }
 }
 
-/// How a member begins whose disk is as its boot record has seen it, but for this.
+/// How a cosigner starts if its disk matches its boot record, apart from `change`.
 fn start(change: fn(&mut DiskAtStart<'_>)) -> &'static str {
     let boot_record = BootRecordContent::new(BOOT, TAG, writes(100));
-    let (boot, here, tag) = (Some(BOOT), Some(&boot_record), Some(TAG));
+    let boot = Some(BOOT);
+    let here = Some(&boot_record);
+    let tag = Some(TAG);
     let mut disk = DiskAtStart { boot, here, tag, writes: writes(100), ..DiskAtStart::default() };
+
     change(&mut disk);
-    match disk.start(&three()) {
+    match disk.start(&three_holders()) {
         Start::StateCurrent(_) => "signs",
-        Start::StateRecovery(it) if it.is_operator_trusted() => "tells the others",
+        Start::StateRecovery(plan) if plan.is_operator_trusted() => "tells the others",
         Start::StateRecovery(_) => "asks",
     }
 }
 
 #[test]
-fn only_a_boot_record_that_fits_the_whole_disk_proves_it() {
+fn only_a_boot_record_matching_the_whole_disk_proves_it_current() {
     assert_eq!(start(|_| {}), "signs");
     assert_eq!(
         start(|disk| disk.writes = writes(101)),
@@ -58,34 +61,34 @@ fn only_a_boot_record_that_fits_the_whole_disk_proves_it() {
 }
 
 #[test]
-fn the_operators_word_counts_only_with_its_boot_record() {
+fn operator_override_requires_its_boot_record() {
     assert_eq!(start(|disk| disk.is_vouched_for = true), "tells the others");
     assert_eq!(start(|disk| (disk.is_vouched_for, disk.here) = (true, None)), "asks");
 }
 
 fn needed(is_replacement: bool, holders: &Holders) -> usize {
     match (DiskAtStart { is_replacement, ..DiskAtStart::default() }).start(holders) {
-        Start::StateRecovery(must_ask) => must_ask.needed,
+        Start::StateRecovery(plan) => plan.needed,
         Start::StateCurrent(_) => panic!("nothing proves this disk"),
     }
 }
 
 #[test]
-fn while_holders_change_all_of_them_must_answer() {
-    let five = || Holders { present: members(1..=5), others: members(1..=5), ..three() };
+fn all_share_holders_must_answer_during_a_membership_change() {
+    let five = || Holders { present: members(1..=5), others: members(1..=5), ..three_holders() };
     assert_eq!(needed(false, &five()), 3);
     assert_eq!(needed(false, &Holders { is_unsettled: true, ..five() }), 4);
     assert_eq!(needed(false, &Holders { others: members([6]), ..five() }), 5);
 }
 
 #[test]
-fn more_than_half_must_know_a_machine_that_replaces_one() {
-    let of = |n| needed(true, &Holders { present: members(1..=n), ..three() });
-    assert_eq!([2, 3, 4, 5, 6].map(of), [1, 2, 3, 3, 4]);
+fn replacement_cosigner_needs_answers_from_a_majority() {
+    let needed_for = |n| needed(true, &Holders { present: members(1..=n), ..three_holders() });
+    assert_eq!([2, 3, 4, 5, 6].map(needed_for), [1, 2, 3, 3, 4]);
 }
 
 #[test]
-fn the_receipt_of_a_node_alone_counts_for_no_key_of_a_cluster() {
+fn standalone_signer_receipt_does_not_cover_a_cluster_key() {
     let key = |n: u16| {
         let public = ed25519_dalek::SigningKey::from_bytes(&[1; 32]).verifying_key();
         let info = WholeKeyInfo {
@@ -98,22 +101,26 @@ fn the_receipt_of_a_node_alone_counts_for_no_key_of_a_cluster() {
         };
         ChainKey::whole(info).unwrap()
     };
+
     let receipt = StateCurrent::alone([], &BTreeMap::new(), &BTreeMap::new()).unwrap();
     assert!(receipt.covers(&key(1)));
     assert!(!receipt.covers(&key(3)));
 }
 
 #[test]
-fn the_receipt_of_an_earlier_write_ends_no_recovery() {
+fn receipt_of_an_earlier_write_does_not_complete_recovery() {
     use super::Adoption;
     use crate::types::{KeyId, UnixMillis};
     use crate::watermark::{Record, WatermarkFile};
+
     let dir = tempfile::tempdir().unwrap();
-    let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+    let chain = ChainId::new("c").unwrap();
+    let key = KeyId::from_bytes([1; 32]);
     let record = Record::never_signed(UnixMillis(1));
     WatermarkFile::create(dir.path(), &chain, &key, &record).unwrap();
     let (mut file, _, earlier) = WatermarkFile::open(dir.path(), &chain, &key).unwrap();
     let mut adoption = Adoption { writing: [(chain, earlier.seq())].into(), is_storing: false };
+
     adoption.written(&earlier);
     assert!(adoption.complete().is_none());
     adoption.written(&file.write(&record).unwrap());
@@ -125,13 +132,16 @@ fn a_recorded_rollback_outweighs_a_boot_record_and_the_operator() {
     fn rebooted(disk: &mut DiskAtStart<'_>) {
         (disk.here, disk.never_restored_since) = (None, Some(BootId([9; 16])));
     }
-    assert_eq!(start(|disk| disk.is_refuted = true), "asks");
-    assert_eq!(start(|disk| (disk.is_refuted, disk.is_vouched_for) = (true, true)), "asks");
+    assert_eq!(start(|disk| disk.has_recorded_rollback = true), "asks");
+    assert_eq!(
+        start(|disk| (disk.has_recorded_rollback, disk.is_vouched_for) = (true, true)),
+        "asks"
+    );
 
     assert_eq!(start(rebooted), "tells the others");
     let rebooted_after_a_rollback = |disk: &mut DiskAtStart<'_>| {
         rebooted(disk);
-        disk.is_refuted = true;
+        disk.has_recorded_rollback = true;
     };
     assert_eq!(start(rebooted_after_a_rollback), "asks");
 }

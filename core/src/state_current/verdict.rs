@@ -1,4 +1,5 @@
-//! The verdict on the disk of a home. A start and every command that writes act on the same one.
+//! The verdict on the disk of a home directory. A start and every command that writes act on the
+//! same verdict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -6,7 +7,7 @@ use std::fmt;
 use crate::types::ChainId;
 use crate::watermark::Unproven;
 
-/// What this machine knows about the disk of a home, before anything is written to it.
+/// What this machine knows about the disk of a home directory, before anything is written to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// A boot record of this boot proves that the disk has every write.
@@ -29,7 +30,7 @@ pub enum Rollback {
     Recorded,
     /// A boot record contradicts the disk.
     Contradicted(Unproven),
-    /// These watermarks of a standalone signer are stale. Each stays so until it is raised.
+    /// These watermarks of a standalone signer are stale. Each stays stale until it is raised.
     Watermarks(BTreeMap<ChainId, Unproven>),
 }
 
@@ -51,7 +52,7 @@ impl fmt::Display for Rollback {
                 "an earlier start or command found that the disk was rolled back or that a copy of \
                  this home directory has run, and state recovery has not completed since",
             ),
-            Self::Contradicted(why) => why.fmt(f),
+            Self::Contradicted(reason) => reason.fmt(f),
             Self::Watermarks(chains) => {
                 let chains: Vec<&str> = chains.keys().map(ChainId::as_str).collect();
                 write!(f, "stale watermarks: {}", chains.join(", "))

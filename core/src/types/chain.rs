@@ -1,26 +1,26 @@
-//! Chain ids.
+//! Chain IDs.
 
 use std::fmt;
 
 use super::is_lookalike;
 
-/// Longest chain id that CometBFT accepts, in bytes (`types/genesis.go`, `MaxChainIDLen`).
+/// The longest chain ID that CometBFT accepts, in bytes (`types/genesis.go`, `MaxChainIDLen`).
 const MAX_BYTES: usize = 50;
 
-/// A CometBFT chain id: 1 to 50 bytes of UTF-8.
+/// A CometBFT chain ID: 1 to 50 bytes of UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 pub struct ChainId(String);
 
-/// Why a chain id was refused.
+/// Why a chain ID is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainIdError {
-    /// CometBFT has no chain without a name.
+    /// CometBFT does not allow an empty chain ID.
     #[error("the chain ID is empty")]
     Empty,
     /// Longer than `types/genesis.go` allows.
     #[error("the chain ID is {bytes} bytes long, but CometBFT allows at most {MAX_BYTES}")]
     TooLong {
-        /// Length in bytes of what was given.
+        /// The length of the input, in bytes.
         bytes: usize,
     },
     /// Control characters would garble logs and terminals.
@@ -28,19 +28,19 @@ pub enum ChainIdError {
     ControlCharacter,
 }
 
-/// Why a chain id that somebody has typed or copied was refused.
+/// Why a chain ID that an operator typed or pasted was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TypedChainIdError {
-    /// No chain is called that.
+    /// The input is not a valid chain ID.
     #[error(transparent)]
     Invalid(#[from] ChainIdError),
-    /// What a copy has brought along.
+    /// The input has a copy-and-paste artifact: quotes, whitespace or a lookalike character.
     #[error(
         "the chain ID {id:?} {found}. Write it exactly as it appears in the genesis file, without \
          quotes"
     )]
     Copied {
-        /// What was given.
+        /// The input.
         id: String,
         /// What is wrong with it.
         found: String,
@@ -48,7 +48,7 @@ pub enum TypedChainIdError {
 }
 
 impl ChainId {
-    /// Checks and takes a chain id.
+    /// Validates a chain ID.
     ///
     /// # Errors
     /// [`ChainIdError`] if it is empty, too long, or holds control characters.
@@ -63,19 +63,22 @@ impl ChainId {
         if id.chars().any(char::is_control) {
             return Err(ChainIdError::ControlCharacter);
         }
+
         Ok(Self(id))
     }
 
-    /// Takes a chain id that a person has typed or copied. One with quotes or a space around it, or with characters
-    /// that only look right, would be another chain's, and its validator would be refused everything.
+    /// Validates a chain ID that an operator typed or pasted. Also rejects surrounding quotes or
+    /// whitespace, and lookalike characters. Such an ID would name another chain, so all requests
+    /// from the node would be refused.
     pub fn typed(id: &str) -> Result<Self, TypedChainIdError> {
         const QUOTES: [char; 3] = ['"', '\'', '`'];
+
         let found = if id.starts_with(QUOTES) || id.ends_with(QUOTES) {
             "has quotes around it".to_owned()
         } else if id.trim() != id {
             "has leading or trailing whitespace".to_owned()
-        } else if let Some(odd) = id.chars().find(|c| is_lookalike(*c)) {
-            let code = u32::from(odd);
+        } else if let Some(lookalike) = id.chars().find(|c| is_lookalike(*c)) {
+            let code = u32::from(lookalike);
             format!(
                 "contains the character U+{code:04X}, which is invisible or looks like another \
                  character"
@@ -83,10 +86,11 @@ impl ChainId {
         } else {
             return Ok(Self::new(id)?);
         };
+
         Err(TypedChainIdError::Copied { id: id.to_owned(), found })
     }
 
-    /// The id as it stands in the genesis file.
+    /// The ID as it appears in the genesis file.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -103,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accepts_what_cometbft_accepts_and_nothing_else() {
+    fn chain_id_rejects_empty_overlong_and_control_character_input() {
         assert_eq!(ChainId::new("cosmoshub-4").unwrap().as_str(), "cosmoshub-4");
         assert_eq!(ChainId::new(""), Err(ChainIdError::Empty));
         assert_eq!(ChainId::new("x".repeat(51)), Err(ChainIdError::TooLong { bytes: 51 }));
@@ -112,11 +116,12 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_a_copy_has_brought_along_and_nothing_that_a_chain_is_called() {
+    fn typed_chain_id_rejects_copy_paste_artifacts() {
         for id in ["cosmoshub-4", "my chain", "a\"b-4", "zürich-1", "x"] {
             assert_eq!(ChainId::typed(id).unwrap().as_str(), id);
         }
-        for (id, says) in [
+
+        for (id, expected) in [
             ("\"c-1\"", "quotes"),
             ("'c-1'", "quotes"),
             ("c-1 ", "whitespace"),
@@ -127,7 +132,7 @@ mod tests {
             ("\u{201c}c-1\u{201d}", "U+201C"),
         ] {
             let refused = ChainId::typed(id).unwrap_err().to_string();
-            assert!(refused.contains(says) && refused.contains("genesis"), "{refused}");
+            assert!(refused.contains(expected) && refused.contains("genesis"), "{refused}");
         }
         assert_eq!(ChainId::typed(""), Err(ChainIdError::Empty.into()));
     }

@@ -1,6 +1,7 @@
-//! The member list: who the cosigners are and what each key's shares look like from outside.
+//! The member list: the cosigners of a cluster, and the public data of each key's shares.
 //!
-//! How it stands in `cluster.toml` is the business of `config`; what it means is here.
+//! This module validates and hashes the list. The `config` module reads and writes it as
+//! `cluster.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -10,59 +11,62 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Algorithm, ChainId, MemberId, PublicKey, Threshold, ValueError};
 
-/// SHA-256 of a member's self-signed certificate in DER. The others accept exactly this one.
+/// A fingerprint: the SHA-256 hash of a member's self-signed certificate in DER. Peers accept only
+/// the certificate with this hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CertificatePin(pub [u8; 32]);
 
-/// Hash of a part of the member list. Addresses are no part of it: a member may move.
+/// A hash of part of the member list. It never covers addresses, so that a member can move.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SetupHash(pub [u8; 32]);
 
-/// One cosigner as the others know it.
+/// A cosigner's entry in the member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its number.
+    /// The member ID.
     pub id: MemberId,
-    /// `host:port` where the others reach it.
+    /// The `host:port` at which its peers reach it.
     pub address: String,
-    /// Its certificate.
+    /// The fingerprint of its certificate.
     pub certificate: CertificatePin,
 }
 
-/// One chain's consensus key as all members know it.
+/// The public data of one chain's consensus key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterKey {
     /// The chain that it signs for.
     pub chain: ChainId,
     /// The validator's public key.
     pub public_key: PublicKey,
-    /// t of n; `None` for a whole key that every member can reach.
+    /// The threshold, or `None` for a whole key that every member can reach.
     pub threshold: Option<Threshold>,
-    /// Generation of the shares, from 1.
+    /// The generation of the shares, starting at 1.
     pub generation: u32,
     /// Each member's public share, compressed; empty for a whole key.
     pub verifying_shares: BTreeMap<MemberId, Vec<u8>>,
 }
 
-/// The whole list, the same on every member. Made once by [`Cluster::new`]; members can join and leave later.
+/// The member list, which is the same on every cosigner. [`Cluster::new`] creates the first
+/// edition, and members can join and leave later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     serial: u64,
-    /// Hash of the first members, once others have joined or left: all editions of the list go by it.
+    /// The hash of the original members, which identifies the cluster in all editions. Set once the
+    /// membership has changed, or once a member holds no share of some key.
     name: Option<SetupHash>,
     members: BTreeMap<MemberId, Member>,
     keys: BTreeMap<ChainId, ClusterKey>,
 }
 
-/// Why a member list was refused.
+/// Why a member list is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
-    /// Ids must be 1 to n without a gap, as long as nobody has left.
+    /// Member IDs must be unique. Until the membership changes, they must also be 1 to n.
     #[error("member IDs must be 1 to {members} with no duplicates, but found {found}")]
     Ids {
-        /// Members in the list.
+        /// The number of members in the list.
         members: usize,
-        /// The id that does not fit.
+        /// The duplicate or out-of-range ID.
         found: MemberId,
     },
     /// Two members share an address.
@@ -75,7 +79,7 @@ pub enum ClusterError {
         /// The other.
         second: MemberId,
     },
-    /// Two members share a certificate, so one could speak for the other.
+    /// Two members have the same certificate, so one could impersonate the other.
     #[error("cosigners {first} and {second} have the same certificate")]
     SameCertificate {
         /// One member.
@@ -83,20 +87,20 @@ pub enum ClusterError {
         /// The other.
         second: MemberId,
     },
-    /// One chain, two keys.
+    /// A chain has two keys.
     #[error("chain {0} has two keys")]
     SameChain(ChainId),
-    /// A key was dealt to another number of members than there are.
+    /// A key's number of shares does not match the number of members.
     #[error("the key of chain {chain} is {threshold}, but the member list has {members} members")]
     MemberCount {
         /// The chain.
         chain: ChainId,
         /// Its threshold.
         threshold: Threshold,
-        /// Members in the list.
+        /// The number of members in the list.
         members: usize,
     },
-    /// A key's public shares are not one per member.
+    /// A key's public share is missing, unexpected or of the wrong length.
     #[error("the key of chain {chain} has a missing or extra verifying share (cosigner {member})")]
     VerifyingShares {
         /// The chain.
@@ -104,7 +108,7 @@ pub enum ClusterError {
         /// The member.
         member: MemberId,
     },
-    /// A threshold for a key that cannot be split.
+    /// A key that cannot be split has a threshold.
     #[error(
         "the key of chain {chain} is {algorithm} and has a threshold, but only Ed25519 and \
          BLS12-381 keys can be split. A whole key has no threshold. Use `cosigner init` to create \
@@ -113,13 +117,14 @@ pub enum ClusterError {
     Unsplittable {
         /// The chain.
         chain: ChainId,
-        /// The key's.
+        /// The key's algorithm.
         algorithm: Algorithm,
     },
     /// Too few or too many members.
     #[error("a cluster must have 1 to 15 cosigners, not {0}")]
     Size(usize),
-    /// Members around a whole key approve by majority, and all must have the same list for that.
+    /// The membership cannot change while the list has a whole key. Cosigners approve its
+    /// signatures by majority, which requires that all of them have the same list.
     #[error(
         "chain {0} uses a whole key, so cosigners cannot be added or removed. Create a new cluster \
          for the key with `cosigner init`. If the chain has ended, remove it from cosigner.toml \
@@ -130,10 +135,10 @@ pub enum ClusterError {
 }
 
 impl Cluster {
-    /// Checks and takes a member list. `serial` counts its editions, from 1.
+    /// Validates and creates a member list. `serial` numbers its editions, starting at 1.
     ///
     /// # Errors
-    /// [`ClusterError`] names what does not fit.
+    /// [`ClusterError`] if the members or keys are inconsistent.
     pub fn new(
         serial: u64,
         members: Vec<Member>,
@@ -142,11 +147,11 @@ impl Cluster {
         Self::checked(None, serial, members, keys)
     }
 
-    /// The same for a list of which members have left, or that others have joined. `name` is the hash of the first ones.
-    /// Not all of them need have a share of a key.
+    /// Like [`Self::new`], for a list whose membership has changed. `name` is the hash of the
+    /// original members. IDs may have gaps, and not every member needs to hold a share of each key.
     ///
     /// # Errors
-    /// [`ClusterError`] names what does not fit.
+    /// [`ClusterError`] if the members or keys are inconsistent.
     pub fn changed(
         name: SetupHash,
         serial: u64,
@@ -163,17 +168,19 @@ impl Cluster {
         keys: Vec<ClusterKey>,
     ) -> Result<Self, ClusterError> {
         let members = checked_members(members, name.is_some())?;
+
         let mut by_chain = BTreeMap::new();
         for key in keys {
             check_shares(&key, &members, name.is_some())?;
-            if let Some(twin) = by_chain.insert(key.chain.clone(), key) {
-                return Err(ClusterError::SameChain(twin.chain));
+            if let Some(duplicate) = by_chain.insert(key.chain.clone(), key) {
+                return Err(ClusterError::SameChain(duplicate.chain));
             }
         }
+
         Ok(Self { serial, name, members, keys: by_chain })
     }
 
-    /// The next edition of the list, with these members.
+    /// Returns the next edition of the list, with these members.
     ///
     /// # Errors
     /// [`ClusterError`] as for [`Self::changed`].
@@ -181,11 +188,13 @@ impl Cluster {
         if let Some(whole) = self.keys.values().find(|key| key.threshold.is_none()) {
             return Err(ClusterError::WholeKey(whole.chain.clone()));
         }
-        let (serial, keys) = (self.serial.saturating_add(1), self.keys.values().cloned().collect());
+
+        let serial = self.serial.saturating_add(1);
+        let keys = self.keys.values().cloned().collect();
         Self::changed(self.members_hash(), serial, members, keys)
     }
 
-    /// The same list, where these members have other addresses.
+    /// Returns the same edition with new addresses for the given members.
     ///
     /// # Errors
     /// [`ClusterError::SameAddress`].
@@ -196,42 +205,46 @@ impl Cluster {
                 member.address.clone_from(address);
             }
         }
+
         Self::checked(self.name, self.serial, members, self.keys.values().cloned().collect())
     }
 
-    /// The next edition of the list, with a key for one more chain, or another one for its chain.
+    /// Returns the next edition of the list, in which `key` is added or replaces its chain's key.
     ///
     /// # Errors
     /// [`ClusterError`] as for [`Self::new`].
     pub fn with_key(&self, key: ClusterKey) -> Result<Self, ClusterError> {
         let others = self.keys.values().filter(|listed| listed.chain != key.chain).cloned();
         let keys = others.chain([key.clone()]).collect();
-        // From now on members need not have all shares.
-        let has_all = key.threshold.is_none() || key.verifying_shares.len() == self.members.len();
-        let name = self.name.or_else(|| (!has_all).then(|| self.members_hash()));
+
+        // A list in which some member has no share of a key is valid only if it has a name.
+        let all_hold_key =
+            key.threshold.is_none() || key.verifying_shares.len() == self.members.len();
+        let name = self.name.or_else(|| (!all_hold_key).then(|| self.members_hash()));
+
         let members = self.members.values().cloned().collect();
         Self::checked(name, self.serial.saturating_add(1), members, keys)
     }
 
-    /// The same edition without the key of a chain.
+    /// Returns the same edition without the key of `chain`.
     #[must_use]
     pub fn without_key(mut self, chain: &ChainId) -> Self {
         self.keys.remove(chain);
         self
     }
 
-    /// The same list as this edition.
+    /// Returns the same list with another serial.
     #[must_use]
     pub fn as_edition(self, serial: u64) -> Self {
         Self { serial, ..self }
     }
 
-    /// Edition of the list; the member with the lower one is out of date.
+    /// The edition number. Of two cosigners, the one with the lower serial is out of date.
     pub const fn serial(&self) -> u64 {
         self.serial
     }
 
-    /// All members by id.
+    /// All members, by ID.
     pub const fn members(&self) -> &BTreeMap<MemberId, Member> {
         &self.members
     }
@@ -241,23 +254,26 @@ impl Cluster {
         &self.keys
     }
 
-    /// The member with this certificate.
+    /// The member with this certificate fingerprint.
     pub fn member_by_pin(&self, pin: CertificatePin) -> Option<MemberId> {
         self.members.values().find(|member| member.certificate == pin).map(|member| member.id)
     }
 
-    /// Hash of ids and pins, compared in the handshake: of the first members, if others have joined or left since.
+    /// The hash of member IDs and fingerprints that cosigners compare in the handshake. After a
+    /// membership change, it remains the hash of the original members.
     pub fn members_hash(&self) -> SetupHash {
-        self.name.unwrap_or_else(|| SetupHash(digest_of(self.members.values()).finalize().into()))
+        self.name
+            .unwrap_or_else(|| SetupHash(members_digest(self.members.values()).finalize().into()))
     }
 
-    /// Hash of the first members, once others have joined or left.
+    /// The hash of the original members. It is `None` until the membership changes, or a member is
+    /// left without a share of some key.
     pub const fn name(&self) -> Option<SetupHash> {
         self.name
     }
 
-    /// The members that can have signed, so that their answers count in a state recovery: those with a share of a key, or
-    /// all if no key is split.
+    /// The members that may have signed, and whose answers therefore count in state recovery. These
+    /// are the holders of any share, or all members if the list has a whole key or no key at all.
     pub fn signers(&self) -> BTreeSet<MemberId> {
         let shares = self.keys.values().flat_map(|key| key.verifying_shares.keys().copied());
         let is_whole = |key: &ClusterKey| key.threshold.is_none();
@@ -267,31 +283,36 @@ impl Cluster {
         shares.collect()
     }
 
-    /// Hash of ids and pins of who holds this chain's key, and of the key, named in every message about the chain;
-    /// another chain, or a member without a share, leaves it as it is.
+    /// The hash of this chain's key and of its holders' IDs and fingerprints. Every message about
+    /// the chain includes it. Other chains and members without a share do not affect it.
     pub fn key_hash(&self, chain: &ChainId) -> Option<SetupHash> {
         let key = self.keys.get(chain)?;
+
         let is_holder = |member: &&Member| {
             key.threshold.is_none() || key.verifying_shares.contains_key(&member.id)
         };
-        let mut digest = digest_of(self.members.values().filter(is_holder));
+        let mut digest = members_digest(self.members.values().filter(is_holder));
+
         absorb(&mut digest, key.chain.as_str().as_bytes());
         absorb(&mut digest, key.public_key.id().as_bytes());
         let (t, n) = key.threshold.map_or((0, 0), |threshold| (threshold.t(), threshold.n()));
         absorb(&mut digest, &t.to_be_bytes());
         absorb(&mut digest, &n.to_be_bytes());
         absorb(&mut digest, &key.generation.to_be_bytes());
+
         for (member, share) in &key.verifying_shares {
             absorb(&mut digest, &member.get().to_be_bytes());
             absorb(&mut digest, share);
         }
+
         Some(SetupHash(digest.finalize().into()))
     }
 
-    /// Hash of the members and of all keys but this chain's. Shares do not count: a member with former ones of several keys gets
-    /// present ones of one after the other.
-    pub fn hash_beside(&self, chain: &ChainId) -> SetupHash {
-        let mut digest = digest_of(self.members.values());
+    /// The hash of the members and of all keys except this chain's. It does not cover shares,
+    /// because a cosigner with outdated shares of several keys gets current ones for one key at a
+    /// time.
+    pub fn hash_excluding(&self, chain: &ChainId) -> SetupHash {
+        let mut digest = members_digest(self.members.values());
         for other in self.keys.values().filter(|other| other.chain != *chain) {
             absorb(&mut digest, other.chain.as_str().as_bytes());
             absorb(&mut digest, other.public_key.id().as_bytes());
@@ -300,7 +321,8 @@ impl Cluster {
     }
 }
 
-fn digest_of<'m>(members: impl Iterator<Item = &'m Member>) -> Sha256 {
+/// Starts a hash with the IDs and fingerprints of these members.
+fn members_digest<'m>(members: impl Iterator<Item = &'m Member>) -> Sha256 {
     let mut digest = Sha256::new();
     absorb(&mut digest, b"cosigner cluster v1");
     for member in members {
@@ -310,7 +332,7 @@ fn digest_of<'m>(members: impl Iterator<Item = &'m Member>) -> Sha256 {
     digest
 }
 
-/// Length first, so that no two lists hash alike.
+/// Hashes a field with a length prefix, so that different lists never give the same input.
 fn absorb(digest: &mut Sha256, field: &[u8]) {
     digest.update((field.len() as u64).to_be_bytes());
     digest.update(field);
@@ -324,14 +346,17 @@ fn checked_members(
     if count == 0 || count > 15 {
         return Err(ClusterError::Size(count));
     }
+
     let mut by_id: BTreeMap<MemberId, Member> = BTreeMap::new();
     for member in members {
         let is_gap = !has_changed && usize::from(member.id.get()) > count;
         if is_gap || by_id.contains_key(&member.id) {
             return Err(ClusterError::Ids { members: count, found: member.id });
         }
+
         for other in by_id.values() {
-            let (first, second) = (other.id, member.id);
+            let first = other.id;
+            let second = member.id;
             if other.address == member.address {
                 return Err(ClusterError::SameAddress { address: member.address, first, second });
             }
@@ -339,11 +364,15 @@ fn checked_members(
                 return Err(ClusterError::SameCertificate { first, second });
             }
         }
+
         by_id.insert(member.id, member);
     }
+
     Ok(by_id)
 }
 
+/// Checks that the key has one public share of the right length per holder, and none if it is
+/// whole.
 fn check_shares(
     key: &ClusterKey,
     members: &BTreeMap<MemberId, Member>,
@@ -362,7 +391,7 @@ fn check_shares(
                 members: members.len(),
             });
         }
-        // Any of them may be without a share, but all that have one are members.
+        // Some members may hold no share, but every holder must be a member.
         Some(_) if dealt < members.len() && key.verifying_shares.len() == dealt => {
             let holders = key.verifying_shares.keys().copied();
             holders.filter(|holder| members.contains_key(holder)).collect()
@@ -370,12 +399,14 @@ fn check_shares(
         Some(_) => members.keys().copied().collect(),
         None => BTreeSet::new(),
     };
+
     let mut shares = key.verifying_shares.iter();
     if let Some((&member, _)) =
         shares.find(|(_, share)| Some(share.len()) != algorithm.public_share_bytes())
     {
         return Err(ClusterError::VerifyingShares { chain: key.chain.clone(), member });
     }
+
     let found: BTreeSet<MemberId> = key.verifying_shares.keys().copied().collect();
     match expected.symmetric_difference(&found).next() {
         Some(&member) => Err(ClusterError::VerifyingShares { chain: key.chain.clone(), member }),
@@ -449,34 +480,39 @@ mod tests {
     }
 
     #[test]
-    fn refuses_gaps_twins_and_wrong_counts() {
+    fn cluster_rejects_id_gaps_duplicates_and_wrong_counts() {
         let gap = vec![member(1), member(3)];
         assert_eq!(
             Cluster::new(1, gap, vec![]),
             Err(ClusterError::Ids { members: 2, found: id(3) })
         );
+
         let mut same_address = three();
         same_address[2].address = same_address[0].address.clone();
         assert!(matches!(
             Cluster::new(1, same_address, vec![]),
             Err(ClusterError::SameAddress { .. })
         ));
+
         let mut same_pin = three();
         same_pin[2].certificate = same_pin[0].certificate;
         assert_eq!(
             Cluster::new(1, same_pin, vec![]),
             Err(ClusterError::SameCertificate { first: id(1), second: id(3) })
         );
+
         assert!(matches!(
             Cluster::new(1, three(), vec![key("a", 3, 4)]),
             Err(ClusterError::MemberCount { .. })
         ));
+
         let mut lacking = key("a", 2, 3);
         lacking.verifying_shares.remove(&id(2));
         assert!(matches!(
             Cluster::new(1, three(), vec![lacking]),
             Err(ClusterError::VerifyingShares { .. })
         ));
+
         assert!(matches!(
             Cluster::new(1, three(), vec![key("a", 2, 3), key("a", 2, 3)]),
             Err(ClusterError::SameChain(_))
@@ -485,14 +521,15 @@ mod tests {
     }
 
     #[test]
-    fn members_join_and_leave_and_the_cluster_keeps_its_name() {
+    fn cluster_identity_survives_membership_changes() {
         let chain = ChainId::new("a").unwrap();
         let base = Cluster::new(4, three(), vec![key("a", 2, 3)]).unwrap();
         let grown = base.with_members((1..=4).map(member).collect()).unwrap();
         assert_eq!((grown.serial(), grown.signers().len()), (5, 3));
         assert_eq!(grown.members_hash(), base.members_hash(), "they still work together");
         assert_eq!(grown.key_hash(&chain), base.key_hash(&chain), "and sign together");
-        assert_ne!(grown.hash_beside(&chain), base.hash_beside(&chain));
+        assert_ne!(grown.hash_excluding(&chain), base.hash_excluding(&chain));
+
         let all = grown.with_key(ClusterKey { generation: 2, ..key("a", 3, 4) }).unwrap();
         assert_eq!(all.signers().len(), 4);
         assert_eq!(all.members_hash(), base.members_hash());
@@ -504,17 +541,21 @@ mod tests {
         let gap = left.with_members([1, 3, 4].map(member).into()).unwrap();
         assert_eq!(gap.signers(), [1, 3, 4].map(id).into());
         assert_eq!(gap.key_hash(&chain), left.key_hash(&chain));
-        // Whoever has a share stays.
+
+        // A member that holds a share cannot be removed.
         let holder = all.with_members(three());
         assert!(matches!(holder, Err(ClusterError::MemberCount { .. })), "{holder:?}");
+
         let whole =
             ClusterKey { threshold: None, verifying_shares: BTreeMap::new(), ..key("a", 2, 3) };
         let around_whole = Cluster::new(1, three(), vec![whole]).unwrap();
         let grown = around_whole.with_members((1..=4).map(member).collect());
         assert_eq!(grown, Err(ClusterError::WholeKey(chain)));
-        // Of a list that never changed, too, a member can lose its share.
+
+        // A member can also lose its share in a list whose membership has never changed.
         let two = base.with_key(key("a", 2, 2)).unwrap();
         assert_eq!((two.signers().len(), two.members_hash()), (2, base.members_hash()));
+
         let mut stranger = key("a", 2, 3);
         stranger.verifying_shares.remove(&id(3));
         stranger.verifying_shares.insert(id(9), vec![1; 32]);
@@ -522,8 +563,8 @@ mod tests {
     }
 
     #[test]
-    fn only_ed25519_keys_have_a_threshold_and_the_hash_covers_the_algorithm() {
-        let of = |algorithm, threshold| {
+    fn only_ed25519_and_bls_keys_split_and_the_hash_covers_the_algorithm() {
+        let cluster_with = |algorithm, threshold| {
             let bytes = vec![2; Algorithm::public_key_bytes(algorithm)];
             let public_key = PublicKey::new(algorithm, bytes).unwrap();
             let verifying_shares = BTreeMap::new();
@@ -534,11 +575,14 @@ mod tests {
             let split = ClusterKey { threshold: split, verifying_shares, ..whole.clone() };
             Cluster::new(1, three(), vec![if threshold { split } else { whole }])
         };
+
         let mut hashes = BTreeSet::new();
         for algorithm in Algorithm::ALL {
-            let hash = of(algorithm, false).unwrap().key_hash(&ChainId::new("a").unwrap());
+            let hash =
+                cluster_with(algorithm, false).unwrap().key_hash(&ChainId::new("a").unwrap());
             assert!(hashes.insert(hash.unwrap().0), "{algorithm}");
-            let split = of(algorithm, true);
+
+            let split = cluster_with(algorithm, true);
             if algorithm == Algorithm::Ed25519 {
                 split.unwrap();
             } else if algorithm == Algorithm::Bls12381 {
@@ -554,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn hashes_cover_pins_threshold_and_shares_but_no_address_and_no_other_chain() {
+    fn hashes_cover_fingerprints_and_shares_but_not_addresses_or_other_chains() {
         let chain = ChainId::new("a").unwrap();
         let base = Cluster::new(1, three(), vec![key("a", 2, 3)]).unwrap();
         let mut moved = three();
@@ -577,14 +621,14 @@ mod tests {
         assert_ne!(base.key_hash(&chain), other.key_hash(&chain));
         assert_eq!(base.key_hash(&ChainId::new("b").unwrap()), None);
 
-        let beside = |other: ClusterKey| {
+        let hash_with = |other: ClusterKey| {
             let both = Cluster::new(1, three(), vec![key("a", 2, 3), other]).unwrap();
-            both.hash_beside(&chain)
+            both.hash_excluding(&chain)
         };
         let mut renewed = key("b", 2, 3);
         renewed.generation += 1;
         renewed.verifying_shares.insert(id(2), vec![2; 32]);
-        assert_eq!(beside(key("b", 2, 3)), beside(renewed));
-        assert_ne!(beside(key("b", 2, 3)), base.hash_beside(&chain));
+        assert_eq!(hash_with(key("b", 2, 3)), hash_with(renewed));
+        assert_ne!(hash_with(key("b", 2, 3)), base.hash_excluding(&chain));
     }
 }

@@ -1,42 +1,47 @@
-//! Editions of the member list.
+//! Compares editions of the member list, to explain how an outdated cosigner can catch up.
 
 use std::collections::BTreeSet;
 
 use super::{Cluster, MemberId, members_and_verb, name_members};
 
-/// Which members there are, by one edition of the member list.
+/// The members in one edition of the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Edition {
-    /// Its number.
+    /// The edition number.
     pub serial: u64,
-    /// The members; empty if the release of who has this edition does not tell them.
+    /// The members. Empty if the cosigner runs an older release that does not report them.
     pub members: BTreeSet<MemberId>,
 }
 
-/// What a member does not know that has an earlier edition than another one.
+/// The membership changes that a cosigner with an earlier edition has missed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outdated {
-    /// Who has joined or left.
+    /// A description of which members have joined or left.
     pub since: String,
-    /// What brings its list up to date.
+    /// The commands that bring its list up to date.
     pub remedy: String,
 }
 
 impl Edition {
     /// The edition of a list.
-    pub fn of(list: &Cluster) -> Self {
+    pub fn from_cluster(list: &Cluster) -> Self {
         Self { serial: list.serial(), members: list.members().keys().copied().collect() }
     }
 
-    /// What `member`, who has this edition, does not know; `None` if it has the same members, or the later edition.
+    /// Describes the changes that `member`, which has this edition, has missed. Returns `None` if
+    /// `later` is not newer or has the same members, or if the members of either edition are
+    /// unknown.
     pub fn outdated(&self, member: MemberId, later: &Self) -> Option<Outdated> {
         let is_known = !self.members.is_empty() && !later.members.is_empty();
         if !is_known || self.serial >= later.serial || self.members == later.members {
             return None;
         }
+
         let left: BTreeSet<MemberId> = self.members.difference(&later.members).copied().collect();
         let joined: BTreeSet<MemberId> = later.members.difference(&self.members).copied().collect();
-        let (mut since, mut steps) = (Vec::new(), Vec::new());
+
+        let mut since = Vec::new();
+        let mut steps = Vec::new();
         if !left.is_empty() {
             let numbers: Vec<String> = left.iter().map(ToString::to_string).collect();
             since.push(format!("{} left", members_and_verb(&left, "has", "have")));
@@ -49,6 +54,7 @@ impl Edition {
                 name_members(&joined)
             ));
         }
+
         let since = format!("{} since then", since.join(" and "));
         Some(Outdated {
             since,
@@ -67,10 +73,10 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_an_earlier_list_with_other_members_is_told_what_to_run() {
+    fn outdated_member_list_reports_the_commands_to_run() {
         let one = MemberId::FIRST;
         let earlier = edition(3, &[1, 2, 3, 4]);
-        for (later, told) in [
+        for (later, texts) in [
             (
                 edition(4, &[1, 2, 3]),
                 Some(("cosigner 4 has left since then", "`cosigner member remove 4`")),
@@ -89,7 +95,7 @@ mod tests {
             (edition(4, &[]), None),
         ] {
             let found = earlier.outdated(one, &later);
-            let expected = told.map(|(since, steps)| Outdated {
+            let expected = texts.map(|(since, steps)| Outdated {
                 since: since.to_owned(),
                 remedy: format!("on cosigner 1, run {steps}"),
             });

@@ -1,6 +1,6 @@
-//! `host:port`, as people write it.
+//! Parses and validates the `host:port` addresses that operators write.
 
-// The addresses of `core` open no socket.
+// `core::net` has only the address types, and cannot open a socket.
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::fmt;
 use std::str::FromStr;
@@ -25,7 +25,7 @@ impl HostPort {
         self.port
     }
 
-    /// The loopback IP that this address stands for, if it does.
+    /// The loopback IP address that the host refers to, if any.
     pub fn loopback(&self) -> Option<IpAddr> {
         if self.host == "localhost" {
             return Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -33,29 +33,33 @@ impl HostPort {
         self.host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback)
     }
 
-    /// What a cosigner at this address binds: the loopback address itself, else every interface of
-    /// the address family.
+    /// The address that a cosigner with this address binds to. A loopback address is used as is.
+    /// Any other address gives all interfaces of its address family.
     pub fn listen(&self) -> SocketAddr {
-        let every = match self.host.parse() {
+        let all_interfaces = match self.host.parse() {
             Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         };
-        SocketAddr::new(self.loopback().unwrap_or(every), self.port)
+        SocketAddr::new(self.loopback().unwrap_or(all_interfaces), self.port)
     }
 
-    /// The RPC of a CometBFT node: `http://host:port`, or `tcp://host:port`, as its own settings have it.
-    pub fn of_rpc(url: &str) -> Result<Self, ValueError> {
+    /// Parses the RPC URL of a node: `http://host:port`, or `tcp://host:port` as in the node's own
+    /// configuration.
+    pub fn from_rpc_url(url: &str) -> Result<Self, ValueError> {
         let address = ["http://", "tcp://"].iter().find_map(|scheme| url.strip_prefix(scheme));
-        let address = address.map(|rest| rest.trim_end_matches('/')).filter(|it| !it.contains('/'));
-        let other =
+        let address =
+            address.map(|rest| rest.trim_end_matches('/')).filter(|rest| !rest.contains('/'));
+        let invalid_url =
             || ValueError("use http://host:port, for example http://10.0.0.1:26657".to_owned());
-        address.ok_or_else(other)?.parse()
+        address.ok_or_else(invalid_url)?.parse()
     }
 
-    /// Takes whatever the system may know as a host, as written. An IPv6 address must be in brackets, as in a URL.
-    pub fn of_system(text: &str) -> Option<Self> {
+    /// Parses leniently: accepts any host that the system might resolve, and keeps its spelling. An
+    /// IPv6 address must be in brackets, as in a URL.
+    pub fn from_system_format(text: &str) -> Option<Self> {
         let (host, port) = text.rsplit_once(':')?;
         let port = port.parse().ok().filter(|port| *port != 0)?;
+
         let host = match host.strip_prefix('[') {
             Some(rest) => {
                 let inner = rest.strip_suffix(']')?;
@@ -63,15 +67,17 @@ impl HostPort {
                 inner
             }
             None => {
-                let fits = |c: char| c.is_ascii_graphic() && !":/@?#".contains(c);
-                Some(host).filter(|host| !host.is_empty() && host.chars().all(fits))?
+                let is_allowed = |c: char| c.is_ascii_graphic() && !":/@?#".contains(c);
+                Some(host).filter(|host| !host.is_empty() && host.chars().all(is_allowed))?
             }
         };
+
         Some(Self { host: host.to_owned(), port })
     }
 }
 
-/// Takes what others can dial: a name, in lower case, or an IP, never "all interfaces".
+/// Parses an address that peers can dial: a host name, which is lowercased, or an IP address.
+/// Rejects addresses that mean "all interfaces".
 impl FromStr for HostPort {
     type Err = ValueError;
 
@@ -84,28 +90,32 @@ impl FromStr for HostPort {
                  \"[fd00::11]:2222\"",
             ));
         }
-        // u16's own parser would take "+2222".
-        let digits = port.bytes().all(|byte| byte.is_ascii_digit());
-        let Some(port) = port.parse().ok().filter(|port| digits && *port != 0) else {
+
+        // The parser of `u16` would accept "+2222".
+        let is_all_digits = port.bytes().all(|byte| byte.is_ascii_digit());
+        let Some(port) = port.parse().ok().filter(|port| is_all_digits && *port != 0) else {
             return Err(refused(": the port must be between 1 and 65535"));
         };
+
         if host.is_empty() {
             return Err(refused(" has no host. Use host:port"));
         }
         check_zeros(host, text)?;
+
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let ip = match bracketed {
             Some(inner) => inner.parse().ok().map(IpAddr::V6),
             None => host.parse().ok().map(IpAddr::V4),
         };
-        // 0.0.0.0 written as an IPv6 address is the same trap.
+        // `to_canonical` also catches 0.0.0.0 written as an IPv4-mapped IPv6 address.
         if host == "*" || ip.is_some_and(|ip| ip.to_canonical().is_unspecified()) {
             return Err(refused(
                 " means all interfaces and cannot be dialled. Use an address that the other \
                  cosigners can reach",
             ));
         }
-        let name = || is_name(host).then(|| host.to_ascii_lowercase());
+
+        let name = || is_host_name(host).then(|| host.to_ascii_lowercase());
         let host = ip.map(|ip| ip.to_string()).or_else(name).ok_or_else(|| {
             refused(": the host is not a valid host name or IP address (put IPv6 in brackets)")
         })?;
@@ -113,20 +123,22 @@ impl FromStr for HostPort {
     }
 }
 
-fn is_name(host: &str) -> bool {
+fn is_host_name(host: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
+
     let name = host.strip_suffix('.').unwrap_or(host);
     // A last label of digits is a misspelt IPv4 address, not a name.
-    let number = name.rsplit('.').next().is_none_or(|l| l.chars().all(|c| c.is_ascii_digit()));
-    name.len() <= 253 && !number && name.split('.').all(label)
+    let ends_in_number =
+        name.rsplit('.').next().is_none_or(|l| l.chars().all(|c| c.is_ascii_digit()));
+    name.len() <= 253 && !ends_in_number && name.split('.').all(label)
 }
 
-/// Reads an address to bind.
+/// Parses a listen address of the form `ip:port`.
 pub fn bind_address(text: &str) -> Result<SocketAddr, ValueError> {
     check_zeros(text.rsplit_once(':').map_or(text, |(host, _)| host), text)?;
     text.parse().map_err(|_| {
@@ -136,7 +148,7 @@ pub fn bind_address(text: &str) -> Result<SocketAddr, ValueError> {
     })
 }
 
-/// `010` is 8 to some programs, and 10 to whoever wrote it.
+/// Rejects ambiguous leading zeros: some programs read `010` as 8, although the operator meant 10.
 fn check_zeros(host: &str, text: &str) -> Result<(), ValueError> {
     let Some(plain) = without_leading_zeros(host) else { return Ok(()) };
     let plain = text.replacen(host, &plain, 1);
@@ -148,13 +160,14 @@ fn check_zeros(host: &str, text: &str) -> Result<(), ValueError> {
 /// Removes leading zeros from the numbers of an IPv4 address. Returns `None` if the system reads
 /// the address as it was meant; it takes numbers with leading zeros as octal.
 pub fn without_leading_zeros(host: &str) -> Option<String> {
-    let is_itself = |number: &str| {
+    let is_unambiguous = |number: &str| {
         let octal = u32::from_str_radix(number, 8).ok();
         number == "0" || !number.starts_with('0') || octal == number.parse().ok()
     };
-    if host.split('.').all(is_itself) {
+    if host.split('.').all(is_unambiguous) {
         return None;
     }
+
     let plain = |number: &str| {
         let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
         is_number.then(|| number.parse::<u32>().ok()).flatten().map(|number| number.to_string())
@@ -178,13 +191,13 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn refused(text: &str, says: &str) {
+    fn refused(text: &str, expected: &str) {
         let refused = text.parse::<HostPort>().unwrap_err().to_string();
-        assert!(refused.starts_with(&format!("{text:?}{says}")), "{refused}");
+        assert!(refused.starts_with(&format!("{text:?}{expected}")), "{refused}");
     }
 
     #[test]
-    fn reads_names_and_both_kinds_of_ip() {
+    fn host_port_parses_hostnames_ipv4_and_ipv6() {
         for text in ["10.0.0.11:2222", "[fd00::11]:2222", "cosigner-1.example:1", "a:65535"] {
             assert_eq!(text.parse::<HostPort>().unwrap().to_string(), text);
         }
@@ -192,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_cannot_be_dialled() {
+    fn host_port_rejects_undialable_addresses() {
         refused("10.0.0.1", " has no port");
         refused("a:", " has no port");
         refused(":2222", " has no host");
@@ -208,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_an_address_with_leading_zeros_may_have_meant() {
+    fn address_with_leading_zeros_is_rejected_with_a_suggestion() {
         let text = "010.000.0.11:2222";
         let zeros = ": leading zeros are ambiguous (010 can be read as 8). Use \"10.0.0.11:2222\"";
         refused(text, zeros);

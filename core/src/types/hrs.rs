@@ -10,7 +10,7 @@ pub struct Height(i64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round(i32);
 
-/// A consensus step in the numbers of CometBFT's `privval/file.go`: propose 1, prevote 2, precommit 3.
+/// A consensus step, numbered as in CometBFT's `privval/file.go`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step {
     /// A proposal is signed.
@@ -32,7 +32,7 @@ pub struct Hrs {
     pub step: Step,
 }
 
-/// Why a height, round or step was refused.
+/// Why a height, round or step is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HrsError {
     /// CometBFT counts heights from 1; 0 stands for "before the first".
@@ -50,7 +50,7 @@ impl Height {
     /// The height of a chain's first block, unless its genesis says otherwise.
     pub const FIRST: Self = Self(1);
 
-    /// Checks and takes a height.
+    /// Validates a height.
     ///
     /// # Errors
     /// [`HrsError::NegativeHeight`].
@@ -65,10 +65,10 @@ impl Height {
 }
 
 impl Round {
-    /// The highest round there can be; a floor at this round covers its whole height.
+    /// The highest possible round. A floor at this round covers its whole height.
     pub const MAX: Self = Self(i32::MAX);
 
-    /// Checks and takes a round.
+    /// Validates a round.
     ///
     /// # Errors
     /// [`HrsError::NegativeRound`].

@@ -1,4 +1,4 @@
-//! Public keys, their ids and addresses, and signatures.
+//! Public keys, their IDs and addresses, and signatures.
 
 mod shown;
 
@@ -14,7 +14,7 @@ use sha3::Keccak256;
 
 use super::BlsKey;
 
-/// A signature algorithm of a consensus key. Only Ed25519 and BLS12-381 can be split into shares.
+/// The signature algorithm of a consensus key. Only Ed25519 and BLS12-381 keys can be split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Algorithm {
     /// Pure Ed25519 (RFC 8032): 32-byte keys, 64-byte signatures.
@@ -25,7 +25,8 @@ pub enum Algorithm {
     Secp256k1Eth,
     /// ML-DSA-65 (FIPS 204), pure, with an empty context: 1952-byte keys, 3309-byte signatures.
     MlDsa65,
-    /// BLS over BLS12-381, the basic scheme: 96-byte keys in G1, uncompressed; 96-byte signatures in G2.
+    /// BLS over BLS12-381 with the basic scheme: uncompressed 96-byte keys in G1, 96-byte
+    /// signatures in G2.
     Bls12381,
 }
 
@@ -36,39 +37,39 @@ pub struct PublicKey {
     bytes: Vec<u8>,
 }
 
-/// Names a key in records and messages: SHA-256 of type and bytes (DESIGN: keys are named by hash).
+/// Identifies a key in records and messages: the SHA-256 hash of its type and bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId([u8; 32]);
 
-/// A signature of variable length, with its algorithm. Holding one says nothing about its validity.
+/// Signature bytes and their algorithm. This type does not imply that the signature is valid.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Signature {
     algorithm: Algorithm,
     bytes: Vec<u8>,
 }
 
-/// Why a public key was refused.
+/// Why a public key is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublicKeyError {
-    /// The encoding has another length than the algorithm's.
+    /// The encoding has the wrong length for the algorithm.
     #[error("{algorithm} public keys have {expected} bytes, not {found}")]
     Length {
         /// Algorithm the key was given for.
         algorithm: Algorithm,
-        /// Its length, in bytes.
+        /// The algorithm's key length, in bytes.
         expected: usize,
         /// Length found, in bytes.
         found: usize,
     },
-    /// The encoding has the right length and is no point of the curve.
+    /// The encoding has the right length, but is not a point on the curve.
     #[error("these bytes are not a valid {0} public key")]
     NoPoint(Algorithm),
-    /// No algorithm of that name.
+    /// The key type is unknown.
     #[error("unknown key type {0:?}")]
     UnknownType(String),
 }
 
-/// Not the name of an algorithm.
+/// The text is not the name of a supported algorithm.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "expected an algorithm (ed25519, secp256k1, secp256k1eth, ml_dsa_65 or bls12_381), found {0:?}"
@@ -76,7 +77,7 @@ pub enum PublicKeyError {
 pub struct UnknownAlgorithm(pub String);
 
 impl Algorithm {
-    /// All of them.
+    /// Every supported algorithm.
     pub const ALL: [Self; 5] =
         [Self::Ed25519, Self::Secp256k1, Self::Secp256k1Eth, Self::MlDsa65, Self::Bls12381];
 
@@ -91,7 +92,7 @@ impl Algorithm {
         }
     }
 
-    /// The algorithm with CometBFT's name.
+    /// Looks up an algorithm by CometBFT's name for it.
     ///
     /// # Errors
     /// [`PublicKeyError::UnknownType`].
@@ -132,7 +133,7 @@ impl Algorithm {
     }
 }
 
-/// As people write it: CometBFT's name, or `mldsa65`.
+/// Parses an operator's input: CometBFT's name, or the alias `mldsa65`.
 impl FromStr for Algorithm {
     type Err = UnknownAlgorithm;
 
@@ -145,7 +146,8 @@ impl FromStr for Algorithm {
 }
 
 impl PublicKey {
-    /// Takes an encoded key of the right length. The point itself is checked by whoever verifies.
+    /// Wraps an encoded key, and checks only its length. The point is validated when the key is
+    /// decoded for verification.
     ///
     /// # Errors
     /// [`PublicKeyError::Length`].
@@ -158,8 +160,9 @@ impl PublicKey {
         Ok(Self { algorithm, bytes })
     }
 
-    /// Takes a key as chains, tokens and services show it: as [`PublicKey::new`], or a secp256k1 key
-    /// with both its coordinates, 65 bytes with 4 in front, or a compressed BLS12-381 key.
+    /// Like [`PublicKey::new`], but also accepts other encodings that chains, tokens and services
+    /// use: an uncompressed secp256k1 key (65 bytes, starting with 4), or a compressed BLS12-381
+    /// key.
     ///
     /// # Errors
     /// [`PublicKeyError::Length`], [`PublicKeyError::NoPoint`].
@@ -189,7 +192,8 @@ impl PublicKey {
         Self { algorithm: Algorithm::Bls12381, bytes: bytes.to_vec() }
     }
 
-    /// A key of one of the two kinds that can be split, which differ in length.
+    /// Wraps an Ed25519 or BLS12-381 key, the two types that can be split. The length determines
+    /// the type.
     pub fn splittable(bytes: &[u8]) -> Option<Self> {
         bytes.try_into().map(Self::ed25519).or_else(|_| bytes.try_into().map(Self::bls12381)).ok()
     }
@@ -209,7 +213,7 @@ impl PublicKey {
         BASE64.encode(&self.bytes)
     }
 
-    /// The name of this key in records and messages: SHA-256(type ‖ bytes).
+    /// The ID of this key in records and messages: SHA-256(type ‖ bytes).
     pub fn id(&self) -> KeyId {
         let digest = Sha256::new()
             .chain_update(self.algorithm.name().as_bytes())
@@ -218,7 +222,8 @@ impl PublicKey {
         KeyId(digest.into())
     }
 
-    /// The 20-byte validator address: the first 20 bytes of SHA-256 (`crypto/ed25519`, `Address`).
+    /// The 20-byte validator address, as CometBFT derives it for the algorithm. For Ed25519, it is
+    /// the first 20 bytes of the key's SHA-256 hash (`crypto/ed25519`, `Address`).
     pub fn address(&self) -> [u8; 20] {
         match self.algorithm {
             Algorithm::Ed25519 | Algorithm::MlDsa65 | Algorithm::Bls12381 => {
@@ -226,7 +231,8 @@ impl PublicKey {
             }
             Algorithm::Secp256k1 => Ripemd160::digest(Sha256::digest(&self.bytes)).into(),
             Algorithm::Secp256k1Eth => {
-                // Encodings that are no point have no address of Ethereum's kind; nothing signs for them.
+                // An invalid point has no Ethereum address. A placeholder is harmless, because
+                // nothing can sign for such a key.
                 let point = self.uncompressed().unwrap_or([0; 65]);
                 let digest = Keccak256::digest(point.split_at(1).1);
                 digest.last_chunk().copied().unwrap_or_default()
@@ -234,8 +240,8 @@ impl PublicKey {
         }
     }
 
-    /// A secp256k1 key with both its coordinates, 65 bytes with 4 in front: v2's form of secp256k1eth.
-    /// `None` for other algorithms, and for what is no point.
+    /// The uncompressed form of a secp256k1 key (65 bytes, starting with 4), which v2 uses for
+    /// secp256k1eth. Returns `None` for other algorithms and for invalid points.
     pub fn uncompressed(&self) -> Option<[u8; 65]> {
         match self.algorithm {
             Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => {
@@ -248,7 +254,7 @@ impl PublicKey {
 }
 
 impl KeyId {
-    /// An id read from a record or message.
+    /// Wraps an ID that was read from a record or message.
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
@@ -260,12 +266,12 @@ impl KeyId {
 }
 
 impl Signature {
-    /// Takes signature bytes as they came.
+    /// Wraps signature bytes without validating them.
     pub fn new(algorithm: Algorithm, bytes: impl Into<Vec<u8>>) -> Self {
         Self { algorithm, bytes: bytes.into() }
     }
 
-    /// The algorithm it claims to be of.
+    /// The algorithm that the signature claims to use.
     pub const fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
@@ -317,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn address_is_the_one_cometbft_shows() {
+    fn ed25519_address_matches_cometbft() {
         assert_eq!(hex::encode_upper(key().address()), "56475AA75463474C0285DF5DBF2BCAB73DA65135");
     }
 
@@ -328,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_those_of_the_algorithm() {
+    fn address_derivation_depends_on_the_algorithm() {
         // Bitcoin's and Ethereum's well-known addresses of the private key 1.
         for (algorithm, address) in [
             (Algorithm::Secp256k1, "751e76e8199196d454941c45d1b3a323f1433bd6"),
@@ -336,34 +342,38 @@ mod tests {
         ] {
             assert_eq!(hex::encode(generator(algorithm).address()), address, "{algorithm}");
         }
+
         let key = PublicKey::new(Algorithm::MlDsa65, vec![7; 1952]).unwrap();
         let expected = Sha256::digest([7; 1952]);
         assert_eq!(key.address(), expected[..20]);
-        // Of a point of this curve, and not of other bytes.
-        let none = PublicKey::new(Algorithm::Secp256k1Eth, vec![2; 33]).unwrap();
-        assert_ne!(none.address(), generator(Algorithm::Secp256k1Eth).address());
+
+        // Different key bytes give a different address.
+        let other = PublicKey::new(Algorithm::Secp256k1Eth, vec![2; 33]).unwrap();
+        assert_ne!(other.address(), generator(Algorithm::Secp256k1Eth).address());
     }
 
     #[test]
-    fn a_point_is_taken_and_shown_with_both_coordinates() {
+    fn secp256k1_keys_round_trip_through_uncompressed_encoding() {
         for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
             let key = generator(algorithm);
             let long = key.uncompressed().unwrap();
             assert_eq!(long[0], 4);
             assert_eq!(PublicKey::from_encoding(algorithm, &long).as_ref(), Ok(&key));
             assert_eq!(PublicKey::from_encoding(algorithm, key.as_bytes()).as_ref(), Ok(&key));
-            let mut off = long;
-            off[64] ^= 1;
-            let refused = PublicKey::from_encoding(algorithm, &off);
+
+            let mut off_curve = long;
+            off_curve[64] ^= 1;
+            let refused = PublicKey::from_encoding(algorithm, &off_curve);
             assert_eq!(refused, Err(PublicKeyError::NoPoint(algorithm)));
         }
+
         assert_eq!(key().uncompressed(), None);
         let refused = PublicKey::from_encoding(Algorithm::Ed25519, &[4; 65]);
         assert!(matches!(refused, Err(PublicKeyError::Length { found: 65, .. })));
     }
 
     #[test]
-    fn algorithms_have_cometbfts_names_and_one_more_spelling() {
+    fn algorithm_names_round_trip_and_parsing_accepts_an_alias() {
         for algorithm in Algorithm::ALL {
             assert_eq!(algorithm.name().parse(), Ok(algorithm));
             assert_eq!(Algorithm::from_name(algorithm.name()), Ok(algorithm));

@@ -1,65 +1,67 @@
-//! How many log lines one source may cause.
+//! Rate limiting for log lines.
 
 use std::time::{Duration, Instant};
 
-/// Lets a few lines through in each window of time and counts the others. One for each source, so that
-/// a loud one takes nothing from the rest; time comes from the caller.
+/// Allows a few log lines per time window and counts the rest. Use one per source, so that a noisy
+/// source cannot suppress the others. The caller supplies the time.
 #[derive(Clone, Debug)]
 pub struct LineLimit {
-    most: u32,
+    max_lines: u32,
     window: Duration,
-    began: Option<Instant>,
+    window_start: Option<Instant>,
     written: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
-/// What becomes of a line.
+/// Whether to write a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Line {
-    /// It is to be written.
+    /// The caller should write the line.
     Write,
-    /// It was counted.
+    /// The line is suppressed, and has been counted.
     LeaveOut,
 }
 
 impl LineLimit {
-    /// At most `most` lines in each `window`.
-    pub const fn new(most: u32, window: Duration) -> Self {
-        Self { most, window, began: None, written: 0, left_out: 0 }
+    /// Allows at most `max_lines` lines in each `window`.
+    pub const fn new(max_lines: u32, window: Duration) -> Self {
+        Self { max_lines, window, window_start: None, written: 0, suppressed: 0 }
     }
 
-    /// One line more.
+    /// Records a line, and decides whether it may be written.
     pub fn line(&mut self, now: Instant) -> Line {
-        if self.is_over(now) {
-            self.began = Some(now);
+        if self.window_has_ended(now) {
+            self.window_start = Some(now);
             self.written = 0;
         }
-        if self.written < self.most {
+
+        if self.written < self.max_lines {
             self.written += 1;
             Line::Write
         } else {
-            self.leave_out(now);
+            self.suppress(now);
             Line::LeaveOut
         }
     }
 
-    /// One line that is not worth writing, whatever the limit.
-    pub fn leave_out(&mut self, now: Instant) {
-        self.began.get_or_insert(now);
-        self.left_out = self.left_out.saturating_add(1);
+    /// Counts a line as suppressed, regardless of the limit.
+    pub fn suppress(&mut self, now: Instant) {
+        self.window_start.get_or_insert(now);
+        self.suppressed = self.suppressed.saturating_add(1);
     }
 
-    /// How many lines were left out, once the window in which they were is over; each is told once.
-    pub fn told(&mut self, now: Instant) -> Option<u64> {
-        if self.left_out == 0 || !self.is_over(now) {
+    /// Returns and resets the number of suppressed lines once the current window has ended. Returns
+    /// `None` before that, or if no line was suppressed.
+    pub fn take_suppressed(&mut self, now: Instant) -> Option<u64> {
+        if self.suppressed == 0 || !self.window_has_ended(now) {
             return None;
         }
-        self.began = None;
-        Some(std::mem::take(&mut self.left_out))
+        self.window_start = None;
+        Some(std::mem::take(&mut self.suppressed))
     }
 
-    fn is_over(&self, now: Instant) -> bool {
-        self.began.is_none_or(|began| now.saturating_duration_since(began) >= self.window)
+    fn window_has_ended(&self, now: Instant) -> bool {
+        self.window_start.is_none_or(|began| now.saturating_duration_since(began) >= self.window)
     }
 }
 
@@ -71,45 +73,47 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn lets_a_few_lines_through_in_each_window_and_counts_the_rest() {
+    fn line_limit_allows_a_quota_per_window_and_counts_the_rest() {
         let mut limit = LineLimit::new(2, WINDOW);
         let begin = Instant::now();
         let mut written = 0;
+
         for n in 0..600_u32 {
             // Ten lines a second for a minute.
             let now = begin + SECOND / 10 * n;
             written += u32::from(limit.line(now) == Line::Write);
-            assert_eq!(limit.told(now), None, "the window is not over");
+            assert_eq!(limit.take_suppressed(now), None, "the window is not over");
         }
+
         assert_eq!(written, 2);
-        assert_eq!(limit.told(begin + WINDOW), Some(598));
-        assert_eq!(limit.told(begin + WINDOW), None, "told once");
+        assert_eq!(limit.take_suppressed(begin + WINDOW), Some(598));
+        assert_eq!(limit.take_suppressed(begin + WINDOW), None, "told once");
         assert_eq!(limit.line(begin + WINDOW), Line::Write);
     }
 
     #[test]
-    fn what_was_left_out_is_told_even_if_a_new_window_has_begun() {
+    fn suppressed_line_count_carries_over_into_the_next_window() {
         let mut limit = LineLimit::new(1, WINDOW);
         let begin = Instant::now();
         assert_eq!(limit.line(begin), Line::Write);
         assert_eq!(limit.line(begin), Line::LeaveOut);
         assert_eq!(limit.line(begin + WINDOW), Line::Write);
-        assert_eq!(limit.told(begin + WINDOW + SECOND), None);
-        assert_eq!(limit.told(begin + WINDOW + WINDOW), Some(1));
+        assert_eq!(limit.take_suppressed(begin + WINDOW + SECOND), None);
+        assert_eq!(limit.take_suppressed(begin + WINDOW + WINDOW), Some(1));
     }
 
     #[test]
-    fn a_quiet_source_says_nothing_about_itself() {
+    fn line_limit_reports_nothing_if_no_line_was_suppressed() {
         let mut limit = LineLimit::new(1, WINDOW);
         let begin = Instant::now();
         assert_eq!(limit.line(begin), Line::Write);
-        assert_eq!(limit.told(begin + WINDOW), None);
-        limit.leave_out(begin);
-        assert_eq!(limit.told(begin + WINDOW), Some(1));
+        assert_eq!(limit.take_suppressed(begin + WINDOW), None);
+        limit.suppress(begin);
+        assert_eq!(limit.take_suppressed(begin + WINDOW), Some(1));
     }
 
     #[test]
-    fn a_clock_that_goes_back_lets_nothing_through() {
+    fn line_limit_holds_when_the_clock_goes_backwards() {
         let mut limit = LineLimit::new(1, WINDOW);
         let begin = Instant::now() + WINDOW;
         assert_eq!(limit.line(begin), Line::Write);

@@ -1,43 +1,48 @@
-//! Members of a cluster, thresholds, incarnations.
+//! Member IDs, thresholds and incarnations.
+//!
+//! A [`Threshold`] always satisfies 2t > n (I6), so any two signing sets have a cosigner in common,
+//! whose watermark refuses the second of two conflicting messages. This holds for one generation of
+//! shares. Use [`quorums_intersect`] to check it across two generations.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Most members a cluster can have.
+/// The maximum number of members in a cluster.
 const MAX_MEMBERS: u16 = 15;
 
-/// A cosigner's number in its cluster, 1 to 15; also its FROST identifier.
+/// A cosigner's ID in its cluster, from 1 to 15. It is also the cosigner's FROST identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 pub struct MemberId(u16);
 
-/// How many of how many: `t` of `n`. A value with 2t ≤ n cannot be made (I6).
+/// A t-of-n threshold. A value with 2t ≤ n cannot be constructed (I6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Threshold {
     t: u16,
     n: u16,
 }
 
-/// Which beginning of a member's state is meant (I8): a number, and a random id that tells two of the same number
-/// apart.
+/// Identifies one lifetime of a cosigner's state (I8). It consists of a number, and a random ID
+/// that distinguishes incarnations with the same number.
 ///
-/// A start that its boot record proves goes on with the last one, every other start begins a new one. Signing sets
-/// name it, so that what was asked of an earlier one is refused. Totally ordered, number first.
+/// A cosigner keeps its incarnation across a restart if its boot record proves that the disk is
+/// current. Every other start begins a new incarnation. Signing sets name the incarnation, so that
+/// requests to an earlier one are refused. Incarnations are totally ordered, by number first.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]
 pub struct Incarnation {
     /// Higher for every later incarnation.
     pub number: u64,
-    /// Random, drawn when the incarnation was made.
+    /// A random value, generated when the incarnation was created.
     pub id: [u8; 16],
 }
 
-/// Why a member id was refused.
+/// A member ID is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("member ID {0} is not between 1 and {MAX_MEMBERS}")]
 pub struct MemberIdError(pub u64);
 
-/// Why a threshold was refused.
+/// Why a threshold is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ThresholdError {
     /// Two disjoint sets of `t` could sign two different blocks.
@@ -52,7 +57,7 @@ pub enum ThresholdError {
         /// Shares dealt.
         n: u16,
     },
-    /// More needed than there are.
+    /// More shares are needed than were dealt.
     #[error("a threshold of {t} cannot be reached by {n} cosigners")]
     TooHigh {
         /// Shares needed.
@@ -69,10 +74,10 @@ pub enum ThresholdError {
 }
 
 impl MemberId {
-    /// The first member; the only one where a node signs alone.
+    /// The first member ID, which is also the ID of a standalone signer.
     pub const FIRST: Self = Self(1);
 
-    /// Checks and takes a member id.
+    /// Validates a member ID.
     ///
     /// # Errors
     /// [`MemberIdError`] outside 1 to 15.
@@ -80,7 +85,7 @@ impl MemberId {
         if id == 0 || id > MAX_MEMBERS as u64 {
             return Err(MemberIdError(id));
         }
-        // In range, checked above.
+        // The range check above ensures that the cast cannot truncate.
         Ok(Self(id as u16))
     }
 
@@ -91,7 +96,7 @@ impl MemberId {
 }
 
 impl Threshold {
-    /// Checks and takes `t` of `n`.
+    /// Validates a t-of-n threshold.
     ///
     /// # Errors
     /// [`ThresholdError`] if 2t ≤ n, t > n or n > 15.
@@ -102,20 +107,21 @@ impl Threshold {
         if t > n {
             return Err(ThresholdError::TooHigh { t, n });
         }
-        // I6: without a common member in any two sets of t, the rule of each member is not enough.
+        // I6: each cosigner's watermark prevents a double sign only if any two sets of t overlap.
         if 2 * t <= n {
             return Err(ThresholdError::TwoQuorums { t, n });
         }
+
         Ok(Self { t, n })
     }
 
-    /// One of one: a node alone.
-    pub const ALONE: Self = Self { t: 1, n: 1 };
+    /// 1-of-1, the threshold of a standalone signer.
+    pub const STANDALONE: Self = Self { t: 1, n: 1 };
 
     /// More than half of `n`: ⌊n/2⌋+1 (I7).
     ///
     /// # Errors
-    /// [`ThresholdError`] without members or with more than 15.
+    /// [`ThresholdError`] if `n` is 0 or more than 15.
     pub const fn majority(n: u16) -> Result<Self, ThresholdError> {
         Self::new(n / 2 + 1, n)
     }
@@ -130,40 +136,47 @@ impl Threshold {
         self.n
     }
 
-    /// Answers that include at least one member of every signing set: n − t + 1.
+    /// The number of members that is sure to include one from every signing set: n − t + 1.
     pub const fn intersecting(self) -> u16 {
         self.n - self.t + 1
     }
 
-    /// How many members must tell a limit of what may be signed for it to count: one more than may lie (2t − n − 1), but never
-    /// more than there are where as many as may be down are silent (n − t).
-    pub fn limit_tellers(self) -> usize {
+    /// The number of cosigners that must report a signing limit, such as a ceiling, before it
+    /// counts.
+    ///
+    /// This is one more than the 2t − n − 1 cosigners that may be malicious. It is capped at n − t
+    /// + 1, which is one more than the cosigners that may be offline.
+    pub fn required_limit_reports(self) -> usize {
         // 2t > n and t ≤ n, as `new` has checked.
         usize::from((2 * self.t - self.n).min(self.intersecting()))
     }
 
-    /// n − t + 1 for the lowest t that any key of so many members may have: enough to meet every signing set of
-    /// every key, also of those that a disk has not heard of, or does not know any more.
+    /// The number of members that is sure to include one from every signing set of every key. That
+    /// is n − t + 1 for the lowest t that is valid for this many members. It also covers keys that
+    /// the local disk has never recorded or has lost.
     #[must_use]
     pub fn in_every_set(members: usize) -> usize {
         let majority = u16::try_from(members).ok().and_then(|n| Self::majority(n).ok());
-        // No number is enough without members, or with more than a cluster can have.
-        majority.map_or(usize::MAX, |it| it.intersecting().into())
+        // No number is enough if the member count is invalid.
+        majority.map_or(usize::MAX, |threshold| threshold.intersecting().into())
     }
 }
 
-/// I1: whether any signing set of `one` and any of `other` have a member in common. Each is who holds shares of a key, and
-/// how many of them sign. Then the watermark of that member keeps two contents apart, whichever shares are used.
+/// Whether every signing set of `one` overlaps every signing set of `other` (I1). Each argument
+/// gives the holders and the threshold of one generation of a key's shares.
+///
+/// If they overlap, the common cosigner's watermark prevents a double sign, whichever shares are
+/// used.
 #[must_use]
-pub fn always_meet(
+pub fn quorums_intersect(
     one: (&BTreeSet<MemberId>, Threshold),
     other: (&BTreeSet<MemberId>, Threshold),
 ) -> bool {
-    let all = one.0.union(other.0).count();
-    usize::from(one.1.t).saturating_add(other.1.t.into()) > all
+    let all_holders = one.0.union(other.0).count();
+    usize::from(one.1.t).saturating_add(other.1.t.into()) > all_holders
 }
 
-/// For sentences: "member 2", "members 1, 2 and 3".
+/// Lists cosigners for a message: "cosigner 2", or "cosigners 1, 2 and 3".
 pub fn name_members<'m>(members: impl IntoIterator<Item = &'m MemberId>) -> String {
     let names: Vec<String> = members.into_iter().map(ToString::to_string).collect();
     match names.as_slice() {
@@ -173,14 +186,15 @@ pub fn name_members<'m>(members: impl IntoIterator<Item = &'m MemberId>) -> Stri
     }
 }
 
-/// The same with a verb, for one member and for several: "member 2 has", "members 1 and 2 have".
+/// Like [`name_members`], followed by the singular or plural verb: "cosigner 2 has", or "cosigners
+/// 1 and 2 have".
 pub fn members_and_verb<'m>(
     members: impl IntoIterator<Item = &'m MemberId>,
-    one: &str,
-    several: &str,
+    singular: &str,
+    plural: &str,
 ) -> String {
     let members: Vec<&MemberId> = members.into_iter().collect();
-    let verb = if members.len() == 1 { one } else { several };
+    let verb = if members.len() == 1 { singular } else { plural };
     format!("{} {verb}", name_members(members))
 }
 
@@ -210,18 +224,18 @@ mod tests {
     fn refuses_every_threshold_that_two_disjoint_sets_could_reach() {
         for n in 0..=15 {
             for t in 0..=n {
-                let made = Threshold::new(t, n);
+                let result = Threshold::new(t, n);
                 if 2 * t > n {
-                    assert!(made.is_ok(), "{t} of {n}");
+                    assert!(result.is_ok(), "{t} of {n}");
                 } else {
-                    assert_eq!(made, Err(ThresholdError::TwoQuorums { t, n }));
+                    assert_eq!(result, Err(ThresholdError::TwoQuorums { t, n }));
                 }
             }
         }
     }
 
     #[test]
-    fn refuses_more_than_there_are_and_more_than_fifteen() {
+    fn oversized_thresholds_and_out_of_range_member_ids_are_rejected() {
         assert_eq!(Threshold::new(4, 3), Err(ThresholdError::TooHigh { t: 4, n: 3 }));
         assert_eq!(Threshold::new(9, 16), Err(ThresholdError::TooMany { n: 16 }));
         assert_eq!(MemberId::new(0), Err(MemberIdError(0)));
@@ -230,13 +244,14 @@ mod tests {
     }
 
     #[test]
-    fn two_generations_always_meet_if_no_two_of_their_signing_sets_are_disjoint() {
-        let of = |members: &[u64], t: u16| {
+    fn quorums_intersect_matches_an_exhaustive_check() {
+        let generation = |members: &[u64], t: u16| {
             let members: BTreeSet<MemberId> =
                 members.iter().map(|id| MemberId::new(*id).unwrap()).collect();
             let threshold = Threshold::new(t, members.len() as u16).unwrap();
             (members, threshold)
         };
+
         let lists: [(&[u64], u16); 7] = [
             (&[1, 2, 3], 2),
             (&[1, 2, 3], 3),
@@ -246,23 +261,26 @@ mod tests {
             (&[1, 2, 3, 4, 5], 3),
             (&[1, 2, 3, 4, 5], 4),
         ];
+
         let sets = |(members, threshold): &(BTreeSet<MemberId>, Threshold)| {
             let all: Vec<MemberId> = members.iter().copied().collect();
             let chosen =
-                (0_u32..1 << all.len()).filter(|it| it.count_ones() == u32::from(threshold.t));
+                (0_u32..1 << all.len()).filter(|mask| mask.count_ones() == u32::from(threshold.t));
             let set = |chosen: u32| {
-                let is_in = |at: &usize| chosen & (1 << at) != 0;
-                (0..all.len()).filter(is_in).map(|at| all[at]).collect()
+                let is_in = |index: &usize| chosen & (1 << index) != 0;
+                (0..all.len()).filter(is_in).map(|index| all[index]).collect()
             };
             chosen.map(set).collect::<Vec<BTreeSet<MemberId>>>()
         };
+
         for one in lists {
             for other in lists {
-                let (one, other) = (of(one.0, one.1), of(other.0, other.1));
+                let one = generation(one.0, one.1);
+                let other = generation(other.0, other.1);
                 let meet =
                     sets(&one).iter().all(|a| sets(&other).iter().all(|b| !a.is_disjoint(b)));
                 assert_eq!(
-                    always_meet((&one.0, one.1), (&other.0, other.1)),
+                    quorums_intersect((&one.0, one.1), (&other.0, other.1)),
                     meet,
                     "{one:?} {other:?}"
                 );

@@ -1,26 +1,26 @@
-//! Reads fields from the front of bytes.
+//! A cursor for parsing binary records.
 
-/// What is left to read.
+/// Reads fields from the front of a byte slice, and holds the bytes that remain.
 #[derive(Debug)]
 pub struct Reader<'b>(pub &'b [u8]);
 
 impl<'b> Reader<'b> {
-    /// A field of fixed length.
+    /// Reads `N` bytes as an array.
     pub fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.slice(N)?.try_into().ok()
     }
 
-    /// A field of this length.
+    /// Reads `length` bytes.
     pub fn slice(&mut self, length: usize) -> Option<&'b [u8]> {
         self.0.split_off(..length)
     }
 
-    /// A big-endian number.
+    /// Reads a big-endian `u16`.
     pub fn u16(&mut self) -> Option<u16> {
         self.take().map(u16::from_be_bytes)
     }
 
-    /// The number of a member.
+    /// Reads and validates a member ID.
     pub fn member(&mut self) -> Option<super::MemberId> {
         super::MemberId::new(self.u16()?.into()).ok()
     }

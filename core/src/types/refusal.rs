@@ -1,20 +1,20 @@
-//! Why two members that run have no link.
+//! Reasons why two running cosigners cannot connect to each other.
 
 use super::{CertificatePin, MemberId};
 
-/// Which of this node and another member refuses the other one.
+/// Why this cosigner rejects a peer, or the peer rejects this cosigner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// This other member answers at its address.
+    /// A different member, with this ID, answers at the peer's address.
     OtherMember(MemberId),
-    /// It shows this certificate, which no member has here.
+    /// The peer presents this certificate, which is not in the local member list.
     UnknownHere(CertificatePin),
-    /// It shows the former certificate of this member.
+    /// The peer presents a certificate that this member used before a rotation.
     FormerHere(MemberId),
-    /// It knows no member with the certificate of this node, which is this one.
+    /// The peer does not recognise the local certificate, which has this fingerprint.
     UnknownThere(CertificatePin),
-    /// It takes the certificate of this node for a former one.
+    /// The peer considers the local certificate to be from before a rotation.
     FormerThere,
-    /// It has another member list, or speaks another protocol.
+    /// The peer has a different member list, or speaks a different protocol.
     OtherList,
 }

@@ -1,51 +1,53 @@
-//! Text as other programs save it and people copy it. What is made from it here may be a secret: it stands in
-//! one buffer, which never grows and is wiped when dropped.
+//! Cleans up text that other programs saved or that operators pasted.
+//!
+//! The text may be a secret. Functions that can handle secrets preallocate one buffer, which is
+//! never reallocated and is wiped when dropped.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use zeroize::Zeroizing;
 
-/// What Windows programs write before a text in UTF-8.
+/// The UTF-8 byte-order mark, which Windows programs write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Why the content of a file is no text. Nothing of it is in here.
+/// Why a file's content is not text. The error never includes any of the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
-    /// What PowerShell's `>` and Notepad's "Unicode" make.
+    /// The file is UTF-16, as written by PowerShell's `>` and Notepad's "Unicode" option.
     #[error("the text is encoded as UTF-16, which some Windows programs use. Save it as UTF-8")]
     Utf16,
-    /// Anything else.
+    /// The file is invalid UTF-8 for any other reason.
     #[error("the file is not UTF-8 text, so it is damaged or the wrong file")]
     NotText,
 }
 
-/// Why a value was refused: a sentence that says what to write.
+/// Why a value is invalid, as a message that says what to write instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ValueError(pub(crate) String);
 
 impl ValueError {
-    /// With this text.
-    pub const fn new(why: String) -> Self {
-        Self(why)
+    /// Creates an error with this message.
+    pub const fn new(message: String) -> Self {
+        Self(message)
     }
 }
 
-/// The content of a file without a byte-order mark.
+/// Strips a leading byte-order mark from a file's content.
 #[must_use]
-pub fn without_mark(content: &[u8]) -> &[u8] {
+pub fn strip_bom(content: &[u8]) -> &[u8] {
     content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content)
 }
 
-/// The text in a file, without a byte-order mark.
+/// Decodes a file's content as UTF-8, without its byte-order mark.
 pub fn text_of(content: &[u8]) -> Result<&str, TextError> {
     if content.starts_with(b"\xff\xfe") || content.starts_with(b"\xfe\xff") {
         return Err(TextError::Utf16);
     }
-    std::str::from_utf8(without_mark(content)).map_err(|_| TextError::NotText)
+    std::str::from_utf8(strip_bom(content)).map_err(|_| TextError::NotText)
 }
 
-/// The same text without white space: keys are kept in lines, too.
+/// Removes all ASCII whitespace, because encoded keys are often wrapped over several lines.
 #[must_use]
 pub fn without_space(text: &str) -> Zeroizing<String> {
     let mut joined = Zeroizing::new(String::with_capacity(text.len()));
@@ -53,54 +55,59 @@ pub fn without_space(text: &str) -> Zeroizing<String> {
     joined
 }
 
-/// The bytes of a text in base64, in one line or, as `base64` writes it, in several.
+/// Decodes base64. The text may be wrapped over several lines, as the `base64` command writes it.
 #[must_use]
 pub fn base64_bytes(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let text = without_space(text);
-    // A decoder wants room for whole groups.
+    // The decoder needs room for whole groups, and a reallocation would leave an unwiped copy.
     let mut bytes = Zeroizing::new(Vec::with_capacity(text.len().saturating_add(3)));
     BASE64.decode_vec(text.as_bytes(), &mut bytes).ok()?;
     Some(bytes)
 }
 
-/// The same JSON with the characters themselves where a program has written escapes for plain ones, `\/` and
-/// `\u002B` say. Strings can then be read where they stand, and a secret is not copied.
+/// Replaces unnecessary JSON escapes, such as `\/` and `\u002B`, with the characters themselves. A
+/// parser can then borrow strings from the buffer instead of copying a secret.
 #[must_use]
 pub fn plain_json(text: &str) -> Zeroizing<String> {
     let mut plain = Zeroizing::new(String::with_capacity(text.len()));
     let mut rest = text;
+
     while let Some((before, escape)) = rest.split_once('\\') {
         plain.push_str(before);
         if let Some((character, after)) = unescaped(escape) {
             plain.push(character);
             rest = after;
         } else {
-            // Both characters, so that the second one of `\\` begins no escape.
+            // Copy both characters, so that the second backslash of `\\` does not start an escape.
             plain.push('\\');
             let mut after = escape.chars();
             plain.extend(after.next());
             rest = after.as_str();
         }
     }
+
     plain.push_str(rest);
     plain
 }
 
-/// The plain character that an escape stands for, and what follows. `None` for what has to stay escaped.
+/// Decodes the escape after a backslash, and returns the character and the remaining text. Returns
+/// `None` unless the character is printable ASCII that needs no escape.
 fn unescaped(escape: &str) -> Option<(char, &str)> {
     if let Some(after) = escape.strip_prefix('/') {
         return Some(('/', after));
     }
+
     let (digits, after) = escape.strip_prefix('u')?.split_at_checked(4)?;
     let mut code = [0; 2];
     hex::decode_to_slice(digits, &mut code).ok()?;
     let character = char::from_u32(u16::from_be_bytes(code).into())?;
+
     let plain = matches!(character, ' '..='~') && !matches!(character, '"' | '\\');
     plain.then_some((character, after))
 }
 
-/// Whether a character is one that web pages and word processors put where a space, a dash or a quote was
-/// meant, or one that cannot be seen.
+/// Whether a character is invisible, or is one that web pages and word processors substitute for a
+/// space, a dash or a quote.
 #[must_use]
 pub const fn is_lookalike(character: char) -> bool {
     matches!(
@@ -109,7 +116,8 @@ pub const fn is_lookalike(character: char) -> bool {
     )
 }
 
-/// Shortens a text to this many bytes, and replaces control characters, which would garble logs and terminals.
+/// Truncates a text to `limit` bytes, and replaces control characters, which would garble logs and
+/// terminals.
 #[must_use]
 pub fn printable(text: &str, limit: usize) -> String {
     let mut printable = String::with_capacity(text.len().min(limit));
@@ -128,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_is_no_part_of_a_text() {
+    fn text_decoding_strips_a_utf8_bom_and_rejects_other_encodings() {
         assert_eq!(text_of(b"\xef\xbb\xbf{}"), Ok("{}"));
         assert_eq!(text_of("ü".as_bytes()), Ok("ü"));
         assert_eq!(text_of(b"\xff\xfe{\0}\0"), Err(TextError::Utf16));
@@ -150,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_of_plain_characters_are_taken_out_of_json_and_it_says_the_same() {
+    fn plain_json_unescapes_ascii_without_changing_the_value() {
         let plain = |text| plain_json(text).to_string();
         assert_eq!(plain(r#"{"a\/b":"\u002b\u002F\u003d"}"#), r#"{"a/b":"+/="}"#);
         for same in

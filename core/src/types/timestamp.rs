@@ -1,15 +1,17 @@
-//! Timestamps as they stand in votes, and the wall clock of the height-jump rule.
+//! The timestamps in votes, and the wall-clock time that the height-jump rule uses.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// `google.protobuf.Timestamp` as CometBFT writes it: signed at nanosecond precision as received.
+/// A `google.protobuf.Timestamp` from CometBFT. It is signed as received, with nanosecond
+/// precision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp {
     seconds: i64,
     nanos: i32,
 }
 
-/// Milliseconds since the Unix epoch by this machine's wall clock. It may jump: no rule of safety rests on it alone.
+/// Milliseconds since the Unix epoch on this machine's wall clock. The clock may jump, so no safety
+/// rule depends on it alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixMillis(pub u64);
 
@@ -21,24 +23,24 @@ impl From<SystemTime> for UnixMillis {
     }
 }
 
-/// Why a timestamp was refused.
+/// Why a timestamp is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimestampError {
     /// gogoproto refuses nanoseconds outside one second.
     #[error("the nanoseconds value {0} is not between 0 and 999999999")]
     Nanos(i32),
-    /// gogoproto refuses what Go's `time.Time` cannot hold: years 1 to 9999.
+    /// gogoproto refuses times outside the years 1 to 9999.
     #[error("the seconds value {0} is outside the years 1 to 9999")]
     Seconds(i64),
 }
 
 impl Timestamp {
-    /// Go's zero time, year 1: what a request without a timestamp means.
+    /// Go's zero time (year 1), which is the time of a request without a timestamp.
     pub const GO_ZERO: Self = Self { seconds: -62_135_596_800, nanos: 0 };
     /// The first second after year 9999.
     const END_SECONDS: i64 = 253_402_300_800;
 
-    /// Checks and takes a timestamp.
+    /// Validates a timestamp.
     ///
     /// # Errors
     /// [`TimestampError`] outside the years 1 to 9999, or with nanoseconds outside one second.
@@ -62,7 +64,8 @@ impl Timestamp {
         self.nanos
     }
 
-    /// As a wall clock says it; `None` before 1970, which Go's zero time is.
+    /// Converts to wall-clock time, rounded down to whole seconds. Returns `None` for times before
+    /// 1970, including Go's zero time.
     pub fn unix_millis(self) -> Option<UnixMillis> {
         u64::try_from(self.seconds).ok().map(|seconds| UnixMillis(seconds * 1000))
     }
@@ -73,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holds_the_years_that_go_can_write_and_no_others() {
+    fn timestamp_accepts_only_the_range_that_go_can_encode() {
         assert!(Timestamp::new(-62_135_596_800, 0).is_ok());
         assert_eq!(
             Timestamp::new(-62_135_596_801, 0),

@@ -1,4 +1,7 @@
-//! Whether a signature is one of a key.
+//! Strict signature verification for every supported algorithm.
+//!
+//! A signature is verified before it is released (I5). Only canonical encodings are accepted, so
+//! that a signature that passes is valid under every verification rule for its algorithm.
 
 use ed25519_dalek::VerifyingKey as Ed25519Key;
 use k256::ecdsa::signature::hazmat::PrehashVerifier as _;
@@ -9,12 +12,12 @@ use sha3::Keccak256;
 
 use super::{Algorithm, BlsKey, PublicKey, Signature};
 
-/// A public key, decoded and checked: verifies its signatures.
+/// A decoded and validated public key that verifies signatures.
 #[derive(Clone, Debug)]
-pub struct Verifier(Decoded);
+pub struct Verifier(DecodedKey);
 
 #[derive(Clone, Debug)]
-enum Decoded {
+enum DecodedKey {
     Ed25519(Ed25519Key),
     Secp256k1(Secp256k1Key),
     Secp256k1Eth(Secp256k1Key),
@@ -22,58 +25,65 @@ enum Decoded {
     Bls12381(BlsKey),
 }
 
-/// The bytes are no key of their algorithm, or one that verifies what nobody signed.
+/// The bytes are not a valid key of their algorithm, or are a weak key for which signatures can be
+/// forged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("these bytes are not a usable {0} public key, because no private key corresponds to them")]
-pub struct UnfitKey(pub Algorithm);
+pub struct InvalidKey(pub Algorithm);
 
 impl Verifier {
-    /// Decodes a key. Ed25519 keys must be canonical and of prime order, as every key made from a seed is.
-    pub fn new(key: &PublicKey) -> Result<Self, UnfitKey> {
+    /// Decodes a key. Ed25519 keys must be canonical and of prime order, as every key derived from
+    /// a seed is.
+    pub fn new(key: &PublicKey) -> Result<Self, InvalidKey> {
         let decoded = match key.algorithm() {
-            Algorithm::Ed25519 => ed25519(key.as_bytes()).map(Decoded::Ed25519),
-            Algorithm::Secp256k1 => secp256k1(key.as_bytes()).map(Decoded::Secp256k1),
-            Algorithm::Secp256k1Eth => secp256k1(key.as_bytes()).map(Decoded::Secp256k1Eth),
-            Algorithm::MlDsa65 => ml_dsa(key.as_bytes()).map(Decoded::MlDsa65),
-            Algorithm::Bls12381 => BlsKey::decode(key.as_bytes()).map(Decoded::Bls12381),
+            Algorithm::Ed25519 => decode_ed25519(key.as_bytes()).map(DecodedKey::Ed25519),
+            Algorithm::Secp256k1 => decode_secp256k1(key.as_bytes()).map(DecodedKey::Secp256k1),
+            Algorithm::Secp256k1Eth => {
+                decode_secp256k1(key.as_bytes()).map(DecodedKey::Secp256k1Eth)
+            }
+            Algorithm::MlDsa65 => decode_ml_dsa(key.as_bytes()).map(DecodedKey::MlDsa65),
+            Algorithm::Bls12381 => BlsKey::decode(key.as_bytes()).map(DecodedKey::Bls12381),
         };
-        decoded.map(Self).ok_or(UnfitKey(key.algorithm()))
+        decoded.map(Self).ok_or(InvalidKey(key.algorithm()))
     }
 
-    /// I5: the strict check. What it accepts, CometBFT accepts, and every other rule for the algorithm;
-    /// of several encodings of one ECDSA signature only the one with the lower s.
+    /// Verifies a signature strictly (I5). A signature that passes is accepted by CometBFT and by
+    /// every other rule for the algorithm. An ECDSA signature must have the lower s.
     pub fn accepts(&self, message: &[u8], signature: &Signature) -> bool {
         let bytes = signature.as_bytes();
         let accepted = match (&self.0, signature.algorithm()) {
-            (Decoded::Ed25519(key), Algorithm::Ed25519) => ed25519_accepts(key, message, bytes),
-            (Decoded::Secp256k1(_), _) => {
+            (DecodedKey::Ed25519(key), Algorithm::Ed25519) => ed25519_accepts(key, message, bytes),
+            (DecodedKey::Secp256k1(_), _) => {
                 return self.accepts_digest(&Sha256::digest(message).into(), signature);
             }
-            (Decoded::Secp256k1Eth(_), _) => {
+            (DecodedKey::Secp256k1Eth(_), _) => {
                 return self.accepts_digest(&Keccak256::digest(message).into(), signature);
             }
-            (Decoded::MlDsa65(key), Algorithm::MlDsa65) => ml_dsa_accepts(key, message, bytes),
-            (Decoded::Bls12381(key), Algorithm::Bls12381) => return key.accepts(message, bytes),
+            (DecodedKey::MlDsa65(key), Algorithm::MlDsa65) => ml_dsa_accepts(key, message, bytes),
+            (DecodedKey::Bls12381(key), Algorithm::Bls12381) => return key.accepts(message, bytes),
             _ => None,
         };
         accepted.is_some()
     }
 
-    /// The same for a digest, whatever it is of: ECDSA alone.
+    /// Like [`Self::accepts`], for a message that is already hashed. Returns `false` unless the key
+    /// is an ECDSA key.
     pub fn accepts_digest(&self, digest: &[u8; 32], signature: &Signature) -> bool {
         let bytes = signature.as_bytes();
         let accepted = match (&self.0, signature.algorithm()) {
-            (Decoded::Secp256k1(key), Algorithm::Secp256k1) => {
-                ecdsa(bytes).and_then(|it| key.verify_prehash(digest, &it).ok())
+            (DecodedKey::Secp256k1(key), Algorithm::Secp256k1) => {
+                parse_low_s(bytes).and_then(|parsed| key.verify_prehash(digest, &parsed).ok())
             }
-            (Decoded::Secp256k1Eth(key), Algorithm::Secp256k1Eth) => recovers(key, digest, bytes),
+            (DecodedKey::Secp256k1Eth(key), Algorithm::Secp256k1Eth) => {
+                verify_recoverable(key, digest, bytes)
+            }
             _ => None,
         };
         accepted.is_some()
     }
 }
 
-fn ed25519(bytes: &[u8]) -> Option<Ed25519Key> {
+fn decode_ed25519(bytes: &[u8]) -> Option<Ed25519Key> {
     let key = Ed25519Key::from_bytes(bytes.try_into().ok()?).ok()?;
     let point = key.to_edwards();
     let canonical = point.compress().as_bytes() == bytes;
@@ -85,29 +95,30 @@ fn ed25519_accepts(key: &Ed25519Key, message: &[u8], signature: &[u8]) -> Option
     key.verify_strict(message, &signature).ok()
 }
 
-/// Compressed, with 2 or 3 in front: of several encodings of one point only this one.
-fn secp256k1(bytes: &[u8]) -> Option<Secp256k1Key> {
+/// Decodes a key. Accepts only the compressed encoding, which starts with 2 or 3.
+fn decode_secp256k1(bytes: &[u8]) -> Option<Secp256k1Key> {
     let key = Secp256k1Key::from_sec1_bytes(bytes).ok()?;
     (key.to_sec1_point(true).as_bytes() == bytes).then_some(key)
 }
 
-/// r ‖ s, with the lower s.
-fn ecdsa(bytes: &[u8]) -> Option<Ecdsa> {
+/// Parses r ‖ s, and accepts only the lower s.
+fn parse_low_s(bytes: &[u8]) -> Option<Ecdsa> {
     let signature = Ecdsa::from_slice(bytes).ok()?;
     (signature.normalize_s() == signature).then_some(signature)
 }
 
-/// r ‖ s ‖ v: verifies, and v names this key among those that r and s belong to.
-fn recovers(key: &Secp256k1Key, digest: &[u8], bytes: &[u8]) -> Option<()> {
+/// Verifies r ‖ s ‖ v, and checks that the recovery ID v recovers exactly this key.
+fn verify_recoverable(key: &Secp256k1Key, digest: &[u8], bytes: &[u8]) -> Option<()> {
     let (&v, signature) = bytes.split_last()?;
-    let signature = ecdsa(signature)?;
+    let signature = parse_low_s(signature)?;
     let v = RecoveryId::from_byte(v).filter(|_| v <= 1)?;
+
     key.verify_prehash(digest, &signature).ok()?;
-    let found = Secp256k1Key::recover_from_prehash(digest, &signature, v).ok()?;
-    (found == *key).then_some(())
+    let recovered = Secp256k1Key::recover_from_prehash(digest, &signature, v).ok()?;
+    (recovered == *key).then_some(())
 }
 
-fn ml_dsa(bytes: &[u8]) -> Option<Box<MlDsaKey<MlDsa65>>> {
+fn decode_ml_dsa(bytes: &[u8]) -> Option<Box<MlDsaKey<MlDsa65>>> {
     let bytes = EncodedVerifyingKey::<MlDsa65>::try_from(bytes).ok()?;
     Some(Box::new(MlDsaKey::decode(&bytes)))
 }
@@ -126,12 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn refuses_small_order_and_mixed_order_ed25519_keys() {
+    fn verifier_rejects_a_small_order_ed25519_key() {
         let mut small = [0; 32];
         small[0] = 1;
         assert_eq!(
             Verifier::new(&PublicKey::ed25519(small)).err(),
-            Some(UnfitKey(Algorithm::Ed25519))
+            Some(InvalidKey(Algorithm::Ed25519))
         );
     }
 
@@ -142,81 +153,89 @@ mod tests {
         for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
             bytes[0] = 5;
             let compact = PublicKey::new(algorithm, bytes.clone()).unwrap();
-            assert_eq!(Verifier::new(&compact).err(), Some(UnfitKey(algorithm)));
+            assert_eq!(Verifier::new(&compact).err(), Some(InvalidKey(algorithm)));
             bytes[0] = 2;
             assert!(Verifier::new(&PublicKey::new(algorithm, bytes.clone()).unwrap()).is_ok());
         }
     }
 
     #[test]
-    fn accepts_secp256k1_with_the_lower_s_alone() {
+    fn secp256k1_accepts_only_low_s_signatures() {
         use k256::ecdsa::SigningKey;
         use k256::ecdsa::signature::hazmat::PrehashSigner as _;
         let key = SigningKey::from_slice(&[7; 32]).unwrap();
         let public = key.verifying_key().to_sec1_point(true);
         let digest = Sha256::digest(b"message");
-        let made: Ecdsa = key.sign_prehash(&digest).unwrap();
-        let low = made.normalize_s();
+        let signed: Ecdsa = key.sign_prehash(&digest).unwrap();
+        let low = signed.normalize_s();
         let high = Ecdsa::from_scalars(low.r(), -low.s()).unwrap();
+
         let public = PublicKey::new(Algorithm::Secp256k1, public.as_bytes()).unwrap();
         let verifier = Verifier::new(&public).unwrap();
-        let of = |it: &Ecdsa| signature(Algorithm::Secp256k1, &it.to_bytes());
-        assert!(verifier.accepts(b"message", &of(&low)));
-        assert!(!verifier.accepts(b"message", &of(&high)));
-        assert!(!verifier.accepts(b"other", &of(&low)));
+
+        let wrap = |ecdsa: &Ecdsa| signature(Algorithm::Secp256k1, &ecdsa.to_bytes());
+        assert!(verifier.accepts(b"message", &wrap(&low)));
+        assert!(!verifier.accepts(b"message", &wrap(&high)));
+        assert!(!verifier.accepts(b"other", &wrap(&low)));
         assert!(!verifier.accepts(b"message", &signature(Algorithm::Ed25519, &low.to_bytes())));
     }
 
     #[test]
-    fn accepts_secp256k1eth_with_the_v_of_its_key_alone() {
+    fn secp256k1eth_accepts_only_the_matching_recovery_id() {
         use k256::ecdsa::SigningKey;
         let key = SigningKey::from_slice(&[9; 32]).unwrap();
         let public = key.verifying_key().to_sec1_point(true);
         let digest = Keccak256::digest(b"message");
-        let (made, v) = key.sign_prehash_recoverable(&digest);
+        let (signed, v) = key.sign_prehash_recoverable(&digest);
+
         let public = PublicKey::new(Algorithm::Secp256k1Eth, public.as_bytes()).unwrap();
         let verifier = Verifier::new(&public).unwrap();
-        let with = |v: u8| {
-            let bytes = [made.to_bytes().as_slice(), &[v]].concat();
+
+        let accepts_v = |v: u8| {
+            let bytes = [signed.to_bytes().as_slice(), &[v]].concat();
             verifier.accepts(b"message", &signature(Algorithm::Secp256k1Eth, &bytes))
         };
-        assert!(with(v.to_byte()));
-        assert!(!with(1 - v.to_byte()));
-        assert!(!with(v.to_byte() + 2) && !with(v.to_byte() + 27));
+        assert!(accepts_v(v.to_byte()));
+        assert!(!accepts_v(1 - v.to_byte()));
+        assert!(!accepts_v(v.to_byte() + 2) && !accepts_v(v.to_byte() + 27));
     }
 
     #[test]
-    fn accepts_ml_dsa_65_without_a_context_alone() {
+    fn ml_dsa_65_accepts_only_signatures_with_an_empty_context() {
         use ml_dsa::{ExpandedSigningKey, Seed};
         let key = ExpandedSigningKey::<MlDsa65>::from_seed(&Seed::from([7; 32]));
         let encoded = key.verifying_key().encode();
         let public = PublicKey::new(Algorithm::MlDsa65, &encoded[..]).unwrap();
         let verifier = Verifier::new(&public).unwrap();
-        let made = |message: &[u8], context: &[u8]| {
+
+        let sign = |message: &[u8], context: &[u8]| {
             let bytes = key.sign_deterministic(message, context).unwrap().encode();
             signature(Algorithm::MlDsa65, &bytes)
         };
-        let right = made(b"message", b"");
+
+        let right = sign(b"message", b"");
         assert_eq!(right.as_bytes().len(), Algorithm::MlDsa65.signature_bytes());
-        assert_eq!(right, made(b"message", b""), "the variant without randomness");
+        assert_eq!(right, sign(b"message", b""), "the variant without randomness");
         assert!(verifier.accepts(b"message", &right));
         assert!(!verifier.accepts(b"other", &right));
-        assert!(!verifier.accepts(b"message", &made(b"message", b"context")));
+        assert!(!verifier.accepts(b"message", &sign(b"message", b"context")));
+
         let mut changed = right.as_bytes().to_vec();
         changed[100] ^= 1;
         assert!(!verifier.accepts(b"message", &signature(Algorithm::MlDsa65, &changed)));
     }
 
     #[test]
-    fn accepts_signatures_of_the_right_length_alone() {
+    fn verifier_rejects_signatures_of_the_wrong_length() {
         use ed25519_dalek::Signer as _;
         use k256::ecdsa::SigningKey;
         let key = ed25519_dalek::SigningKey::from_bytes(&[3; 32]);
         let ecdsa = SigningKey::from_slice(&[3; 32]).unwrap();
         let point = ecdsa.verifying_key().to_sec1_point(true);
-        let of = |digest: &[u8]| ecdsa.sign_prehash_recoverable(digest);
-        let (plain, _) = of(&Sha256::digest(b"m"));
-        let (eth, v) = of(&Keccak256::digest(b"m"));
+        let sign_digest = |digest: &[u8]| ecdsa.sign_prehash_recoverable(digest);
+        let (plain, _) = sign_digest(&Sha256::digest(b"m"));
+        let (eth, v) = sign_digest(&Keccak256::digest(b"m"));
+
         for (algorithm, public, right) in [
             (
                 Algorithm::Ed25519,
@@ -242,10 +261,10 @@ mod tests {
     }
 
     #[test]
-    fn refuses_bytes_that_are_no_point() {
+    fn verifier_rejects_an_invalid_secp256k1_point() {
         for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
-            let none = PublicKey::new(algorithm, vec![5; 33]).unwrap();
-            assert_eq!(Verifier::new(&none).err(), Some(UnfitKey(algorithm)));
+            let invalid = PublicKey::new(algorithm, vec![5; 33]).unwrap();
+            assert_eq!(Verifier::new(&invalid).err(), Some(InvalidKey(algorithm)));
         }
     }
 }

@@ -1,10 +1,17 @@
 //! The boot record: a file in memory with the sequence number of each watermark file. It shows the
-//! next start whether the disk has gone back in time (I8).
+//! next start whether the disk was rolled back (I8).
 //!
-//! It proves that a disk is current under three conditions: it was written in this boot; it has the
-//! tag of the last start from this disk; and no file on the disk is older than it records. In every
-//! other case the peers are asked. Only a process whose disk is known to be current may write it.
-//! Any other process invalidates it.
+//! Each write to a watermark file raises its sequence number. Each start with a current disk stores
+//! a *tag*, which identifies that start, on the disk and in the boot record.
+//!
+//! The boot record proves that a disk is current if three conditions hold: it was written in this
+//! boot, it has the tag of the last start from this disk, and no file on the disk is older than it
+//! records. Only a process whose disk is known to be current may write it. Any other process
+//! invalidates it.
+//!
+//! A reboot erases the boot record, and a VM snapshot with memory rolls it back with the disk.
+//! Without proof, a cosigner in a cluster runs state recovery. A standalone signer has no peers, so
+//! it only checks whether a boot record contradicts its disk.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -29,48 +36,49 @@ pub use place::Sharing;
 pub use slot::BootRecordSlot;
 
 use format::ENTRY_BYTES;
-use kept::Kept;
+use kept::BootRecordFile;
 
 /// The boot record of one state directory, locked, with the content that the previous process left.
 #[derive(Debug)]
 pub struct BootRecord {
     path: PathBuf,
-    file: Arc<Kept>,
+    file: Arc<BootRecordFile>,
     owner: [u8; 32],
     boot: BootId,
-    found: Option<BootRecordContent>,
+    // The content that the previous process left, if it is valid.
+    previous: Option<BootRecordContent>,
 }
 
 /// The lock on this process's boot record. It lasts until this and all slots are dropped.
 #[derive(Debug)]
 pub struct BootRecordLock {
-    locked: Arc<Kept>,
+    locked: Arc<BootRecordFile>,
 }
 
 impl BootRecordLock {
-    /// Makes the boot record anew if somebody has removed it. Each write does so, too.
+    /// Recreates the boot record if it was removed. Each write does so, too.
     ///
     /// # Errors
-    /// If another process has taken its place: only one of the two may sign.
+    /// An error if another process has created it in the meantime. Only one of the two may sign.
     pub fn renew(&self) -> std::io::Result<()> {
-        self.locked.present().map(drop)
+        self.locked.ensure_exists().map(drop)
     }
 }
 
 impl BootRecord {
     /// Opens, locks and reads the boot record of an owner, and creates it if it is missing. `owner`
-    /// tells apart the homes that share the directory. It is a hash that a copy of this home also
-    /// has.
+    /// distinguishes the home directories that share `dir`. It is a hash that is the same for every
+    /// copy of a home directory.
     ///
     /// # Errors
     /// [`BootRecordError`] if the directory is not in memory, if other users can write to it or use
-    /// the file, if another process has it open, or if the system refuses.
+    /// the file, if another process has the file open, or on an I/O error.
     pub fn open(dir: &Path, owner: &[u8; 32]) -> Result<Self, BootRecordError> {
         let boot = BootId::present().map_err(|source| BootRecordError::NoBootId { source })?;
         Self::open_in_boot(dir, owner, boot)
     }
 
-    /// The same for a given boot.
+    /// Like [`Self::open`], but for the given boot.
     ///
     /// # Errors
     /// [`BootRecordError`] as for [`Self::open`].
@@ -80,22 +88,23 @@ impl BootRecord {
         boot: BootId,
     ) -> Result<Self, BootRecordError> {
         let path = dir.join(place::file_name(owner));
-        let file = Kept::open(dir, path.clone())?;
+        let file = BootRecordFile::open(dir, path.clone())?;
         let content = file.read().map_err(BootRecordError::io(&path, "read"))?;
         let found = format::from_bytes(&content, owner);
-        Ok(Self { path, file: Arc::new(file), owner: *owner, boot, found })
+        Ok(Self { path, file: Arc::new(file), owner: *owner, boot, previous: found })
     }
 
-    /// Keeps a node alone with this whole key and chain from signing beside other processes, of whatever owner: its key may be
-    /// in several homes. Members of a cluster share the lock.
+    /// Takes the lock for a watermark file's name, which applies across all owners. A whole key may
+    /// be in several home directories, and the lock keeps a standalone signer from signing for its
+    /// chain concurrently with any other process. The cosigners of one cluster share the lock.
     ///
     /// # Errors
-    /// [`BootRecordError::InUse`] if one does, or the system's.
+    /// [`BootRecordError::InUse`] if another process holds a conflicting lock, or an I/O error.
     pub fn lock_file(&self, name: &str, sharing: Sharing) -> Result<(), BootRecordError> {
         self.file.lock(&place::lock_name(name), sharing)
     }
 
-    /// Whether this owner has a boot record in a directory. Unlike [`Self::open`], this makes none.
+    /// Whether this owner has a boot record in `dir`. Unlike [`Self::open`], this creates none.
     pub fn is_in(dir: &Path, owner: &[u8; 32]) -> bool {
         dir.join(place::file_name(owner)).exists()
     }
@@ -109,125 +118,146 @@ impl BootRecord {
     /// the sequence number of each file by name. Files that only the disk has were created later
     /// and do not matter.
     ///
-    /// Read `tag` and `disk` before anything is written there. Every write raises a sequence
-    /// number, also the rewrite at opening, and so can hide a loss. A start without proof must
-    /// therefore also renew the tag on the disk before it opens a file.
+    /// Read `tag` and `disk` before anything is written to the disk. Every write raises a sequence
+    /// number and can thus hide a loss, including the rewrite during opening. A start without proof
+    /// must therefore also renew the tag on the disk before it opens a file.
     ///
     /// # Errors
-    /// [`Unproven`] with the reason. Only the peers can then tell what was signed.
+    /// [`Unproven`] with the reason. Only the peers then know what was signed.
     pub fn proves(&self, tag: &Tag, disk: &BTreeMap<String, u64>) -> Result<(), Unproven> {
-        self.found.as_ref().ok_or(Unproven::NoWitness)?.proves(self.boot, tag, disk)
+        self.previous.as_ref().ok_or(Unproven::NoWitness)?.proves(self.boot, tag, disk)
     }
 
-    /// What the process before has left in it, if that is whole.
+    /// The content that the previous process left, if it is valid.
     pub const fn content(&self) -> Option<&BootRecordContent> {
-        self.found.as_ref()
+        self.previous.as_ref()
     }
 
     /// Whether it was written since this machine booted.
     pub fn is_of_this_boot(&self) -> bool {
-        self.found.as_ref().is_some_and(|found| found.boot == self.boot)
+        self.previous.as_ref().is_some_and(|content| content.boot == self.boot)
     }
 
-    /// Returns why the disk has certainly gone back in time, if it has. This is for a node alone,
-    /// which has no peers to ask and otherwise trusts its disk. Read `disk` before a file is
-    /// opened, as for [`Self::proves`].
+    /// Returns the evidence that the disk was rolled back, if there is any. This is for a
+    /// standalone signer, which has no peers to ask and otherwise trusts its disk. Read `disk`
+    /// before a file is opened, as for [`Self::proves`].
     pub fn contradicts(&self, disk: &BTreeMap<String, u64>) -> Option<Unproven> {
-        self.found.as_ref()?.contradicts(self.boot, disk)
+        self.previous.as_ref()?.contradicts(self.boot, disk)
     }
 
-    /// The same by the boot records of other owners in the same directory. They may belong to this
-    /// node with more or fewer keys. Files that this disk does not have are ignored: they may be
-    /// another node's.
-    pub fn contradicted_beside(&self, disk: &BTreeMap<String, u64>) -> Option<(PathBuf, Unproven)> {
-        let mut all = Self::all_in(self.path.parent()?, self.boot);
-        all.find_map(|(path, mut found)| {
-            found.files.retain(|name, _| path != self.path && disk.contains_key(name));
-            Some((path, found.reached_by(disk).err()?))
+    /// Like [`Self::contradicts`], but checks the boot records of other owners in the same
+    /// directory. They may come from the same signer when it had a different set of keys. Files
+    /// that this disk lacks are ignored, because they may belong to another signer.
+    pub fn contradicted_by_other_owners(
+        &self,
+        disk: &BTreeMap<String, u64>,
+    ) -> Option<(PathBuf, Unproven)> {
+        let mut boot_records = Self::all_in(self.path.parent()?, self.boot);
+        boot_records.find_map(|(path, mut content)| {
+            content.files.retain(|name, _| path != self.path && disk.contains_key(name));
+            Some((path, content.check_no_lost_writes(disk).err()?))
         })
     }
 
-    /// What is on a disk, and what was there when this boot record was written: for a node alone, which has nobody else who
-    /// remembers a file that is gone. What has gone back in time there stays so, and no earlier copy of it fits either.
-    pub fn with_gone(&self, disk: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
-        let found = self.found.iter().filter(|found| found.boot == self.boot);
-        let mut all: BTreeMap<String, u64> = found.flat_map(|found| found.files.clone()).collect();
+    /// Merges the sequence numbers on `disk` with those that this boot record has from the current
+    /// boot. A standalone signer needs this, because it has no peers that remember a missing file.
+    ///
+    /// A rolled-back file gets the recorded number plus one. It thus still counts as rolled back,
+    /// and so does every earlier copy of it.
+    pub fn merge_counts(&self, disk: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+        let content = self.previous.iter().filter(|content| content.boot == self.boot);
+        let mut merged: BTreeMap<String, u64> =
+            content.flat_map(|content| content.files.clone()).collect();
+
         for (name, seq) in disk {
-            let known = all.entry(name).or_default();
+            let known = merged.entry(name).or_default();
             *known = if *known > seq { known.saturating_add(1) } else { seq };
         }
-        all
+        merged
     }
 
-    /// How often each file was written in this boot, as each boot record in this directory says, of whatever owner.
+    /// The sequence numbers in every boot record of the current boot in `dir`, for all owners.
     pub fn writes_in(dir: &Path) -> impl Iterator<Item = BTreeMap<String, u64>> {
         let all = BootId::present().into_iter().flat_map(|boot| Self::all_in(dir, boot));
         all.map(|(_, found)| found.files)
     }
 
-    /// Refuses if a node alone that keeps its boot record in this directory holds the [lock](Self::lock_file) of a file.
+    /// Checks that no standalone signer with its boot record in `dir` holds the
+    /// [lock](Self::lock_file) of a file.
     ///
     /// # Errors
     /// [`BootRecordError::InUse`].
     pub fn check_unlocked_in(dir: &Path, name: &str) -> Result<(), BootRecordError> {
         let path = dir.join(place::lock_name(name));
-        if place::is_held_alone(&path) { Err(BootRecordError::InUse { path }) } else { Ok(()) }
+        if place::is_locked_exclusively(&path) {
+            Err(BootRecordError::InUse { path })
+        } else {
+            Ok(())
+        }
     }
 
-    /// When members of a cluster that keep their boot records in this directory last began to sign with a file.
+    /// When a cluster whose boot records are in `dir` last started to sign with a file.
     #[must_use]
     pub fn shared_since(dir: &Path, name: &str) -> Option<SystemTime> {
         place::shared_since(&dir.join(place::lock_name(name)))
     }
 
-    /// Whether a node alone has started with this file in this boot. Commands note what they write, too, also on a disk that is old.
+    /// Whether a standalone signer has started with this file in the current boot. The tag shows
+    /// that. An entry alone does not, because commands also record their writes, even on a stale
+    /// disk.
     #[must_use]
     pub fn has_started_in(dir: &Path, name: &str) -> bool {
         let Ok(boot) = BootId::present() else { return false };
         Self::all_in(dir, boot)
-            .any(|(_, found)| found.tag == Tag::ALONE && found.files.contains_key(name))
+            .any(|(_, content)| content.tag == Tag::STANDALONE && content.files.contains_key(name))
     }
 
-    /// The tag with which a command of a node alone leaves this boot record.
-    pub fn tag_kept(&self) -> Tag {
-        let found = self.found.as_ref().filter(|found| found.boot == self.boot);
-        found.map_or(Tag::NOBODYS, |found| found.tag)
+    /// The tag that a command on a standalone signer must write back: the existing tag if it is
+    /// from the current boot, and otherwise [`Tag::NONE`].
+    pub fn preserved_tag(&self) -> Tag {
+        let content = self.previous.as_ref().filter(|content| content.boot == self.boot);
+        content.map_or(Tag::NONE, |content| content.tag)
     }
 
-    /// The boot records of all owners in a directory that are of this boot.
+    /// The boot records of all owners in `dir` that were written in `boot`.
     fn all_in(dir: &Path, boot: BootId) -> impl Iterator<Item = (PathBuf, BootRecordContent)> {
         place::list(dir).unwrap_or_default().into_iter().filter_map(move |path| {
-            let content = File::open(&path).ok().and_then(|file| place::read(&file).ok())?;
-            let found = format::of_anybody(&content).filter(|found| found.boot == boot)?;
-            Some((path, found))
+            let bytes = File::open(&path).ok().and_then(|file| place::read(&file).ok())?;
+            let content =
+                format::from_bytes_of_any_owner(&bytes).filter(|content| content.boot == boot)?;
+            Some((path, content))
         })
     }
 
-    /// Invalidates the boot record: from now on it proves no disk, but still contradicts one that
-    /// has gone back. A start without proof must call this before it answers any peer. If the disk
-    /// were later put back to before that start, it would have forgotten those answers, and the old
-    /// boot record would still prove it.
+    /// Invalidates the boot record. It then proves no disk, but still contradicts a rolled-back
+    /// one.
+    ///
+    /// A start without proof must call this before it answers any peer. If the disk were later
+    /// rolled back to before that start, it would have forgotten those answers, and the old boot
+    /// record would still prove it.
     ///
     /// # Errors
-    /// [`BootRecordError::StillProves`] if the system refuses. This process must then give no share
-    /// and no answer.
+    /// [`BootRecordError::StillProves`] on an I/O error. This process must then release no
+    /// signature share and answer no peer.
     pub fn disown(&self) -> Result<(), BootRecordError> {
-        let Some(found) = &self.found else { return Ok(()) };
-        let entries = u16::try_from(found.files.len()).unwrap_or(u16::MAX);
-        let header = format::header(entries, found.boot, Tag::NOBODYS, &self.owner);
-        let refused = |source| BootRecordError::StillProves { path: self.path.clone(), source };
-        self.file.write_at(&header, 0).map_err(refused)
+        let Some(content) = &self.previous else { return Ok(()) };
+        let entries = u16::try_from(content.files.len()).unwrap_or(u16::MAX);
+        let header = format::header(entries, content.boot, Tag::NONE, &self.owner);
+        let still_proves =
+            |source| BootRecordError::StillProves { path: self.path.clone(), source };
+        self.file.write_at(&header, 0).map_err(still_proves)
     }
 
-    /// Begins the boot record of this process. Its disk must be known to be current, by the old
+    /// Starts the boot record of this process. The disk must be known to be current, from the old
     /// boot record, the peers or the operator. `tag` is new and already on the disk. `disk` has
-    /// every file that will be written; each gets a slot. If this fails, the process has no boot
-    /// record, and the old one is [disowned](Self::disown), because it will miss the writes of this
-    /// process.
+    /// every file that will be written, and each gets a slot.
+    ///
+    /// If this fails, the process has no boot record. The old one is [disowned](Self::disown),
+    /// because it will miss the writes of this process.
     ///
     /// # Errors
     /// [`BootRecordError::StillProves`] as for [`Self::disown`]. Other errors if there are too many
-    /// files, if a name is invalid, or if the system refuses.
+    /// files, if a name is invalid, or on an I/O error.
     pub fn begin(
         self,
         tag: &Tag,
@@ -251,8 +281,9 @@ impl BootRecord {
         Ok(format::header(entries, self.boot, *tag, &self.owner))
     }
 
-    /// Writes the entries, but no header: with other files than before, the file is no valid boot record yet. This also
-    /// reserves all the memory that the entries need.
+    /// Writes the entries, but not the header. If the set of files has changed, the boot record is
+    /// invalid until the header is written. This also reserves all the memory that the entries
+    /// need.
     fn write_entries(
         &self,
         disk: &BTreeMap<String, u64>,
@@ -265,15 +296,19 @@ impl BootRecord {
             slots.insert(name.clone(), (slot, *seq));
             offset = offset.saturating_add(ENTRY_BYTES as u64);
         }
-        // The same files have the same places: a process that is killed here leaves what contradicts an older disk.
-        let is_same = self.found.as_ref().is_some_and(|found| found.files.keys().eq(disk.keys()));
-        if is_same { Ok(()) } else { self.invalidate() }
+
+        // The same files get the same offsets, so they are overwritten in place. If the process is
+        // killed here, the boot record still contradicts an older disk.
+        let has_same_files =
+            self.previous.as_ref().is_some_and(|content| content.files.keys().eq(disk.keys()));
+        if has_same_files { Ok(()) } else { self.invalidate() }
             .and_then(|()| slots.values_mut().try_for_each(|(slot, seq)| slot.note(*seq)))
             .map_err(BootRecordError::io(&self.path, "write"))?;
+
         Ok(slots.into_iter().map(|(name, (slot, _))| (name, slot)).collect())
     }
 
-    /// Empties the file, so that it is no valid boot record until a header is written.
+    /// Empties the file, so that it is not a valid boot record until a header is written.
     fn invalidate(&self) -> std::io::Result<()> {
         self.file.set_len(0)
     }

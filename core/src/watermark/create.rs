@@ -8,8 +8,9 @@ use super::slot::{SLOT_BYTES, Stored, encode};
 use crate::fs;
 use crate::types::{ChainId, KeyId};
 
-/// Replaces a file by one with the same record in both slots. `readable` has the slots that could be
-/// read. The sequence numbers continue, above `after` too, so that the file never looks older than it was.
+/// Replaces a file with one that has `record` in both slots. `readable` has the old slots that
+/// could be read. The new sequence numbers are above theirs and above `after`, so that the file
+/// never appears rolled back.
 pub(super) fn replace(
     path: &Path,
     readable: &[Stored],
@@ -31,9 +32,11 @@ pub(super) fn both_slots(
 ) -> Result<Vec<u8>, Fault> {
     let odd = seq.checked_add(1).ok_or(Fault::SequenceExhausted)? | 1;
     let even = odd.checked_add(1).ok_or(Fault::SequenceExhausted)?;
+
     let mut content = Vec::with_capacity(2 * SLOT_BYTES);
     for seq in [even, odd] {
-        let (chain, record) = (chain.clone(), record.clone());
+        let chain = chain.clone();
+        let record = record.clone();
         content.extend(encode(&Stored { chain, key: *key, seq, record })?);
     }
     Ok(content)

@@ -1,15 +1,15 @@
-//! The reasons of the double-sign rule to deny a request.
+//! The reasons for which the double-sign rule denies a request.
 
 use crate::types::{Height, Hrs, Round, Step};
 
-/// The rule denies a request. Each reason has both sides of the comparison. The texts are those of
-/// CometBFT's `privval/file.go`, where it has one.
+/// Why the rule denies a request. Each reason carries both sides of the comparison. The texts match
+/// CometBFT's `privval/file.go` wherever it has an equivalent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denial {
     /// Something was signed at a greater height.
     #[error("height regression. Got {asked}, last height {recorded}")]
     HeightRegression {
-        /// Height asked for.
+        /// The requested height.
         asked: Height,
         /// Height of the watermark.
         recorded: Height,
@@ -17,9 +17,9 @@ pub enum Denial {
     /// Something was signed in a greater round of this height.
     #[error("round regression at height {height}. Got {asked}, last round {recorded}")]
     RoundRegression {
-        /// The height of both.
+        /// The height of both the request and the watermark.
         height: Height,
-        /// Round asked for.
+        /// The requested round.
         asked: Round,
         /// Round of the watermark.
         recorded: Round,
@@ -27,11 +27,11 @@ pub enum Denial {
     /// Something was signed at a greater step of this round.
     #[error("step regression at height {height} round {round}. Got {asked}, last step {recorded}")]
     StepRegression {
-        /// The height of both.
+        /// The height of both the request and the watermark.
         height: Height,
-        /// The round of both.
+        /// The round of both the request and the watermark.
         round: Round,
-        /// Step asked for.
+        /// The requested step.
         asked: Step,
         /// Step of the watermark.
         recorded: Step,
@@ -39,7 +39,7 @@ pub enum Denial {
     /// Something else was signed at exactly this height, round and step.
     #[error("conflicting data")]
     ConflictingData {
-        /// Height, round and step of both.
+        /// Height, round and step of both the request and the watermark.
         hrs: Hrs,
         /// The recorded content, as sign bytes in the standard encoding.
         recorded: Vec<u8>,
@@ -60,32 +60,34 @@ pub enum Denial {
          `cosigner state raise --height H`"
     )]
     HeightJump {
-        /// Height asked for.
+        /// The requested height.
         asked: Height,
         /// Height of the watermark.
         recorded: Height,
         /// The greatest height that is allowed now.
         allowed: Height,
     },
-    /// The operator has set a height above which nothing is signed here, or another signer has taken over.
+    /// The height is above the operator's ceiling, or the key is inactive because another signer
+    /// may be using it.
     #[error("{}", above_ceiling(*asked, *ceiling))]
     CeilingReached {
-        /// Height asked for.
+        /// The requested height.
         asked: Height,
         /// The ceiling.
         ceiling: Height,
     },
-    /// Too many different vote extensions were asked for at one height and round.
+    /// Too many different vote extensions were requested at one height and round.
     #[error("more than {limit} different vote extensions at {hrs}")]
     TooManyExtensions {
         /// The height, round and step.
         hrs: Hrs,
-        /// The most that are allowed.
+        /// The maximum number of different extensions.
         limit: u32,
     },
 }
 
-/// Why nothing is signed above a ceiling, and what lifts it without signing again what another signer has signed.
+/// Explains a ceiling denial, and how to continue without repeating another signer's heights. An
+/// inactive key has an effective ceiling of height 1.
 fn above_ceiling(asked: Height, ceiling: Height) -> String {
     if ceiling == Height::FIRST {
         return "this chain is suspended or was handed over to another signer, so later signatures \
@@ -95,6 +97,7 @@ fn above_ceiling(asked: Height, ceiling: Height) -> String {
             each, with a height that the chain has not reached"
             .to_owned();
     }
+
     format!(
         "height {asked} is above the ceiling {ceiling}, which was set with \
          `cosigner state ceiling` or `cosigner chain pause`. To continue signing with this \
@@ -116,7 +119,7 @@ impl Denial {
         "too_many_extensions",
     ];
 
-    /// Whether the validator only asks for something that is already past. This is normal after its
+    /// Whether the node merely requested a step that is already past. This is normal after a node
     /// restart and needs no action.
     pub const fn is_common(&self) -> bool {
         matches!(

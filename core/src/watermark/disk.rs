@@ -1,4 +1,5 @@
-//! The storage of the two slots: a file, or a replacement that a test can break.
+//! Durable storage for the two slots: a locked file, behind a trait so that tests can inject
+//! faults.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, Read as _, Seek as _, SeekFrom};
@@ -13,28 +14,28 @@ use super::slot::SLOT_BYTES;
 use crate::access::exposed;
 use crate::fs::LockFile;
 
-/// A watermark file is shorter. A longer one is refused without reading the rest.
-const READ_LIMIT_BYTES: u64 = 65_536;
+/// More than any valid watermark file has. A longer file is refused without reading the rest.
+const MAX_READ_BYTES: u64 = 65_536;
 
 /// Durable storage of two slots.
 pub trait SlotDisk {
-    /// Reads everything: both slots if the file is whole.
+    /// Reads the entire content, which is both slots if the file is intact.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Any I/O error.
     fn read(&mut self) -> io::Result<Vec<u8>>;
 
     /// Overwrites slot 0 or 1. The write is durable when this returns.
     ///
     /// # Errors
-    /// The system's error. The content of the slot is then unknown.
+    /// Any I/O error. The content of the slot is then unknown.
     fn write_slot(&mut self, index: usize, slot: &[u8; SLOT_BYTES]) -> io::Result<()>;
 
     /// Whether the path still leads to this file, so that the next process finds what was written
     /// here.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Any I/O error.
     fn is_in_place(&self) -> io::Result<bool>;
 }
 
@@ -51,7 +52,7 @@ impl FileDisk {
     /// Opens and locks an existing file.
     ///
     /// # Errors
-    /// [`FileError`] if it is missing, open elsewhere, or if others than its owner have rights on it.
+    /// [`FileError`] if the file is missing, already open, or accessible to other users.
     pub fn open(path: &Path) -> Result<Self, FileError> {
         Self::open_and_lock(path).map_err(|fault| FileError::new(path, fault))
     }
@@ -62,17 +63,19 @@ impl FileDisk {
         if let Some(mode) = exposed(&file).map_err(Fault::io("inspect"))? {
             return Err(Fault::Mode { path: path.to_owned(), mode });
         }
+
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => Fault::Locked,
             TryLockError::Error(source) => Fault::Io { action: "lock", source },
         })?;
+
         let disk = Self { path: path.to_owned(), file, identity: (metadata.dev(), metadata.ino()) };
         // The file could have been replaced after it was opened and before it was locked.
         if disk.is_in_place().map_err(Fault::io("inspect"))? { Ok(disk) } else { Err(Fault::Moved) }
     }
 }
 
-/// Opens a file without following a link, so that the lock and the path belong to the file itself.
+/// Opens a file without following a symlink, so that the lock and the path refer to the same file.
 pub(super) fn open(path: &Path, options: &mut OpenOptions) -> Result<File, Fault> {
     options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
     options.open(path).map_err(|error| match error.kind() {
@@ -85,11 +88,11 @@ pub(super) fn open(path: &Path, options: &mut OpenOptions) -> Result<File, Fault
 pub(super) fn read_whole(mut file: &File) -> io::Result<Vec<u8>> {
     let mut content = Vec::with_capacity(2 * SLOT_BYTES);
     file.seek(SeekFrom::Start(0))?;
-    file.take(READ_LIMIT_BYTES).read_to_end(&mut content)?;
+    file.take(MAX_READ_BYTES).read_to_end(&mut content)?;
     Ok(content)
 }
 
-/// As durable, in two calls: for kernels and emulators that lack the one.
+/// An equally durable fallback for kernels and emulators that lack `pwritev2`.
 fn write_then_sync(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     file.write_all_at(bytes, offset).and_then(|()| file.sync_data())
 }
@@ -126,20 +129,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_cannot_be_looked_at_is_not_taken_for_one_that_has_gone() {
+    fn stat_error_is_not_treated_as_a_missing_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = File::create_new(dir.path().join("here")).unwrap();
         let at = |path: &str| {
-            let (path, file) = (dir.path().join(path), file.try_clone().unwrap().into());
+            let path = dir.path().join(path);
+            let file = file.try_clone().unwrap().into();
             FileDisk { path, file, identity: (0, 0) }.is_in_place()
         };
+
         assert!(!at("gone").unwrap());
         assert_eq!(at("here/below").unwrap_err().kind(), io::ErrorKind::NotADirectory);
     }
 
     #[test]
-    fn a_write_in_two_calls_is_made_durable() {
-        // It takes every write, and cannot be synced.
+    fn write_then_sync_syncs_the_file() {
+        // `/dev/null` accepts every write, but cannot be synced.
         let null = OpenOptions::new().write(true).open("/dev/null").unwrap();
         assert_eq!(
             write_then_sync(&null, &[1], 0).unwrap_err().kind(),
@@ -147,10 +152,11 @@ mod tests {
         );
     }
 
-    /// What only a power cut shows can be seen from a file that the kernel cannot make durable: it refuses
-    /// whatever demands that, and in other words than it refuses the rest.
+    /// Only a power cut would reveal a missing sync. This test therefore uses a file that the
+    /// kernel cannot make durable: durable operations on it fail with a different error than plain
+    /// ones.
     #[test]
-    fn a_slot_is_written_durably_and_what_is_read_was_made_durable() {
+    fn slot_writes_and_reads_both_sync_the_file() {
         let path = Path::new("/proc/self/mem");
         let file = OpenOptions::new().read(true).write(true).open(path).unwrap();
         let plain = file.write_at(&[0], 0).unwrap_err();
@@ -159,6 +165,7 @@ mod tests {
             io::ErrorKind::Unsupported,
             "the same without the demand: {plain}"
         );
+
         let plain = file.read_at(&mut [0], 0).unwrap_err();
         assert_ne!(
             plain.kind(),

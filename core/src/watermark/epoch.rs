@@ -1,17 +1,19 @@
 //! Epochs: the versions of a key's ceiling and handover. Pure functions.
 //!
-//! A limit spreads in state recovery, so that a restored disk cannot forget it. But a cosigner that
-//! missed the lifting of a limit must not bring it back. Each change of a limit therefore gets a new
-//! epoch, and a peer's limit is ignored if a threshold of cosigners have lifted it in later epochs.
-//! If a start on a trusted disk gets too few answers, its own later lifting is enough.
+//! A *limit* is a ceiling (the highest height that a key may sign) or a handover to another signer.
+//! A limit spreads between cosigners in state recovery, so that a restored disk cannot forget it.
+//! But a cosigner that missed the lifting of a limit must not bring it back. Each change of a limit
+//! therefore gets a new epoch, and a peer's limit is ignored (*superseded*) if a threshold of
+//! cosigners have lifted it in later epochs. A start on a disk that the operator trusts, and that
+//! gets too few answers, ignores any limit that it has itself lifted later.
 //!
 //! Commands run on stopped cosigners, which cannot agree on a counter, so epochs come from the wall
-//! clock. A limit that all cosigners hold does not depend on any clock: while disks are restored one
-//! at a time, fewer than a threshold are without it. With wrong clocks, a limit that only some hold
-//! can be kept too long, or be ignored by a threshold that does not hold it.
+//! clock. A limit that all cosigners hold does not depend on any clock: while disks are restored
+//! one at a time, fewer than a threshold are without it. With wrong clocks, a limit that only some
+//! hold can be kept too long, or be ignored by a threshold that does not hold it.
 
-use super::merge::Told;
-use super::rule::{Elsewhere, Record};
+use super::merge::PeerReport;
+use super::rule::{InactiveReason, Record};
 use crate::types::UnixMillis;
 
 /// The version of a limit: when it was last set or lifted, in milliseconds since 1970.
@@ -28,16 +30,16 @@ pub struct Epochs {
 }
 
 impl Epoch {
-    /// The limit never changed, or an earlier release has written or reported it.
+    /// The limit has never changed, or an older release wrote or reported it.
     pub const NONE: Self = Self(0);
 
-    /// The epoch of a change that is made here. It rises even if the clock does not.
+    /// The epoch of a local change. It increases even if the clock does not.
     pub(super) fn next(self, now: UnixMillis) -> Self {
         Self(self.0.saturating_add(1).max(now.0))
     }
 
-    /// The epoch of a limit that is adopted from peers. It keeps its age, so that a stale limit does
-    /// not become new by spreading. No peer can date a limit in the future.
+    /// The epoch of a limit that is adopted from peers. The limit keeps its age, so that a stale
+    /// limit does not become new by spreading. No peer can date a limit in the future.
     pub(super) fn adopting(self, reported: impl Iterator<Item = Self>, now: UnixMillis) -> Self {
         let next = self.next(now);
         let dated = reported.map(|epoch| if epoch == Self::NONE { next } else { epoch.min(next) });
@@ -57,57 +59,60 @@ impl Epochs {
     }
 }
 
-/// The reports without the limits that `needed` active cosigners have lifted later, counting this
-/// one. A limit without an epoch may be new, so it stays.
+/// The reports without the limits that `needed` active cosigners, including the local one, have
+/// lifted later. A limit without an epoch may be new, so it is kept.
 pub(super) fn without_superseded_limits(
     own: Option<&Record>,
-    told: &[Told],
+    reports: &[PeerReport],
     needed: usize,
-) -> Vec<Told> {
-    let serving = told.iter().filter(|peer| peer.is_served).map(|peer| &peer.record);
+) -> Vec<PeerReport> {
+    let serving = reports.iter().filter(|peer| peer.is_served).map(|peer| &peer.record);
     let active: Vec<&Record> =
         own.into_iter().chain(serving).filter(|record| record.state().is_active()).collect();
 
-    let current = |peer: &Told| Told {
+    let current = |peer: &PeerReport| PeerReport {
         record: without_lifted(&peer.record, &active, needed),
         is_served: peer.is_served,
     };
-    told.iter().map(current).collect()
+    reports.iter().map(current).collect()
 }
 
 /// The reports without the limits that this cosigner has lifted later. Only for a start that may
 /// sign without any answer, and so cannot wait until a threshold shows a limit to be superseded.
-pub(crate) fn without_limits_lifted_here(own: &Record, told: &[Told]) -> Vec<Told> {
+pub(crate) fn without_limits_lifted_here(own: &Record, reports: &[PeerReport]) -> Vec<PeerReport> {
     let active = Vec::from_iter(own.state().is_active().then_some(own));
 
-    let current = |peer: &Told| {
+    let current = |peer: &PeerReport| {
         let record = without_lifted(&peer.record, &active, 1);
-        if record.elsewhere() == peer.record.elsewhere() {
-            return Told { record, is_served: peer.is_served };
+        if record.inactive_reason() == peer.record.inactive_reason() {
+            return PeerReport { record, is_served: peer.is_served };
         }
-        // "Left out" from the only peer that has answered would stop the key, too.
-        Told { record: record.with_elsewhere(None), is_served: false }
+        // Do not leave the peer as "left out": if no other peer has answered, that would stop the
+        // key, too.
+        PeerReport { record: record.with_elsewhere(None), is_served: false }
     };
-    told.iter().map(current).collect()
+    reports.iter().map(current).collect()
 }
 
 /// A peer's record without the limits that `needed` of the `active` records have lifted later.
 fn without_lifted(peer: &Record, active: &[&Record], needed: usize) -> Record {
-    let (mut record, epochs) = (peer.clone(), peer.epochs());
+    let mut record = peer.clone();
+    let epochs = peer.epochs();
     let is_superseded = |epoch: Epoch, lifted_in: &dyn Fn(&Record) -> Epoch| {
         let later = active.iter().filter(|other| lifted_in(other) > epoch);
         epoch != Epoch::NONE && later.count() >= needed
     };
 
-    // That peer still does not sign, which is all that "left out" says.
-    if record.elsewhere() == Some(Elsewhere::HandedOver)
+    // The handover is superseded, but the peer still does not sign, so it counts as left out.
+    if record.inactive_reason() == Some(InactiveReason::HandedOver)
         && is_superseded(epochs.handover, &|other| other.epochs().handover)
     {
-        record = record.with_elsewhere(Some(Elsewhere::LeftOut));
+        record = record.with_elsewhere(Some(InactiveReason::LeftOut));
     }
 
-    if let Some(ceiling) = record.set_ceiling() {
-        let lifted_in = |other: &Record| match other.set_ceiling() {
+    if let Some(ceiling) = record.configured_ceiling() {
+        // A cosigner whose own ceiling is at least as strict has not lifted this ceiling.
+        let lifted_in = |other: &Record| match other.configured_ceiling() {
             Some(own) if own <= ceiling => Epoch::NONE,
             _ => other.epochs().ceiling,
         };

@@ -1,8 +1,17 @@
-//! When a peer's limit is superseded, and how epochs are stored.
+//! Tests when a peer's limit is superseded, and how epochs are stored.
+//!
+//! A *limit* stops a key from signing. It is a ceiling (the highest height that may be signed) or a
+//! handover to another signer. Its *epoch* is its version: the time at which it was last set or
+//! lifted. In state recovery, a starting cosigner adopts the limits that its peers report, so that
+//! a restored disk cannot forget one. It ignores a *superseded* limit: one that a threshold of
+//! cosigners, including itself, have lifted in a later epoch.
+//!
+//! In these tests, `stale` is the record of a cosigner that missed the lifting of a limit, and
+//! `lifted` is the record of one that lifted it.
 
 use super::slot::{decode, encode};
 use super::{
-    Epoch, Epochs, Event, FileCondition, KeyState, Record, Reports, Stored, Told,
+    Epoch, Epochs, Event, FileCondition, KeyState, PeerReport, Record, Reports, Stored,
     has_unconfirmed_limit, transition, without_limits_lifted_here,
 };
 use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
@@ -13,15 +22,18 @@ fn height(height: i64) -> Height {
     Height::new(height).unwrap()
 }
 
-fn after(own: &Record, event: Event<'_>, time: u64) -> Record {
+/// The record after an event at `time`, in milliseconds.
+fn after_event(own: &Record, event: Event<'_>, time: u64) -> Record {
     transition(Some(own), event, UnixMillis(time)).unwrap().record().clone()
 }
 
-fn untouched() -> Record {
+/// A record at height 5 that has never had a limit.
+fn never_limited() -> Record {
     Record::floor(height(5), UnixMillis(0))
 }
 
-/// A command that sets a limit, and the command that lifts it.
+/// Pairs of a command that sets a limit and the command that lifts it. Each limit forbids height
+/// 10.
 fn limits() -> [(Event<'static>, Event<'static>); 3] {
     let ceiling = |at| Event::SetCeiling(Some(height(at)));
     [
@@ -31,82 +43,103 @@ fn limits() -> [(Event<'static>, Event<'static>); 3] {
     ]
 }
 
-fn served(peers: &[&Record]) -> Vec<Told> {
+/// The reports of peers that have these records and sign for the chain.
+fn reports_from(peers: &[&Record]) -> Vec<PeerReport> {
     peers.iter().map(|&record| record.clone().into()).collect()
 }
 
-fn recovered(own: &Record, told: &[Told], (t, n): (u16, u16)) -> Record {
-    let reports = Reports { told, threshold: Threshold::new(t, n).unwrap(), lowest: 0 };
-    after(own, Event::Learn(reports), NOW.0)
+/// The local record after a state recovery in a t-of-n cluster. `told` holds the reports of the
+/// peers. `lowest` is the minimum share generation, so 0 retires no key shares.
+fn recovered(own: &Record, peer_reports: &[PeerReport], (t, n): (u16, u16)) -> Record {
+    let reports =
+        Reports { told: peer_reports, threshold: Threshold::new(t, n).unwrap(), lowest: 0 };
+    after_event(own, Event::Learn(reports), NOW.0)
 }
 
 /// Whether a cosigner of 2-of-3 signs above the limit after a state recovery.
-fn signs(own: &Record, told: &[Told]) -> bool {
-    recovered(own, told, (2, 3)).check_ceiling(height(10)).is_ok()
+fn signs(own: &Record, peer_reports: &[PeerReport]) -> bool {
+    recovered(own, peer_reports, (2, 3)).check_ceiling(height(10)).is_ok()
 }
 
 #[test]
 fn a_limit_is_ignored_only_if_a_threshold_has_lifted_it_later() {
     for (set, lift) in limits() {
-        let stale = after(&untouched(), set, 10);
-        let lifted = after(&stale, lift, 20);
-        assert!(signs(&lifted, &served(&[&lifted, &stale])), "{lift:?}");
+        let stale = after_event(&never_limited(), set, 10);
+        let lifted = after_event(&stale, lift, 20);
+        assert!(signs(&lifted, &reports_from(&[&lifted, &stale])), "{lift:?}");
 
-        assert!(!signs(&lifted, &served(&[&stale, &stale])), "lifted on one only");
-        assert!(!signs(&lifted, &served(&[&untouched(), &stale])), "the other never had it");
-        assert!(!signs(&lifted, &served(&[&lifted, &after(&stale, set, 30)])), "set again");
-        assert!(!signs(&lifted, &served(&[&lifted, &after(&stale, set, 20)])), "at the same time");
+        assert!(!signs(&lifted, &reports_from(&[&stale, &stale])), "lifted on one only");
+        assert!(
+            !signs(&lifted, &reports_from(&[&never_limited(), &stale])),
+            "the other never had it"
+        );
+        assert!(
+            !signs(&lifted, &reports_from(&[&lifted, &after_event(&stale, set, 30)])),
+            "set again"
+        );
+        assert!(
+            !signs(&lifted, &reports_from(&[&lifted, &after_event(&stale, set, 20)])),
+            "at the same time"
+        );
 
         let unversioned = stale.clone().with_epochs(Epochs::NONE);
-        assert!(!signs(&lifted, &served(&[&lifted, &unversioned])), "from an earlier release");
+        assert!(
+            !signs(&lifted, &reports_from(&[&lifted, &unversioned])),
+            "from an earlier release"
+        );
 
-        let idle = Told { record: lifted.clone(), is_served: false };
+        let idle = PeerReport { record: lifted.clone(), is_served: false };
         assert!(!signs(&lifted, &[idle, stale.clone().into()]), "the other has no share");
-        assert!(!signs(&stale, &served(&[&lifted, &lifted])), "the own limit stays");
+        assert!(!signs(&stale, &reports_from(&[&lifted, &lifted])), "the own limit stays");
     }
 }
 
 #[test]
 fn a_limit_that_all_hold_survives_a_restore_whatever_the_clocks_say() {
     for (set, lift) in limits() {
-        let image = after(&after(&untouched(), set, 10), lift, u64::MAX);
-        let [early, late] = [1, 50].map(|time| after(&untouched(), set, time));
-        assert!(!signs(&image, &served(&[&early, &late])), "{set:?}");
+        // The restored disk lifted an earlier limit while its clock was far in the future.
+        let restored = after_event(&after_event(&never_limited(), set, 10), lift, u64::MAX);
+        let [early, late] = [1, 50].map(|time| after_event(&never_limited(), set, time));
+        assert!(!signs(&restored, &reports_from(&[&early, &late])), "{set:?}");
 
-        // A peer that holds the limit in a later epoch has not lifted it. In 3-of-4 two must report it.
-        let of_four = recovered(&image, &served(&[&image, &early, &late]), (3, 4));
+        // A peer that holds the limit in a later epoch has not lifted it. In 3-of-4, two peers must
+        // report the limit.
+        let of_four = recovered(&restored, &reports_from(&[&restored, &early, &late]), (3, 4));
         assert!(of_four.check_ceiling(height(10)).is_err(), "{set:?}");
     }
 }
 
 #[test]
-fn a_recovery_waits_for_peers_that_could_show_a_limit_to_be_superseded() {
+fn recovery_waits_for_peers_that_could_confirm_a_lifted_limit() {
     let threshold = Threshold::new(3, 5).unwrap();
     for (set, lift) in limits() {
-        let stale = after(&untouched(), set, 10);
-        let lifted = after(&stale, lift, 20);
+        let stale = after_event(&never_limited(), set, 10);
+        let lifted = after_event(&stale, lift, 20);
         let waits = |peers: &[&Record]| {
-            has_unconfirmed_limit(Some(&lifted), &served(peers), threshold, NOW)
+            has_unconfirmed_limit(Some(&lifted), &reports_from(peers), threshold, NOW)
         };
 
+        // The local cosigner has lifted the limit, and one of its four peers has not answered. That
+        // answer matters only if it could be the third lifting, which reaches the threshold.
         assert!(waits(&[&lifted, &stale, &stale]), "{lift:?}");
         assert!(!waits(&[&lifted, &lifted, &stale]), "three have lifted it");
+        // Even with the missing answer, at most two cosigners would have lifted the limit.
         assert!(!waits(&[&stale, &stale, &stale]), "at most two have");
     }
 }
 
 #[test]
-fn a_start_that_cannot_wait_ignores_only_a_limit_that_it_has_lifted_later() {
+fn start_without_waiting_ignores_only_limits_lifted_locally_later() {
     let signs_after = |own: &Record, peer: &Record| {
-        signs(own, &without_limits_lifted_here(own, &served(&[peer])))
+        signs(own, &without_limits_lifted_here(own, &reports_from(&[peer])))
     };
     for (set, lift) in limits() {
-        let stale = after(&untouched(), set, 10);
-        let lifted = after(&stale, lift, 20);
+        let stale = after_event(&never_limited(), set, 10);
+        let lifted = after_event(&stale, lift, 20);
         assert!(signs_after(&lifted, &stale), "{lift:?}");
 
-        assert!(!signs_after(&untouched(), &stale), "it never had the limit");
-        assert!(!signs_after(&lifted, &after(&stale, set, 30)), "set again");
+        assert!(!signs_after(&never_limited(), &stale), "it never had the limit");
+        assert!(!signs_after(&lifted, &after_event(&stale, set, 30)), "set again");
         assert!(!signs_after(&lifted, &stale.with_epochs(Epochs::NONE)), "from an earlier release");
     }
 }
@@ -114,21 +147,22 @@ fn a_start_that_cannot_wait_ignores_only_a_limit_that_it_has_lifted_later() {
 #[test]
 fn an_adopted_limit_keeps_its_epoch() {
     let adopted = |epoch| {
-        let exported = after(&untouched(), Event::HandOver, 1);
+        let exported = after_event(&never_limited(), Event::HandOver, 1);
         let peer = exported.with_epochs(Epochs { handover: epoch, ..Epochs::NONE });
-        let record = recovered(&untouched(), &served(&[&peer, &peer]), (2, 3));
+        let record = recovered(&never_limited(), &reports_from(&[&peer, &peer]), (2, 3));
         assert_eq!(record.state(), KeyState::HandedOver);
         record.epochs().handover
     };
+
     assert_eq!(adopted(Epoch(10)), Epoch(10));
     assert_eq!(adopted(Epoch::NONE), Epoch(NOW.0), "it may be new");
     assert_eq!(adopted(Epoch(u64::MAX)), Epoch(NOW.0), "a peer cannot make it permanent");
 }
 
 #[test]
-fn an_epoch_rises_even_if_the_clock_goes_back() {
-    let exported = after(&untouched(), Event::HandOver, 50);
-    assert_eq!(after(&exported, Event::HandOver, 10).epochs().handover, Epoch(51));
+fn epoch_increases_even_if_the_clock_goes_backwards() {
+    let exported = after_event(&never_limited(), Event::HandOver, 50);
+    assert_eq!(after_event(&exported, Event::HandOver, 10).epochs().handover, Epoch(51));
 }
 
 #[test]
@@ -139,16 +173,18 @@ fn stored_epochs_count_only_with_the_limits_that_they_were_written_for() {
         seq: 2,
         record: record.clone(),
     };
+
     // The first 512 bytes of one write, and the rest of another.
     let torn = |first: &Record, rest: &Record| {
         let mut slot = encode(&stored(rest)).unwrap();
         slot[..512].copy_from_slice(&encode(&stored(first)).unwrap()[..512]);
         decode(&slot).unwrap().record
     };
-    let limited = after(&untouched(), Event::SetCeiling(Some(height(9))), 10);
-    let raised = after(&limited, Event::Raise(height(6), FileCondition::Current), 20);
-    let exported = after(&limited, Event::HandOver, 30);
-    let cleared = after(&limited, Event::SetCeiling(None), 30);
+
+    let limited = after_event(&never_limited(), Event::SetCeiling(Some(height(9))), 10);
+    let raised = after_event(&limited, Event::Raise(height(6), FileCondition::Current), 20);
+    let exported = after_event(&limited, Event::HandOver, 30);
+    let cleared = after_event(&limited, Event::SetCeiling(None), 30);
 
     assert_eq!(torn(&exported, &exported), exported);
     assert_eq!(torn(&raised, &limited), raised, "only the watermark differs");

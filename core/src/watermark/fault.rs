@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use crate::types::{ChainId, Hrs, KeyId};
 
-/// What is lost may have said that the chain is handed over, or waits for its old signer.
-const UNREACHED: &str = "a height that the chain has not reached. If another signer now signs for \
+/// The end of every remedy that sets a height. It warns of another signer, because the lost record
+/// may have said that the key is handed over or staged.
+const SAFE_HEIGHT_ADVICE: &str = "a height that the chain has not reached. If another signer now signs for \
     this chain, remove the chain from cosigner.toml instead";
 
 /// A watermark file that cannot be used or written.
@@ -25,7 +26,7 @@ pub enum Fault {
     /// The file does not exist.
     #[error(
         "the file does not exist. A missing watermark does not mean that the key has never signed. \
-         Run `cosigner state init --height H` with {UNREACHED}"
+         Run `cosigner state init --height H` with {SAFE_HEIGHT_ADVICE}"
     )]
     Missing,
     /// The file exists, and `create` never replaces one.
@@ -56,38 +57,38 @@ pub enum Fault {
     /// The file was truncated or extended.
     #[error(
         "the file is damaged (it has {found} bytes instead of {expected}). Run \
-         `cosigner state raise --height H` with {UNREACHED}"
+         `cosigner state raise --height H` with {SAFE_HEIGHT_ADVICE}"
     )]
     Length {
-        /// Length of a whole file, bytes.
+        /// The length of an intact file, in bytes.
         expected: usize,
-        /// Length found, bytes.
+        /// The actual length, in bytes.
         found: usize,
     },
     /// No record can be read.
     #[error(
         "both slots are damaged, so the last sign state is lost. Run \
-         `cosigner state raise --height H` with {UNREACHED}"
+         `cosigner state raise --height H` with {SAFE_HEIGHT_ADVICE}"
     )]
     BothSlotsDamaged,
     /// One slot is damaged. The readable one may be the older record.
     #[error(
         "slot {slot} is damaged. The other slot (write {seq}) says {}, which may be one signature \
-         behind. Run `cosigner state raise --height H` with {UNREACHED}",
+         behind. Run `cosigner state raise --height H` with {SAFE_HEIGHT_ADVICE}",
         at(*hrs)
     )]
     OneSlotDamaged {
         /// The damaged slot, 0 or 1.
         slot: usize,
-        /// Sequence number of the other.
+        /// The sequence number of the readable slot.
         seq: u64,
-        /// Watermark of the other.
+        /// The watermark in the readable slot.
         hrs: Option<Hrs>,
     },
     /// A write between the two slots is missing.
     #[error(
         "a write was lost (the slots' sequence numbers {first} and {second} are not consecutive). \
-         Run `cosigner state raise --height H` with {UNREACHED}"
+         Run `cosigner state raise --height H` with {SAFE_HEIGHT_ADVICE}"
     )]
     SequenceGap {
         /// Sequence number of slot 0.
@@ -139,13 +140,13 @@ pub enum Fault {
         "the file was moved, removed or replaced while in use, so signing with it has stopped. If \
          the original file still exists, move it back and restart the cosigner. Never use a copy \
          or a backup, because it lacks the later signatures. If the original is gone, run \
-         `cosigner state init --height H` with {UNREACHED}"
+         `cosigner state init --height H` with {SAFE_HEIGHT_ADVICE}"
     )]
     Moved,
     /// An earlier write failed, so the content of the disk is unknown.
     #[error("an earlier write to the file failed. Check the disk and restart the cosigner")]
     Poisoned,
-    /// The boot record cannot be written, so a rollback of the disk could stay unnoticed (I8).
+    /// The boot record cannot be written, so a rollback of the disk could go unnoticed (I8).
     #[error(
         "cannot write its boot record: {source}. Signing with this file has stopped until the \
          cosigner is restarted"
@@ -183,7 +184,7 @@ pub enum Fault {
     /// The record does not fit into one disk sector.
     #[error("the record is larger than one disk sector")]
     RecordTooLong,
-    /// The system refused an operation.
+    /// An I/O operation failed.
     #[error("cannot {action} it: {source}")]
     Io {
         /// The operation.
@@ -200,7 +201,7 @@ impl FileError {
 }
 
 impl Fault {
-    /// For `map_err`: names the operation that the system refused.
+    /// For `map_err`: names the operation that failed.
     pub(super) fn io(action: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { action, source }
     }

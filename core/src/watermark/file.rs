@@ -1,8 +1,12 @@
-//! The watermark file: two slots, written in turn.
+//! The watermark file, which makes each record durable before anything is released for it (I3).
 //!
-//! A write goes to the slot with the older record, so the newer one stays until the write is
-//! durable. Records with an even sequence number go to slot 0, odd ones to slot 1. Two slots whose
-//! numbers do not follow each other are damage: a crash cannot leave such a file (see `slot`).
+//! The file has two slots that are written in turn. A write goes to the slot with the older record,
+//! so the newer record survives until the write is durable. Records with an even sequence number go
+//! to slot 0, and odd ones to slot 1. Non-consecutive sequence numbers mean damage, because a crash
+//! cannot leave such a file (see `slot`).
+//!
+//! The file cannot detect that it was replaced by an older copy between two starts. That is the job
+//! of the boot record and of state recovery (I8).
 
 pub(super) mod repair;
 
@@ -14,8 +18,8 @@ use super::create::{both_slots, replace};
 use super::disk::{FileDisk, SlotDisk};
 use super::epoch::Epochs;
 use super::fault::{Fault, FileError};
-use super::pair::{check_owner, follows, newest, readable, slot_of};
-use super::rule::{Elsewhere, Record};
+use super::pair::{check_owner, check_successor, newest, readable, slot_index};
+use super::rule::{InactiveReason, Record};
 use super::slot::{Stored, encode, file_name};
 use super::transition::Transition;
 use crate::fs;
@@ -49,7 +53,7 @@ impl WatermarkFile {
     /// a crash leaves either the whole file or none.
     ///
     /// # Errors
-    /// [`FileError`] if the file exists, or if the system refuses.
+    /// [`FileError`] if the file exists, or on an I/O error.
     pub fn create(
         dir: &Path,
         chain: &ChainId,
@@ -59,7 +63,8 @@ impl WatermarkFile {
         Self::create_after(dir, chain, key, record, 0)
     }
 
-    /// The same with sequence numbers above `after`: a lost file may have been written that often.
+    /// Like [`Self::create`], but with sequence numbers above `after`, which a lost file may have
+    /// reached.
     ///
     /// # Errors
     /// [`FileError`] as for [`Self::create`].
@@ -80,11 +85,14 @@ impl WatermarkFile {
         created.map_err(|fault| FileError::new(&path, fault))
     }
 
-    /// Forgets what was signed: replaces the record, whole or damaged, by that of a key that never signed, without a ceiling (`state
-    /// reset`). Nothing else lowers a watermark, against I2. The caller guarantees that no earlier signature of the key matters any more.
+    /// Forgets what was signed (`state reset`). Replaces the record, intact or damaged, with that
+    /// of a key that has never signed and has no ceiling. This is the only exception to I2: nothing
+    /// else lowers a watermark. The caller guarantees that no earlier signature of the key matters
+    /// any more.
     ///
     /// # Errors
-    /// [`FileError`] if the file is missing, another chain's or key's, open elsewhere, or if the system refuses.
+    /// [`FileError`] if the file is missing, belongs to another chain or key, or is already open,
+    /// or on an I/O error.
     pub fn reset(
         dir: &Path,
         chain: &ChainId,
@@ -103,11 +111,14 @@ impl WatermarkFile {
         let path = dir.join(file_name(chain, key));
         let mut disk = FileDisk::open(&path)?;
         let content = disk.read().map_err(Fault::io("read"));
+
         content
             .and_then(|content| readable(&content, chain, key))
             .and_then(|old| {
-                // Former shares are over in the next network, too: their holders are still not the present ones.
-                let lowest = old.iter().map(|stored| stored.record.lowest()).fold(0, u32::max);
+                // Retired share generations stay retired in the restarted network, because their
+                // holders are still not the current ones.
+                let lowest =
+                    old.iter().map(|stored| stored.record.min_generation()).fold(0, u32::max);
                 replace(&path, &old, 0, chain, key, &record.clone().with_lowest(lowest))
             })
             .map_err(|fault| FileError::new(&path, fault))
@@ -116,8 +127,8 @@ impl WatermarkFile {
     /// Opens and locks the file of a chain and key, and makes its record durable.
     ///
     /// # Errors
-    /// [`FileError`] if it is missing, damaged, another chain's or key's, open elsewhere, readable
-    /// by others, or cannot be written.
+    /// [`FileError`] if the file is missing, damaged, already open, accessible to other users or
+    /// not writable, or if it belongs to another chain or key.
     pub fn open(
         dir: &Path,
         chain: &ChainId,
@@ -130,7 +141,7 @@ impl WatermarkFile {
 }
 
 impl<D: SlotDisk> WatermarkFile<D> {
-    /// The same on any disk. `path` is used only in errors.
+    /// Like [`WatermarkFile::open`], but on any disk. `path` is used only in errors.
     ///
     /// # Errors
     /// [`FileError`] as for [`WatermarkFile::open`].
@@ -141,19 +152,22 @@ impl<D: SlotDisk> WatermarkFile<D> {
         key: &KeyId,
     ) -> Result<(Self, Record, Watermarked), FileError> {
         let error = |fault| FileError::new(path, fault);
-        let current = newest_on(&mut disk, chain, key).map_err(error)?;
+        let current = read_newest(&mut disk, chain, key).map_err(error)?;
+
         let record = current.record.clone();
-        let (path, name) = (path.to_owned(), current.file_name());
+        let path = path.to_owned();
+        let name = current.file_name();
         let mut file = Self { disk, path, name, current, boot_record: None, poisoned: false };
+
         // Write the record again: it may have been read from the page cache after a write that
         // never reached the disk.
-        let receipt = file.put(&record).map_err(error)?;
+        let receipt = file.persist(&record).map_err(error)?;
         Ok((file, record, receipt))
     }
 
-    /// From now on every write is noted in the boot record (I8), beginning with the last one. Call
-    /// this only if the disk is known to be current: the rewrite at the opening proves nothing, so
-    /// it is not noted.
+    /// Notes the last write and every later write in the boot record (I8). Call this only if the
+    /// disk is known to be current. The rewrite during opening proves nothing, so it is not noted
+    /// before this call.
     ///
     /// # Errors
     /// [`FileError`] if the slot belongs to another file or cannot be written. Every later write
@@ -162,9 +176,10 @@ impl<D: SlotDisk> WatermarkFile<D> {
         self.set_boot_record(slot).map_err(|fault| FileError::new(&self.path, fault))
     }
 
-    /// Writes a record, which is durable when this returns. The ceiling of the file is never lifted, whatever the record's
-    /// is: neither signing nor raising does that. But whoever writes to the file of a chain that was handed over knows what
-    /// was signed since.
+    /// Writes a record, which is durable when this returns. The file's ceiling is never lifted,
+    /// regardless of the record's ceiling, because neither signing nor raising may lift it. A
+    /// handover is not kept in that way: a caller that writes an active record after a handover
+    /// must know what was signed since.
     ///
     /// # Errors
     /// [`FileError`] if the record is lower than the current one, or has other content at an equal
@@ -185,12 +200,14 @@ impl<D: SlotDisk> WatermarkFile<D> {
 
     fn advance(&mut self, record: &Record) -> Result<Watermarked, FileError> {
         let current = &self.current.record;
-        let is_changed = (record.set_ceiling(), record.elsewhere())
-            != (current.set_ceiling(), current.elsewhere());
-        follows(current, record)
-            .and_then(|()| if is_changed { self.put(record).map(drop) } else { Ok(()) })
-            // Twice if the ceiling is another one, so that the loss of one slot does not bring the former one back.
-            .and_then(|()| self.put(record))
+        let limits_changed = (record.configured_ceiling(), record.inactive_reason())
+            != (current.configured_ceiling(), current.inactive_reason());
+
+        check_successor(current, record)
+            .and_then(|()| if limits_changed { self.persist(record).map(drop) } else { Ok(()) })
+            // A changed ceiling or handover is written twice, so that losing one slot does not
+            // bring the previous value back.
+            .and_then(|()| self.persist(record))
             .map_err(|fault| FileError::new(&self.path, fault))
     }
 
@@ -200,23 +217,25 @@ impl<D: SlotDisk> WatermarkFile<D> {
     /// # Errors
     /// [`FileError`] if a write fails, as for [`Self::write`].
     pub fn set_ceiling(&mut self, ceiling: Option<Height>) -> Result<(), FileError> {
-        self.put_twice(&self.current.record.clone().with_ceiling(ceiling))
+        self.persist_in_both_slots(&self.current.record.clone().with_ceiling(ceiling))
     }
 
-    /// Another signer may take over: nothing is signed until somebody tells what was signed since, by [`Self::write`] or by
-    /// this. The ceiling stays. Durable and in both slots when this returns.
+    /// Marks the key as inactive because another signer may take over, or as active with `None`. An
+    /// inactive key signs nothing until this method or [`Self::write`] activates it, and that
+    /// caller must know what was signed since. The configured ceiling is kept. The change is
+    /// durable and in both slots when this returns.
     ///
     /// # Errors
     /// [`FileError`] if a write fails, as for [`Self::write`].
-    pub fn set_elsewhere(&mut self, elsewhere: Option<Elsewhere>) -> Result<(), FileError> {
-        self.put_twice(&self.current.record.clone().with_elsewhere(elsewhere))
+    pub fn set_elsewhere(&mut self, elsewhere: Option<InactiveReason>) -> Result<(), FileError> {
+        self.persist_in_both_slots(&self.current.record.clone().with_elsewhere(elsewhere))
     }
 
-    fn put_twice(&mut self, record: &Record) -> Result<(), FileError> {
+    fn persist_in_both_slots(&mut self, record: &Record) -> Result<(), FileError> {
         // A setter has no clock, and the previous epoch would make a new limit look old.
         let record = record.clone().with_epochs(Epochs::NONE);
-        let twice = self.put(&record).and_then(|_| self.put(&record));
-        twice.map(|_| ()).map_err(|fault| FileError::new(&self.path, fault))
+        let result = self.persist(&record).and_then(|_| self.persist(&record));
+        result.map(|_| ()).map_err(|fault| FileError::new(&self.path, fault))
     }
 
     /// The name of the file, as in a boot record.
@@ -244,45 +263,51 @@ impl<D: SlotDisk> WatermarkFile<D> {
         if self.poisoned {
             return Err(Fault::Poisoned);
         }
+
         self.poisoned = true;
         if slot.name() != self.name {
             return Err(Fault::OtherWitness { found: slot.name().to_owned() });
         }
         slot.note(self.current.seq).map_err(|source| Fault::Witness { source })?;
+
         self.boot_record = Some(slot);
         self.poisoned = false;
         Ok(())
     }
 
-    /// Writes the disk, then the boot record, then returns the receipt (I3, I8). With the boot
-    /// record first, a process killed between the two writes would need its peers at the next
-    /// start. With the receipt first, the boot record could prove a disk that has lost a signed
-    /// record.
-    fn put(&mut self, record: &Record) -> Result<Watermarked, Fault> {
+    /// Writes the disk, then the boot record, and then returns the receipt (I3, I8). If the boot
+    /// record came first, a process killed between the two writes would need state recovery at its
+    /// next start. If the receipt came first, the boot record could prove a disk that has lost a
+    /// signed record.
+    fn persist(&mut self, record: &Record) -> Result<Watermarked, Fault> {
         if self.poisoned {
             return Err(Fault::Poisoned);
         }
+
         // The next record goes to the slot that holds the older one.
         let seq = self.current.seq.checked_add(1).ok_or(Fault::SequenceExhausted)?;
         let next = Stored { seq, record: record.clone(), ..self.current.clone() };
         let slot = encode(&next)?;
+
         // A failure from here on leaves the file poisoned: it refuses every later write.
         self.poisoned = true;
-        self.disk.write_slot(slot_of(seq), &slot).map_err(Fault::io("write"))?;
+        self.disk.write_slot(slot_index(seq), &slot).map_err(Fault::io("write"))?;
         if !self.disk.is_in_place().map_err(Fault::io("inspect"))? {
             return Err(Fault::Moved);
         }
+
         if let Some(boot_record) = &mut self.boot_record {
             boot_record.note(seq).map_err(|source| Fault::Witness { source })?;
         }
+
         self.poisoned = false;
         self.current = next;
-        Ok(Watermarked::of(&self.current))
+        Ok(Watermarked::from_stored(&self.current))
     }
 }
 
-/// Returns the record of a whole file, if it belongs to this chain and key.
-fn newest_on(disk: &mut impl SlotDisk, chain: &ChainId, key: &KeyId) -> Result<Stored, Fault> {
+/// Reads the newest record of an intact file, and checks that it belongs to this chain and key.
+fn read_newest(disk: &mut impl SlotDisk, chain: &ChainId, key: &KeyId) -> Result<Stored, Fault> {
     let stored = newest(&disk.read().map_err(Fault::io("read"))?)?;
     check_owner(&stored, chain, key)?;
     Ok(stored)
@@ -308,7 +333,7 @@ impl Watermarked {
         self.seq
     }
 
-    fn of(stored: &Stored) -> Self {
+    fn from_stored(stored: &Stored) -> Self {
         let Stored { chain, key, seq, record } = stored;
         Self { chain: chain.clone(), key: *key, hrs: record.hrs(), seq: *seq }
     }

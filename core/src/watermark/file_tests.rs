@@ -1,4 +1,4 @@
-//! The watermark file on a disk that breaks, and on a real one.
+//! Tests the watermark file on a fake disk with injected faults, and on a real disk.
 
 use std::cell::RefCell;
 use std::fs;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::rule::Elsewhere;
+use super::rule::InactiveReason;
 use super::slot::{encode, file_name};
 use super::{
     Decision, Fault, FileError, JumpLimit, Mark, Record, SLOT_BYTES, SlotDisk, Stored,
@@ -46,28 +46,30 @@ fn slot(seq: u64, record: &Record) -> Vec<u8> {
     encode(&Stored { chain: chain(), key: KEY, seq, record }).unwrap().to_vec()
 }
 
-/// Slots in memory. Clones share them, as openings of one file do.
+/// Slots in memory. Clones share them, like several handles of one file.
 #[derive(Clone, Debug)]
-struct FakeDisk(Rc<RefCell<Platter>>);
+struct FakeDisk(Rc<RefCell<DiskState>>);
 
 #[derive(Debug)]
-struct Platter {
+struct DiskState {
     content: Vec<u8>,
-    /// Power fails in the next write: only these of its eight sectors get to the disk.
+    /// Simulates a power failure in the next write. Only the sectors in this bit mask reach the
+    /// disk.
     tear: Option<u8>,
-    /// The next write fails like this and changes nothing.
+    /// The next write fails with this error and changes nothing.
     error: Option<io::Error>,
     in_place: bool,
 }
 
 impl FakeDisk {
     fn new(content: Vec<u8>) -> Self {
-        let platter = Platter { content, tear: None, error: None, in_place: true };
+        let platter = DiskState { content, tear: None, error: None, in_place: true };
         Self(Rc::new(RefCell::new(platter)))
     }
 
     fn holding(seq: u64, older: &Record, newer: &Record) -> Self {
-        let (older, newer) = (slot(seq - 1, older), slot(seq, newer));
+        let older = slot(seq - 1, older);
+        let newer = slot(seq, newer);
         Self::new(if seq.is_multiple_of(2) { [newer, older] } else { [older, newer] }.concat())
     }
 
@@ -93,11 +95,13 @@ impl SlotDisk for FakeDisk {
         if let Some(error) = platter.error.take() {
             return Err(error);
         }
+
         let torn = platter.tear.take();
         let start = index * SLOT_BYTES;
         for sector in 0..8 {
             if torn.is_none_or(|mask| mask & (1 << sector) != 0) {
-                let (from, to) = (sector * 512, (sector + 1) * 512);
+                let from = sector * 512;
+                let to = (sector + 1) * 512;
                 platter.content[start + from..start + to].copy_from_slice(&slot[from..to]);
             }
         }
@@ -110,7 +114,7 @@ impl SlotDisk for FakeDisk {
 }
 
 #[test]
-fn opening_writes_the_newest_record_once_more_into_the_other_slot() {
+fn opening_rewrites_the_newest_record_into_the_other_slot() {
     for seq in [8, 9] {
         let disk = FakeDisk::holding(seq, &record(4, 0), &record(5, 0));
         let (file, opened, receipt) = disk.open().unwrap();
@@ -122,14 +126,14 @@ fn opening_writes_the_newest_record_once_more_into_the_other_slot() {
 }
 
 #[test]
-fn nothing_is_answered_if_the_rewrite_at_opening_fails() {
+fn opening_fails_if_the_rewrite_fails() {
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 0));
     disk.0.borrow_mut().error = Some(io::ErrorKind::StorageFull.into());
     assert!(matches!(disk.refusal(), Fault::Io { action: "write", .. }));
 }
 
 #[test]
-fn writes_go_to_the_slots_in_turn_and_the_last_one_is_read_back() {
+fn writes_alternate_between_slots_and_the_last_is_read_back() {
     let disk = FakeDisk::holding(2, &record(1, 0), &record(1, 0));
     let (mut file, ..) = disk.open().unwrap();
     for height in 2..6 {
@@ -157,7 +161,7 @@ fn a_write_torn_at_any_sector_leaves_the_old_record_or_the_new_one() {
 }
 
 #[test]
-fn one_damaged_slot_is_refused_whichever_it_is() {
+fn damage_to_either_slot_is_refused() {
     for seq in [8, 9] {
         let whole = FakeDisk::holding(seq, &record(4, 0), &record(5, 0)).0.borrow().content.clone();
         for damaged in 0..2 {
@@ -182,7 +186,7 @@ fn two_damaged_slots_are_refused() {
 }
 
 #[test]
-fn sequence_numbers_that_do_not_follow_are_refused() {
+fn non_consecutive_sequence_numbers_are_refused() {
     let pairs = [(8, 5), (8, 11), (0, u64::MAX), (2, 5)];
     for (first, second) in pairs {
         let content = [slot(first, &record(5, 0)), slot(second, &record(5, 0))].concat();
@@ -194,7 +198,7 @@ fn sequence_numbers_that_do_not_follow_are_refused() {
 }
 
 #[test]
-fn a_slot_copied_over_the_other_one_is_damage() {
+fn duplicated_slot_is_reported_as_damaged() {
     for (seq, damaged) in [(8, 1), (9, 0)] {
         let content = slot(seq, &record(5, 0)).repeat(2);
         let fault = FakeDisk::new(content).refusal();
@@ -209,7 +213,7 @@ fn a_newer_slot_with_a_lower_record_is_refused() {
 }
 
 #[test]
-fn a_file_of_another_length_is_refused() {
+fn watermark_file_of_the_wrong_length_is_refused() {
     let whole = FakeDisk::holding(8, &record(4, 0), &record(5, 0)).0.borrow().content.clone();
     for length in [0, 1, 511, 512, 4095, 4096, 4608, 8191, 8193, 12_288] {
         let mut content = whole.clone();
@@ -226,6 +230,7 @@ fn another_chain_or_key_is_refused() {
         let chain = ChainId::new(chain).unwrap();
         WatermarkFile::open_on(disk.clone(), Path::new("w"), &chain, &key).unwrap_err().fault
     };
+
     let other = KeyId::from_bytes([0x12; 32]);
     match open("test-chain-2", KEY) {
         Fault::OtherChain { expected, found } => {
@@ -237,6 +242,7 @@ fn another_chain_or_key_is_refused() {
         Fault::OtherKey { expected, found } => assert_eq!((expected, found), (other, KEY)),
         fault => panic!("{fault}"),
     }
+
     // Two slots that do not belong together.
     let foreign = Stored { chain: chain(), key: other, seq: 7, record: record(5, 0) };
     let content = [slot(8, &record(5, 0)), encode(&foreign).unwrap().to_vec()].concat();
@@ -244,9 +250,10 @@ fn another_chain_or_key_is_refused() {
 }
 
 #[test]
-fn a_lower_record_is_refused_and_the_file_goes_on() {
+fn lower_record_is_refused_and_the_file_stays_writable() {
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 3));
     let (mut file, ..) = disk.open().unwrap();
+
     let lower = [record(4, 9), record(5, 2), Record::never_signed(NOW)];
     for lower in lower {
         match file.write(&lower).unwrap_err().fault {
@@ -256,19 +263,22 @@ fn a_lower_record_is_refused_and_the_file_goes_on() {
             other => panic!("{other}"),
         }
     }
+
     assert_eq!((file.record(), file.seq()), (&record(5, 3), 9));
     file.write(&record(5, 4)).unwrap();
 }
 
 #[test]
-fn at_an_equal_step_content_may_be_forgotten_but_never_exchanged() {
+fn content_at_the_same_step_may_be_cleared_but_not_replaced() {
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 3));
     let (mut file, ..) = disk.open().unwrap();
     let other_time = Record::at_mark(Mark::signed(vote(5, 3, 1)), NOW);
     let exchanged =
         |fault| matches!(fault, Fault::OtherContent { hrs } if Some(hrs) == record(5, 3).hrs());
+
     assert!(exchanged(file.write(&other_time).unwrap_err().fault));
     file.write(&record(5, 3)).unwrap();
+
     let forgotten = Record::at_mark(Mark::bytes_unknown(vote(5, 3, 0).hrs()), NOW);
     file.write(&forgotten).unwrap();
     assert!(exchanged(file.write(&record(5, 3)).unwrap_err().fault));
@@ -280,6 +290,7 @@ fn after_a_failed_write_every_later_one_fails() {
     let full = || io::Error::from_raw_os_error(28);
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 0));
     let (mut file, ..) = disk.open().unwrap();
+
     disk.0.borrow_mut().error = Some(full());
     match file.write(&record(6, 0)).unwrap_err().fault {
         Fault::Io { action: "write", source } => {
@@ -287,6 +298,7 @@ fn after_a_failed_write_every_later_one_fails() {
         }
         other => panic!("{other}"),
     }
+
     assert_eq!(file.record(), &record(5, 0));
     for height in [6, 7] {
         assert!(matches!(file.write(&record(height, 0)).unwrap_err().fault, Fault::Poisoned));
@@ -295,7 +307,7 @@ fn after_a_failed_write_every_later_one_fails() {
 }
 
 #[test]
-fn a_file_that_is_not_in_its_place_gives_no_receipt() {
+fn write_to_a_moved_file_returns_no_receipt() {
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 0));
     let (mut file, ..) = disk.open().unwrap();
     disk.0.borrow_mut().in_place = false;
@@ -305,18 +317,19 @@ fn a_file_that_is_not_in_its_place_gives_no_receipt() {
 }
 
 #[test]
-fn the_last_sequence_number_is_an_error_and_not_a_wrap() {
+fn sequence_number_overflow_is_an_error() {
     let disk = FakeDisk::holding(u64::MAX, &record(4, 0), &record(5, 0));
     assert!(matches!(disk.refusal(), Fault::SequenceExhausted));
 }
 
 #[test]
-fn a_receipt_covers_what_was_written_and_nothing_above_or_beside_it() {
+fn receipt_covers_no_higher_step_and_no_other_chain_or_key() {
     let disk = FakeDisk::holding(8, &Record::never_signed(NOW), &Record::never_signed(NOW));
     let (mut file, _, opened) = disk.open().unwrap();
     let hrs =
         |h, r, step| Hrs { height: Height::new(h).unwrap(), round: Round::new(r).unwrap(), step };
     assert!(!opened.covers(&chain(), &KEY, hrs(0, 0, Step::Propose)));
+
     let receipt = file.write(&record(5, 3)).unwrap();
     for covered in [hrs(5, 3, Step::Prevote), hrs(5, 3, Step::Propose), hrs(4, 9, Step::Precommit)]
     {
@@ -325,15 +338,16 @@ fn a_receipt_covers_what_was_written_and_nothing_above_or_beside_it() {
     for above in [hrs(5, 3, Step::Precommit), hrs(5, 4, Step::Propose), hrs(6, 0, Step::Propose)] {
         assert!(!receipt.covers(&chain(), &KEY, above), "{above}");
     }
+
     let written = hrs(5, 3, Step::Prevote);
     assert!(!receipt.covers(&ChainId::new("test-chain-2").unwrap(), &KEY, written));
     assert!(!receipt.covers(&chain(), &KeyId::from_bytes([0x12; 32]), written));
 }
 
 proptest! {
-    /// I2 and I3: whatever tears when, what had a receipt is never undercut.
+    /// I2 and I3: no torn write ever takes the file below a record that had a receipt.
     #[test]
-    fn no_crash_undercuts_a_receipt(
+    fn crash_never_loses_an_acknowledged_record(
         writes in proptest::collection::vec((1..3_i64, proptest::option::of(any::<u8>())), 1..40),
     ) {
         let disk = FakeDisk::holding(2, &record(1, 0), &record(1, 0));
@@ -394,26 +408,28 @@ impl Home {
 }
 
 #[test]
-fn a_real_file_is_made_written_and_read_back() {
+fn real_watermark_file_is_created_written_and_read_back() {
     let home = Home::with(&record(4, 0));
     let name = home.path().file_name().unwrap().to_str().unwrap().to_owned();
     assert_eq!(name, "8dc9045727964f1d-1111111111111111.watermark");
     assert_eq!(fs::read_dir(home.dir()).unwrap().count(), 1, "nothing else is left behind");
     let metadata = fs::metadata(home.path()).unwrap();
     assert_eq!((metadata.permissions().mode() & 0o7777, metadata.nlink()), (0o600, 1));
+
     let (mut file, opened, receipt) = home.open().unwrap();
     assert_eq!((opened, receipt.seq()), (record(4, 0), 3));
     for height in 5..10 {
         file.write(&record(height, 0)).unwrap();
     }
     drop(file);
+
     let expected = FakeDisk::holding(8, &record(8, 0), &record(9, 0));
     assert_eq!(fs::read(home.path()).unwrap(), expected.0.borrow().content);
     assert_eq!(home.open().unwrap().1, record(9, 0));
 }
 
 #[test]
-fn the_rule_and_the_file_agree_over_restarts() {
+fn signing_decisions_stay_consistent_across_restarts() {
     let home = Home::with(&Record::never_signed(NOW));
     for height in 100..105 {
         let (mut file, recorded, _) = home.open().unwrap();
@@ -422,6 +438,7 @@ fn the_rule_and_the_file_agree_over_restarts() {
         let Decision::Advance(next) = decision else { panic!("an advance") };
         let receipt = file.write(&next).unwrap();
         assert!(receipt.covers(&chain(), &KEY, vote(height, 0, 0).hrs()));
+
         drop(file);
         let recorded = home.open().unwrap().1;
         assert_eq!(recorded, *next);
@@ -442,14 +459,14 @@ fn creating_never_replaces_a_file() {
 }
 
 #[test]
-fn a_missing_file_is_refused_with_what_to_run() {
+fn missing_watermark_file_error_suggests_state_init() {
     let fault = Home::new().fault();
     assert!(matches!(fault, Fault::Missing));
     assert!(fault.to_string().contains("cosigner state init"), "{fault}");
 }
 
 #[test]
-fn a_mode_that_lets_others_in_is_refused_with_the_chmod_to_run() {
+fn loose_watermark_permissions_are_refused_with_a_chmod_hint() {
     let home = Home::with(&record(4, 0));
     for mode in [0o604, 0o666, 0o601, 0o644] {
         fs::set_permissions(home.path(), fs::Permissions::from_mode(mode)).unwrap();
@@ -458,12 +475,13 @@ fn a_mode_that_lets_others_in_is_refused_with_the_chmod_to_run() {
         let chmod = format!("chmod 600 {}", home.path().display());
         assert!(fault.to_string().contains(&chmod), "{fault}");
     }
+
     fs::set_permissions(home.path(), fs::Permissions::from_mode(0o600)).unwrap();
     home.open().unwrap();
 }
 
 #[test]
-fn a_link_in_the_place_of_the_file_is_refused() {
+fn symlinked_watermark_file_is_refused() {
     let home = Home::with(&record(4, 0));
     let elsewhere = home.dir().join("elsewhere");
     fs::rename(home.path(), &elsewhere).unwrap();
@@ -483,7 +501,7 @@ fn truncated_and_longer_real_files_are_refused() {
 }
 
 #[test]
-fn a_second_opening_in_this_process_is_refused_until_the_first_is_gone() {
+fn second_open_in_one_process_is_refused_until_the_first_closes() {
     let home = Home::with(&record(4, 0));
     let first = home.open().unwrap();
     assert!(matches!(home.fault(), Fault::Locked));
@@ -492,7 +510,7 @@ fn a_second_opening_in_this_process_is_refused_until_the_first_is_gone() {
     home.open().unwrap();
 }
 
-/// Starts itself again as the second process.
+/// Runs the test binary again as the second process.
 #[test]
 fn a_second_process_is_refused() {
     const DIR: &str = "COSIGNER_TEST_WATERMARK_DIR";
@@ -502,6 +520,7 @@ fn a_second_process_is_refused() {
         let locked = matches!(opened, Err(FileError { fault: Fault::Locked, .. }));
         std::process::exit(if locked { CHILD_SAW_THE_LOCK } else { 1 });
     }
+
     let home = Home::with(&record(4, 0));
     let open = home.open().unwrap();
     let status = Command::new(std::env::current_exe().unwrap())
@@ -515,7 +534,7 @@ fn a_second_process_is_refused() {
 }
 
 #[test]
-fn a_file_replaced_moved_or_removed_under_us_ends_signing() {
+fn writes_fail_after_the_file_is_replaced_moved_or_removed() {
     let copy = |home: &Home| {
         let twin = home.dir().join("twin");
         fs::copy(home.path(), &twin).unwrap();
@@ -523,8 +542,9 @@ fn a_file_replaced_moved_or_removed_under_us_ends_signing() {
     };
     let remove = |home: &Home| fs::remove_file(home.path()).unwrap();
     let move_away = |home: &Home| fs::rename(home.path(), home.dir().join("away")).unwrap();
-    let undo: [&dyn Fn(&Home); 3] = [&copy, &remove, &move_away];
-    for displace in undo {
+
+    let displacements: [&dyn Fn(&Home); 3] = [&copy, &remove, &move_away];
+    for displace in displacements {
         let home = Home::with(&record(4, 0));
         let (mut file, ..) = home.open().unwrap();
         file.write(&record(5, 0)).unwrap();
@@ -535,7 +555,7 @@ fn a_file_replaced_moved_or_removed_under_us_ends_signing() {
 }
 
 #[test]
-fn a_damaged_file_is_mended_at_or_above_what_can_still_be_read() {
+fn repair_never_goes_below_the_readable_record() {
     let home = Home::with(&record(4, 0));
     drop(home.open().unwrap());
     let repair = |record: &Record| WatermarkFile::repair(home.dir(), &chain(), &KEY, record);
@@ -548,6 +568,7 @@ fn a_damaged_file_is_mended_at_or_above_what_can_still_be_read() {
     assert!(matches!(home.fault(), Fault::OneSlotDamaged { slot: 0, .. }));
     assert!(matches!(repair(&floor(3)).unwrap_err().fault, Fault::Lower { .. }));
     assert!(matches!(repair(&Record::never_signed(NOW)).unwrap_err().fault, Fault::Lower { .. }));
+
     repair(&floor(9)).unwrap();
     assert_eq!(fs::read_dir(home.dir()).unwrap().count(), 1);
     let (file, opened, _) = home.open().unwrap();
@@ -571,41 +592,48 @@ fn a_ceiling_survives_writes_raises_and_restarts_and_only_its_own_command_lifts_
     let (mut file, ..) = home.open().unwrap();
     file.set_ceiling(height(50)).unwrap();
     assert_eq!(file.record(), &record(4, 0).with_ceiling(height(50)));
-    // Whoever writes without knowing of it, or with another one.
+
+    // Writes without the ceiling, or with a higher one, do not lift it.
     file.write(&record(5, 0)).unwrap();
     file.write(&record(6, 0).with_ceiling(height(99))).unwrap();
     file.write(&Record::floor(Height::new(60).unwrap(), NOW)).unwrap();
     assert_eq!(file.record().ceiling(), height(50));
+
     drop(file);
     let (mut file, opened, _) = home.open().unwrap();
     assert_eq!(opened.ceiling(), height(50));
+
     file.set_ceiling(None).unwrap();
     file.write(&record(61, 0)).unwrap();
     assert_eq!(file.record(), &record(61, 0));
-    // Others have a lower one.
+
+    // A write can add a ceiling, such as one that peers report.
     file.write(&record(61, 0).with_ceiling(height(99))).unwrap();
     drop(file);
     assert_eq!(home.open().unwrap().1, record(61, 0).with_ceiling(height(99)));
 }
 
 #[test]
-fn what_was_handed_over_signs_again_only_once_somebody_knows_what_was_signed_since() {
+fn raise_reactivates_a_handed_over_key_and_keeps_its_ceiling() {
     for is_damaged in [false, true] {
         let home = Home::with(&record(4, 0));
         let (mut file, ..) = home.open().unwrap();
         file.set_ceiling(height(50)).unwrap();
-        file.set_elsewhere(Some(Elsewhere::HandedOver)).unwrap();
+        file.set_elsewhere(Some(InactiveReason::HandedOver)).unwrap();
+
         let handed_over = file.record().clone();
-        assert!(handed_over.elsewhere().is_some());
-        // What an engine writes that knows of it.
+        assert!(handed_over.inactive_reason().is_some());
+        // An engine that knows of the handover writes it back.
         file.write(&handed_over).unwrap();
-        assert!(file.record().elsewhere().is_some());
+        assert!(file.record().inactive_reason().is_some());
         drop(file);
+
         if is_damaged {
             let mut content = fs::read(home.path()).unwrap();
             content[0] ^= 1;
             fs::write(home.path(), &content).unwrap();
         }
+
         let floor = Record::floor(Height::new(9).unwrap(), NOW);
         WatermarkFile::raise(home.dir(), &chain(), &KEY, &floor, 40).unwrap();
         let (file, raised, _) = home.open().unwrap();
@@ -615,7 +643,7 @@ fn what_was_handed_over_signs_again_only_once_somebody_knows_what_was_signed_sin
 }
 
 #[test]
-fn a_ceiling_is_in_both_slots_and_mending_keeps_it() {
+fn ceiling_is_stored_in_both_slots_and_survives_repair() {
     for damaged in [0, SLOT_BYTES] {
         let home = Home::with(&record(4, 0));
         home.open().unwrap().0.set_ceiling(height(50)).unwrap();
@@ -629,12 +657,13 @@ fn a_ceiling_is_in_both_slots_and_mending_keeps_it() {
 }
 
 #[test]
-fn of_two_ceilings_in_a_damaged_file_the_lower_one_is_kept() {
+fn repair_keeps_the_lowest_ceiling_of_a_damaged_file() {
     let home = Home::with(&record(4, 0));
     let slots = [
         slot(8, &record(4, 0).with_ceiling(height(70))),
         slot(5, &record(4, 0).with_ceiling(height(60))),
     ];
+
     fs::write(home.path(), slots.concat()).unwrap();
     assert!(matches!(home.fault(), Fault::SequenceGap { .. }));
     let floor = Record::floor(Height::new(9).unwrap(), NOW).with_ceiling(height(65));
@@ -643,25 +672,29 @@ fn of_two_ceilings_in_a_damaged_file_the_lower_one_is_kept() {
 }
 
 #[test]
-fn a_reset_forgets_everything_but_the_number_of_its_writes() {
+fn reset_clears_the_record_but_keeps_the_sequence_number() {
     let home = Home::with(&record(9, 0));
     let reset = || WatermarkFile::reset(home.dir(), &chain(), &KEY, NOW);
     let never = Record::never_signed(NOW);
+
     let (mut file, ..) = home.open().unwrap();
     file.set_ceiling(height(50)).unwrap();
     let seq = file.seq();
     assert!(matches!(reset().unwrap_err().fault, Fault::Locked));
     drop(file);
+
     reset().unwrap();
     let (file, opened, _) = home.open().unwrap();
     assert_eq!(opened, never);
     assert!(file.seq() > seq, "it must not look older than it was");
     drop(file);
+
     fs::write(home.path(), b"damaged").unwrap();
     reset().unwrap();
     assert_eq!(home.open().unwrap().1, never);
     assert_eq!(fs::read_dir(home.dir()).unwrap().count(), 1);
-    // Neither somebody else's file nor one that is not there.
+
+    // A reset refuses another key's file, and a missing file.
     let foreign =
         Stored { chain: chain(), key: KeyId::from_bytes([9; 32]), seq: 8, record: record(9, 0) };
     fs::write(home.path(), encode(&foreign).unwrap().repeat(2)).unwrap();
@@ -671,7 +704,7 @@ fn a_reset_forgets_everything_but_the_number_of_its_writes() {
 }
 
 #[test]
-fn looking_needs_no_lock_and_changes_nothing() {
+fn peek_needs_no_lock_and_does_not_modify_the_file() {
     let home = Home::with(&record(4, 0));
     let (mut file, ..) = home.open().unwrap();
     file.write(&record(5, 0)).unwrap();
@@ -679,6 +712,7 @@ fn looking_needs_no_lock_and_changes_nothing() {
     let seen = peek(home.dir(), &chain(), &KEY).unwrap();
     assert_eq!(seen, Stored { chain: chain(), key: KEY, seq: 4, record: record(5, 0) });
     assert_eq!(fs::read(home.path()).unwrap(), before);
+
     file.write(&record(6, 0)).unwrap();
     assert_eq!(peek(home.dir(), &chain(), &KEY).unwrap().record, record(6, 0));
     let other = peek(home.dir(), &chain(), &KeyId::from_bytes([0x12; 32]));
@@ -686,20 +720,23 @@ fn looking_needs_no_lock_and_changes_nothing() {
 }
 
 #[test]
-fn looking_while_a_cosigner_writes_sees_whole_records_that_only_rise() {
+fn peek_during_writes_sees_valid_records_in_sequence() {
     let home = Home::with(&record(1, 0));
     let (mut file, ..) = home.open().unwrap();
+
     let writer = std::thread::spawn(move || {
         for height in 2..200 {
             file.write(&record(height, 0)).unwrap();
         }
     });
+
     let mut last = 0;
     while !writer.is_finished() {
         let seen = peek(home.dir(), &chain(), &KEY).unwrap();
         assert!(seen.seq >= last);
         last = seen.seq;
     }
+
     writer.join().unwrap();
     assert_eq!(peek(home.dir(), &chain(), &KEY).unwrap().record, record(199, 0));
 }
@@ -712,8 +749,9 @@ fn listing_shows_every_file_with_its_chain_and_key_and_every_fault() {
     fs::write(home.dir().join("0000.watermark"), b"short").unwrap();
     fs::copy(home.path(), home.dir().join("zzzz.watermark")).unwrap();
     fs::write(home.dir().join("notes.txt"), b"not ours").unwrap();
+
     let listed = list(home.dir()).unwrap();
-    let words: Vec<String> = listed
+    let descriptions: Vec<String> = listed
         .iter()
         .map(|entry| match entry {
             Ok(stored) => format!("{} {:?}", stored.chain, stored.record.hrs()),
@@ -722,17 +760,21 @@ fn listing_shows_every_file_with_its_chain_and_key_and_every_fault() {
             Err(error) => panic!("{error}"),
         })
         .collect();
+
     let mut whole =
         [format!("test-chain-1 {:?}", record(4, 0).hrs()), "../../etc/passwd None".to_owned()];
-    let mut found = [words[1].clone(), words[2].clone()];
+    let mut found = [descriptions[1].clone(), descriptions[2].clone()];
     whole.sort();
     found.sort();
-    assert_eq!((words[0].as_str(), words[3].as_str(), found), ("5 bytes", "misnamed", whole));
+    assert_eq!(
+        (descriptions[0].as_str(), descriptions[3].as_str(), found),
+        ("5 bytes", "misnamed", whole)
+    );
     assert!(list(&home.dir().join("nowhere")).is_err());
 }
 
 #[test]
-fn a_reset_brings_no_former_shares_back() {
+fn reset_keeps_the_minimum_share_generation() {
     let home = Home::with(&record(9, 0).with_lowest(4));
     WatermarkFile::reset(home.dir(), &chain(), &KEY, NOW).unwrap();
     assert_eq!(home.open().unwrap().1, Record::never_signed(NOW).with_lowest(4));

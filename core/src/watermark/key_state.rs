@@ -17,14 +17,14 @@ pub enum KeyState {
     Active,
     /// The key signs up to and including its ceiling. Another signer may sign above it.
     ActiveUpTo(Height),
-    /// This cosigner was started without the chain, or has learnt that the others were. It becomes
-    /// active again when enough other cosigners are.
+    /// This cosigner was started without the chain, or has learnt that its peers were. The key
+    /// becomes active again when enough other cosigners are active.
     LeftOut,
     /// The signing state was exported for another signer. Only this cosigner's operator can undo
     /// that.
     HandedOver,
-    /// The chain has a vote at this height that these cosigners do not account for. Only an operator
-    /// can activate the key again.
+    /// The chain has a foreign vote at this height: one that these cosigners did not sign. Only an
+    /// operator can activate the key again.
     Suspended(Height),
 }
 
@@ -35,12 +35,13 @@ pub enum KeyUse {
     Dial,
     /// Signing a vote, a proposal or a vote extension at this height.
     Vote(Height),
-    /// Signing bytes that have no height.
+    /// Signing bytes that are neither a vote nor a proposal, and so have no height.
     RawBytes,
 }
 
 impl KeyState {
-    /// Whether this state permits a use of the key. A vote must also pass [`decide`](super::decide).
+    /// Whether this state permits a use of the key. A vote must also pass
+    /// [`decide`](super::decide).
     pub fn permits(self, key_use: KeyUse) -> bool {
         match (self, key_use) {
             (Self::Active, _) => true,
@@ -71,7 +72,7 @@ impl KeyState {
     }
 }
 
-/// The words that operators see. A key that was left out has to be treated as handed over.
+/// The text that operators see. A key that was left out must be treated as handed over.
 impl fmt::Display for KeyState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

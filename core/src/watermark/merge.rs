@@ -1,179 +1,220 @@
-//! Merges a cosigner's own record with those of its peers (I8). Pure functions.
+//! Merges a cosigner's own record with its peers' reports, so that a rolled-back disk regains its
+//! watermark and its limits (I8).
+//!
+//! The highest watermark wins. Its content is kept only if all watermarks at that step agree,
+//! because a cosigner may sign only one content per step (I1). A limit is adopted if enough peers
+//! report it. The limits are the ceiling (the highest height that may be signed), a handover to
+//! another signer, and the minimum share generation (key shares from earlier reshares are retired).
+//!
+//! The functions are pure, and judge only the reports that they are given. The caller must collect
+//! reports from enough peers, and reject implausible heights ([`Record::allows_rise_to`]).
 
 use std::cmp::Reverse;
 
 use super::epoch::without_superseded_limits;
-use super::rule::{Elsewhere, Mark, Record, is_same_content};
+use super::rule::{InactiveReason, Mark, Record, is_same_content};
 use crate::types::{Height, Threshold, UnixMillis};
 
-/// What another member tells of one chain and key.
+/// A peer's report about one chain and key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
-    /// Its record.
+pub struct PeerReport {
+    /// The peer's record.
     pub record: Record,
-    /// Whether it signs for the chain. A member that has joined may know what was signed, and has no share yet.
+    /// Whether the peer signs for the chain. A newly joined member may know the watermark but have
+    /// no share yet.
     pub is_served: bool,
 }
 
-impl Told {
-    /// What a holder of shares tells while these change. That does not say whether it signs for the chain, so a chain that was left
-    /// out stays so.
+impl PeerReport {
+    /// A share holder's report during a reshare. It does not say whether the holder signs for the
+    /// chain. It therefore does not count as serving if `own` is inactive, so that a chain that was
+    /// left out stays inactive.
     #[must_use]
     pub fn by_holder(record: Record, own: Option<&Record>) -> Self {
-        Self { record, is_served: own.is_none_or(|own| own.elsewhere().is_none()) }
+        Self { record, is_served: own.is_none_or(|own| own.inactive_reason().is_none()) }
     }
 }
 
-impl From<Record> for Told {
+impl From<Record> for PeerReport {
     fn from(record: Record) -> Self {
         Self { record, is_served: true }
     }
 }
 
-/// Returns the record to write for one chain and key, or `None` if the own one stays as it is. As [`merge`], and what limits
-/// a signature travels with what was signed: the ceiling, whether the chain was handed over, and the lowest generation of
-/// shares that may be given.
+/// Returns the record to write for one chain and key, or `None` if the local record is unchanged.
+/// It merges the watermarks as [`merge`] does, and also the limits: the ceiling, the handover and
+/// the minimum share generation.
 ///
-/// A limit counts if enough peers tell it ([`Threshold::limit_tellers`]): no liar may stop this member where the others could sign
-/// without it. It does not count if a threshold of cosigners have lifted it in a later [`Epoch`](super::Epoch).
+/// A limit counts only if enough peers report it ([`Threshold::required_limit_reports`]), so that a
+/// malicious peer cannot stop this cosigner where the others could sign without that peer. A limit
+/// does not count if a threshold of cosigners have lifted it in a later [`Epoch`](super::Epoch).
 #[must_use]
 pub fn merge_records(
     own: Option<&Record>,
-    told: &[Told],
+    reports: &[PeerReport],
     threshold: Threshold,
     now: UnixMillis,
 ) -> Option<Record> {
-    let current = without_superseded_limits(own, told, threshold.t().into());
-    merge_confirmed(own, &current, threshold, threshold.limit_tellers(), now)
+    let current = without_superseded_limits(own, reports, threshold.t().into());
+    merge_confirmed(own, &current, threshold, threshold.required_limit_reports(), now)
 }
 
 /// Whether the peers that have not answered could confirm a limit, or show that one is superseded.
-/// They have to be heard then. If each restored disk dropped an unconfirmed limit, soon no cosigner
-/// would have it. And a superseded limit, once adopted, would stop the chain.
+/// If so, the caller must wait for them. If each restored disk dropped an unconfirmed limit, soon
+/// no cosigner would have it. A superseded limit, once adopted, would stop the chain.
 #[must_use]
 pub fn has_unconfirmed_limit(
     own: Option<&Record>,
-    told: &[Told],
+    reports: &[PeerReport],
     threshold: Threshold,
     now: UnixMillis,
 ) -> bool {
-    let merged = merge_records(own, told, threshold, now);
-    let differs = |lifters: usize, tellers: usize| {
-        let current = without_superseded_limits(own, told, lifters);
-        merge_confirmed(own, &current, threshold, tellers, now) != merged
+    let merged = merge_records(own, reports, threshold, now);
+    let differs = |lifters: usize, reporters: usize| {
+        let current = without_superseded_limits(own, reports, lifters);
+        merge_confirmed(own, &current, threshold, reporters, now) != merged
     };
 
     let t = usize::from(threshold.t());
-    let unheard = usize::from(threshold.n()).saturating_sub(told.len() + 1);
-    differs(t, 1) || differs(t.saturating_sub(unheard).max(1), threshold.limit_tellers())
+    let unanswered = usize::from(threshold.n()).saturating_sub(reports.len() + 1);
+    // Would the result change if one report confirmed a limit, or if every peer that has not
+    // answered had lifted it?
+    differs(t, 1)
+        || differs(t.saturating_sub(unanswered).max(1), threshold.required_limit_reports())
 }
 
-/// [`merge_records`], where a limit counts if `needed` peers tell it.
+/// Like [`merge_records`], but a limit counts if `needed` peers report it.
 fn merge_confirmed(
     own: Option<&Record>,
-    told: &[Told],
+    reports: &[PeerReport],
     threshold: Threshold,
     needed: usize,
     now: UnixMillis,
 ) -> Option<Record> {
-    let merged = merge(own, told.iter().map(|it| it.record.mark()), now);
+    let merged = merge(own, reports.iter().map(|peer| peer.record.mark()), now);
     let record = merged.or_else(|| own.cloned())?;
-    let mut lowest: Vec<u32> = told.iter().map(|it| it.record.lowest()).collect();
-    lowest.sort_unstable_by_key(|lowest| Reverse(*lowest));
-    let tellers = tellers(told, needed, |record| record.lowest() > 0);
-    let record = record.with_lowest(lowest.get(tellers - 1).copied().unwrap_or(0));
-    let record = record.with_ceiling(ceiling(own, told, needed));
-    let record = record.with_elsewhere(elsewhere(own, told, threshold, needed));
+
+    let mut reported: Vec<u32> = reports.iter().map(|peer| peer.record.min_generation()).collect();
+    reported.sort_unstable_by_key(|reported| Reverse(*reported));
+    let required = required_reports(reports, needed, |record| record.min_generation() > 0);
+    let record = record.with_lowest(reported.get(required - 1).copied().unwrap_or(0));
+
+    let record = record.with_ceiling(merged_ceiling(own, reports, needed));
+    let record = record.with_elsewhere(merged_inactive_reason(own, reports, threshold, needed));
     (own != Some(&record)).then_some(record)
 }
 
-/// How many must tell a limit: of those that can know of it. Whoever does not serve the chain may have been left out when it was
-/// set.
-fn tellers(told: &[Told], needed: usize, has_limit: impl Fn(&Record) -> bool) -> usize {
-    let know = told.iter().filter(|it| is_serving(it) || has_limit(&it.record)).count();
-    needed.min(know).max(1)
+/// How many peers must report a limit: `needed`, but no more than can know of it, and at least one.
+/// A peer that does not serve the chain may have been left out when the limit was set.
+fn required_reports(
+    reports: &[PeerReport],
+    needed: usize,
+    has_limit: impl Fn(&Record) -> bool,
+) -> usize {
+    let informed_peers =
+        reports.iter().filter(|peer| is_serving(peer) || has_limit(&peer.record)).count();
+    needed.min(informed_peers).max(1)
 }
 
-fn is_serving(told: &Told) -> bool {
-    told.is_served && told.record.elsewhere().is_none()
+fn is_serving(peer: &PeerReport) -> bool {
+    peer.is_served && peer.record.inactive_reason().is_none()
 }
 
-/// The lowest ceiling that was set (`state ceiling`).
-fn ceiling(own: Option<&Record>, told: &[Told], needed: usize) -> Option<Height> {
-    let tellers = tellers(told, needed, |record| record.set_ceiling().is_some());
-    let mut told: Vec<Height> = told.iter().filter_map(|it| it.record.set_ceiling()).collect();
-    told.sort_unstable();
-    let told = told.get(tellers - 1).copied();
-    own.and_then(Record::set_ceiling).into_iter().chain(told).min()
+/// The lowest ceiling (`state ceiling`) that is set locally or confirmed by enough peers. A peer's
+/// ceiling also confirms every higher one.
+fn merged_ceiling(own: Option<&Record>, reported: &[PeerReport], needed: usize) -> Option<Height> {
+    let required =
+        required_reports(reported, needed, |record| record.configured_ceiling().is_some());
+    let mut reported: Vec<Height> =
+        reported.iter().filter_map(|peer| peer.record.configured_ceiling()).collect();
+    reported.sort_unstable();
+    let reported = reported.get(required - 1).copied();
+    own.and_then(Record::configured_ceiling).into_iter().chain(reported).min()
 }
 
-/// Whether another signer may have signed since the highest record.
-fn elsewhere(
+/// Whether the key must be inactive, because another signer may have signed since the highest
+/// record.
+fn merged_inactive_reason(
     own: Option<&Record>,
-    told: &[Told],
+    reports: &[PeerReport],
     threshold: Threshold,
     needed: usize,
-) -> Option<Elsewhere> {
-    // What the operator of this member has handed over he takes back himself.
-    if own.is_some_and(|own| own.elsewhere() == Some(Elsewhere::HandedOver)) {
-        return Some(Elsewhere::HandedOver);
+) -> Option<InactiveReason> {
+    // Only the local operator can undo a local handover. Peer reports never do.
+    if own.is_some_and(|own| own.inactive_reason() == Some(InactiveReason::HandedOver)) {
+        return Some(InactiveReason::HandedOver);
     }
-    let records = || told.iter().map(|it| &it.record);
-    let away: Vec<&Record> = records().filter(|record| record.elsewhere().is_some()).collect();
+
+    let records = || reports.iter().map(|peer| &peer.record);
+    let inactive: Vec<&Record> =
+        records().filter(|record| record.inactive_reason().is_some()).collect();
     let serving: Vec<&Record> =
-        told.iter().filter(|it| is_serving(it)).map(|it| &it.record).collect();
-    let (t, others) = (usize::from(threshold.t()), usize::from(threshold.n()).saturating_sub(1));
-    // They sign without this one, or all of them wait for it. One alone may have a disk from before the chain was taken out.
-    if serving.len() >= t.min(others).max(2) {
+        reports.iter().filter(|peer| is_serving(peer)).map(|peer| &peer.record).collect();
+    let t = usize::from(threshold.t());
+    let peer_count = usize::from(threshold.n()).saturating_sub(1);
+
+    // The key is active if a threshold of peers serve the chain, or all peers do. A single peer is
+    // never enough, because its disk may date from before the chain was removed.
+    if serving.len() >= t.min(peer_count).max(2) {
         return None;
     }
-    let tellers = tellers(told, needed, |record| record.elsewhere().is_some());
-    let is_told = |count: usize| count >= tellers;
-    let handed_over = |it: &&&Record| it.elsewhere() == Some(Elsewhere::HandedOver);
-    if is_told(away.iter().filter(handed_over).count()) {
-        return Some(Elsewhere::HandedOver);
+
+    let required = required_reports(reports, needed, |record| record.inactive_reason().is_some());
+    let is_confirmed = |count: usize| count >= required;
+    let handed_over =
+        |record: &&&Record| record.inactive_reason() == Some(InactiveReason::HandedOver);
+    if is_confirmed(inactive.iter().filter(handed_over).count()) {
+        return Some(InactiveReason::HandedOver);
     }
-    // Who has lost its state may have waited with those that do: a mark of another one shows no signature.
-    if own.map_or(!away.is_empty(), |own| own.elsewhere().is_some()) {
-        return Some(Elsewhere::LeftOut);
+
+    // An inactive key stays inactive. A cosigner that has lost its state may have been staged or
+    // left out too, so it is inactive if any peer is. A peer's higher watermark does not prove that
+    // the cluster has signed.
+    if own.map_or(!inactive.is_empty(), |own| own.inactive_reason().is_some()) {
+        return Some(InactiveReason::LeftOut);
     }
+
     // Another signer may start only when all cosigners have left the chain out, and then every peer
-    // says so. Watermarks cannot tell when a peer left: an idle one lags, and a recovery raises it.
-    let can_sign = usize::from(threshold.n()).saturating_sub(away.len()) >= t;
-    let go_on = !serving.is_empty() && can_sign;
-    (is_told(away.len()) && !go_on).then_some(Elsewhere::LeftOut)
+    // reports that. Watermarks do not show when a peer left: an idle peer lags, and state recovery
+    // raises its watermark.
+    let can_sign = usize::from(threshold.n()).saturating_sub(inactive.len()) >= t;
+    let peers_continue = !serving.is_empty() && can_sign;
+    (is_confirmed(inactive.len()) && !peers_continue).then_some(InactiveReason::LeftOut)
 }
 
-/// Returns the record to write for one chain and key, or `None` if the own one stays as it is.
-/// `own` is the record of the own file, and `None` if that is missing or unreadable: then there is
-/// always a record to write. `told` has the mark that each peer reports, `None` if it knows no
-/// signature of this key.
+/// Merges the watermarks, and keeps the local limits. Returns the record to write for one chain and
+/// key, or `None` if the local record is unchanged.
 ///
-/// The own mark has no precedence over the answers. At an equal height, round and step, either
-/// content may already have a share of a signature.
+/// `own` is the record in the local file. It is `None` if the file is missing or unreadable, and
+/// then there is always a record to write. `reported` has each peer's watermark, or `None` for a
+/// peer that knows no signature of this key.
+///
+/// The local watermark has no precedence over the reports. At an equal height, round and step, a
+/// signature share may already exist for either content.
 #[must_use]
 pub fn merge<'m>(
     own: Option<&'m Record>,
-    told: impl IntoIterator<Item = Option<&'m Mark>>,
+    reported: impl IntoIterator<Item = Option<&'m Mark>>,
     now: UnixMillis,
 ) -> Option<Record> {
     let own_mark = own.and_then(Record::mark);
-    let marks: Vec<&Mark> = own_mark.into_iter().chain(told.into_iter().flatten()).collect();
+    let marks: Vec<&Mark> = own_mark.into_iter().chain(reported.into_iter().flatten()).collect();
     let Some(mark) = highest_by(marks.into_iter().cloned(), agree) else {
         return own.is_none().then(|| Record::never_signed(now));
     };
     if own_mark == Some(&mark) {
         return None;
     }
-    let lowest = own.map_or(0, Record::lowest);
-    let record = Record::at_mark(mark, now).with_lowest(lowest);
-    let record = record.with_ceiling(own.and_then(Record::set_ceiling));
+
+    let min_generation = own.map_or(0, Record::min_generation);
+    let record = Record::at_mark(mark, now).with_lowest(min_generation);
+    let record = record.with_ceiling(own.and_then(Record::configured_ceiling));
     let record = record.with_epochs(own.map(Record::epochs).unwrap_or_default());
-    Some(record.with_elsewhere(own.and_then(Record::elsewhere)))
+    Some(record.with_elsewhere(own.and_then(Record::inactive_reason)))
 }
 
-/// Returns the highest of several marks. At an equal height, round and step the content is kept
-/// only if all of them agree on it (I1).
+/// Returns the highest of several watermarks. At an equal height, round and step the content is
+/// kept only if all of them agree on it, so that no second content is signed there (I1).
 #[must_use]
 pub fn highest(marks: impl IntoIterator<Item = Option<Mark>>) -> Option<Mark> {
     highest_by(marks.into_iter().flatten(), |one, other| one.fields() == other.fields())
@@ -187,8 +228,8 @@ fn highest_by(marks: impl Iterator<Item = Mark>, agree: fn(&Mark, &Mark) -> bool
     })
 }
 
-/// Whether two marks have the same content. An unknown content does not agree with a known one,
-/// because it could have been any.
+/// Whether two watermarks have the same content. An unknown content does not agree with a known
+/// one, because it could have been any.
 fn agree(one: &Mark, other: &Mark) -> bool {
     match (one.fields(), other.fields()) {
         (Some(one), Some(other)) => is_same_content(one, other),
@@ -199,7 +240,7 @@ fn agree(one: &Mark, other: &Mark) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::pair::follows;
+    use super::super::pair::check_successor;
     use super::*;
     use crate::privval::{BlockId, Fields, Proposal, Vote, VoteKind};
     use crate::types::{Hrs, Round, Timestamp};
@@ -227,10 +268,10 @@ mod tests {
         })
     }
 
-    /// `5a` is a vote at height 5 for block a, `5a'` the same at another time, `5?` anything there, `p` a
-    /// proposal, `-` never signed.
-    fn mark(word: &str) -> Option<Mark> {
-        let fields = match word {
+    /// Parses a watermark. `5a` is a vote at height 5 for block a, and `5a'` is the same vote with
+    /// another timestamp. `5?` has unknown content, `p` is a proposal, and `-` means never signed.
+    fn mark(notation: &str) -> Option<Mark> {
+        let fields = match notation {
             "-" => return None,
             "5?" => return mark("5a").map(|mark| Mark::bytes_unknown(mark.hrs())),
             "p" => proposal(0),
@@ -244,33 +285,33 @@ mod tests {
         Some(Mark::signed(fields))
     }
 
-    fn own(word: &str) -> Record {
-        let record = mark(word).map_or(Record::never_signed(UnixMillis(7)), |mark| {
+    fn own(notation: &str) -> Record {
+        let record = mark(notation).map_or(Record::never_signed(UnixMillis(7)), |mark| {
             Record::at_mark(mark, UnixMillis(7))
         });
         record.with_ceiling(Height::new(70).ok())
     }
 
-    fn adopted(own: Option<&Record>, told: &[&str]) -> Option<Record> {
-        let told: Vec<Option<Mark>> = told.iter().map(|word| mark(word)).collect();
-        merge(own, told.iter().map(Option::as_ref), NOW)
+    fn adopted(own: Option<&Record>, reported: &[&str]) -> Option<Record> {
+        let reported: Vec<Option<Mark>> = reported.iter().map(|notation| mark(notation)).collect();
+        merge(own, reported.iter().map(Option::as_ref), NOW)
     }
 
     #[test]
-    fn the_highest_counts_and_its_content_only_if_all_that_hold_it_agree() {
+    fn merge_takes_the_highest_mark_and_keeps_only_undisputed_content() {
         let table: [(&str, &[&str], &str); 22] = [
             ("5a", &[], "="),
             ("-", &["-", "-"], "="),
             ("5a", &["-", "4b"], "="),
             ("5a", &["5a", "5a"], "="),
-            // Votes may differ in time.
+            // Votes may differ in their timestamp.
             ("5a", &["5a'"], "="),
             ("4a", &["5a'", "5a"], "5a'"),
             // Proposals may not.
             ("p", &["p"], "="),
             ("p", &["p'"], "p?"),
             ("4a", &["p", "p'"], "p?"),
-            // The own content is compared like any other.
+            // The local content is compared like any other.
             ("5a", &["5b"], "5?"),
             ("5a", &["-", "5a", "5b"], "5?"),
             ("5a", &["5?"], "5?"),
@@ -281,24 +322,36 @@ mod tests {
             ("4a", &["5a", "5b"], "5?"),
             ("4a", &["4b", "5a"], "5a"),
             ("-", &["5a"], "5a"),
-            // Below the highest nothing need agree.
+            // Watermarks below the highest need not agree.
             ("4a", &["4b", "4a'", "5b"], "5b"),
             ("5a", &["4a", "4b"], "="),
             ("5?", &["6a", "5b"], "6a"),
         ];
-        for (before, told, expected) in table {
+
+        for (before, reported, expected) in table {
             let before = own(before);
             let expected = (expected != "=").then(|| {
                 Record::at_mark(mark(expected).unwrap(), NOW).with_ceiling(before.ceiling())
             });
-            assert_eq!(adopted(Some(&before), told), expected.clone(), "{before:?} and {told:?}");
-            // The order of the answers never raises, lowers or brings back content.
-            let reversed: Vec<&str> = told.iter().rev().copied().collect();
-            let words = |record: Option<Record>| {
+            assert_eq!(
+                adopted(Some(&before), reported),
+                expected.clone(),
+                "{before:?} and {reported:?}"
+            );
+
+            // The order of the reports changes neither the watermark nor its content.
+            let reversed: Vec<&str> = reported.iter().rev().copied().collect();
+            let normalized = |record: Option<Record>| {
                 let fields = |record: &Record| record.mark().and_then(Mark::fields).cloned();
-                record.map(|it| (it.hrs(), fields(&it).map(|fields| fields.with_timestamp(time()))))
+                record.map(|merged| {
+                    (merged.hrs(), fields(&merged).map(|fields| fields.with_timestamp(time())))
+                })
             };
-            assert_eq!(words(adopted(Some(&before), &reversed)), words(expected), "{told:?}");
+            assert_eq!(
+                normalized(adopted(Some(&before), &reversed)),
+                normalized(expected),
+                "{reported:?}"
+            );
         }
     }
 
@@ -307,29 +360,34 @@ mod tests {
     }
 
     #[test]
-    fn without_an_own_record_there_is_always_one_to_write() {
+    fn merge_without_a_local_record_always_returns_a_record() {
         assert_eq!(adopted(None, &[]), Some(Record::never_signed(NOW)));
         assert_eq!(adopted(None, &["-", "-"]), Some(Record::never_signed(NOW)));
-        for (told, expected) in [(["-", "5a"], "5a"), (["5b", "5a"], "5?"), (["4a", "5?"], "5?")] {
+        for (reported, expected) in
+            [(["-", "5a"], "5a"), (["5b", "5a"], "5?"), (["4a", "5?"], "5?")]
+        {
             let expected = Record::at_mark(mark(expected).unwrap(), NOW);
-            assert_eq!(adopted(None, &told), Some(expected));
+            assert_eq!(adopted(None, &reported), Some(expected));
         }
     }
 
-    /// Like [`mark`], then a ceiling (`|70`), `|x` if the chain was handed over, `|o` if it was left out, and the lowest generation (`/2`).
-    fn record(words: &str) -> Record {
-        let (words, lowest) = words.split_once('/').unwrap_or((words, "0"));
-        let (at, ceiling) = words.split_once('|').unwrap_or((words, ""));
+    /// Parses a record: a [`mark`], then a ceiling (`|70`), `|x` if the chain was handed over or
+    /// `|o` if it was left out, and the minimum share generation (`/2`).
+    fn record(notation: &str) -> Record {
+        let (notation, lowest) = notation.split_once('/').unwrap_or((notation, "0"));
+        let (at, ceiling) = notation.split_once('|').unwrap_or((notation, ""));
+
         let record = mark(at).map_or(Record::never_signed(NOW), |mark| Record::at_mark(mark, NOW));
         let record = record.with_lowest(lowest.parse().unwrap());
+
         match ceiling {
             "" => record,
-            words => {
-                let height = words.trim_end_matches(['x', 'o']);
+            notation => {
+                let height = notation.trim_end_matches(['x', 'o']);
                 let ceiling = height.parse().ok().and_then(|height| Height::new(height).ok());
-                let elsewhere = match words.chars().last() {
-                    Some('x') => Some(Elsewhere::HandedOver),
-                    Some('o') => Some(Elsewhere::LeftOut),
+                let elsewhere = match notation.chars().last() {
+                    Some('x') => Some(InactiveReason::HandedOver),
+                    Some('o') => Some(InactiveReason::LeftOut),
                     _ => None,
                 };
                 record.with_ceiling(ceiling).with_elsewhere(elsewhere)
@@ -338,8 +396,10 @@ mod tests {
     }
 
     #[test]
-    fn what_limits_a_signature_travels_with_what_was_signed() {
-        // 2-of-3 and 3-of-5: nobody may lie. 3-of-4: one may. 3-of-3: there, two cannot tell anything where one has lost it.
+    fn merge_adopts_signing_limits_along_with_the_watermark() {
+        // 2-of-3 and 3-of-5 tolerate no malicious cosigner, so one report confirms a limit. 3-of-4
+        // tolerates one, and needs two reports. In 3-of-3, one report is enough, because a second
+        // peer may have lost the limit.
         let table: [(u16, u16, &str, &[&str], &str); 47] = [
             (2, 3, "5a", &["5a|70"], "5a|70"),
             (2, 3, "5a|60", &["5a|70", "5a"], "="),
@@ -348,12 +408,12 @@ mod tests {
             (3, 3, "5a", &["5a|70", "5a"], "5a|70"),
             (3, 4, "5a", &["5a|60", "5a", "5a"], "="),
             (3, 4, "5a", &["5a|60", "5a|70"], "5a|70"),
-            // Shares from before the last change.
+            // Retired share generations.
             (2, 3, "5a", &["5a/3", "5a"], "5a/3"),
             (2, 3, "5a/2", &["5a/1"], "="),
             (3, 4, "5a", &["5a/3", "5a"], "="),
             (3, 4, "5a", &["5a/3", "5a/2", "5a"], "5a/2"),
-            // Handed over, as enough of them know.
+            // Handed over, if enough peers report it.
             (2, 3, "5a", &["5a|x", "5a"], "5a|x"),
             (2, 3, "4a|70", &["5a|60x", "4a"], "5a|60x"),
             (2, 3, "5a|70o", &["5a", "5a"], "5a|70"),
@@ -365,7 +425,7 @@ mod tests {
             (3, 4, "5a", &["5a|x", "5a"], "="),
             (3, 4, "5a", &["5a|x", "5a|x"], "5a|x"),
             (3, 4, "5a|x", &["6a", "6a"], "6a|x"),
-            // Left out by one, while the others go on, or by all.
+            // Left out by one cosigner while the others continue, or left out by all.
             (2, 3, "6a", &["5a|o", "6a"], "="),
             (2, 3, "5a", &["5a|o", "6a"], "6a"),
             (2, 3, "5a", &["5a|o", "5a"], "="),
@@ -378,93 +438,103 @@ mod tests {
             (3, 5, "5a|o", &["6a", "6a", "5a|o"], "6a|o"),
             (3, 5, "5a|o", &["6a", "6a", "5a|o", "5a|o"], "6a|o"),
             (3, 4, "5a|o", &["6a", "6a"], "6a|o"),
-            // A new chain, that not all serve yet.
+            // A new chain that not all cosigners serve yet.
             (2, 3, "-", &["-|o", "-"], "="),
             (2, 3, "-", &["-|o", "-|o"], "-|o"),
             (2, 3, "-|o", &["-|o", "-"], "="),
             (2, 3, "-|o", &["-", "-"], "-"),
             (2, 3, "5?|o", &["5?|o", "5?"], "="),
             (2, 3, "5?", &["5?|o", "5?"], "="),
-            // Two of five do not serve it, and one that does has not answered yet.
+            // Two of five do not serve the chain, and one that does has not answered yet.
             (3, 5, "6a", &["5a|o", "5a|o", "6a"], "="),
             (3, 5, "6a", &["5a|o", "5a|o", "5a|o"], "6a|o"),
             (3, 3, "-", &["-|o", "-"], "-|o"),
-            // So many others sign without it; but what was handed over here stays so.
+            // Enough peers are signing to override a reported handover, but not a local one.
             (2, 3, "5a|x", &["5a", "5a"], "="),
             (2, 3, "5a", &["5a|x", "5a", "5a"], "="),
             (3, 4, "5a|o", &["6a", "6a", "5a"], "6a"),
-            // The only other one may be the one whose disk went back.
+            // The only peer may have a rolled-back disk.
             (2, 2, "5a|o", &["5a"], "="),
         ];
-        for (t, n, before, told, expected) in table {
+
+        for (t, n, before, reports, expected) in table {
             let threshold = Threshold::new(t, n).unwrap();
             let own = record(before);
-            let told: Vec<Told> = told.iter().map(|words| record(words).into()).collect();
+            let reports: Vec<PeerReport> =
+                reports.iter().map(|notation| record(notation).into()).collect();
             let expected = (expected != "=").then(|| record(expected));
             assert_eq!(
-                merge_records(Some(&own), &told, threshold, NOW),
+                merge_records(Some(&own), &reports, threshold, NOW),
                 expected,
-                "{before} {told:?}"
+                "{before} {reports:?}"
             );
         }
-        // Who has joined, and has no share yet, signs for nobody.
+
+        // A newly joined member without a share does not count as signing.
         let threshold = Threshold::new(2, 3).unwrap();
-        let idle = |words| Told { record: record(words), is_served: false };
+        let idle = |notation| PeerReport { record: record(notation), is_served: false };
         let own = record("5a|o");
         assert_eq!(merge_records(Some(&own), &[idle("5a"), idle("5a")], threshold, NOW), None);
-        // Holders of shares do not say who signs.
-        let held = Told::by_holder(record("5a"), Some(&own));
+
+        // Reports during a reshare do not say which peers sign.
+        let held = PeerReport::by_holder(record("5a"), Some(&own));
         assert_eq!(merge_records(Some(&own), &[held.clone(), held], threshold, NOW), None);
-        // A file that is lost gets all of it.
-        let told = [record("5a|70/2"), record("4a")].map(Told::from);
+
+        // A lost file adopts the watermark and all limits.
+        let reports = [record("5a|70/2"), record("4a")].map(PeerReport::from);
         let threshold = Threshold::new(2, 3).unwrap();
-        assert_eq!(merge_records(None, &told, threshold, NOW), Some(record("5a|70/2")));
+        assert_eq!(merge_records(None, &reports, threshold, NOW), Some(record("5a|70/2")));
     }
 
     #[test]
-    fn a_lost_state_does_not_begin_a_key_behind_one_member() {
-        let (threshold, raised) = (Threshold::new(2, 3).unwrap(), record("5?"));
-        let told = [raised.clone(), Record::before_begin(NOW)].map(Told::from);
-        assert_eq!(merge_records(None, &told, threshold, NOW), Some(record("5?|o")));
-        // Who waits may have adopted the mark of the other.
-        let adopted = [raised.clone(), record("5?|o")].map(Told::from);
+    fn lost_state_stays_inactive_if_only_one_peer_is_active() {
+        let threshold = Threshold::new(2, 3).unwrap();
+        let raised = record("5?");
+        let reports = [raised.clone(), Record::staged(NOW)].map(PeerReport::from);
+        assert_eq!(merge_records(None, &reports, threshold, NOW), Some(record("5?|o")));
+
+        // The staged peer may have adopted the watermark of the active peer.
+        let adopted = [raised.clone(), record("5?|o")].map(PeerReport::from);
         assert_eq!(merge_records(None, &adopted, threshold, NOW), Some(record("5?|o")));
-        // And the other may have been asked for more since.
-        let asked = [record("6a"), record("5a|o")].map(Told::from);
+
+        // The active peer may also have received more requests since.
+        let asked = [record("6a"), record("5a|o")].map(PeerReport::from);
         assert_eq!(merge_records(None, &asked, threshold, NOW), Some(record("6a|o")));
+
         assert_eq!(
-            merge_records(Some(&raised), &told, threshold, NOW),
+            merge_records(Some(&raised), &reports, threshold, NOW),
             None,
             "who has begun goes on"
         );
     }
 
     #[test]
-    fn who_does_not_serve_a_chain_cannot_know_its_limits_so_one_teller_is_enough() {
+    fn one_report_confirms_a_limit_if_the_other_peer_lacks_the_chain() {
         let threshold = Threshold::new(3, 4).unwrap();
         for limit in ["5a|60", "5a/3", "5a|x"] {
-            let told = [Told { is_served: false, ..record("5a").into() }, record(limit).into()];
+            let reports =
+                [PeerReport { is_served: false, ..record("5a").into() }, record(limit).into()];
             let own = record("5a");
-            assert_eq!(merge_records(Some(&own), &told, threshold, NOW), Some(record(limit)));
-            let told = [record("5a").into(), record(limit).into()];
-            assert_eq!(merge_records(Some(&own), &told, threshold, NOW), None);
+            assert_eq!(merge_records(Some(&own), &reports, threshold, NOW), Some(record(limit)));
+            let reports = [record("5a").into(), record(limit).into()];
+            assert_eq!(merge_records(Some(&own), &reports, threshold, NOW), None);
         }
     }
 
     #[test]
-    fn nothing_that_is_told_lowers_a_watermark() {
-        let words = ["-", "4a", "4b", "p", "p?", "5a", "5a'", "5b", "5?", "6a"];
-        for before in words {
-            for one in words {
-                for other in words {
+    fn peer_reports_never_lower_a_watermark() {
+        let notations = ["-", "4a", "4b", "p", "p?", "5a", "5a'", "5b", "5?", "6a"];
+        for before in notations {
+            for one in notations {
+                for other in notations {
                     let own = own(before);
                     let Some(next) = adopted(Some(&own), &[one, other]) else { continue };
                     let highest: Option<Hrs> = [before, one, other]
                         .iter()
-                        .filter_map(|word| mark(word)?.hrs().into())
+                        .filter_map(|notation| mark(notation)?.hrs().into())
                         .max();
                     assert_eq!(next.hrs(), highest);
-                    assert!(follows(&own, &next).is_ok());
+                    assert!(check_successor(&own, &next).is_ok());
                 }
             }
         }

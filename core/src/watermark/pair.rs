@@ -1,34 +1,40 @@
-//! Reads both slots of a file together.
+//! Validates the two slots of a watermark file against each other, and checks that one record may
+//! follow another: the content at a step is never replaced (I1), and the watermark never goes down
+//! (I2). The slots are written in turn, and each write has the next sequence number.
 
 use super::fault::Fault;
 use super::rule::{Mark, Record};
-use super::slot::{SLOT_BYTES, Stored, Unreadable, decode};
+use super::slot::{DecodeError, SLOT_BYTES, Stored, decode};
 use crate::types::{ChainId, KeyId};
 
-/// Returns the newer slot, if both are whole and follow each other.
+/// Returns the newer slot, if both slots are intact and consecutive.
 pub(super) fn newest(content: &[u8]) -> Result<Stored, Fault> {
-    let (expected, found) = (2 * SLOT_BYTES, content.len());
+    let expected = 2 * SLOT_BYTES;
+    let found = content.len();
     let (first, second) = content
         .split_at_checked(SLOT_BYTES)
         .filter(|_| found == expected)
         .ok_or(Fault::Length { expected, found })?;
-    let (first, second) = match (in_slot(0, first), in_slot(1, second)) {
-        (Err(Unreadable::Version(found)), _) | (_, Err(Unreadable::Version(found))) => {
+
+    let (first, second) = match (decode_at_index(0, first), decode_at_index(1, second)) {
+        (Err(DecodeError::Version(found)), _) | (_, Err(DecodeError::Version(found))) => {
             return Err(Fault::Version { found });
         }
-        (Err(Unreadable::Damaged), Err(Unreadable::Damaged)) => {
+        (Err(DecodeError::Damaged), Err(DecodeError::Damaged)) => {
             return Err(Fault::BothSlotsDamaged);
         }
-        (Err(Unreadable::Damaged), Ok(whole)) => return Err(one_damaged(0, &whole)),
-        (Ok(whole), Err(Unreadable::Damaged)) => return Err(one_damaged(1, &whole)),
+        (Err(DecodeError::Damaged), Ok(intact)) => return Err(one_damaged(0, &intact)),
+        (Ok(intact), Err(DecodeError::Damaged)) => return Err(one_damaged(1, &intact)),
         (Ok(first), Ok(second)) => (first, second),
     };
+
     check_owner(&second, &first.chain, &first.key)?;
     if first.seq.abs_diff(second.seq) != 1 {
         return Err(Fault::SequenceGap { first: first.seq, second: second.seq });
     }
+
     let (older, newer) = if first.seq < second.seq { (first, second) } else { (second, first) };
-    follows(&older.record, &newer.record)?;
+    check_successor(&older.record, &newer.record)?;
     Ok(newer)
 }
 
@@ -36,27 +42,27 @@ pub(super) fn newest(content: &[u8]) -> Result<Stored, Fault> {
 pub(super) fn readable(content: &[u8], chain: &ChainId, key: &KeyId) -> Result<Vec<Stored>, Fault> {
     let mut readable = Vec::new();
     for (index, slot) in content.chunks(SLOT_BYTES).enumerate() {
-        match in_slot(index, slot) {
+        match decode_at_index(index, slot) {
             Ok(stored) => {
                 check_owner(&stored, chain, key)?;
                 readable.push(stored);
             }
-            Err(Unreadable::Version(found)) => return Err(Fault::Version { found }),
-            Err(Unreadable::Damaged) => {}
+            Err(DecodeError::Version(found)) => return Err(Fault::Version { found }),
+            Err(DecodeError::Damaged) => {}
         }
     }
     Ok(readable)
 }
 
-/// Decodes a slot. If its sequence number belongs to the other slot, it was copied here: that is
-/// damage.
-fn in_slot(index: usize, slot: &[u8]) -> Result<Stored, Unreadable> {
+/// Decodes a slot. A slot whose sequence number belongs to the other slot was copied, and counts as
+/// damaged.
+fn decode_at_index(index: usize, slot: &[u8]) -> Result<Stored, DecodeError> {
     decode(slot).and_then(|stored| {
-        if slot_of(stored.seq) == index { Ok(stored) } else { Err(Unreadable::Damaged) }
+        if slot_index(stored.seq) == index { Ok(stored) } else { Err(DecodeError::Damaged) }
     })
 }
 
-pub(super) const fn slot_of(seq: u64) -> usize {
+pub(super) const fn slot_index(seq: u64) -> usize {
     if seq.is_multiple_of(2) { 0 } else { 1 }
 }
 
@@ -74,14 +80,16 @@ pub(super) fn check_owner(stored: &Stored, chain: &ChainId, key: &KeyId) -> Resu
     Ok(())
 }
 
-/// Checks that a record may follow another. The watermark never goes down (I2). At an equal height,
-/// round and step the content may be forgotten, but never replaced by another (I1).
-pub(super) fn follows(current: &Record, next: &Record) -> Result<(), Fault> {
-    let (recorded, asked) = (current.hrs(), next.hrs());
+/// Checks that `next` may follow `current`. The watermark is never lowered (I2). At an equal
+/// height, round and step, the content may be forgotten but never replaced (I1).
+pub(super) fn check_successor(current: &Record, next: &Record) -> Result<(), Fault> {
+    let recorded = current.hrs();
+    let asked = next.hrs();
     // `None`, for a key that never signed, is lower than any height.
     if asked < recorded {
         return Err(Fault::Lower { recorded, asked });
     }
+
     match (recorded, next.mark().and_then(Mark::fields)) {
         (Some(hrs), Some(fields))
             if asked == recorded && current.mark().and_then(Mark::fields) != Some(fields) =>

@@ -1,4 +1,4 @@
-//! Damaged files in the hands of one who can ask peers.
+//! Tests how a cosigner that can ask its peers opens and repairs damaged files.
 
 use std::fs;
 
@@ -23,7 +23,8 @@ fn height(number: i64) -> Height {
 }
 
 fn vote(number: i64, kind: VoteKind) -> Mark {
-    let (height, round) = (height(number), Round::new(0).unwrap());
+    let height = height(number);
+    let round = Round::new(0).unwrap();
     let timestamp = Timestamp::new(1, 0).unwrap();
     Mark::signed(Fields::Vote(Vote { kind, height, round, block_id: None, timestamp }))
 }
@@ -64,7 +65,7 @@ impl Home {
 }
 
 #[test]
-fn a_whole_file_is_written_only_when_it_is_begun() {
+fn intact_file_is_rewritten_by_begin() {
     let home = Home::with(&[slot(8, &record(5)), slot(7, &record(4))].concat());
     match home.open().unwrap() {
         Opened::Whole(read) => {
@@ -79,26 +80,27 @@ fn a_whole_file_is_written_only_when_it_is_begun() {
 }
 
 #[test]
-fn of_a_damaged_file_the_highest_that_can_be_read_is_known() {
+fn damaged_file_yields_its_highest_readable_record() {
     let lost = vec![0; SLOT_BYTES];
     let unknown = Record::at_mark(Mark::bytes_unknown(record(5).hrs().unwrap()), NOW);
-    let elsewhere = Record::at_mark(vote(5, VoteKind::Precommit), NOW);
+    let precommit = Record::at_mark(vote(5, VoteKind::Precommit), NOW);
     let table = [
         ([slot(8, &record(5)), lost.clone()], Some(record(5))),
         ([lost.clone(), slot(7, &record(4))], Some(record(4))),
         ([lost.clone(), lost.clone()], None),
         ([slot(8, &record(5)), Vec::new()], Some(record(5))),
-        // A write between them is lost, and the higher one is not the newer one.
+        // A write between the slots is lost, and the higher record is not the newer one.
         ([slot(8, &record(4)), slot(5, &record(5))], Some(record(5))),
-        ([slot(8, &record(5)), slot(5, &elsewhere)], Some(elsewhere.clone())),
+        ([slot(8, &record(5)), slot(5, &precommit)], Some(precommit.clone())),
         ([slot(8, &record(5)), slot(5, &unknown)], Some(unknown.clone())),
         ([slot(8, &unknown), slot(5, &record(5))], Some(unknown.clone())),
     ];
+
     for (slots, expected) in table {
         let home = Home::with(&slots.concat());
         let (best, repair) = home.damaged();
         assert_eq!(best, expected);
-        // What can be read may be what there is to write.
+        // The highest readable record is itself a valid repair.
         let best = best.unwrap_or(Record::never_signed(NOW));
         let (file, receipt) = repair.write(&best).unwrap();
         assert_eq!((file.record(), receipt.hrs()), (&best, best.hrs()));
@@ -106,18 +108,20 @@ fn of_a_damaged_file_the_highest_that_can_be_read_is_known() {
 }
 
 #[test]
-fn what_the_peers_know_is_put_into_both_slots_and_numbers_go_on() {
+fn repair_writes_the_peer_record_to_both_slots_at_a_higher_sequence() {
     for lost in [0, SLOT_BYTES] {
         let below = record(5).with_ceiling(Height::new(60).ok());
         let mut content = [slot(8, &below), slot(7, &below)].concat();
         content[lost] ^= 1;
         let home = Home::with(&content);
+
         let (_, repair) = home.damaged();
-        let told = record(9).with_ceiling(Height::new(70).ok());
-        let (file, receipt) = repair.write(&told).unwrap();
+        let reported = record(9).with_ceiling(Height::new(70).ok());
+        let (file, receipt) = repair.write(&reported).unwrap();
         assert_eq!(file.record(), &record(9).with_ceiling(Height::new(60).ok()));
         assert!(receipt.seq() > 8 && receipt.covers(&chain(), &KEY, record(9).hrs().unwrap()));
         drop(file);
+
         for lost in [0, SLOT_BYTES] {
             let mut content = fs::read(home.0.path().join(file_name(&chain(), &KEY))).unwrap();
             content[lost] ^= 1;
@@ -128,14 +132,15 @@ fn what_the_peers_know_is_put_into_both_slots_and_numbers_go_on() {
 }
 
 #[test]
-fn a_damaged_file_is_locked_until_it_is_mended_and_never_lowered() {
+fn damaged_file_stays_locked_during_repair_and_is_never_lowered() {
     let home = Home::with(&[slot(8, &record(5)), vec![0; SLOT_BYTES]].concat());
     for lower in [record(4), Record::never_signed(NOW)] {
         let (_, repair) = home.damaged();
         assert!(matches!(home.fault(), Fault::Locked));
         assert!(matches!(repair.write(&lower).unwrap_err().fault, Fault::Lower { .. }));
     }
-    // Another content at the same place is no less a way down.
+
+    // Different content at the same step is refused, too.
     let other = Fields::Vote(Vote {
         kind: VoteKind::Prevote,
         height: height(5),
@@ -145,6 +150,7 @@ fn a_damaged_file_is_locked_until_it_is_mended_and_never_lowered() {
     });
     let refused = home.damaged().1.write(&Record::at_mark(Mark::signed(other), NOW));
     assert!(matches!(refused.unwrap_err().fault, Fault::OtherContent { .. }));
+
     let (file, _) = home.damaged().1.write(&record(5)).unwrap();
     assert!(matches!(home.fault(), Fault::Locked));
     drop(file);
@@ -152,7 +158,7 @@ fn a_damaged_file_is_locked_until_it_is_mended_and_never_lowered() {
 }
 
 #[test]
-fn a_file_that_took_the_place_of_a_damaged_one_is_left_alone() {
+fn repair_does_not_overwrite_a_replacement_file() {
     let home = Home::with(b"damaged");
     let (_, repair) = home.damaged();
     let path = home.0.path().join(file_name(&chain(), &KEY));
@@ -163,18 +169,21 @@ fn a_file_that_took_the_place_of_a_damaged_one_is_left_alone() {
 }
 
 #[test]
-fn what_is_wrong_but_not_damaged_is_not_for_peers_to_make_good() {
+fn faults_other_than_damage_are_not_repaired_from_peers() {
     let foreign = |key: u8, seq| {
-        let (key, record) = (KeyId::from_bytes([key; 32]), record(5));
+        let key = KeyId::from_bytes([key; 32]);
+        let record = record(5);
         encode(&Stored { chain: chain(), key, seq, record }).unwrap().to_vec()
     };
     let other_key = |fault| matches!(fault, Fault::OtherKey { .. });
     let lost = vec![0; SLOT_BYTES];
+
     assert!(other_key(Home::with(&[foreign(9, 8), foreign(9, 7)].concat()).fault()));
     assert!(other_key(Home::with(&[foreign(9, 8), lost.clone()].concat()).fault()));
     assert!(other_key(Home::with(&[foreign(9, 8), foreign(9, 5)].concat()).fault()));
     let fault = Home::with(&[slot(8, &record(4)), slot(7, &record(5))].concat()).fault();
     assert!(matches!(fault, Fault::Lower { .. }));
+
     let mut newer = slot(8, &record(5));
     newer[9] = 2;
     let sum = <sha2::Sha256 as sha2::Digest>::digest(&newer[..480]);
@@ -183,6 +192,7 @@ fn what_is_wrong_but_not_damaged_is_not_for_peers_to_make_good() {
         let fault = Home::with(&[newer.clone(), rest].concat()).fault();
         assert!(matches!(fault, Fault::Version { found: 2 }), "{fault}");
     }
+
     let home = Home::with(b"");
     fs::remove_file(home.0.path().join(file_name(&chain(), &KEY))).unwrap();
     assert!(matches!(home.fault(), Fault::Missing));

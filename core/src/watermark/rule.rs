@@ -1,8 +1,14 @@
-//! The double-sign rule of each cosigner: what it may sign after its last record. Pure: no I/O, no
-//! clock.
+//! The double-sign rule: what a cosigner may sign, given its last [`Record`].
 //!
-//! The order of the comparisons and the texts of the denials are those of CometBFT's
-//! `privval/file.go`, `CheckHRS`. The ceiling and the height-jump limit are our own.
+//! A request above the watermark advances it. A request at the watermark must repeat the recorded
+//! content (I1). Everything else is denied. The rule is pure: it does no I/O and reads no clock.
+//! The caller must therefore pass a current record (I8), and make the new record durable before it
+//! releases anything (I3).
+//!
+//! The order of the comparisons and the texts of the denials follow `CheckHRS` in CometBFT's
+//! `privval/file.go`. This project adds the ceiling, which is the highest height that may be
+//! signed, and the height-jump limit. A jump spends *credit*, an allowance of heights that grows
+//! with time, so that one request for a huge height cannot block the key.
 
 use std::cmp::Ordering;
 
@@ -10,25 +16,25 @@ use super::{Denial, Epochs, KeyState, KeyUse};
 use crate::privval::{Fields, FieldsDiff, Kind, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, Round, Step, UnixMillis};
 
-/// Most heights that a record can save up for a jump, unless the chain's settings say otherwise.
-/// Also the initial credit of a watermark without a signature of this cosigner.
+/// The default maximum credit: how many heights a record can save up for a jump. It is also the
+/// initial credit of a watermark that does not come from this cosigner's own signature.
 pub const MAX_CREDIT: u64 = 10_000;
 
 /// How far a height may be ahead of the last signed one. This protects only liveness, so each
 /// cosigner may have its own limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JumpLimit {
-    /// Most heights that can be saved up for a jump. The first signature begins with this many.
+    /// The maximum credit, in heights. A key has this much credit after its first signature.
     pub most: u64,
-    /// Heights earned in each second since the last signature. The default is more than any chain
-    /// makes. A faster chain stops as soon as its credit is used up.
+    /// The credit earned per second since the last signature, in heights. The default exceeds the
+    /// block rate of any chain. On a faster chain, signing stops once the credit is used up.
     pub per_second: u32,
 }
 
 /// The heights earned since a record was written.
-struct Earned {
+struct EarnedCredit {
     heights: u64,
-    /// The rest of the time, too short for another height.
+    /// The remaining time, which is too short to earn another height.
     unspent_ms: u64,
 }
 
@@ -38,18 +44,19 @@ impl JumpLimit {
         self.earned(since, now).heights
     }
 
-    /// The heights earned in a period. A clock that went back earns none.
-    fn earned(self, since: UnixMillis, now: UnixMillis) -> Earned {
+    /// The heights earned in a period. None are earned if the clock was set back.
+    fn earned(self, since: UnixMillis, now: UnixMillis) -> EarnedCredit {
         let elapsed = now.0.saturating_sub(since.0);
         let Self { per_second, .. } = self;
         if per_second == 0 {
-            return Earned { heights: 0, unspent_ms: 0 };
+            return EarnedCredit { heights: 0, unspent_ms: 0 };
         }
+
         // In thousandths of a height. The product needs at most 96 bits.
-        let parts = u128::from(elapsed) * u128::from(per_second);
-        let heights = u64::try_from(parts / 1000).unwrap_or(u64::MAX);
-        let unspent_ms = u64::try_from(parts % 1000 / u128::from(per_second)).unwrap_or(0);
-        Earned { heights, unspent_ms }
+        let thousandths = u128::from(elapsed) * u128::from(per_second);
+        let heights = u64::try_from(thousandths / 1000).unwrap_or(u64::MAX);
+        let unspent_ms = u64::try_from(thousandths % 1000 / u128::from(per_second)).unwrap_or(0);
+        EarnedCredit { heights, unspent_ms }
     }
 }
 
@@ -59,19 +66,21 @@ impl Default for JumpLimit {
     }
 }
 
-/// The highest height, round and step that a cosigner agreed to sign, and the content.
+/// A watermark: the highest height, round and step that a cosigner agreed to sign, and the content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
     hrs: Hrs,
     fields: Option<Fields>,
 }
 
-/// Why another signer may have signed since a record. Nothing is signed then, until somebody tells what was.
+/// Why a key is inactive: another signer may have used it since the record was written. The
+/// cosigner signs nothing until it learns what was signed in the meantime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Elsewhere {
+pub enum InactiveReason {
     /// The chain was handed over: its watermark was exported.
     HandedOver,
-    /// This cosigner was started without the chain. The others may sign on.
+    /// This cosigner was started without the chain. Its peers may still be signing. Staged and
+    /// suspended keys are stored with this value, too.
     LeftOut,
 }
 
@@ -81,19 +90,19 @@ pub struct Record {
     mark: Option<Mark>,
     at: UnixMillis,
     credit: u64,
-    /// As `state ceiling` has set it.
+    /// The configured ceiling (`state ceiling`).
     ceiling: Option<Height>,
-    elsewhere: Option<Elsewhere>,
+    inactive_reason: Option<InactiveReason>,
     epochs: Epochs,
-    /// No shares of an earlier generation are given.
-    lowest: u32,
-    /// The height of the foreign vote. Peers and earlier releases see a suspended key as left out.
+    /// The minimum share generation. Shares of earlier generations no longer sign.
+    min_generation: u32,
+    /// The height of the foreign vote. Peers and older releases see a suspended key as left out.
     suspended_at: Option<Height>,
     /// The time of the last `state reset`.
     reset_at: Option<UnixMillis>,
 }
 
-/// The rule permits the request.
+/// How the rule permits a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// The request is above the watermark. This record must be durable before anything is released
@@ -115,14 +124,15 @@ pub fn decide(
     now: UnixMillis,
     limit: JumpLimit,
 ) -> Result<Decision, Denial> {
-    // Check the ceiling first, also for repeats: above it another signer signs.
+    // Check the ceiling first, even for repeats, because another signer may sign above it.
     recorded.check_ceiling(asked.hrs().height)?;
+
     let Some(mark) = &recorded.mark else {
         return Ok(recorded.advanced(asked, limit.most, now, limit));
     };
     match asked.hrs().cmp(&mark.hrs) {
         Ordering::Less => Err(regression(asked.hrs(), mark.hrs)),
-        Ordering::Equal => again(mark, chain, asked),
+        Ordering::Equal => decide_repeat(mark, chain, asked),
         Ordering::Greater => {
             let credit = recorded.credit_after(mark.hrs.height, asked.hrs().height, now, limit)?;
             Ok(recorded.advanced(asked, credit, now, limit))
@@ -131,13 +141,13 @@ pub fn decide(
 }
 
 impl Mark {
-    /// A mark with known content.
+    /// A watermark with known content.
     #[must_use]
     pub const fn signed(fields: Fields) -> Self {
         Self { hrs: fields.hrs(), fields: Some(fields) }
     }
 
-    /// A mark with unknown content. Any content at this height, round and step is denied.
+    /// A watermark with unknown content. Any content at this height, round and step is denied.
     #[must_use]
     pub const fn bytes_unknown(hrs: Hrs) -> Self {
         Self { hrs, fields: None }
@@ -169,125 +179,145 @@ impl Record {
         Self::at_mark(Mark::bytes_unknown(hrs), now)
     }
 
-    /// The record of a key whose old signer still signs (`--state-later`): it permits nothing until it is told what that one has
-    /// signed.
+    /// The record of a staged key, whose previous signer is still signing (`--state-later`). It
+    /// permits nothing until the key is activated with that signer's last sign state.
     #[must_use]
-    pub const fn before_begin(now: UnixMillis) -> Self {
-        Self::floor(Height::FIRST, now).with_elsewhere(Some(Elsewhere::LeftOut))
+    pub const fn staged(now: UnixMillis) -> Self {
+        Self::floor(Height::FIRST, now).with_elsewhere(Some(InactiveReason::LeftOut))
     }
 
-    /// Whether this is such a record.
-    pub fn awaits_begin(&self) -> bool {
+    /// Whether the key is staged.
+    pub fn is_staged(&self) -> bool {
         self.state() == KeyState::Staged
     }
 
-    /// Whether the key may be used. A file stores a staged key as an inactive one with the lowest
-    /// floor, which every release refuses to sign with.
+    /// Whether the key may be used. A file stores a staged key as an inactive key with the lowest
+    /// floor, so that every release refuses to sign with it.
     pub fn state(&self) -> KeyState {
-        match (self.elsewhere, self.ceiling) {
+        match (self.inactive_reason, self.ceiling) {
             (None, None) => KeyState::Active,
             (None, Some(ceiling)) => KeyState::ActiveUpTo(ceiling),
-            (Some(_), _) if self.mark == Self::before_begin(self.at).mark => KeyState::Staged,
-            (Some(Elsewhere::LeftOut), _) => {
+            (Some(_), _) if self.mark == Self::staged(self.at).mark => KeyState::Staged,
+            (Some(InactiveReason::LeftOut), _) => {
                 self.suspended_at.map_or(KeyState::LeftOut, KeyState::Suspended)
             }
-            (Some(Elsewhere::HandedOver), _) => KeyState::HandedOver,
+            (Some(InactiveReason::HandedOver), _) => KeyState::HandedOver,
         }
     }
 
     /// A record as a peer has reported it.
-    pub(crate) const fn reported(
+    pub(crate) const fn from_report(
         mark: Option<Mark>,
         ceiling: Option<Height>,
-        elsewhere: Option<Elsewhere>,
+        elsewhere: Option<InactiveReason>,
         epochs: Epochs,
         lowest: u32,
         now: UnixMillis,
     ) -> Self {
-        let (suspended_at, reset_at) = (None, None);
-        let (at, credit) = (now, MAX_CREDIT);
-        Self { mark, at, credit, ceiling, elsewhere, epochs, lowest, suspended_at, reset_at }
+        let suspended_at = None;
+        let reset_at = None;
+        let at = now;
+        let credit = MAX_CREDIT;
+        Self {
+            mark,
+            at,
+            credit,
+            ceiling,
+            inactive_reason: elsewhere,
+            epochs,
+            min_generation: lowest,
+            suspended_at,
+            reset_at,
+        }
     }
 
-    /// A record with a mark from elsewhere and the credit of a new record.
+    /// A record with the given watermark and the credit of a new record.
     #[must_use]
     pub const fn at_mark(mark: Mark, now: UnixMillis) -> Self {
         Self::from_parts(Some(mark), now, MAX_CREDIT)
     }
 
-    /// A record with the mark of the previous signer. Its time is that of the last vote, so that a
-    /// validator that was away for days has enough credit for the heights that it missed.
+    /// A record with the watermark of the previous signer. Its time is that of the last vote, so
+    /// that a validator that was offline for days has enough credit for the heights that it missed.
     #[must_use]
-    pub fn moved_in(mark: Mark, now: UnixMillis) -> Self {
+    pub fn imported(mark: Mark, now: UnixMillis) -> Self {
         let voted = mark.fields().and_then(|fields| fields.timestamp().unix_millis());
         let at = voted.map_or(now, |voted| voted.min(now));
         Self { at, ..Self::at_mark(mark, now) }
     }
 
-    /// A record from a file. The rule cuts the credit to the chain's limit.
+    /// A record read from a file. The rule caps the credit at the chain's limit.
     pub(super) const fn from_parts(mark: Option<Mark>, at: UnixMillis, credit: u64) -> Self {
         Self {
             mark,
             at,
             credit,
             ceiling: None,
-            elsewhere: None,
+            inactive_reason: None,
             epochs: Epochs::NONE,
-            lowest: 0,
+            min_generation: 0,
             suspended_at: None,
             reset_at: None,
         }
     }
 
-    /// The same record with another ceiling, or none. A file never takes a higher one than it has: see
-    /// [`super::WatermarkFile::write`].
+    /// The same record with a different ceiling, or none. [`super::WatermarkFile::write`] never
+    /// raises or removes the ceiling that a file already has.
     #[must_use]
     pub const fn with_ceiling(mut self, ceiling: Option<Height>) -> Self {
         self.ceiling = ceiling;
         self
     }
 
-    /// The same record where another signer may have signed since, or cannot have any more. The ceiling that was set stays.
+    /// The same record, inactive for the given reason, or active if there is none. The configured
+    /// ceiling is kept.
     #[must_use]
-    pub const fn with_elsewhere(mut self, elsewhere: Option<Elsewhere>) -> Self {
-        self.elsewhere = elsewhere;
-        if !matches!(elsewhere, Some(Elsewhere::LeftOut)) {
+    pub const fn with_elsewhere(mut self, elsewhere: Option<InactiveReason>) -> Self {
+        self.inactive_reason = elsewhere;
+        if !matches!(elsewhere, Some(InactiveReason::LeftOut)) {
             self.suspended_at = None;
         }
+
         if elsewhere.is_some() {
-            // Its file has no place for what was saved up, and nobody knows how far the chain goes on.
+            // The file cannot store the credit of an inactive key, and the chain may advance by any
+            // number of heights in the meantime.
             self.credit = MAX_CREDIT;
         }
+
         self
     }
 
-    /// The same record with the limits that `former` had: no write lifts them. But whoever writes another record of a chain
-    /// that was handed over knows what was signed since.
+    /// The same record with the limits of the previous record, so that no write lifts them. It
+    /// keeps the lower ceiling, the higher minimum generation, and the later epochs and reset time.
+    ///
+    /// A handover is not carried over. A caller that writes an active record after a handover must
+    /// know what was signed since.
     #[must_use]
-    pub fn keeping_limits_of(self, former: &Self) -> Self {
-        let ceiling = former.ceiling.into_iter().chain(self.ceiling).min();
-        let epochs = self.epochs.latest(former.epochs);
-        let reset_at = self.reset_at.max(former.reset_at);
-        let record = self.with_ceiling(ceiling).with_lowest(former.lowest).with_epochs(epochs);
+    pub fn keeping_limits_of(self, previous: &Self) -> Self {
+        let ceiling = previous.ceiling.into_iter().chain(self.ceiling).min();
+        let epochs = self.epochs.latest(previous.epochs);
+        let reset_at = self.reset_at.max(previous.reset_at);
+        let record =
+            self.with_ceiling(ceiling).with_lowest(previous.min_generation).with_epochs(epochs);
         record.with_reset_at(reset_at)
     }
 
     /// The same record, suspended because of a vote at this height.
     pub(super) const fn suspended(self, height: Height) -> Self {
-        let mut record = self.with_elsewhere(Some(Elsewhere::LeftOut));
+        let mut record = self.with_elsewhere(Some(InactiveReason::LeftOut));
         record.suspended_at = Some(height);
         record
     }
 
     /// The same record, suspended at this height if it is left out. No other state changes.
-    pub(crate) fn noting_suspension(self, height: Option<Height>) -> Self {
+    pub(crate) fn suspended_if_left_out(self, height: Option<Height>) -> Self {
         match height.filter(|_| self.state() == KeyState::LeftOut) {
             Some(height) => self.suspended(height),
             None => self,
         }
     }
 
-    /// The height of the vote because of which the key is suspended.
+    /// The height of the foreign vote that caused the suspension, if the key is suspended.
     pub const fn suspended_at(&self) -> Option<Height> {
         self.suspended_at
     }
@@ -302,24 +332,25 @@ impl Record {
         self.reset_at
     }
 
-    /// The same record with other versions of its limits.
+    /// The same record with different epochs for its limits.
     #[must_use]
     pub const fn with_epochs(mut self, epochs: Epochs) -> Self {
         self.epochs = epochs;
         self
     }
 
-    /// The versions of the ceiling and of the handover.
+    /// The epochs of the ceiling and of the handover.
     pub const fn epochs(&self) -> Epochs {
         self.epochs
     }
 
-    /// Why another signer may have signed since this record, if one may.
-    pub const fn elsewhere(&self) -> Option<Elsewhere> {
-        self.elsewhere
+    /// Why the key is inactive, or `None` if it is active.
+    pub const fn inactive_reason(&self) -> Option<InactiveReason> {
+        self.inactive_reason
     }
 
-    /// Refuses what another signer may sign, or has signed.
+    /// Denies a height at which another signer may sign: any height above the ceiling, and every
+    /// height if the key is inactive.
     ///
     /// # Errors
     /// [`Denial::CeilingReached`].
@@ -330,16 +361,17 @@ impl Record {
         Err(Denial::CeilingReached { asked, ceiling: self.ceiling().unwrap_or(Height::FIRST) })
     }
 
-    /// The same record, after which no shares of a generation before this one are given. It never goes down.
+    /// The same record with the minimum share generation raised to `lowest`. It is never lowered.
     #[must_use]
     pub fn with_lowest(mut self, lowest: u32) -> Self {
-        self.lowest = self.lowest.max(lowest);
+        self.min_generation = self.min_generation.max(lowest);
         self
     }
 
-    /// Shares of earlier generations are given no more: others may have got them, and lost them, since.
-    pub const fn lowest(&self) -> u32 {
-        self.lowest
+    /// The minimum share generation that may still sign. Earlier generations are retired, because
+    /// the set of share holders may have changed since.
+    pub const fn min_generation(&self) -> u32 {
+        self.min_generation
     }
 
     /// The watermark, `None` if the key has never signed.
@@ -362,22 +394,22 @@ impl Record {
         self.credit
     }
 
-    /// The height above which nothing is signed, from 1: as it was set (`state ceiling`), or the lowest that there is if
-    /// another signer may have signed since.
+    /// The effective ceiling, above which nothing is signed. This is the configured ceiling (`state
+    /// ceiling`), or the lowest possible ceiling, height 1, if the key is inactive.
     pub const fn ceiling(&self) -> Option<Height> {
-        if self.elsewhere.is_some() { Some(Height::FIRST) } else { self.ceiling }
+        if self.inactive_reason.is_some() { Some(Height::FIRST) } else { self.ceiling }
     }
 
-    /// The ceiling that was set, also after a handover.
-    pub const fn set_ceiling(&self) -> Option<Height> {
+    /// Returns the configured ceiling, which is kept while the key is inactive. This is a getter.
+    pub const fn configured_ceiling(&self) -> Option<Height> {
         self.ceiling
     }
 
-    /// Whether the watermark may rise to this height without a jump. A peer's report of a greater
-    /// height is ignored (I8), because a lying peer could otherwise stop the key permanently. A key that waits for its old signer
-    /// knows no height of the chain.
+    /// Whether the watermark may rise to this height within the jump limit. A peer's report of a
+    /// greater height is ignored (I8), because a malicious peer could otherwise stop the key
+    /// permanently. A staged key does not know the chain's height, so it allows any rise.
     pub fn allows_rise_to(&self, height: Height, now: UnixMillis, limit: JumpLimit) -> bool {
-        self.hrs().filter(|_| !self.awaits_begin()).is_none_or(|recorded| {
+        self.hrs().filter(|_| !self.is_staged()).is_none_or(|recorded| {
             height <= recorded.height
                 || self.credit_after(recorded.height, height, now, limit).is_ok()
         })
@@ -392,9 +424,9 @@ impl Record {
             at: UnixMillis(now.0.saturating_sub(unspent)),
             credit: credit.min(limit.most),
             ceiling: self.ceiling,
-            elsewhere: self.elsewhere,
+            inactive_reason: self.inactive_reason,
             epochs: self.epochs,
-            lowest: self.lowest,
+            min_generation: self.min_generation,
             suspended_at: self.suspended_at,
             reset_at: self.reset_at,
         }))
@@ -411,6 +443,7 @@ impl Record {
         let saved = self.credit.min(limit.most);
         let available = saved.saturating_add(limit.earned(self.at, now).heights);
         let rise = asked.get().abs_diff(recorded.get());
+
         available.checked_sub(rise).ok_or_else(|| {
             let allowed = recorded.get().saturating_add_unsigned(available);
             // This is at least `recorded`, so it is never negative.
@@ -433,7 +466,7 @@ fn regression(asked: Hrs, recorded: Hrs) -> Denial {
 }
 
 /// At the recorded height, round and step, only the recorded content may be signed (I1).
-fn again(mark: &Mark, chain: &ChainId, asked: &Fields) -> Result<Decision, Denial> {
+fn decide_repeat(mark: &Mark, chain: &ChainId, asked: &Fields) -> Result<Decision, Denial> {
     let hrs = mark.hrs;
     let Some(fields) = &mark.fields else {
         return Err(Denial::BytesUnknown { hrs });
@@ -445,9 +478,9 @@ fn again(mark: &Mark, chain: &ChainId, asked: &Fields) -> Result<Decision, Denia
     }
 }
 
-/// Whether signing both is no double sign. Votes may differ in their timestamp. Proposals may not:
-/// CometBFT ignores the timestamp that a signer returns for a proposal, so the first one could not
-/// be restored.
+/// Whether both can be signed without a double sign. Votes may differ in their timestamp. Proposals
+/// may not: CometBFT ignores the timestamp that a signer returns for a proposal, so the first
+/// timestamp could not be restored.
 pub(super) fn is_same_content(one: &Fields, other: &Fields) -> bool {
     match (one.diff(other), other.kind()) {
         (FieldsDiff::Identical, _) => true,

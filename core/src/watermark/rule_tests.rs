@@ -1,4 +1,4 @@
-//! The rule as truth tables, and over random requests.
+//! Tests the double-sign rule with truth tables and with random requests.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +6,14 @@ use proptest::prelude::*;
 
 use super::rule::MAX_CREDIT;
 use super::rule::decide as decide_within;
-use super::{Decision, Denial, Elsewhere, JumpLimit, Mark, Record};
+use super::{Decision, Denial, InactiveReason, JumpLimit, Mark, Record};
 use crate::privval::{BlockId, Fields, Kind, Proposal, Vote, VoteKind, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, Round, Step, Timestamp, UnixMillis};
 
 const KINDS: [Kind; 3] = [Kind::Proposal, Kind::Prevote, Kind::Precommit];
 const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 
-/// Under the limit of a chain that says nothing about it.
+/// Applies the rule with the default jump limit.
 fn decide(
     recorded: &Record,
     chain: &ChainId,
@@ -40,7 +40,9 @@ fn block(byte: u8) -> BlockId {
 }
 
 fn fields(kind: Kind, h: i64, r: i32, block_id: Option<BlockId>) -> Fields {
-    let (height, round, timestamp) = (height(h), round(r), Timestamp::new(100, 6).unwrap());
+    let height = height(h);
+    let round = round(r);
+    let timestamp = Timestamp::new(100, 6).unwrap();
     let vote = |kind| Vote { kind, height, round, block_id: block_id.clone(), timestamp };
     match kind {
         Kind::Prevote => Fields::Vote(vote(VoteKind::Prevote)),
@@ -63,10 +65,12 @@ fn unknown(hrs: Hrs) -> Record {
     Record::at_mark(Mark::bytes_unknown(hrs), NOW)
 }
 
-/// The word for what the rule said, and a check that it carries both sides.
-fn ruling(recorded: &Record, asked: &Fields) -> &'static str {
+/// Returns the name of the rule's outcome, and checks that a denial carries both sides of the
+/// comparison.
+fn outcome(recorded: &Record, asked: &Fields) -> &'static str {
     let last = recorded.hrs().unwrap();
     let hrs = asked.hrs();
+
     match decide(recorded, &chain(), asked, NOW) {
         Ok(Decision::Advance(next)) => {
             assert_eq!(next.mark(), Some(&Mark::signed(asked.clone())));
@@ -103,31 +107,33 @@ fn ruling(recorded: &Record, asked: &Fields) -> &'static str {
 }
 
 #[test]
-fn rules_on_every_pair_of_steps_at_every_relation_of_height_and_round() {
-    // By height lower, equal, higher; in each by round lower, equal, higher. "=" is looked up below.
+fn signing_rule_covers_every_height_round_and_step_ordering() {
+    // Rows are a lower, equal and higher height. Columns are a lower, equal and higher round. For
+    // "=", `BY_STEP` decides.
     const BY_HEIGHT_AND_ROUND: [[&str; 3]; 3] = [
         ["height_regression", "height_regression", "height_regression"],
         ["round_regression", "=", "advance"],
         ["advance", "advance", "advance"],
     ];
-    // By recorded step; in each by step asked: propose, prevote, precommit.
+    // Rows are the recorded step, and columns the requested step: propose, prevote, precommit.
     const BY_STEP: [[&str; 3]; 3] = [
         ["again", "advance", "advance"],
         ["step_regression", "again", "advance"],
         ["step_regression", "step_regression", "again"],
     ];
+
     for (recorded_kind, by_step) in KINDS.into_iter().zip(BY_STEP) {
         for (asked_kind, at_equal) in KINDS.into_iter().zip(by_step) {
             for (h, by_round) in (9..).zip(BY_HEIGHT_AND_ROUND) {
-                for (r, word) in (4..).zip(by_round) {
+                for (r, entry) in (4..).zip(by_round) {
                     for content in [None, Some(block(0xaa))] {
                         let last = fields(recorded_kind, 10, 5, content.clone());
                         let asked = fields(asked_kind, h, r, content);
-                        let expected = if word == "=" { at_equal } else { word };
+                        let expected = if entry == "=" { at_equal } else { entry };
                         let case = format!("{} after {}", asked.hrs(), last.hrs());
-                        assert_eq!(ruling(&signed(&last), &asked), expected, "{case}");
-                        // Content matters at the very same step only, and there it must be known.
-                        let unknown = ruling(&unknown(last.hrs()), &asked);
+                        assert_eq!(outcome(&signed(&last), &asked), expected, "{case}");
+                        // Content matters only at the same step, and there it must be known.
+                        let unknown = outcome(&unknown(last.hrs()), &asked);
                         let expected = if expected == "again" { "bytes_unknown" } else { expected };
                         assert_eq!(unknown, expected, "{case}, bytes unknown");
                     }
@@ -138,7 +144,7 @@ fn rules_on_every_pair_of_steps_at_every_relation_of_height_and_round() {
 }
 
 #[test]
-fn says_again_only_to_the_same_content_at_the_same_step() {
+fn signing_again_at_the_same_step_requires_the_same_content() {
     let base = block(0xaa);
     let others = [
         ("nil", None),
@@ -148,49 +154,56 @@ fn says_again_only_to_the_same_content_at_the_same_step() {
         ("other parts hash", Some(BlockId { parts_hash: Some([0xbc; 32]), ..base.clone() })),
         ("no parts hash", Some(BlockId { parts_hash: None, ..base.clone() })),
     ];
+
     for kind in KINDS {
         let same_with_time = if kind == Kind::Proposal { "conflicting_data" } else { "again" };
         for recorded in [None, Some(base.clone())] {
             let recorded = fields(kind, 10, 5, recorded);
-            assert_eq!(ruling(&signed(&recorded), &recorded), "again", "{kind}");
-            assert_eq!(ruling(&signed(&recorded), &later(&recorded)), same_with_time, "{kind}");
+            assert_eq!(outcome(&signed(&recorded), &recorded), "again", "{kind}");
+            assert_eq!(outcome(&signed(&recorded), &later(&recorded)), same_with_time, "{kind}");
         }
+
         let recorded = fields(kind, 10, 5, Some(base.clone()));
         for (what, other) in &others {
             let other = fields(kind, 10, 5, other.clone());
             for (recorded, asked) in [(&recorded, &other), (&other, &recorded)] {
-                assert_eq!(ruling(&signed(recorded), asked), "conflicting_data", "{kind} {what}");
+                assert_eq!(outcome(&signed(recorded), asked), "conflicting_data", "{kind} {what}");
                 let asked = later(asked);
-                assert_eq!(ruling(&signed(recorded), &asked), "conflicting_data", "{kind} {what}");
+                assert_eq!(outcome(&signed(recorded), &asked), "conflicting_data", "{kind} {what}");
             }
         }
     }
 }
 
 #[test]
-fn says_no_to_a_proposal_with_another_proof_of_lock() {
+fn proposal_with_a_different_pol_round_is_denied() {
     let proposal = fields(Kind::Proposal, 10, 5, Some(block(0xaa)));
     let Fields::Proposal(mut other) = proposal.clone() else { panic!("a proposal") };
     other.pol_round = 4;
-    assert_eq!(ruling(&signed(&proposal), &Fields::Proposal(other)), "conflicting_data");
+    assert_eq!(outcome(&signed(&proposal), &Fields::Proposal(other)), "conflicting_data");
 }
 
 #[test]
-fn says_no_in_the_words_of_cometbft() {
+fn denials_use_the_cometbft_wording() {
     let last = signed(&fields(Kind::Prevote, 10, 5, None));
-    let no = |kind, h, r, content| {
+    let denial_text = |kind, h, r, content| {
         decide(&last, &chain(), &fields(kind, h, r, content), NOW).unwrap_err().to_string()
     };
-    assert_eq!(no(Kind::Precommit, 9, 6, None), "height regression. Got 9, last height 10");
+
     assert_eq!(
-        no(Kind::Precommit, 10, 4, None),
+        denial_text(Kind::Precommit, 9, 6, None),
+        "height regression. Got 9, last height 10"
+    );
+    assert_eq!(
+        denial_text(Kind::Precommit, 10, 4, None),
         "round regression at height 10. Got 4, last round 5"
     );
     assert_eq!(
-        no(Kind::Proposal, 10, 5, None),
+        denial_text(Kind::Proposal, 10, 5, None),
         "step regression at height 10 round 5. Got 1, last step 2"
     );
-    assert_eq!(no(Kind::Prevote, 10, 5, Some(block(1))), "conflicting data");
+    assert_eq!(denial_text(Kind::Prevote, 10, 5, Some(block(1))), "conflicting data");
+
     let floor = Record::floor(height(10), NOW);
     let at_floor = fields(Kind::Precommit, 10, i32::MAX, None);
     let denial = decide(&floor, &chain(), &at_floor, NOW).unwrap_err();
@@ -198,22 +211,24 @@ fn says_no_in_the_words_of_cometbft() {
 }
 
 #[test]
-fn after_a_handover_everything_is_denied_also_at_the_first_height() {
+fn handed_over_key_is_denied_even_at_the_first_height() {
     for (recorded, asked) in [(None, 1), (Some(1), 1), (Some(1), 2), (Some(7), 8)] {
         let record = recorded.map_or(Record::never_signed(NOW), |at| signed(&prevote(at)));
         let asked = fields(Kind::Precommit, asked, 3, None);
         assert!(decide(&record, &chain(), &asked, NOW).is_ok());
         let denial =
-            decide(&record.with_elsewhere(Some(Elsewhere::HandedOver)), &chain(), &asked, NOW)
+            decide(&record.with_elsewhere(Some(InactiveReason::HandedOver)), &chain(), &asked, NOW)
                 .unwrap_err();
         assert!(denial.to_string().contains("handed over to another signer"), "{denial}");
     }
 }
 
 #[test]
-fn above_the_ceiling_everything_is_denied_whatever_is_recorded() {
+fn every_request_above_the_ceiling_is_denied() {
     let block_id = || Some(block(0xaa));
-    let (below, above) = (height(10), height(11));
+    let below = height(10);
+    let above = height(11);
+
     for kind in KINDS {
         let asked = fields(kind, 11, 0, block_id());
         let records = [
@@ -232,6 +247,7 @@ fn above_the_ceiling_everything_is_denied_whatever_is_recorded() {
             assert_eq!(denial.reason(), "ceiling_reached");
         }
     }
+
     let text = Denial::CeilingReached { asked: above, ceiling: below }.to_string();
     for word in ["11", "ceiling 10", "cosigner resume"] {
         assert!(text.contains(word), "{text}");
@@ -239,7 +255,7 @@ fn above_the_ceiling_everything_is_denied_whatever_is_recorded() {
 }
 
 #[test]
-fn at_and_below_the_ceiling_the_rule_is_the_same_and_the_ceiling_stays() {
+fn signing_up_to_the_ceiling_works_normally_and_keeps_the_ceiling() {
     let mut record = Record::never_signed(NOW).with_ceiling(Some(height(10)));
     for (h, r) in [(9, 0), (10, 0), (10, i32::MAX)] {
         for kind in KINDS {
@@ -249,12 +265,14 @@ fn at_and_below_the_ceiling_the_rule_is_the_same_and_the_ceiling_stays() {
             assert_eq!(decide(&record, &chain(), &asked, NOW), Ok(Decision::Again));
         }
     }
-    assert_eq!(ruling(&record, &prevote(9)), "height_regression");
+
+    assert_eq!(outcome(&record, &prevote(9)), "height_regression");
     let cleared = record.with_ceiling(None);
     assert_eq!(advance(&cleared, &prevote(11), NOW).ceiling(), None);
-    // A ceiling below the watermark: nothing at all.
+
+    // A ceiling below the watermark permits nothing.
     let buried = signed(&prevote(20)).with_ceiling(Some(height(10)));
-    assert_eq!(ruling(&buried, &prevote(10)), "height_regression");
+    assert_eq!(outcome(&buried, &prevote(10)), "height_regression");
     assert!(decide(&buried, &chain(), &prevote(20), NOW).is_err());
 }
 
@@ -264,10 +282,10 @@ fn a_floor_covers_its_height_in_every_round() {
     for kind in KINDS {
         for r in [0, 1, i32::MAX - 1] {
             let asked = fields(kind, 10, r, Some(block(1)));
-            assert_eq!(ruling(&floor, &asked), "round_regression");
+            assert_eq!(outcome(&floor, &asked), "round_regression");
         }
-        assert_eq!(ruling(&floor, &fields(kind, 9, i32::MAX, None)), "height_regression");
-        assert_eq!(ruling(&floor, &fields(kind, 11, 0, None)), "advance");
+        assert_eq!(outcome(&floor, &fields(kind, 9, i32::MAX, None)), "height_regression");
+        assert_eq!(outcome(&floor, &fields(kind, 11, 0, None)), "advance");
     }
 }
 
@@ -307,11 +325,13 @@ fn a_jump_spends_credit_and_time_earns_twenty_heights_a_second() {
     for record in [signed(&prevote(100)), Record::floor(height(100), NOW)] {
         assert_eq!(jump(&record, 10_100, NOW), None);
         assert_eq!(jump(&record, 10_101, NOW), Some(10_100));
+
         let spent = advance(&record, &prevote(10_100), NOW);
         assert_eq!(spent.credit(), 0);
         assert_eq!(jump(&spent, 10_101, NOW), Some(10_100));
         assert_eq!(jump(&spent, 10_101, UnixMillis(NOW.0 + 49)), Some(10_100));
         assert_eq!(jump(&spent, 10_101, UnixMillis(NOW.0 + 50)), None);
+
         let in_a_minute = UnixMillis(NOW.0 + 60_000);
         assert_eq!(jump(&spent, 11_301, in_a_minute), Some(11_300));
         let risen = advance(&spent, &prevote(10_200), in_a_minute);
@@ -320,26 +340,28 @@ fn a_jump_spends_credit_and_time_earns_twenty_heights_a_second() {
 }
 
 #[test]
-fn a_mark_from_elsewhere_may_rise_as_far_as_a_request_and_is_never_too_low() {
+fn external_marks_have_the_same_jump_limit_as_requests() {
     let recorded = signed(&prevote(100_000));
     let limit = JumpLimit { most: 50, per_second: 20 };
     for seconds in [0, 1, 60] {
         let now = after(seconds);
-        let most = 100_050 + 20 * i64::try_from(seconds).unwrap();
-        for asked in [100_001, most, most + 1, i64::MAX] {
-            let may = recorded.allows_rise_to(height(asked), now, limit);
-            assert_eq!(may, asked <= most, "{asked} after {seconds} s");
-            assert_eq!(may, within(limit, &recorded, asked, now).is_some());
+        let max_height = 100_050 + 20 * i64::try_from(seconds).unwrap();
+        for asked in [100_001, max_height, max_height + 1, i64::MAX] {
+            let is_allowed = recorded.allows_rise_to(height(asked), now, limit);
+            assert_eq!(is_allowed, asked <= max_height, "{asked} after {seconds} s");
+            assert_eq!(is_allowed, within(limit, &recorded, asked, now).is_some());
         }
+
         for lower in [0, 1, 99_999, 100_000] {
             assert!(recorded.allows_rise_to(height(lower), now, limit), "{lower}");
         }
     }
+
     assert!(Record::never_signed(NOW).allows_rise_to(height(i64::MAX), NOW, limit));
 }
 
 #[test]
-fn a_day_away_allows_a_day_of_heights_but_saves_up_no_more_than_the_cap() {
+fn day_offline_allows_a_day_of_heights_but_saved_credit_is_capped() {
     let record = signed(&prevote(100));
     let tomorrow = UnixMillis(NOW.0 + 86_400_000);
     assert_eq!(jump(&record, 100 + 10_000 + 1_728_000, tomorrow), None);
@@ -348,7 +370,7 @@ fn a_day_away_allows_a_day_of_heights_but_saves_up_no_more_than_the_cap() {
 }
 
 #[test]
-fn steps_of_one_height_earn_and_spend_like_any_other() {
+fn steps_within_one_height_earn_jump_credit() {
     let record = advance(&signed(&prevote(1)), &prevote(5_001), NOW);
     assert_eq!(record.credit(), 5_000);
     let precommit = fields(Kind::Precommit, 5_001, 0, None);
@@ -360,7 +382,7 @@ fn steps_of_one_height_earn_and_spend_like_any_other() {
 fn short_steps_lose_no_credit_to_rounding() {
     let mut record = advance(&signed(&prevote(0)), &prevote(9_000), NOW);
     let mut now = NOW;
-    // 18 heights a second in three steps of 18 ms each: below what time earns.
+    // Three steps of 18 ms make about 18 heights per second, which is less than time earns.
     for h in 9_001..12_000 {
         for kind in KINDS {
             now.0 += 18;
@@ -372,7 +394,7 @@ fn short_steps_lose_no_credit_to_rounding() {
 }
 
 #[test]
-fn a_clock_that_went_back_earns_nothing_and_takes_nothing() {
+fn backwards_clock_neither_adds_nor_removes_credit() {
     let record = advance(&signed(&prevote(0)), &prevote(9_900), NOW);
     let earlier = UnixMillis(NOW.0 - 3_600_000);
     assert_eq!(jump(&record, 10_000, earlier), None);
@@ -383,18 +405,21 @@ fn a_clock_that_went_back_earns_nothing_and_takes_nothing() {
 }
 
 #[test]
-fn the_ends_of_the_numbers_neither_wrap_nor_panic() {
-    let (start, end) = (UnixMillis(0), UnixMillis(u64::MAX));
+fn extreme_heights_and_times_neither_wrap_nor_panic() {
+    let start = UnixMillis(0);
+    let end = UnixMillis(u64::MAX);
     let zero = Record::at_mark(Mark::signed(prevote(0)), start);
     assert_eq!(jump(&zero, i64::MAX, start), Some(10_000));
     let earned = i64::try_from(u64::MAX / 50 + 10_000).unwrap();
     assert_eq!(jump(&zero, i64::MAX, end), Some(earned));
+
     let top = Record::at_mark(Mark::signed(prevote(i64::MAX - 1)), start);
     assert_eq!(jump(&top, i64::MAX, end), None);
     let top = advance(&top, &prevote(i64::MAX), end);
     assert_eq!(top.credit(), MAX_CREDIT);
-    assert_eq!(ruling(&top, &fields(Kind::Precommit, i64::MAX, i32::MAX, None)), "advance");
-    assert_eq!(ruling(&top, &prevote(0)), "height_regression");
+    assert_eq!(outcome(&top, &fields(Kind::Precommit, i64::MAX, i32::MAX, None)), "advance");
+    assert_eq!(outcome(&top, &prevote(0)), "height_regression");
+
     let near_top = advance(&signed(&prevote(i64::MAX - 20_000)), &prevote(i64::MAX - 10_001), NOW);
     assert_eq!(jump(&near_top, i64::MAX, UnixMillis(NOW.0)), Some(i64::MAX - 10_001 + 1));
 }
@@ -412,7 +437,7 @@ fn after(seconds: u64) -> UnixMillis {
 }
 
 #[test]
-fn a_chain_s_own_limit_counts_instead_of_the_default() {
+fn per_chain_jump_limit_overrides_the_default() {
     let limit = JumpLimit { most: 100, per_second: 3 };
     let first = within(limit, &Record::never_signed(NOW), 1_000, NOW).unwrap();
     assert_eq!(first.credit(), 100, "what a key has after its first signature");
@@ -420,6 +445,7 @@ fn a_chain_s_own_limit_counts_instead_of_the_default() {
     assert_eq!(within(limit, &first, 1_100, NOW).unwrap().credit(), 0);
     assert!(within(limit, &first, 1_131, after(10)).is_none());
     assert!(within(limit, &first, 1_130, after(10)).is_some());
+
     let more = JumpLimit { most: 50_000, per_second: 1 };
     let first = within(more, &Record::never_signed(NOW), 1, NOW).unwrap();
     assert!(within(more, &first, 50_001, NOW).is_some());
@@ -427,7 +453,7 @@ fn a_chain_s_own_limit_counts_instead_of_the_default() {
 }
 
 #[test]
-fn credit_that_was_saved_under_a_higher_limit_is_cut() {
+fn saved_credit_is_capped_by_a_lowered_jump_limit() {
     let limit = JumpLimit { most: 10, per_second: 20 };
     let record = Record::from_parts(Some(Mark::signed(prevote(100))), NOW, u64::MAX);
     assert!(within(limit, &record, 111, NOW).is_none());
@@ -435,11 +461,11 @@ fn credit_that_was_saved_under_a_higher_limit_is_cut() {
 }
 
 #[test]
-fn without_savings_only_the_time_since_the_last_signature_counts() {
+fn zero_credit_cap_counts_only_time_since_the_last_signature() {
     let limit = JumpLimit { most: 0, per_second: 2 };
     let mut record = within(limit, &Record::never_signed(NOW), 100, NOW).unwrap();
     assert!(within(limit, &record, 101, NOW).is_none());
-    // A chain with a block a second goes on for ever, and after an outage as well.
+    // A chain with one block per second continues indefinitely, even after an outage.
     for second in 1..1_000 {
         let height = 100 + i64::try_from(second).unwrap();
         record = within(limit, &record, height, after(second)).unwrap();
@@ -449,12 +475,13 @@ fn without_savings_only_the_time_since_the_last_signature_counts() {
 }
 
 #[test]
-fn where_time_earns_nothing_the_savings_are_all_there_is() {
+fn zero_credit_rate_allows_only_the_saved_credit() {
     let limit = JumpLimit { most: 2, per_second: 0 };
     let first = within(limit, &Record::never_signed(NOW), 100, NOW).unwrap();
     let next = within(limit, &first, 102, after(86_400)).unwrap();
     assert_eq!((next.credit(), next.at()), (0, after(86_400)));
     assert!(within(limit, &next, 103, after(1_000_000)).is_none());
+
     let none = JumpLimit { most: 0, per_second: 0 };
     assert!(within(none, &first, 101, after(9)).is_none());
     let precommit = fields(Kind::Precommit, 100, 0, None);
@@ -462,17 +489,18 @@ fn where_time_earns_nothing_the_savings_are_all_there_is() {
 }
 
 #[test]
-fn the_fastest_and_the_slowest_earning_neither_wrap_nor_panic() {
+fn extreme_credit_rates_neither_wrap_nor_panic() {
     let start = Record::at_mark(Mark::signed(prevote(0)), UnixMillis(0));
     let fast = JumpLimit { most: u64::MAX, per_second: u32::MAX };
     let next = within(fast, &start, i64::MAX, UnixMillis(u64::MAX)).unwrap();
     assert_eq!(next.at(), UnixMillis(u64::MAX));
+
     let slow = JumpLimit { most: 0, per_second: 1 };
     assert!(within(slow, &start, 1, UnixMillis(999)).is_none());
     assert_eq!(within(slow, &start, 1, UnixMillis(1_999)).unwrap().at(), UnixMillis(1_000));
 }
 
-/// What makes two requests at one height, round and step the same.
+/// The content by which two requests at one height, round and step are compared.
 fn content(fields: &Fields) -> Fields {
     match fields {
         Fields::Vote(_) => fields.with_timestamp(Timestamp::GO_ZERO),
@@ -491,7 +519,7 @@ fn any_request() -> impl Strategy<Value = Fields> {
 proptest! {
     /// I1 and I2.
     #[test]
-    fn over_any_requests_a_record_never_goes_down_and_one_content_is_allowed_per_step(
+    fn watermark_never_decreases_and_allows_one_content_per_step(
         requests in proptest::collection::vec((any_request(), 0..2_000_000_u64), 1..60),
         start in prop_oneof![
             Just(Record::never_signed(NOW)),
@@ -505,6 +533,7 @@ proptest! {
         let floor = start.hrs();
         let mut record = start;
         let mut allowed: BTreeMap<Hrs, Fields> = BTreeMap::new();
+
         for (asked, clock) in requests {
             let before = record.hrs();
             match decide(&record, &chain(), &asked, UnixMillis(NOW.0 - 1_000_000 + clock)) {
@@ -516,6 +545,7 @@ proptest! {
                 Ok(Decision::Again) => prop_assert_eq!(before, Some(asked.hrs())),
                 Err(_) => continue,
             }
+
             prop_assert!(Some(asked.hrs()) > floor);
             prop_assert!(ceiling.is_none_or(|ceiling| asked.hrs().height <= ceiling));
             prop_assert_eq!(record.ceiling(), ceiling);
@@ -524,9 +554,9 @@ proptest! {
         }
     }
 
-    /// Whatever the limit, the clock and the file say.
+    /// The bound holds for any limit, clock and stored credit.
     #[test]
-    fn over_any_limits_credit_is_never_above_the_most_and_no_rise_exceeds_what_there_was(
+    fn credit_stays_within_the_cap_and_jumps_within_the_credit(
         most in prop_oneof![Just(0), 1..50_u64, 9_000..20_000_u64, Just(1 << 60)],
         per_second in prop_oneof![Just(0), 1..100_u32, Just(u32::MAX)],
         credit in prop_oneof![Just(0), 0..20_000_u64, Just(u64::MAX)],
@@ -541,6 +571,7 @@ proptest! {
             let earned = elapsed * u128::from(per_second) / 1000;
             let saved = record.credit().min(most);
             let available = u128::from(saved) + earned;
+
             let asked = before.saturating_add(rise);
             let precommit = fields(Kind::Precommit, asked, 0, None);
             match decide_within(&record, &chain(), &precommit, now, limit) {
@@ -563,22 +594,23 @@ proptest! {
 }
 
 #[test]
-fn a_mark_that_was_moved_in_counts_from_the_time_of_its_vote() {
+fn imported_mark_earns_credit_from_its_vote_timestamp() {
     let day = 86_400_000;
     let now = UnixMillis(100 * day);
     let limit = JumpLimit::default();
     let rises = |mark: Mark, by: i64| {
         let height = Height::new(1000 + by).unwrap();
-        Record::moved_in(mark, now).allows_rise_to(height, now, limit)
+        Record::imported(mark, now).allows_rise_to(height, now, limit)
     };
     let voted = |days: u64| {
         let seconds = i64::try_from(days * day / 1000).unwrap();
         let time = Timestamp::new(seconds, 0).unwrap();
         Mark::signed(fields(Kind::Precommit, 1000, 0, Some(block(1))).with_timestamp(time))
     };
+
     assert!(!rises(voted(100), 10_001), "a moment ago");
     assert!(rises(voted(95), 5 * 86_400 * 20), "five days ago");
-    // A clock that was ahead gives nothing, nor does a vote without a time.
+    // A vote from the future earns no credit, and neither does a vote without a timestamp.
     assert!(!rises(voted(101), 10_001));
     let timeless = Mark::signed(
         fields(Kind::Precommit, 1000, 0, Some(block(1))).with_timestamp(Timestamp::GO_ZERO),

@@ -3,10 +3,12 @@
 //! The record is in the first 512 bytes, which disks write completely or not at all. An interrupted
 //! write leaves the old record or the new one, never a broken slot. Numbers are big-endian.
 //!
-//! The [`Epochs`] follow, if there are any. Earlier releases do not read them, and write zeros there.
-//! Their checksum covers the limits but not the watermark, so they survive the interrupted write of a
-//! vote. If it does not match, the limits have no epochs. The notes of the chain check follow in the same
-//! way. Without them a suspended key is left out, and still signs nothing. The rest of the slot is zero.
+//! The [`Epochs`] follow, if there are any. Older releases do not read them, and write zeros there.
+//! Their checksum covers the limits but not the watermark, so they survive the interrupted write of
+//! a vote. If the checksum does not match, the limits have no epochs.
+//!
+//! The notes of the chain check follow in the same way. Without them, a suspended key reads as left
+//! out, and still signs nothing. The rest of the slot is zero.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -14,7 +16,7 @@
 //! | 8..10 | version |
 //! | 10 | 0 never signed, 1 bytes unknown, 2 with sign bytes |
 //! | 11 | length of the chain id |
-//! | 12..16 | the lowest generation of shares that may be given; 0 if all may |
+//! | 12..16 | minimum share generation; 0 if all generations may sign |
 //! | 16..24 | sequence number |
 //! | 24..56 | key id |
 //! | 56..106 | chain id |
@@ -23,23 +25,30 @@
 //! | 108..112 | round |
 //! | 112..120 | height |
 //! | 120..128 | `at`, milliseconds since the Unix epoch |
-//! | 128..136 | credit, heights; if another signer may have signed since, one of its two highest bits is set, and the rest is the ceiling that was set |
+//! | 128..136 | credit, in heights; for an inactive key, see below |
 //! | 136..138 | length of the sign bytes |
 //! | 138..472 | canonical sign bytes, in the standard encoding on every chain |
-//! | 472..480 | ceiling, a height; 0 for none; 1 if another signer may have signed since: releases that do not know of it keep to that |
+//! | 472..480 | effective ceiling; 0 for none; 1 for an inactive key |
 //! | 480..512 | SHA-256 of bytes 0..480, in every version |
 //! | 512..520 | epoch of the ceiling |
 //! | 520..528 | epoch of the handover |
-//! | 528..560 | SHA-256 of both epochs, the ceiling that was set (0 for none), and a byte: 0 active, 1 left out, 2 handed over |
+//! | 528..560 | checksum of the epochs, see below |
 //! | 560..568 | the height at which a key that is left out was suspended; 0 for none |
-//! | 568..576 | the time of the last `state reset`, in milliseconds since the Unix epoch; 0 for none |
+//! | 568..576 | time of the last `state reset`, milliseconds since the Unix epoch; 0 for none |
 //! | 576..608 | SHA-256 of bytes 560..576 |
+//!
+//! For an inactive key, one of the two highest bits of the credit field gives the reason, and the
+//! other bits hold the configured ceiling. Releases that do not know these bits still obey the
+//! effective ceiling of 1.
+//!
+//! The checksum of the epochs is the SHA-256 of both epochs, the configured ceiling (0 for none),
+//! and one byte: 0 for active, 1 for left out, 2 for handed over.
 
 use sha2::{Digest as _, Sha256};
 
 use super::epoch::{Epoch, Epochs};
 use super::fault::Fault;
-use super::rule::{Elsewhere, Mark, Record};
+use super::rule::{InactiveReason, Mark, Record};
 use crate::privval::{parse_sign_bytes, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, KeyId, Reader, Round, Step, UnixMillis};
 
@@ -64,7 +73,8 @@ const NEVER_SIGNED: u8 = 0;
 const BYTES_UNKNOWN: u8 = 1;
 const SIGNED: u8 = 2;
 
-/// The bits of the credit that say so, beside a ceiling of 1. Beside another one they are credit: the settings allow that much.
+/// Flags in the credit field of an inactive key. They count only if the stored ceiling is 1. With
+/// any other ceiling they are part of the credit, because the settings allow that much credit.
 const HANDED_OVER: u64 = 1 << 63;
 const LEFT_OUT: u64 = 1 << 62;
 
@@ -82,7 +92,8 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Encodes the record to store it elsewhere. Every release reads this form, so it has no epochs.
+    /// Encodes the record for storage outside a watermark file. Every release must read this form,
+    /// so it has no epochs.
     ///
     /// # Errors
     /// [`Fault`] if it does not fit into a slot.
@@ -98,20 +109,21 @@ impl Stored {
 
 /// Why a slot cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Unreadable {
+pub(super) enum DecodeError {
     /// This program never writes such bytes.
     Damaged,
-    /// The slot is whole, but another version of this program wrote it.
+    /// The slot is intact, but has another format version.
     Version(u16),
 }
 
 /// Encodes a slot.
 pub(super) fn encode(stored: &Stored) -> Result<[u8; SLOT_BYTES], Fault> {
-    let body = body(stored)?;
+    let body = encode_body(stored)?;
     let mut slot = [0; SLOT_BYTES];
     let sum: [u8; SUM_BYTES] = Sha256::digest(&body).into();
     let epochs = epoch_bytes(&stored.record).unwrap_or([0; EPOCH_BYTES]);
     let notes = note_bytes(stored.record.suspended_at(), stored.record.reset_at());
+
     let content = body.iter().chain(&sum).chain(&epochs).chain(notes.iter().flatten());
     for (to, from) in slot.iter_mut().zip(content) {
         *to = *from;
@@ -120,46 +132,53 @@ pub(super) fn encode(stored: &Stored) -> Result<[u8; SLOT_BYTES], Fault> {
 }
 
 /// Decodes a slot. Only bytes that [`encode`] would write are accepted.
-pub(super) fn decode(slot: &[u8]) -> Result<Stored, Unreadable> {
-    let (body_bytes, rest) = slot.split_at_checked(BODY_BYTES).ok_or(Unreadable::Damaged)?;
-    let (sum, epochs) = rest.split_first_chunk::<SUM_BYTES>().ok_or(Unreadable::Damaged)?;
+pub(super) fn decode(slot: &[u8]) -> Result<Stored, DecodeError> {
+    let (body_bytes, rest) = slot.split_at_checked(BODY_BYTES).ok_or(DecodeError::Damaged)?;
+    let (sum, trailer) = rest.split_first_chunk::<SUM_BYTES>().ok_or(DecodeError::Damaged)?;
     if Sha256::digest(body_bytes).as_slice() != sum {
-        return Err(Unreadable::Damaged);
+        return Err(DecodeError::Damaged);
     }
+
     let (record_bytes, ceiling) =
-        body_bytes.split_at_checked(RECORD_BYTES).ok_or(Unreadable::Damaged)?;
+        body_bytes.split_at_checked(RECORD_BYTES).ok_or(DecodeError::Damaged)?;
     let mut rest = Reader(record_bytes);
     if rest.take() != Some(MAGIC) {
-        return Err(Unreadable::Damaged);
+        return Err(DecodeError::Damaged);
     }
     match rest.u16() {
         Some(VERSION) => {}
-        Some(other) => return Err(Unreadable::Version(other)),
-        None => return Err(Unreadable::Damaged),
+        Some(other) => return Err(DecodeError::Version(other)),
+        None => return Err(DecodeError::Damaged),
     }
-    let mut stored = read_stored(rest).ok_or(Unreadable::Damaged)?;
-    let ceiling = read_ceiling(Reader(ceiling)).ok_or(Unreadable::Damaged)?;
-    stored.record = with_limits(stored.record, ceiling);
-    stored.record = with_stored_epochs(stored.record, epochs);
-    stored.record = with_stored_notes(stored.record, epochs.get(EPOCH_BYTES..).unwrap_or_default());
-    match body(&stored) {
-        Ok(again) if again == body_bytes => Ok(stored),
-        _ => Err(Unreadable::Damaged),
+
+    let mut stored = read_stored(rest).ok_or(DecodeError::Damaged)?;
+    let ceiling = read_ceiling(Reader(ceiling)).ok_or(DecodeError::Damaged)?;
+    stored.record = with_stored_limits(stored.record, ceiling);
+    stored.record = with_stored_epochs(stored.record, trailer);
+    stored.record =
+        with_stored_notes(stored.record, trailer.get(EPOCH_BYTES..).unwrap_or_default());
+
+    match encode_body(&stored) {
+        Ok(reencoded) if reencoded == body_bytes => Ok(stored),
+        _ => Err(DecodeError::Damaged),
     }
 }
 
 /// The epochs of a record with their checksum; `None` if it has none.
 fn epoch_bytes(record: &Record) -> Option<[u8; EPOCH_BYTES]> {
-    let Epochs { ceiling, handover } = Some(record.epochs()).filter(|it| *it != Epochs::NONE)?;
-    let (ceiling, handover) = (ceiling.0.to_be_bytes(), handover.0.to_be_bytes());
-    let state = match record.elsewhere() {
+    let Epochs { ceiling, handover } =
+        Some(record.epochs()).filter(|epochs| *epochs != Epochs::NONE)?;
+    let ceiling = ceiling.0.to_be_bytes();
+    let handover = handover.0.to_be_bytes();
+    let state = match record.inactive_reason() {
         None => 0,
-        Some(Elsewhere::LeftOut) => 1,
-        Some(Elsewhere::HandedOver) => 2,
+        Some(InactiveReason::LeftOut) => 1,
+        Some(InactiveReason::HandedOver) => 2,
     };
+
     let sum = Sha256::new_with_prefix(ceiling)
         .chain_update(handover)
-        .chain_update(record.set_ceiling().map_or(0, Height::get).to_be_bytes())
+        .chain_update(record.configured_ceiling().map_or(0, Height::get).to_be_bytes())
         .chain_update([state])
         .finalize();
 
@@ -210,23 +229,26 @@ fn with_stored_notes(record: Record, bytes: &[u8]) -> Record {
     }
 
     // An interrupted write can leave the notes of an older record behind a newer one.
-    record.noting_suspension(suspended_at).with_reset_at(reset_at)
+    record.suspended_if_left_out(suspended_at).with_reset_at(reset_at)
 }
 
-/// The ceiling of a record, and whether another signer may have signed since.
-fn with_limits(record: Record, ceiling: Option<Height>) -> Record {
+/// Applies the stored ceiling to a record, and decodes the flags and the configured ceiling that an
+/// inactive key keeps in its credit field.
+fn with_stored_limits(record: Record, ceiling: Option<Height>) -> Record {
     let credit = record.credit();
     let elsewhere = match (credit & (HANDED_OVER | LEFT_OUT), ceiling) {
-        (HANDED_OVER, Some(Height::FIRST)) => Elsewhere::HandedOver,
-        (LEFT_OUT, Some(Height::FIRST)) => Elsewhere::LeftOut,
+        (HANDED_OVER, Some(Height::FIRST)) => InactiveReason::HandedOver,
+        (LEFT_OUT, Some(Height::FIRST)) => InactiveReason::LeftOut,
         _ => return record.with_ceiling(ceiling),
     };
-    let set = i64::try_from(credit & !(HANDED_OVER | LEFT_OUT)).ok().filter(|height| *height > 0);
-    let ceiling = set.and_then(|height| Height::new(height).ok());
+
+    let configured =
+        i64::try_from(credit & !(HANDED_OVER | LEFT_OUT)).ok().filter(|height| *height > 0);
+    let ceiling = configured.and_then(|height| Height::new(height).ok());
     record.with_ceiling(ceiling).with_elsewhere(Some(elsewhere))
 }
 
-fn body(stored: &Stored) -> Result<Vec<u8>, Fault> {
+fn encode_body(stored: &Stored) -> Result<Vec<u8>, Fault> {
     let Stored { chain, key, seq, record } = stored;
     let (kind, sign_bytes) = match record.mark().map(Mark::fields) {
         None => (NEVER_SIGNED, Vec::new()),
@@ -244,7 +266,7 @@ fn body(stored: &Stored) -> Result<Vec<u8>, Fault> {
     body.extend(VERSION.to_be_bytes());
     body.push(kind);
     body.push(u8::try_from(chain.len()).map_err(too_long)?);
-    body.extend(record.lowest().to_be_bytes());
+    body.extend(record.min_generation().to_be_bytes());
     body.extend(seq.to_be_bytes());
     body.extend(key.as_bytes());
     body.extend(chain.iter().chain(std::iter::repeat(&0)).take(CHAIN_BYTES));
@@ -252,22 +274,26 @@ fn body(stored: &Stored) -> Result<Vec<u8>, Fault> {
     body.extend(round.to_be_bytes());
     body.extend(height.to_be_bytes());
     body.extend(record.at().0.to_be_bytes());
-    let set_ceiling =
-        record.set_ceiling().map_or(0, |it| it.get().unsigned_abs().min(LEFT_OUT - 1));
-    let credit = match record.elsewhere() {
-        Some(Elsewhere::HandedOver) => HANDED_OVER | set_ceiling,
-        Some(Elsewhere::LeftOut) => LEFT_OUT | set_ceiling,
+
+    let configured_ceiling = record
+        .configured_ceiling()
+        .map_or(0, |height| height.get().unsigned_abs().min(LEFT_OUT - 1));
+    let credit = match record.inactive_reason() {
+        Some(InactiveReason::HandedOver) => HANDED_OVER | configured_ceiling,
+        Some(InactiveReason::LeftOut) => LEFT_OUT | configured_ceiling,
         None => record.credit(),
     };
     body.extend(credit.to_be_bytes());
+
     body.extend(u16::try_from(sign_bytes.len()).map_err(too_long)?.to_be_bytes());
     body.extend(&sign_bytes);
     if body.len() > RECORD_BYTES {
         return Err(Fault::RecordTooLong);
     }
     body.resize(RECORD_BYTES, 0);
+
     let ceiling = record.ceiling().map_or(0, Height::get);
-    if record.set_ceiling().is_some() && set_ceiling == 0 {
+    if record.configured_ceiling().is_some() && configured_ceiling == 0 {
         return Err(Fault::CeilingZero);
     }
     body.extend(ceiling.to_be_bytes());
@@ -282,6 +308,7 @@ fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
     let key = KeyId::from_bytes(rest.take()?);
     let chain = rest.slice(CHAIN_BYTES)?.split_at_checked(usize::from(chain_length))?.0;
     let chain = ChainId::new(std::str::from_utf8(chain).ok()?).ok()?;
+
     let [step, _zero] = rest.take()?;
     let round = i32::from_be_bytes(rest.take()?);
     let height = i64::from_be_bytes(rest.take()?);
@@ -289,6 +316,7 @@ fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
     let credit = u64::from_be_bytes(rest.take()?);
     let length = u16::from_be_bytes(rest.take()?);
     let bytes = rest.slice(usize::from(length))?;
+
     let mark = match kind {
         NEVER_SIGNED => None,
         BYTES_UNKNOWN => Some(Mark::bytes_unknown(Hrs {
@@ -299,6 +327,7 @@ fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
         SIGNED => Some(Mark::signed(parse_sign_bytes(bytes).ok()?.1)),
         _ => return None,
     };
+
     Some(Stored {
         chain,
         key,
@@ -324,8 +353,8 @@ impl Stored {
     }
 }
 
-/// The name of the watermark file of a chain and key. It consists of hashes, because a chain id can
-/// have characters that a file name cannot. The slots name the chain and key.
+/// The name of the watermark file of a chain and key. It consists of hashes, because a chain ID can
+/// have characters that a file name cannot. The slots contain the full chain ID and key ID.
 #[must_use]
 pub fn file_name(chain: &ChainId, key: &KeyId) -> String {
     let prefix = |bytes: &[u8]| hex::encode(bytes.iter().copied().take(8).collect::<Vec<u8>>());

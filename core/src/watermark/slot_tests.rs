@@ -1,9 +1,9 @@
-//! The bytes of a slot.
+//! Tests the byte format of a slot.
 
 use sha2::{Digest as _, Sha256};
 
-use super::slot::{SLOT_BYTES, Stored, Unreadable, decode, encode};
-use super::{Elsewhere, Fault, Mark, Record};
+use super::slot::{DecodeError, SLOT_BYTES, Stored, decode, encode};
+use super::{Fault, InactiveReason, Mark, Record};
 use crate::privval::{BlockId, Fields, Proposal, Vote, VoteKind, sign_bytes};
 use crate::types::{ChainId, Height, KeyId, Round, Timestamp, UnixMillis};
 
@@ -14,7 +14,7 @@ fn stored(chain: &str, key: [u8; 32], seq: u64, record: Record) -> Stored {
     Stored { chain, key: KeyId::from_bytes(key), seq, record }
 }
 
-/// The precommit of round 2 whose sign bytes CometBFT v0.38.25 made.
+/// A precommit in round 2. Its expected sign bytes come from CometBFT v0.38.25.
 fn precommit() -> Fields {
     Fields::Vote(Vote {
         kind: VoteKind::Precommit,
@@ -34,7 +34,7 @@ fn signed() -> Stored {
     stored("test-chain-1", [0x11; 32], 7, record)
 }
 
-/// Hex of the parts of a slot, up to the checksum, which stands at 480.
+/// Builds a slot from hex parts, with the checksum at offset 480.
 fn golden(parts: &[&str], checksum: &str) -> Vec<u8> {
     let mut bytes = hex::decode(parts.concat()).unwrap();
     bytes.resize(480, 0);
@@ -51,13 +51,13 @@ fn assert_golden(stored: &Stored, golden: &[u8]) {
 }
 
 #[test]
-fn the_largest_credit_and_ceiling_are_not_taken_for_a_handover_nor_hide_one() {
+fn maximum_credit_and_ceiling_do_not_affect_the_inactive_reason() {
     let read = |record| decode(&encode(&Stored { record, ..signed() }).unwrap()).unwrap().record;
     let rich = Record::from_parts(Some(Mark::signed(precommit())), AT, i64::MAX.unsigned_abs());
     assert_eq!(read(rich.clone()), rich);
-    for elsewhere in [Elsewhere::HandedOver, Elsewhere::LeftOut].map(Some) {
+    for elsewhere in [InactiveReason::HandedOver, InactiveReason::LeftOut].map(Some) {
         let limited = rich.clone().with_ceiling(Height::new(i64::MAX).ok());
-        assert_eq!(read(limited.with_elsewhere(elsewhere)).elsewhere(), elsewhere);
+        assert_eq!(read(limited.with_elsewhere(elsewhere)).inactive_reason(), elsewhere);
     }
 }
 
@@ -152,10 +152,12 @@ fn the_longest_record_fits_into_the_first_sector() {
         }),
         timestamp: Timestamp::new(-62_135_596_800, 999_999_999).unwrap(),
     });
-    // 50 bytes of chain id are the most that there can be; the place has 334.
+
+    // A chain ID has at most 50 bytes. The field for the sign bytes has 334.
     let chain = ChainId::new("x".repeat(50)).unwrap();
     let longest_bytes = sign_bytes(&chain, &proposal).len();
     assert!(longest_bytes <= 334, "{longest_bytes} bytes");
+
     let record = Record::at_mark(Mark::signed(proposal), UnixMillis(u64::MAX))
         .with_ceiling(Height::new(i64::MAX).ok());
     let longest = stored(&"x".repeat(50), [0xff; 32], u64::MAX, record);
@@ -165,27 +167,27 @@ fn the_longest_record_fits_into_the_first_sector() {
 }
 
 #[test]
-fn any_changed_byte_of_the_first_sector_is_damage_and_none_after_it() {
+fn only_changes_in_the_first_sector_count_as_damage() {
     let whole = encode(&signed()).unwrap();
     for index in 0..SLOT_BYTES {
         let mut slot = whole;
         slot[index] ^= 0x01;
-        let expected = if index < 512 { Err(Unreadable::Damaged) } else { Ok(signed()) };
+        let expected = if index < 512 { Err(DecodeError::Damaged) } else { Ok(signed()) };
         assert_eq!(decode(&slot), expected, "byte {index}");
     }
 }
 
 #[test]
-fn an_empty_or_short_slot_is_damage() {
-    assert_eq!(decode(&[0; SLOT_BYTES]), Err(Unreadable::Damaged));
-    assert_eq!(decode(&[0xff; SLOT_BYTES]), Err(Unreadable::Damaged));
+fn blank_or_short_slot_is_reported_as_damaged() {
+    assert_eq!(decode(&[0; SLOT_BYTES]), Err(DecodeError::Damaged));
+    assert_eq!(decode(&[0xff; SLOT_BYTES]), Err(DecodeError::Damaged));
     let whole = encode(&signed()).unwrap();
     for length in [0, 8, 479, 480, 511] {
-        assert_eq!(decode(&whole[..length]), Err(Unreadable::Damaged), "{length} bytes");
+        assert_eq!(decode(&whole[..length]), Err(DecodeError::Damaged), "{length} bytes");
     }
 }
 
-/// The slot with some bytes replaced, and a checksum that fits.
+/// The slot with some bytes replaced, and a matching checksum.
 fn resealed(at: usize, bytes: &[u8]) -> [u8; SLOT_BYTES] {
     let mut slot = encode(&signed()).unwrap();
     slot[at..at + bytes.len()].copy_from_slice(bytes);
@@ -195,22 +197,22 @@ fn resealed(at: usize, bytes: &[u8]) -> [u8; SLOT_BYTES] {
 }
 
 #[test]
-fn a_whole_slot_of_another_version_is_not_called_damaged() {
-    assert_eq!(decode(&resealed(8, &[0, 2])), Err(Unreadable::Version(2)));
-    assert_eq!(decode(&resealed(8, &[0, 0])), Err(Unreadable::Version(0)));
+fn intact_slot_of_another_version_reports_a_version_error() {
+    assert_eq!(decode(&resealed(8, &[0, 2])), Err(DecodeError::Version(2)));
+    assert_eq!(decode(&resealed(8, &[0, 0])), Err(DecodeError::Version(0)));
     assert_eq!(decode(&resealed(8, &[0, 1])), Ok(signed()));
 }
 
 #[test]
-fn the_lowest_generation_of_shares_is_kept_and_never_lowered() {
+fn minimum_share_generation_is_stored_and_never_lowered() {
     let stored = signed();
     let raised = Stored { record: stored.record.clone().with_lowest(7).with_lowest(5), ..stored };
-    assert_eq!(raised.record.lowest(), 7);
+    assert_eq!(raised.record.min_generation(), 7);
     assert_eq!(decode(&encode(&raised).unwrap()), Ok(raised));
 }
 
 #[test]
-fn a_slot_that_contradicts_itself_is_damage_though_its_checksum_fits() {
+fn inconsistent_slot_is_damaged_despite_a_valid_checksum() {
     let cases: [(&str, usize, &[u8]); 12] = [
         ("magic", 0, b"C"),
         ("kind never signed with a mark", 10, &[0]),
@@ -225,11 +227,13 @@ fn a_slot_that_contradicts_itself_is_damage_though_its_checksum_fits() {
         ("height other than in the sign bytes", 119, &[0x3a]),
         ("sign bytes longer than their place", 136, &335_u16.to_be_bytes()),
     ];
+
     for (what, at, bytes) in cases {
-        assert_eq!(decode(&resealed(at, bytes)), Err(Unreadable::Damaged), "{what}");
+        assert_eq!(decode(&resealed(at, bytes)), Err(DecodeError::Damaged), "{what}");
     }
-    assert_eq!(decode(&resealed(471, &[1])), Err(Unreadable::Damaged), "after the sign bytes");
-    assert_eq!(decode(&resealed(472, &[0x80])), Err(Unreadable::Damaged), "a negative ceiling");
+
+    assert_eq!(decode(&resealed(471, &[1])), Err(DecodeError::Damaged), "after the sign bytes");
+    assert_eq!(decode(&resealed(472, &[0x80])), Err(DecodeError::Damaged), "a negative ceiling");
     let much = decode(&resealed(128, &u64::MAX.to_be_bytes())).unwrap();
     assert_eq!(much.record.credit(), u64::MAX, "how much of it counts is the rule's business");
     let at_last_byte = resealed(472, &335_i64.to_be_bytes());
@@ -237,7 +241,7 @@ fn a_slot_that_contradicts_itself_is_damage_though_its_checksum_fits() {
 }
 
 #[test]
-fn a_record_is_carried_elsewhere_as_the_first_sector_of_its_slot() {
+fn serialized_record_is_the_first_sector_of_its_slot() {
     let bytes = signed().to_bytes().unwrap();
     assert_eq!(bytes.as_slice(), &encode(&signed()).unwrap()[..512]);
     assert_eq!(Stored::from_bytes(&bytes), Some(signed()));
@@ -246,20 +250,24 @@ fn a_record_is_carried_elsewhere_as_the_first_sector_of_its_slot() {
 }
 
 #[test]
-fn a_ceiling_stands_in_the_last_eight_bytes_before_the_checksum() {
+fn ceiling_is_stored_in_the_eight_bytes_before_the_checksum() {
     let ceiling = Height::new(0x0102_0304_0506_0708).ok();
     let Stored { record, .. } = signed();
     let capped = Stored { record: record.with_ceiling(ceiling), ..signed() };
-    let (with, without) = (encode(&capped).unwrap(), encode(&signed()).unwrap());
+    let with = encode(&capped).unwrap();
+    let without = encode(&signed()).unwrap();
+
     assert_eq!(with[..472], without[..472]);
     assert_eq!(with[472..480], [1, 2, 3, 4, 5, 6, 7, 8]);
     assert_eq!(without[472..480], [0; 8], "no ceiling");
     assert_eq!(decode(&with), Ok(capped));
+
     for record in [Record::never_signed(AT), Record::floor(Height::new(9).unwrap(), AT)] {
         let capped = stored("x", [0; 32], 1, record.with_ceiling(ceiling));
         assert_eq!(decode(&encode(&capped).unwrap()), Ok(capped));
     }
-    // Zero stands for none, so it is never written for a ceiling.
+
+    // Zero means no ceiling, so a ceiling of zero cannot be written.
     let zero = stored("x", [0; 32], 1, Record::never_signed(AT).with_ceiling(Height::new(0).ok()));
     assert!(matches!(encode(&zero), Err(Fault::CeilingZero)));
 }

@@ -4,8 +4,13 @@
 //! [`Event`]. [`transition`] turns it into a [`Transition`] or a [`Refusal`], and a watermark file
 //! takes the `Transition`. The function is pure, so the model and the simulation run it, too.
 //!
-//! It judges the values that it is given. The caller has to know that its disk is current (I8), that
-//! enough peers have answered, and that the operator has confirmed a command.
+//! A *limit* is a ceiling (the highest height that may be signed), a handover to another signer, or
+//! a minimum share generation. Each reshare creates a new generation of key shares. A cosigner
+//! *serves* a chain if it signs for it.
+//!
+//! The function judges only the values that it is given. The caller must ensure that its disk was
+//! not rolled back (I8), that enough peers have answered, and that the operator has confirmed a
+//! command.
 
 mod commands;
 mod epochs;
@@ -15,7 +20,7 @@ mod suspension;
 #[cfg(test)]
 mod tests;
 
-use super::merge::Told;
+use super::merge::PeerReport;
 use super::rule::{Mark, Record};
 use crate::privval::Fields;
 use crate::types::{Height, Hrs, Threshold, UnixMillis};
@@ -38,9 +43,9 @@ pub enum Event<'a> {
         /// That signature.
         last: &'a Mark,
         /// The records of the peers that are already active.
-        active: &'a [Told],
+        active: &'a [PeerReport],
     },
-    /// The chain has a vote of this key that the cosigners do not account for.
+    /// The chain has a foreign vote: one by this key that the cosigners did not sign.
     Suspend(&'a Fields),
     /// `resume`: the other signer has stopped, and has signed nothing above this height.
     Resume(Height),
@@ -49,9 +54,10 @@ pub enum Event<'a> {
     /// Peers report their records of a chain that this cosigner serves, in a state recovery or a
     /// reshare.
     Learn(Reports<'a>),
-    /// The same in a state recovery, for a chain that it does not serve.
+    /// Peers report their records in a state recovery, for a chain that this cosigner does not
+    /// serve.
     LearnUnserved(Reports<'a>),
-    /// The result of [`Self::LearnUnserved`] reaches a file that may have changed meanwhile.
+    /// Stores the result of [`Self::LearnUnserved`] in a file that may have changed since.
     StoreUnserved {
         /// That result.
         learnt: &'a Transition,
@@ -76,7 +82,7 @@ pub enum Event<'a> {
         /// The lowest generation of shares that may still be used.
         lowest: u32,
     },
-    /// A reshare brings the holders' records of a chain that this cosigner does not serve.
+    /// A reshare delivers the share holders' records of a chain that this cosigner does not serve.
     JoinHolders {
         /// Their records.
         records: &'a [Record],
@@ -93,10 +99,10 @@ pub enum Event<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct Reports<'a> {
     /// One record from each peer.
-    pub told: &'a [Told],
+    pub told: &'a [PeerReport],
     /// The threshold of the key, which says how many peers must agree on a limit.
     pub threshold: Threshold,
-    /// The lowest generation of shares that may still be used, whatever the peers report.
+    /// The lowest generation of shares that may still be used, regardless of the reports.
     pub lowest: u32,
 }
 
@@ -128,16 +134,17 @@ pub enum Refusal {
     /// Only a suspended key can be resumed.
     #[error("the key is not suspended")]
     NotSuspended,
-    /// The event would activate a key that is active already.
+    /// The event would activate a key that is already active.
     #[error("the key is already active")]
     AlreadyActive,
-    /// The event would not raise the watermark, which is given (I2).
+    /// The event would not raise the watermark, which is at the given position. Only a reset may
+    /// lower it (I2).
     #[error("the watermark is already at {0}")]
     NotHigher(Hrs),
     /// A state without a signature does not show that another signer has left the key unused.
     #[error("the state says that the key has never signed")]
     NeverSigned,
-    /// The active peers are too few to show that no other signer has the key.
+    /// Too few peers are active to show that no other signer has the key.
     #[error("too few other cosigners are active")]
     TooFewActive,
 }
@@ -160,12 +167,12 @@ pub enum Refusal {
 #[must_use = "a transition takes effect only when it is written"]
 pub struct Transition {
     record: Record,
-    pub(super) lifts: Lifts,
+    pub(super) lifts: LiftedLimits,
 }
 
-/// Which of the limits that otherwise only tighten an event may lift.
+/// Whether an event may lift the ceiling or lower the watermark. Otherwise, both only tighten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lifts {
+pub(super) enum LiftedLimits {
     Nothing,
     Ceiling,
     CeilingAndWatermark,
@@ -174,7 +181,7 @@ pub(super) enum Lifts {
 impl Transition {
     /// The record after a vote that the double-sign rule has permitted.
     pub(crate) const fn of_vote(record: Record) -> Self {
-        Self { record, lifts: Lifts::Nothing }
+        Self { record, lifts: LiftedLimits::Nothing }
     }
 
     /// The next record.
@@ -182,18 +189,18 @@ impl Transition {
         &self.record
     }
 
-    /// Whether a later transition may be written in its place. Only this one can lift its limit in
-    /// the file.
+    /// Whether a later transition may be written instead. A transition that lifts a limit must be
+    /// written itself, because the file keeps that limit for any other write.
     pub fn may_be_skipped(&self) -> bool {
-        self.lifts == Lifts::Nothing
+        self.lifts == LiftedLimits::Nothing
     }
 
     /// The next record, with the limits of `current` that this transition may not lift.
     pub(super) fn applied_to(&self, current: &Record) -> Record {
         match self.lifts {
-            Lifts::Nothing => self.record.clone().keeping_limits_of(current),
-            Lifts::Ceiling | Lifts::CeilingAndWatermark => {
-                self.record.clone().with_lowest(current.lowest())
+            LiftedLimits::Nothing => self.record.clone().keeping_limits_of(current),
+            LiftedLimits::Ceiling | LiftedLimits::CeilingAndWatermark => {
+                self.record.clone().with_lowest(current.min_generation())
             }
         }
     }
@@ -206,7 +213,7 @@ impl Transition {
 /// operator's command ends a suspension.
 ///
 /// # Errors
-/// [`Refusal`] if the event does not apply to the key in its present state.
+/// [`Refusal`] if the event does not apply to the key in its current state.
 pub fn transition(
     own: Option<&Record>,
     event: Event<'_>,
@@ -241,14 +248,15 @@ pub fn transition(
     };
 
     let lifts = match event {
-        Event::SetCeiling(_) => Lifts::Ceiling,
-        Event::Reset => Lifts::CeilingAndWatermark,
-        _ => Lifts::Nothing,
+        Event::SetCeiling(_) => LiftedLimits::Ceiling,
+        Event::Reset => LiftedLimits::CeilingAndWatermark,
+        _ => LiftedLimits::Nothing,
     };
     let mut next = Transition { record, lifts };
     if let Some(own) = own {
-        next.record = suspension::keep(own, next.applied_to(own), event);
+        next.record = suspension::carry_over(own, next.applied_to(own), event);
     }
-    let epochs = epochs::after(own, &next.record, event, now);
+
+    let epochs = epochs::after_event(own, &next.record, event, now);
     Ok(Transition { record: next.record.with_epochs(epochs), lifts })
 }

@@ -1,4 +1,4 @@
-//! The client with its timeouts, and the checks of a key.
+//! The connection to a KMS key: the client with its timeouts, and the checks on its responses.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +14,8 @@ use aws_sdk_kms::types::{KeySpec, KeyUsageType, MessageType, SigningAlgorithmSpe
 use aws_smithy_http_client::tls::Provider;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 
-use super::credentials_cache::{CredentialsCache, Loaded};
-use super::kind::Kind;
+use super::credentials_cache::{CredentialsCache, LoadedCredentials};
+use super::kind::KeyKind;
 use super::{Setup, fault, kind};
 use crate::backend::verified::{from_der, verified, verifier};
 use crate::backend::{KeyFault, Signatures, ToSign};
@@ -25,19 +25,18 @@ use crate::types::{PublicKey, Signature, Verifier};
 /// is unsuitable for a validator's key.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Timeout of one attempt, including a new connection. If one attempt hangs, another one on a new
-/// connection still fits into the second that the validator waits.
+/// The timeout for one attempt, including a new connection. If an attempt hangs, there is time for
+/// another on a new connection within the second that the node waits.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// Timeout of all attempts of a call. The validator waits about a second for its answer.
+/// The timeout for all attempts of a call. The node waits about a second for its answer.
 const OPERATION_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// Most attempts of a call. They cover a lost connection or a throttled request; more would not fit
-/// into the timeout.
-const ATTEMPTS: u32 = 3;
+/// Enough attempts for a lost connection or a throttled request. More would exceed the timeout.
+const MAX_ATTEMPTS: u32 = 3;
 
-/// Longest pause before the second attempt. It doubles before the third.
-const BACKOFF: Duration = Duration::from_millis(50);
+/// The maximum delay before the second attempt. It doubles before the third.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(super) struct Connection {
     client: Client,
@@ -47,7 +46,7 @@ pub(super) struct Connection {
     arn: String,
     public_key: PublicKey,
     verifier: Verifier,
-    kind: Kind,
+    kind: KeyKind,
 }
 
 /// An HTTPS client that uses ring, like the rest of this program.
@@ -61,7 +60,7 @@ impl Connection {
     /// Finds the key. Checks that it is the expected one and can sign for a validator.
     pub(super) async fn open(
         credentials_cache: &CredentialsCache,
-        loaded: &Loaded,
+        loaded: &LoadedCredentials,
         setup: &Setup,
         expected: Option<&PublicKey>,
     ) -> Result<Self, KeyFault> {
@@ -69,17 +68,21 @@ impl Connection {
             let text = "no AWS region is set. Set `region` in cosigner.toml, or set AWS_REGION";
             return Err(KeyFault::Other(text.to_owned()));
         }
+
         let client = client(credentials_cache, loaded, setup);
-        let asked = setup.source.key_id.as_str();
-        let found = look(&client, credentials_cache, asked, true).await?;
-        let kind = Kind::of(setup.source.algorithm)?;
-        let (arn, public_key) = check(&found, &kind)?;
+        let key_id = setup.source.key_id.as_str();
+        let response = get_public_key(&client, credentials_cache, key_id, true).await?;
+        let kind = KeyKind::from_algorithm(setup.source.algorithm)?;
+        let (arn, public_key) = validate_key(&response, &kind)?;
+
         let is_named = |name: &str| arn == name || arn.ends_with(&format!(":key/{name}"));
-        if !asked.contains("alias/") && !is_named(asked) {
-            return Err(other_key(asked, &arn));
+        if !key_id.contains("alias/") && !is_named(key_id) {
+            return Err(wrong_arn_fault(key_id, &arn));
         }
         KeyFault::check_key(expected, &public_key)?;
-        let (verifier, credentials_cache) = (verifier(&public_key)?, credentials_cache.clone());
+
+        let verifier = verifier(&public_key)?;
+        let credentials_cache = credentials_cache.clone();
         Ok(Self { client, credentials_cache, arn, public_key, verifier, kind })
     }
 
@@ -88,16 +91,17 @@ impl Connection {
     }
 
     /// Checks that the key still exists and is still the same.
-    pub(super) async fn look(&self, may_retry: bool) -> Result<(), KeyFault> {
-        let found = look(&self.client, &self.credentials_cache, &self.arn, may_retry).await?;
-        let (arn, public_key) = check(&found, &self.kind)?;
+    pub(super) async fn check_unchanged(&self, may_retry: bool) -> Result<(), KeyFault> {
+        let response =
+            get_public_key(&self.client, &self.credentials_cache, &self.arn, may_retry).await?;
+        let (arn, public_key) = validate_key(&response, &self.kind)?;
         if arn != self.arn {
-            return Err(other_key(&self.arn, &arn));
+            return Err(wrong_arn_fault(&self.arn, &arn));
         }
         KeyFault::check_key(Some(&self.public_key), &public_key)
     }
 
-    /// Signs all messages at the same time, or none.
+    /// Signs the messages concurrently. Fails if any of them fails.
     pub(super) async fn sign(
         &self,
         [vote, extension, non_rp]: [Option<ToSign<'_>>; 3],
@@ -107,50 +111,60 @@ impl Connection {
         Ok(Signatures { vote, extension, non_rp })
     }
 
-    async fn sign_one(&self, what: Option<ToSign<'_>>) -> Result<Option<Signature>, KeyFault> {
-        let Some(what) = what else { return Ok(None) };
-        let begun = Instant::now();
+    async fn sign_one(&self, to_sign: Option<ToSign<'_>>) -> Result<Option<Signature>, KeyFault> {
+        let Some(to_sign) = to_sign else { return Ok(None) };
+        let started = Instant::now();
         let algorithm = self.kind.algorithm;
-        let (sent, message_type) = match &what {
+        let (payload, message_type) = match &to_sign {
             // KMS does not support the Keccak hash of secp256k1eth, so send the hash for both kinds
             // of ECDSA key.
             ToSign::Digest(digest) => (digest.as_slice(), MessageType::Digest),
             ToSign::Message(message) => (*message, MessageType::Raw),
         };
-        let answer = self
+
+        let response = self
             .client
             .sign()
             .key_id(&self.arn)
-            .message(Blob::new(sent))
+            .message(Blob::new(payload))
             .message_type(message_type)
             .signing_algorithm(self.kind.signing.clone())
             .send()
             .await
-            .map_err(|error| fault::of(&error, "Sign", begun, &self.credentials_cache))?;
-        let arn = answer.key_id().unwrap_or_default();
+            .map_err(|error| {
+                fault::from_sdk_error(&error, "Sign", started, &self.credentials_cache)
+            })?;
+
+        let arn = response.key_id().unwrap_or_default();
         if arn != self.arn {
-            return Err(other_key(&self.arn, arn));
+            return Err(wrong_arn_fault(&self.arn, arn));
         }
-        let bytes = answer.signature().map(Blob::as_ref).unwrap_or_default();
+
+        let bytes = response.signature().map(Blob::as_ref).unwrap_or_default();
         // Return only a signature of these bytes by this key (I5).
-        let signature = match what {
-            ToSign::Digest(_) => verified(&self.verifier, algorithm, &what, &from_der(bytes)?),
-            ToSign::Message(_) => verified(&self.verifier, algorithm, &what, bytes),
+        let signature = match to_sign {
+            ToSign::Digest(_) => verified(&self.verifier, algorithm, &to_sign, &from_der(bytes)?),
+            ToSign::Message(_) => verified(&self.verifier, algorithm, &to_sign, bytes),
         };
         signature.map(Some)
     }
 }
 
-fn client(credentials_cache: &CredentialsCache, loaded: &Loaded, setup: &Setup) -> Client {
+fn client(
+    credentials_cache: &CredentialsCache,
+    loaded: &LoadedCredentials,
+    setup: &Setup,
+) -> Client {
     let timeouts = TimeoutConfig::builder()
         .connect_timeout(CONNECT_TIMEOUT)
         .operation_attempt_timeout(ATTEMPT_TIMEOUT)
         .operation_timeout(OPERATION_TIMEOUT)
         .build();
     let retries = RetryConfig::standard()
-        .with_max_attempts(ATTEMPTS)
-        .with_initial_backoff(BACKOFF)
-        .with_max_backoff(2 * BACKOFF);
+        .with_max_attempts(MAX_ATTEMPTS)
+        .with_initial_backoff(INITIAL_BACKOFF)
+        .with_max_backoff(2 * INITIAL_BACKOFF);
+
     let mut config = Builder::from(&loaded.config)
         .behavior_version(BehaviorVersion::v2026_01_12())
         .http_client(setup.http.clone())
@@ -159,56 +173,66 @@ fn client(credentials_cache: &CredentialsCache, loaded: &Loaded, setup: &Setup) 
         .identity_cache(IdentityCache::no_cache())
         .timeout_config(timeouts)
         .retry_config(retries)
-        // Answers are small and have a timeout.
+        // Responses are small, and the timeouts already cover a stall.
         .stalled_stream_protection(StalledStreamProtectionConfig::disabled());
+
     if let Some(endpoint) = &setup.source.endpoint {
         config = config.endpoint_url(endpoint);
     }
     Client::from_conf(config.build())
 }
 
-async fn look(
+async fn get_public_key(
     client: &Client,
     credentials_cache: &CredentialsCache,
     key_id: &str,
     may_retry: bool,
 ) -> Result<GetPublicKeyOutput, KeyFault> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut call = client.get_public_key().key_id(key_id).customize();
     if !may_retry {
         call = call.config_override(Builder::new().retry_config(RetryConfig::disabled()));
     }
-    call.send().await.map_err(|error| fault::of(&error, "GetPublicKey", begun, credentials_cache))
+    call.send()
+        .await
+        .map_err(|error| fault::from_sdk_error(&error, "GetPublicKey", started, credentials_cache))
 }
 
 /// Returns the ARN and the public key, if the key can make the signatures that CometBFT needs.
-fn check(found: &GetPublicKeyOutput, kind: &Kind) -> Result<(String, PublicKey), KeyFault> {
+fn validate_key(
+    found: &GetPublicKeyOutput,
+    kind: &KeyKind,
+) -> Result<(String, PublicKey), KeyFault> {
     let algorithm = kind.algorithm;
-    let unfit = |what: &str, expected: &str, found: &str| {
+    let mismatch = |what: &str, expected: &str, found: &str| {
         Err(KeyFault::Unfit(format!(
             "the key's {what} is {found}, but algorithm = \"{algorithm}\" requires {expected}"
         )))
     };
+
     let spec = found.key_spec().map_or("missing", KeySpec::as_str);
     if spec != kind.spec.as_str() {
-        return match kind::algorithms_of(spec) {
+        return match kind::matching_algorithms(spec) {
             Some(others) => Err(KeyFault::Unfit(format!(
                 "the key spec is {spec}, but algorithm = \"{algorithm}\" requires {}. If this is \
                  the chain's key, set algorithm = {others}. Otherwise correct `key_id`",
                 kind.spec.as_str()
             ))),
-            None => unfit("key spec", kind.spec.as_str(), spec),
+            None => mismatch("key spec", kind.spec.as_str(), spec),
         };
     }
+
     let usage = found.key_usage().map_or("missing", KeyUsageType::as_str);
     if usage != KeyUsageType::SignVerify.as_str() {
-        return unfit("key usage", KeyUsageType::SignVerify.as_str(), usage);
+        return mismatch("key usage", KeyUsageType::SignVerify.as_str(), usage);
     }
+
     let signing = found.signing_algorithms();
     if !signing.contains(&kind.signing) {
         let names: Vec<&str> = signing.iter().map(SigningAlgorithmSpec::as_str).collect();
-        return unfit("list of signing algorithms", kind.signing.as_str(), &names.join(", "));
+        return mismatch("list of signing algorithms", kind.signing.as_str(), &names.join(", "));
     }
+
     let arn = found.key_id().unwrap_or_default();
     if !arn.starts_with("arn:") || !arn.contains(":key/") {
         let arn = fault::one_line(arn);
@@ -216,11 +240,12 @@ fn check(found: &GetPublicKeyOutput, kind: &Kind) -> Result<(String, PublicKey),
             "GetPublicKey returned {arn:?}, which is not a key ARN"
         )));
     }
+
     let der = found.public_key().map(Blob::as_ref).unwrap_or_default();
     Ok((arn.to_owned(), kind.public_key(der)?))
 }
 
-fn other_key(expected: &str, found: &str) -> KeyFault {
+fn wrong_arn_fault(expected: &str, found: &str) -> KeyFault {
     let found = fault::one_line(found);
     KeyFault::Other(format!(
         "KMS responded for key {found:?} instead of {expected:?}. The response was discarded"

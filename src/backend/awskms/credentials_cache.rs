@@ -1,8 +1,7 @@
-//! Finds and renews credentials ahead of time.
+//! Caches AWS credentials, and renews them before they expire.
 //!
-//! The SDK would search for them during a signature, whose timeout is too short for a sign-on or a
-//! credential process. Here a background task keeps them and renews them before they expire, and a
-//! signature uses the current ones.
+//! The SDK would search for credentials while signing, where the timeout is too short for SSO or a
+//! credential process. Instead, a background task searches, and signing uses the cached result.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,26 +18,27 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backend::KeyFault;
-use crate::backoff::{Backoff, Pauses};
+use crate::backoff::{Backoff, BackoffPolicy};
 
 pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Credentials are renewed this long before they expire, or at half of their remaining time.
-const RENEW_BEFORE: Duration = Duration::from_secs(300);
+/// Credentials are renewed this long before they expire, or halfway to expiry if that is later.
+const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
 
-/// Least time between two searches. It doubles with each consecutive failure,
-const SEARCH_EVERY: Duration = Duration::from_secs(1);
-/// up to this while there are credentials that may still work,
-const MAX_PAUSE: Duration = Duration::from_secs(120);
-/// and up to this while there are none, because nothing can be signed until then.
-const MAX_PAUSE_WITHOUT: Duration = Duration::from_secs(5);
-/// A failure this long after the last one counts as the first again.
-const FORGET_AFTER: Duration = Duration::from_secs(600);
+/// The minimum time between two searches. It doubles with each consecutive failure.
+const MIN_SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The maximum backoff while there are credentials that may still work.
+const MAX_BACKOFF: Duration = Duration::from_secs(120);
+/// The maximum backoff without credentials. It is short, because nothing can be signed meanwhile.
+const MAX_BACKOFF_WITHOUT_CREDENTIALS: Duration = Duration::from_secs(5);
+/// The backoff starts over after this long without a failure.
+const BACKOFF_RESET_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Runs one search. It reads the environment and the files again.
-pub(super) type Load = Arc<dyn Fn() -> BoxFuture<'static, Result<Loaded, String>> + Send + Sync>;
+pub(super) type LoadFn =
+    Arc<dyn Fn() -> BoxFuture<'static, Result<LoadedCredentials, String>> + Send + Sync>;
 
-pub(super) struct Loaded {
+pub(super) struct LoadedCredentials {
     /// The region and the other settings for clients.
     pub(super) config: SdkConfig,
     pub(super) credentials: Credentials,
@@ -47,33 +47,36 @@ pub(super) struct Loaded {
 #[derive(Clone)]
 enum State {
     Searching,
-    Found(Arc<Loaded>),
+    Found(Arc<LoadedCredentials>),
     Failed(String),
 }
 
 #[derive(Clone)]
 pub(super) struct CredentialsCache {
+    /// The version of the credentials, and the result of the search.
     state: watch::Receiver<(u64, State)>,
+    /// Notifies the background task that AWS has refused the credentials.
     refused: Arc<Notify>,
 }
 
 impl CredentialsCache {
     /// Starts the background task on the key's own runtime.
-    pub(super) fn new(load: Load, runtime: &Handle) -> Self {
-        let (found, state) = watch::channel((0, State::Searching));
+    pub(super) fn new(load: LoadFn, runtime: &Handle) -> Self {
+        let (sender, state) = watch::channel((0, State::Searching));
         let refused = Arc::new(Notify::new());
-        runtime.spawn(keep(load, found, Arc::clone(&refused)));
+        runtime.spawn(refresh_loop(load, sender, Arc::clone(&refused)));
         Self { state, refused }
     }
 
     /// Returns the credentials. Waits at most `limit` for the first search.
-    pub(super) async fn ready(&self, limit: Duration) -> Result<Arc<Loaded>, KeyFault> {
+    pub(super) async fn ready(&self, limit: Duration) -> Result<Arc<LoadedCredentials>, KeyFault> {
         let mut state = self.state.clone();
         let searched = state.wait_for(|(_, state)| !matches!(state, State::Searching));
         let state = match timeout(limit, searched).await {
             Ok(Ok(state)) => state.1.clone(),
             Ok(Err(_)) | Err(_) => State::Searching,
         };
+
         match state {
             State::Found(loaded) => Ok(loaded),
             State::Failed(text) => Err(KeyFault::Credentials(text)),
@@ -83,8 +86,8 @@ impl CredentialsCache {
         }
     }
 
-    /// The number of the credentials, which rises with each change.
-    pub(super) fn number(&self) -> u64 {
+    /// The version of the credentials, which increases whenever they change.
+    pub(super) fn version(&self) -> u64 {
         self.state.borrow().0
     }
 
@@ -93,7 +96,7 @@ impl CredentialsCache {
         self.refused.notify_one();
     }
 
-    /// Removes secrets from a text of AWS.
+    /// Removes the secret key and the session token from a message that AWS returned.
     pub(super) fn redact(&self, text: &str) -> String {
         let State::Found(loaded) = self.state.borrow().1.clone() else { return text.to_owned() };
         let token = loaded.credentials.session_token();
@@ -105,87 +108,101 @@ impl CredentialsCache {
 }
 
 /// The background task: searches for credentials and renews them until the key is dropped.
-async fn keep(load: Load, found: watch::Sender<(u64, State)>, refused: Arc<Notify>) {
+async fn refresh_loop(load: LoadFn, sender: watch::Sender<(u64, State)>, refused: Arc<Notify>) {
     let mut failures = Backoff::default();
     loop {
         // Search, unless the key is dropped.
-        let searched = tokio::select! {
-            searched = search(&load) => searched,
-            () = found.closed() => return,
+        let result = tokio::select! {
+            result = search(&load) => result,
+            () = sender.closed() => return,
         };
+
         // Publish the result, and decide when to search again.
-        let (due, failure) = match searched {
+        let (due, failure) = match result {
             Ok(loaded) => {
                 let due = match loaded.credentials.expiry() {
-                    Some(end) if left(end).is_zero() => {
-                        Some(after_failure(&mut failures, MAX_PAUSE))
+                    Some(expiry) if time_until(expiry).is_zero() => {
+                        Some(record_failure(&mut failures, MAX_BACKOFF))
                     }
-                    end => end.map(|end| Instant::now() + renewal(end)),
+                    expiry => expiry.map(|expiry| Instant::now() + renewal_delay(expiry)),
                 };
                 // Forget a refusal of the previous credentials.
                 let _ = refused.notified().now_or_never();
-                publish(&found, loaded);
+                publish(&sender, loaded);
                 (due, None)
             }
             Err(text) => {
-                let has_some = !publish_failure(&found, &text, |_| true);
-                let at_most = if has_some { MAX_PAUSE } else { MAX_PAUSE_WITHOUT };
-                (Some(after_failure(&mut failures, at_most)), Some(text))
+                let has_credentials = !publish_failure(&sender, &text, |_| true);
+                let max_backoff =
+                    if has_credentials { MAX_BACKOFF } else { MAX_BACKOFF_WITHOUT_CREDENTIALS };
+                (Some(record_failure(&mut failures, max_backoff)), Some(text))
             }
         };
+
         // Wait until then, or until AWS refuses the credentials.
         tokio::select! {
-            () = reach(due) => continue,
+            () = wait_until(due) => continue,
             () = refused.notified() => {}
-            () = found.closed() => return,
+            () = sender.closed() => return,
         }
+
         let due = match failure {
             Some(text) => {
-                // The search has failed, and AWS has refused the old credentials too. If they have
-                // expired, there are none left: search soon.
-                let has_none = publish_failure(&found, &text, |loaded| !has_ended(loaded));
-                due.map(|at| if has_none { at.min(Instant::now() + MAX_PAUSE_WITHOUT) } else { at })
+                // The last search failed, and AWS has now refused the cached credentials. If they
+                // have also expired, discard them and search again soon.
+                let has_none = publish_failure(&sender, &text, |loaded| !has_expired(loaded));
+                due.map(|at| {
+                    if has_none {
+                        at.min(Instant::now() + MAX_BACKOFF_WITHOUT_CREDENTIALS)
+                    } else {
+                        at
+                    }
+                })
             }
-            None => Some(after_failure(&mut failures, MAX_PAUSE)),
+            None => Some(record_failure(&mut failures, MAX_BACKOFF)),
         };
+
         tokio::select! {
-            () = reach(due) => {}
-            () = found.closed() => return,
+            () = wait_until(due) => {}
+            () = sender.closed() => return,
         }
     }
 }
 
-async fn search(load: &Load) -> Result<Loaded, String> {
-    let late =
+async fn search(load: &LoadFn) -> Result<LoadedCredentials, String> {
+    let timed_out =
         |_| Err(format!("loading the credentials took more than {} s", SEARCH_TIMEOUT.as_secs()));
-    timeout(SEARCH_TIMEOUT, load()).await.unwrap_or_else(late)
+    timeout(SEARCH_TIMEOUT, load()).await.unwrap_or_else(timed_out)
 }
 
-fn publish(found: &watch::Sender<(u64, State)>, mut loaded: Loaded) {
-    found.send_modify(|(number, state)| {
+fn publish(sender: &watch::Sender<(u64, State)>, mut loaded: LoadedCredentials) {
+    sender.send_modify(|(version, state)| {
         let old = if let State::Found(old) = &*state { Some(old) } else { None };
-        let same = old.is_some_and(|old| old.credentials == loaded.credentials);
+        let is_unchanged = old.is_some_and(|old| old.credentials == loaded.credentials);
         if let (None, Some(old)) = (loaded.config.region(), old) {
             // The region of an instance comes from its metadata service, which may not have
             // answered this time. Keep the old one.
             let region = old.config.region().cloned();
             loaded.config = loaded.config.to_builder().region(region).build();
         }
-        *number += u64::from(!same);
+
+        *version += u64::from(!is_unchanged);
         *state = State::Found(Arc::new(loaded));
     });
 }
 
-/// Publishes a failed search, unless the old credentials are still good enough. Expired ones are
-/// kept until AWS refuses them, because AWS accepts those of an instance while its metadata service
-/// cannot provide new ones. Returns whether there are no credentials now.
+/// Publishes a failed search, unless `should_keep` accepts the cached credentials. Returns `true`
+/// if there are now no credentials.
+///
+/// Expired credentials are kept until AWS refuses them, because AWS still accepts an instance's
+/// credentials while its metadata service cannot provide new ones.
 fn publish_failure(
-    found: &watch::Sender<(u64, State)>,
+    sender: &watch::Sender<(u64, State)>,
     text: &str,
-    is_good: impl Fn(&Loaded) -> bool,
+    should_keep: impl Fn(&LoadedCredentials) -> bool,
 ) -> bool {
-    found.send_if_modified(|(_, state)| {
-        let keeps_old = matches!(state, State::Found(loaded) if is_good(loaded));
+    sender.send_if_modified(|(_, state)| {
+        let keeps_old = matches!(state, State::Found(loaded) if should_keep(loaded));
         if !keeps_old {
             *state = State::Failed(text.to_owned());
         }
@@ -193,7 +210,8 @@ fn publish_failure(
     })
 }
 
-async fn reach(due: Option<Instant>) {
+/// Sleeps until `due`, or forever if it is `None`.
+async fn wait_until(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
         None => std::future::pending().await,
@@ -201,23 +219,27 @@ async fn reach(due: Option<Instant>) {
 }
 
 /// Counts a failed search, or credentials that AWS refused, and returns when to search again.
-fn after_failure(failures: &mut Backoff, longest: Duration) -> Instant {
-    let pauses = Pauses { first: SEARCH_EVERY, longest, forgiven_after: FORGET_AFTER };
-    failures.pause(pauses, Instant::now().into_std()).into()
+fn record_failure(failures: &mut Backoff, longest: Duration) -> Instant {
+    let pauses = BackoffPolicy {
+        initial_delay: MIN_SEARCH_INTERVAL,
+        max_delay: longest,
+        reset_after: BACKOFF_RESET_INTERVAL,
+    };
+    failures.record_failure(pauses, Instant::now().into_std()).into()
 }
 
-fn left(end: SystemTime) -> Duration {
+fn time_until(end: SystemTime) -> Duration {
     end.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
 /// How long to wait before renewing credentials that expire at `end`.
-fn renewal(end: SystemTime) -> Duration {
-    let left = left(end);
-    left.saturating_sub(RENEW_BEFORE).max(left / 2).max(SEARCH_EVERY)
+fn renewal_delay(end: SystemTime) -> Duration {
+    let left = time_until(end);
+    left.saturating_sub(RENEWAL_MARGIN).max(left / 2).max(MIN_SEARCH_INTERVAL)
 }
 
-fn has_ended(loaded: &Loaded) -> bool {
-    loaded.credentials.expiry().is_some_and(|end| left(end).is_zero())
+fn has_expired(loaded: &LoadedCredentials) -> bool {
+    loaded.credentials.expiry().is_some_and(|end| time_until(end).is_zero())
 }
 
 impl ProvideCredentials for CredentialsCache {

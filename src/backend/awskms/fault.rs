@@ -1,4 +1,4 @@
-//! Converts the errors of AWS to one line: the error code, and what to do.
+//! Converts an AWS error to a [`KeyFault`] with a single line of text: the error code and a remedy.
 
 use std::error::Error;
 use std::time::Instant;
@@ -8,46 +8,48 @@ use aws_sdk_kms::error::{ProvideErrorMetadata, SdkError};
 use super::credentials_cache::CredentialsCache;
 use crate::backend::KeyFault;
 
-/// Longest text that is accepted from AWS, in characters.
-const LONGEST: usize = 200;
+/// Longer messages from AWS are truncated.
+const MAX_MESSAGE_CHARS: usize = 200;
 
 /// Part of the SDK's error if a FIPS or dual-stack endpoint and a custom endpoint are both set.
-const TWO_ENDPOINTS: &str = "and custom endpoint are not supported";
+const SDK_ENDPOINT_CONFLICT: &str = "and custom endpoint are not supported";
 
-/// The same error for the operator.
-const ONE_ENDPOINT: &str = "conflicting settings: AWS_USE_FIPS_ENDPOINT (or \
+/// Explains that conflict to the operator.
+const ENDPOINT_CONFLICT_MESSAGE: &str = "conflicting settings: AWS_USE_FIPS_ENDPOINT (or \
     AWS_USE_DUALSTACK_ENDPOINT, or the AWS profile) lets AWS choose the endpoint, but `endpoint` \
     (or AWS_ENDPOINT_URL) also sets one. Remove one of the two settings. You can also set \
     `endpoint` to a FIPS endpoint";
 
-pub(super) fn of<E>(
+pub(super) fn from_sdk_error<E>(
     error: &SdkError<E>,
     call: &str,
-    begun: Instant,
+    started: Instant,
     credentials_cache: &CredentialsCache,
 ) -> KeyFault
 where
     E: Error + ProvideErrorMetadata + 'static,
 {
-    let all = causes(error);
-    let causes = || one_line(&credentials_cache.redact(&all));
+    let error_chain = causes(error);
+    let causes = || one_line(&credentials_cache.redact(&error_chain));
+
     match error {
-        SdkError::TimeoutError(_) => KeyFault::NoAnswer { waited: begun.elapsed() },
-        SdkError::DispatchFailure(_) if all.contains(TWO_ENDPOINTS) => {
-            KeyFault::Other(ONE_ENDPOINT.to_owned())
+        SdkError::TimeoutError(_) => KeyFault::NoAnswer { waited: started.elapsed() },
+        SdkError::DispatchFailure(_) if error_chain.contains(SDK_ENDPOINT_CONFLICT) => {
+            KeyFault::Other(ENDPOINT_CONFLICT_MESSAGE.to_owned())
         }
         SdkError::DispatchFailure(failure) if failure.is_timeout() => {
             KeyFault::Unreachable(format!("{call}: the connection timed out ({})", causes()))
         }
         SdkError::DispatchFailure(_) => KeyFault::Unreachable(format!("{call}: {}", causes())),
-        SdkError::ServiceError(said) => {
-            let code = said.err().code().map(one_line);
-            let message = credentials_cache.redact(said.err().message().unwrap_or_default());
-            let status = said.raw().status().as_u16();
-            answered(call, status, code.as_deref(), &one_line(&message))
+        SdkError::ServiceError(service_error) => {
+            let code = service_error.err().code().map(one_line);
+            let message =
+                credentials_cache.redact(service_error.err().message().unwrap_or_default());
+            let status = service_error.raw().status().as_u16();
+            from_service_error(call, status, code.as_deref(), &one_line(&message))
         }
-        SdkError::ResponseError(answer) => {
-            let status = answer.raw().status().as_u16();
+        SdkError::ResponseError(response) => {
+            let status = response.raw().status().as_u16();
             let text = format!(
                 "{call}: received HTTP {status}, but not a valid KMS response ({})",
                 causes()
@@ -58,24 +60,25 @@ where
     }
 }
 
-fn answered(call: &str, status: u16, code: Option<&str>, message: &str) -> KeyFault {
+fn from_service_error(call: &str, status: u16, code: Option<&str>, message: &str) -> KeyFault {
     let (fault, advice) = classify(status, code.unwrap_or_default());
     let code = code.unwrap_or("no error code");
     let mut text = format!("{call}: {code} (HTTP {status})");
     if !advice.is_empty() {
         text = format!("{text}: {advice}");
     }
-    // Leave out messages about signatures: they quote the signed headers, which include a session
-    // token.
-    let quotes = code.contains("Signature");
-    if !message.is_empty() && !quotes {
+
+    // Omit the message of a request signature error. It quotes the signed headers, which include
+    // the session token.
+    let quotes_headers = code.contains("Signature");
+    if !message.is_empty() && !quotes_headers {
         text = format!("{text}. Message from AWS: {message}");
     }
     fault(text)
 }
 
-/// Returns the fault that an error code stands for, and what to do. The codes are in the KMS API reference, under
-/// "Common errors", Sign and GetPublicKey.
+/// Returns the kind of fault for an error code, and a remedy. The codes are listed in the KMS API
+/// reference, under "Common errors", Sign and GetPublicKey.
 fn classify(status: u16, code: &str) -> (fn(String) -> KeyFault, &'static str) {
     // The documented codes. Any other code is classified by its HTTP status.
     match code {
@@ -84,7 +87,7 @@ fn classify(status: u16, code: &str) -> (fn(String) -> KeyFault, &'static str) {
         | "ThrottledException"
         | "LimitExceededException"
         | "TooManyRequestsException"
-        | "RequestLimitExceeded" => (KeyFault::Throttled, THROTTLED),
+        | "RequestLimitExceeded" => (KeyFault::Throttled, THROTTLED_ADVICE),
         "ExpiredTokenException" | "ExpiredToken" | "RequestExpired" => (
             KeyFault::Credentials,
             "the credentials have expired. Sign in to AWS again, and cosigner loads the new \
@@ -125,7 +128,7 @@ fn classify(status: u16, code: &str) -> (fn(String) -> KeyFault, &'static str) {
             "the key spec must match `algorithm`, and the key usage must be SIGN_VERIFY",
         ),
         _ => match status {
-            429 => (KeyFault::Throttled, THROTTLED),
+            429 => (KeyFault::Throttled, THROTTLED_ADVICE),
             401 | 403 => (KeyFault::Credentials, "KMS denied access"),
             500..=599 => (KeyFault::Unreachable, "KMS had a server error. Retrying automatically"),
             _ => (KeyFault::Other, ""),
@@ -133,9 +136,10 @@ fn classify(status: u16, code: &str) -> (fn(String) -> KeyFault, &'static str) {
     }
 }
 
-const THROTTLED: &str = "the AWS account is exceeding its KMS request quota. Check what else is \
+const THROTTLED_ADVICE: &str = "the AWS account is exceeding its KMS request quota. Check what else is \
     using the quota, or ask AWS to raise it";
 
+/// Formats an error followed by all of its sources.
 pub(super) fn causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -151,7 +155,7 @@ pub(super) fn one_line(text: &str) -> String {
     let printable = |c: char| if c.is_control() || c.is_whitespace() { ' ' } else { c };
     let words: String = text.chars().map(printable).collect();
     let words = words.split_whitespace().collect::<Vec<_>>().join(" ");
-    let mut kept: String = words.chars().take(LONGEST).collect();
+    let mut kept: String = words.chars().take(MAX_MESSAGE_CHARS).collect();
     if kept.len() < words.len() {
         kept.push('…');
     }

@@ -13,14 +13,17 @@ use tokio::io::AsyncReadExt as _;
 use tokio::process::{Child, Command};
 use zeroize::Zeroizing;
 
-/// Longest output that is read, in bytes.
-const MAX_BYTES: u64 = 65_536;
+/// Output beyond this limit is not read.
+const MAX_OUTPUT_BYTES: u64 = 65_536;
 
-/// A shell and all processes that it has started. They are killed when this is dropped.
-struct Running(Child);
+/// A shell and the processes that it has started. Dropping this kills them all, unless the shell
+/// has already been waited for.
+struct ProcessGroup(Child);
 
-/// Runs a command in a shell, as AWS tools do, and reads credentials from its output.
-/// Fails with a description that continues the name of the process. It never contains the output, which may be secret.
+/// Runs a command in a shell, as the AWS tools do, and parses credentials from its output.
+///
+/// The error completes a sentence that begins with the name of the process. It never includes the
+/// output, which may be secret.
 pub(super) async fn credentials(command: &str) -> Result<Credentials, String> {
     let (status, output) =
         run(command).await.map_err(|error| format!("could not be started with sh: {error}"))?;
@@ -29,26 +32,28 @@ pub(super) async fn credentials(command: &str) -> Result<Credentials, String> {
             "failed ({status}). To see why, run it manually as the user that runs cosigner"
         ));
     }
-    read(&output).map_err(|why| format!("did not print valid credentials: {why}"))
+
+    parse_output(&output).map_err(|reason| format!("did not print valid credentials: {reason}"))
 }
 
 async fn run(command: &str) -> io::Result<(ExitStatus, Zeroizing<Vec<u8>>)> {
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut running = Running(shell.process_group(0).spawn()?);
+    let mut group = ProcessGroup(shell.process_group(0).spawn()?);
+
     let mut output = Zeroizing::new(Vec::new());
-    if let Some(stdout) = running.0.stdout.take() {
-        stdout.take(MAX_BYTES).read_to_end(&mut output).await?;
+    if let Some(stdout) = group.0.stdout.take() {
+        stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut output).await?;
     }
-    Ok((running.0.wait().await?, output))
+    Ok((group.0.wait().await?, output))
 }
 
-impl Drop for Running {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // After the process was waited for there is no id, because another process may have it by
-        // now.
-        let number = self.0.id().and_then(|id| i32::try_from(id).ok());
-        if let Some(group) = number.and_then(Pid::from_raw) {
+        // `id` returns `None` once the shell has been waited for, because its PID may have been
+        // reused.
+        let pid = self.0.id().and_then(|id| i32::try_from(id).ok());
+        if let Some(group) = pid.and_then(Pid::from_raw) {
             // An error means that no process is left.
             let _ = kill_process_group(group, Signal::KILL);
         }
@@ -56,7 +61,7 @@ impl Drop for Running {
 }
 
 /// Parses the output format that AWS documents. The case of the names is ignored, as in the SDK.
-fn read(output: &[u8]) -> Result<Credentials, &'static str> {
+fn parse_output(output: &[u8]) -> Result<Credentials, &'static str> {
     // Do not show the parser's error, which may quote a secret.
     let fields: Map<String, Value> =
         serde_json::from_slice(output).map_err(|_| "the output is not a JSON object")?;
@@ -64,17 +69,18 @@ fn read(output: &[u8]) -> Result<Credentials, &'static str> {
         fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     };
     let text = |name| field(name).and_then(Value::as_str).filter(|text| !text.is_empty());
+
     if field("Version").and_then(Value::as_u64) != Some(1) {
         return Err("`Version` is not 1");
     }
     let key = text("AccessKeyId").ok_or("`AccessKeyId` is missing")?;
     let secret = text("SecretAccessKey").ok_or("`SecretAccessKey` is missing")?;
     let token = text("SessionToken").map(str::to_owned);
-    let end = text("Expiration").map(time).transpose()?;
-    Ok(Credentials::new(key, secret, token, end, "CredentialProcess"))
+    let expiry = text("Expiration").map(parse_expiration).transpose()?;
+    Ok(Credentials::new(key, secret, token, expiry, "CredentialProcess"))
 }
 
-fn time(text: &str) -> Result<SystemTime, &'static str> {
+fn parse_expiration(text: &str) -> Result<SystemTime, &'static str> {
     DateTime::from_str(text, DateTimeFormat::DateTimeWithOffset)
         .ok()
         .and_then(|time| SystemTime::try_from(time).ok())
@@ -88,20 +94,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_form_that_aws_documents() {
+    fn parses_the_documented_credential_process_output() {
         let all = br#"{"Version": 1, "AccessKeyId": "id", "SecretAccessKey": "secret",
             "SessionToken": "token", "Expiration": "2022-05-02T20:36:00+02:00", "AccountId": "1"}"#;
-        let found = read(all).unwrap();
+        let found = parse_output(all).unwrap();
         assert_eq!((found.access_key_id(), found.secret_access_key()), ("id", "secret"));
         assert_eq!(found.session_token(), Some("token"));
         assert_eq!(found.expiry(), Some(UNIX_EPOCH + Duration::from_secs(1_651_516_560)));
-        let least = br#"{"version":1,"accesskeyid":"id","SECRETACCESSKEY":"secret"}"#;
-        let found = read(least).unwrap();
+
+        let minimal = br#"{"version":1,"accesskeyid":"id","SECRETACCESSKEY":"secret"}"#;
+        let found = parse_output(minimal).unwrap();
         assert_eq!((found.session_token(), found.expiry()), (None, None));
     }
 
     #[test]
-    fn says_what_is_wrong_with_another_form_and_repeats_nothing_of_it() {
+    fn invalid_credential_process_output_is_reported_without_secrets() {
         for (output, word) in [
             ("hunter2", "JSON"),
             ("\"hunter2\"", "JSON"),
@@ -115,8 +122,8 @@ mod tests {
                 "Expiration",
             ),
         ] {
-            let why = read(output.as_bytes()).unwrap_err();
-            assert!(why.contains(word) && !why.contains("hunter2"), "{output}: {why}");
+            let reason = parse_output(output.as_bytes()).unwrap_err();
+            assert!(reason.contains(word) && !reason.contains("hunter2"), "{output}: {reason}");
         }
     }
 }

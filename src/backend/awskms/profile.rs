@@ -1,5 +1,5 @@
-//! Profiles whose credentials the SDK does not find, or not in a suitable way: those with a
-//! `credential_process`, and those of `aws login`.
+//! Handles the AWS profiles that are not left to the SDK. A `credential_process` is run by the
+//! `process` module, and a profile from `aws login` is refused with an explanation.
 
 use aws_config::SdkConfig;
 use aws_config::profile::{Profile, ProfileSet};
@@ -10,8 +10,8 @@ use aws_credential_types::provider::ProvideCredentials as _;
 use super::fault::{causes, one_line};
 use super::process;
 
-/// If a profile has one of these fields, its credentials come from there, whatever else it has.
-const BEFORE_OURS: [&str; 7] = [
+/// Credential sources that take precedence over the ones that this module handles.
+const HIGHER_PRIORITY_FIELDS: [&str; 7] = [
     "credential_source",
     "web_identity_token_file",
     "sso_account_id",
@@ -21,8 +21,9 @@ const BEFORE_OURS: [&str; 7] = [
     "sso_session",
 ];
 
-/// If a profile has both of these, a role is assumed with them, whatever else the profile has.
-const KEYS: [&str; 2] = ["aws_access_key_id", "aws_secret_access_key"];
+/// If a source profile has both fields, the role is assumed with them and other sources are
+/// ignored.
+const STATIC_KEY_FIELDS: [&str; 2] = ["aws_access_key_id", "aws_secret_access_key"];
 
 /// The chain of profiles from the one with the credentials to the selected one.
 pub(super) struct ProfileChain<'p> {
@@ -40,30 +41,36 @@ pub(super) async fn read(selected: Option<String>) -> Option<ProfileSet> {
     aws_config::profile::load(&system, &environment, &files, selected).await.ok()
 }
 
-/// Follows the selected profile as the SDK does. Returns `None` if the SDK can find the
-/// credentials, or must report the error.
-pub(super) fn follow(profiles: &ProfileSet) -> Option<ProfileChain<'_>> {
+/// Follows the `source_profile` links from the selected profile, as the SDK does. Returns `None` if
+/// the SDK should find the credentials or report the error.
+pub(super) fn resolve_chain(profiles: &ProfileSet) -> Option<ProfileChain<'_>> {
     let mut profile = profiles.get_profile(profiles.selected_profile())?;
     let mut roles: Vec<&Profile> = Vec::new();
-    while has(profile, "role_arn") && !BEFORE_OURS.iter().any(|field| has(profile, field)) {
+
+    while has_field(profile, "role_arn")
+        && !HIGHER_PRIORITY_FIELDS.iter().any(|field| has_field(profile, field))
+    {
         roles.push(profile);
         let source = profile.get("source_profile")?;
         if source == profile.name() {
             break;
         }
+
         profile = profiles.get_profile(source)?;
-        let in_a_circle = roles.iter().any(|role| role.name() == profile.name());
-        let has_keys = KEYS.iter().all(|field| has(profile, field));
-        if in_a_circle || has_keys {
+        let is_cycle = roles.iter().any(|role| role.name() == profile.name());
+        let has_keys = STATIC_KEY_FIELDS.iter().all(|field| has_field(profile, field));
+        if is_cycle || has_keys {
             return None;
         }
     }
-    let is_ours = has(profile, "credential_process") || has(profile, "login_session");
-    let is_other = BEFORE_OURS.iter().any(|field| has(profile, field));
-    (is_ours && !is_other).then_some(ProfileChain { source: profile, roles })
+
+    let is_handled_here =
+        has_field(profile, "credential_process") || has_field(profile, "login_session");
+    let has_other_source = HIGHER_PRIORITY_FIELDS.iter().any(|field| has_field(profile, field));
+    (is_handled_here && !has_other_source).then_some(ProfileChain { source: profile, roles })
 }
 
-fn has(profile: &Profile, field: &str) -> bool {
+fn has_field(profile: &Profile, field: &str) -> bool {
     profile.get(field).is_some()
 }
 
@@ -72,24 +79,25 @@ impl ProfileChain<'_> {
     pub(super) async fn credentials(&self, config: &SdkConfig) -> Result<Credentials, String> {
         let name = self.source.name();
         let process = self.source.get("credential_process");
-        let Some(process) = process.filter(|_| !has(self.source, "login_session")) else {
+        let Some(process) = process.filter(|_| !has_field(self.source, "login_session")) else {
             return Err(format!(
                 "profile {name:?} uses `aws login` (login_session), which is not supported. Use an \
                  instance role, access keys or SSO. Alternatively, use another profile with \
                  `credential_process = aws configure export-credentials --profile {name}`"
             ));
         };
+
         let mut credentials = process::credentials(process)
             .await
-            .map_err(|why| format!("the credential_process of profile {name:?} {why}"))?;
+            .map_err(|reason| format!("the credential_process of profile {name:?} {reason}"))?;
         for role in self.roles.iter().rev() {
-            credentials = assume(role, credentials, config).await?;
+            credentials = assume_role(role, credentials, config).await?;
         }
         Ok(credentials)
     }
 }
 
-async fn assume(
+async fn assume_role(
     profile: &Profile,
     credentials: Credentials,
     config: &SdkConfig,
@@ -102,9 +110,11 @@ async fn assume(
     if let Some(name) = profile.get("role_session_name") {
         role = role.session_name(name);
     }
+
     let assumed = role.build_from_provider(credentials).await.provide_credentials().await;
     assumed.map_err(|error| {
-        let (name, why) = (profile.name(), one_line(&causes(&error)));
-        format!("cannot assume the role {arn} of profile {name:?}: {why}")
+        let name = profile.name();
+        let reason = one_line(&causes(&error));
+        format!("cannot assume the role {arn} of profile {name:?}: {reason}")
     })
 }

@@ -1,4 +1,4 @@
-//! Against a KMS that answers as it is told.
+//! Tests against a mock KMS with scripted responses, and the helpers that they share.
 
 mod credentials;
 mod faults;
@@ -14,10 +14,10 @@ use std::time::{Duration, Instant, SystemTime};
 use aws_config::{Region, SdkConfig};
 use aws_credential_types::Credentials;
 
-use self::kms_fault::{Answer, Call, KmsFault};
-use super::credentials_cache::{Load, Loaded};
+use self::kms_fault::{Answer, Call, MockKms};
+use super::credentials_cache::{LoadFn, LoadedCredentials};
 use super::{AwsKms, Setup, connect};
-use crate::backend::tests_support::approved::{self, Case};
+use crate::backend::tests_support::approved::{self, ApprovedVote};
 use crate::backend::{AwsKmsSource, KeyFault, Permit, Signatures, WholeKey};
 use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 
@@ -26,20 +26,20 @@ const ACCESS_KEY: &str = "AKIAIOSFODNN7EXAMPLE";
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 const TOKEN: &str = "FwoGZXIvYXdzEBYaDHSESSIONTOKEN";
 
-/// Longest that a call may take here: its own limit, and a machine that is busy with other tests.
-const GENEROUS: Duration = Duration::from_secs(5);
+/// The longest that a call may take in these tests: its own timeout, plus slack for a busy machine.
+const MAX_CALL_TIME: Duration = Duration::from_secs(5);
 
 fn credentials(end: Option<SystemTime>) -> Credentials {
     Credentials::new(ACCESS_KEY, SECRET, Some(TOKEN.to_owned()), end, "test")
 }
 
-fn found(credentials: Credentials) -> Loaded {
+fn with_region(credentials: Credentials) -> LoadedCredentials {
     let config = SdkConfig::builder().region(Region::new("us-east-1")).build();
-    Loaded { config, credentials }
+    LoadedCredentials { config, credentials }
 }
 
-fn fixed() -> Load {
-    Arc::new(|| Box::pin(async { Ok(found(credentials(None))) }))
+fn static_credentials() -> LoadFn {
+    Arc::new(|| Box::pin(async { Ok(with_region(credentials(None))) }))
 }
 
 fn source(endpoint: &str, key_id: &str) -> AwsKmsSource {
@@ -52,50 +52,50 @@ fn source(endpoint: &str, key_id: &str) -> AwsKmsSource {
     }
 }
 
-fn setup(kms: &KmsFault, key_id: &str) -> Setup {
+fn setup(kms: &MockKms, key_id: &str) -> Setup {
     let algorithm = kms.public_key().algorithm();
     let source = AwsKmsSource { algorithm, ..source(&kms.endpoint(), key_id) };
-    Setup { source, http: connect::http_client(), load: fixed() }
+    Setup { source, http: connect::http_client(), load: static_credentials() }
 }
 
-fn public_key(kms: &KmsFault) -> PublicKey {
+fn public_key(kms: &MockKms) -> PublicKey {
     kms.public_key()
 }
 
-/// A key that is connected.
-fn open(kms: &KmsFault) -> AwsKms {
+/// Opens a connected key.
+fn open(kms: &MockKms) -> AwsKms {
     AwsKms::connect_with(setup(kms, kms_fault::ARN), None).unwrap()
 }
 
-/// What opening gives when it fails.
-fn open_fault(kms: &KmsFault, expected: Option<&PublicKey>) -> KeyFault {
+/// Returns the fault from opening a key, which must fail.
+fn open_fault(kms: &MockKms, expected: Option<&PublicKey>) -> KeyFault {
     AwsKms::connect_with(setup(kms, kms_fault::ARN), expected).err().unwrap()
 }
 
-fn case(key: &AwsKms, extension: Option<Vec<u8>>) -> Case {
+fn case(key: &AwsKms, extension: Option<Vec<u8>>) -> ApprovedVote {
     let dir = tempfile::tempdir().unwrap();
     approved::precommit(dir.path(), key.public_key(), 7, extension)
 }
 
-/// Signs a precommit, within the time that there is.
+/// Signs a precommit, and asserts that the call returns in time and that a signature is valid.
 fn sign(key: &mut AwsKms) -> Result<Signatures, KeyFault> {
     let case = case(key, None);
-    let begun = Instant::now();
+    let started = Instant::now();
     let signed = key.sign(Permit::Approved(case.approved));
-    assert!(begun.elapsed() < GENEROUS, "took {:?}", begun.elapsed());
+    assert!(started.elapsed() < MAX_CALL_TIME, "took {:?}", started.elapsed());
     if let Ok(signed) = &signed {
-        assert!(holds(key, &case.vote, signed.vote.as_ref()));
+        assert!(is_valid_signature(key, &case.vote, signed.vote.as_ref()));
     }
     signed
 }
 
-fn holds(key: &AwsKms, message: &[u8], signature: Option<&Signature>) -> bool {
+fn is_valid_signature(key: &AwsKms, message: &[u8], signature: Option<&Signature>) -> bool {
     let signature = signature.unwrap();
     assert_eq!(signature.algorithm(), key.public_key().algorithm());
     Verifier::new(key.public_key()).unwrap().accepts(message, signature)
 }
 
-/// One line, of a length that people read, and without secrets.
+/// Asserts that the fault is a single line of readable length, without secrets.
 fn assert_readable(fault: &KeyFault) {
     let text = fault.to_string();
     assert!(!text.contains('\n') && text.len() < 700, "{text}");
@@ -104,8 +104,8 @@ fn assert_readable(fault: &KeyFault) {
     }
 }
 
-/// A key whose service answered is asked anew, whatever was held against it.
-fn forget_holds(key: &mut AwsKms) {
-    key.hold = None;
-    key.last_used = None;
+/// Clears the cached fault and the last success, so that the next health check contacts KMS.
+fn clear_health_cache(key: &mut AwsKms) {
+    key.cached_fault = None;
+    key.last_success = None;
 }

@@ -1,9 +1,12 @@
 //! A bare Ed25519 key in base64, in the format of tmkms's softsign (`key_format = "base64"`).
 //!
-//! 32 bytes are a seed. 64 bytes are a seed and its public key, or an expanded key without a known
-//! seed, which newer tmkms accepts: the scalar, then the prefix from which nonces are derived. 96
-//! bytes are an expanded key from a YubiHSM, with the scalar in reverse byte order, followed by its
-//! public key. Source: tmkms `src/keyring/ed25519/signing_key.rs`.
+//! The length determines the format (see `src/keyring/ed25519/signing_key.rs` in tmkms):
+//!
+//! - 32 bytes are a seed.
+//! - 64 bytes are either a seed and its public key, or an expanded key without a known seed, which
+//!   newer tmkms releases accept. An expanded key is the scalar followed by the nonce prefix.
+//! - 96 bytes are an expanded key from a YubiHSM, with the scalar in reverse byte order, followed
+//!   by its public key.
 
 use curve25519_dalek::scalar::{Scalar, clamp_integer};
 use ed25519_dalek::hazmat::{ExpandedSecretKey, raw_sign};
@@ -30,14 +33,16 @@ impl Ed25519Secret {
             "neither a priv_validator_key.json nor a key in base64. Use the file exactly as \
              CometBFT or tmkms wrote it",
         )?;
+
         let found = decoded.len();
-        let other_length = || {
+        let length_error = || {
             format!(
                 "the file decodes to {found} bytes. An Ed25519 key has 32 bytes (seed), 64 (seed \
                  and public key), or 96 that end with its public key (tmkms, from a YubiHSM)"
             )
         };
-        let (first, rest) = decoded.split_first_chunk::<32>().ok_or_else(other_length)?;
+
+        let (first, rest) = decoded.split_first_chunk::<32>().ok_or_else(length_error)?;
         match rest.split_first_chunk::<32>() {
             None if rest.is_empty() => Ok(Self::from_seed(first)),
             Some((second, [])) => {
@@ -45,13 +50,14 @@ impl Ed25519Secret {
                 if seed.verifying_key().as_bytes() == second {
                     return Ok(Self::Seed(seed));
                 }
+
                 let expected = expected.ok_or(
                     "the file's 64 bytes are not a seed with its public key. They are either an \
                      expanded key (from tmkms or `cosigner share combine`) or damaged. The public \
                      key is needed to check this: set public_key for this chain, or pass \
                      --public-key to `cosigner init`",
                 )?;
-                Self::expanded(first, second, expected.as_bytes())?.ok_or_else(|| {
+                Self::from_expanded(first, second, expected.as_bytes())?.ok_or_else(|| {
                     format!(
                         "the file's 64 bytes are neither a seed with its public key nor an \
                          expanded key for the expected public key {}. The file is damaged or holds \
@@ -64,15 +70,16 @@ impl Ed25519Secret {
             Some((prefix, public)) if public.len() == 32 => {
                 let mut scalar = Zeroizing::new(*first);
                 scalar.reverse();
-                Self::expanded(&scalar, prefix, public)?.ok_or_else(other_length)
+                Self::from_expanded(&scalar, prefix, public)?.ok_or_else(length_error)
             }
-            _ => Err(other_length()),
+            _ => Err(length_error()),
         }
     }
 
-    /// Returns the expanded key with this public key, if these are its halves. The first half is
-    /// either the scalar itself or the hash from which it is clamped.
-    fn expanded(
+    /// Returns the expanded key with these two halves, or `None` if its public key is not
+    /// `expected`. The first half is either the scalar itself or the hash that is clamped to give
+    /// the scalar. Fails if the prefix is not secret.
+    fn from_expanded(
         first: &[u8; 32],
         prefix: &[u8; 32],
         expected: &[u8],
@@ -86,6 +93,7 @@ impl Ed25519Secret {
             if public.as_bytes() != expected {
                 continue;
             }
+
             // A nonce is the hash of prefix and message. If the prefix is publicly known, a single
             // signature reveals the scalar.
             let known = if prefix == public.as_bytes() {
@@ -95,11 +103,13 @@ impl Ed25519Secret {
             } else {
                 return Ok(Some(Self::Expanded(key, public)));
             };
+
             return Err(format!(
                 "the file holds an expanded key with {known} in place of the secret prefix. Any \
                  signature would reveal the private key, so cosigner refuses to use it"
             ));
         }
+
         Ok(None)
     }
 

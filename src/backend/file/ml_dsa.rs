@@ -1,4 +1,4 @@
-//! A private key of ML-DSA-65 in the packed form of FIPS 204: ρ, K, tr, s1, s2, t0.
+//! An ML-DSA-65 private key in the packed form of FIPS 204: ρ, K, tr, s1, s2, t0.
 
 use ml_dsa::{ExpandedSigningKey, ExpandedSigningKeyBytes, MlDsa65};
 use zeroize::Zeroize as _;
@@ -8,24 +8,28 @@ use crate::types::{Algorithm, PublicKey};
 pub(super) const PACKED_BYTES: usize = 4032;
 
 /// The offset of s1 and s2, after ρ, K and tr.
-const SMALL: usize = 32 + 32 + 64;
-/// Five and six polynomials of 256 coefficients of 4 bits each.
-const SMALL_BYTES: usize = (5 + 6) * 128;
-/// The coefficients are 4 − x with x from −4 to 4.
-const MOST_SMALL: u8 = 8;
+const COEFFICIENTS_OFFSET: usize = 32 + 32 + 64;
+/// The size of s1 and s2: five and six polynomials, each with 256 coefficients of 4 bits.
+const COEFFICIENTS_BYTES: usize = (5 + 6) * 128;
+/// A coefficient x from −4 to 4 is stored as 4 − x.
+const MAX_COEFFICIENT: u8 = 8;
 
 /// A private key. It is wiped when dropped (ml-dsa, feature `zeroize`).
 pub(super) struct MlDsaSecret(ExpandedSigningKey<MlDsa65>);
 
 impl MlDsaSecret {
-    /// Returns `None` for bytes that cannot be a key. If tr and t0 do not belong to the rest, only
-    /// the first signature shows it, because it does not verify.
+    /// Returns `None` if the bytes cannot be a key. A tr or t0 that does not match the rest is not
+    /// detected here, and shows only when a signature fails to verify.
     pub(super) fn from_packed(packed: &[u8]) -> Option<Self> {
-        let small = packed.get(SMALL..)?.get(..SMALL_BYTES)?;
+        let coefficients = packed.get(COEFFICIENTS_OFFSET..)?.get(..COEFFICIENTS_BYTES)?;
         // The arithmetic relies on this range, so check it first.
-        if small.iter().any(|byte| byte & 15 > MOST_SMALL || byte >> 4 > MOST_SMALL) {
+        if coefficients
+            .iter()
+            .any(|byte| byte & 15 > MAX_COEFFICIENT || byte >> 4 > MAX_COEFFICIENT)
+        {
             return None;
         }
+
         let mut array = ExpandedSigningKeyBytes::<MlDsa65>::try_from(packed).ok()?;
         #[expect(deprecated, reason = "CometBFT keeps the packed key, and not its seed")]
         let key = ExpandedSigningKey::from_expanded(&array);

@@ -16,15 +16,15 @@ pub(super) enum Secret {
     Secp256k1(SigningKey),
     /// Signs the Keccak-256 of the message in the same way, and adds the recovery id.
     Secp256k1Eth(SigningKey),
-    /// Signs with FIPS 204, without randomness and context.
+    /// Signs with FIPS 204, deterministically and with an empty context.
     MlDsa65(Box<MlDsaSecret>),
     /// Signs with the basic scheme of BLS.
     Bls12381(BlsSecret),
 }
 
 impl Secret {
-    /// Parses the seed of an Ed25519 key, the scalar of an ECDSA key (wiped by k256) or a BLS key, or a packed
-    /// ML-DSA key. Returns `None` for bytes that are no private key of this algorithm.
+    /// Parses an Ed25519 seed, an ECDSA scalar (which k256 wipes), a BLS scalar or a packed ML-DSA
+    /// key. Returns `None` if the bytes are not a valid private key for the algorithm.
     pub(super) fn from_bytes(algorithm: Algorithm, bytes: &[u8]) -> Option<Self> {
         match algorithm {
             Algorithm::Ed25519 => {
@@ -62,12 +62,12 @@ impl Secret {
 
     /// Signs a message. The caller verifies the signature.
     pub(super) fn sign(&self, message: &[u8]) -> Result<Signature, KeyFault> {
-        self.sign_this(&ToSign::of(self.algorithm(), message))
+        self.sign_input(&ToSign::new(self.algorithm(), message))
     }
 
     /// Signs a message or, with ECDSA, a digest. The caller verifies the signature.
-    pub(super) fn sign_this(&self, what: &ToSign<'_>) -> Result<Signature, KeyFault> {
-        let bytes = match (self, what) {
+    pub(super) fn sign_input(&self, input: &ToSign<'_>) -> Result<Signature, KeyFault> {
+        let bytes = match (self, input) {
             (Self::Ed25519(key), ToSign::Message(message)) => key.sign(message).to_vec(),
             (Self::Secp256k1(key), ToSign::Digest(digest)) => {
                 key.sign_prehash_recoverable(digest).0.to_bytes().to_vec()
@@ -87,10 +87,11 @@ impl Secret {
                 return Err(KeyFault::Unfit("this key type can only sign digests".to_owned()));
             }
         };
+
         Ok(Signature::new(self.algorithm(), bytes))
     }
 
-    /// The seed of RFC 8032, or the number that a BLS key is. Only such a key can be split.
+    /// The RFC 8032 seed or the BLS scalar. Returns `None` for keys that cannot be split.
     pub(super) fn seed(&self) -> Option<Zeroizing<[u8; 32]>> {
         match self {
             Self::Ed25519(key) => key.seed(),

@@ -1,3 +1,5 @@
+//! Tests for the formats of key files and for the files that are refused.
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -31,12 +33,12 @@ fn json(private_type: &str) -> String {
     )
 }
 
-/// A file with this content, and what opening it gives.
+/// Writes `content` to a file and opens it as an Ed25519 key.
 fn open(content: &str, expected: Option<&PublicKey>) -> Result<FileKey, FileKeyError> {
     open_as(Algorithm::Ed25519, content, expected)
 }
 
-/// The same with another algorithm set.
+/// Writes `content` to a file and opens it as a key of `algorithm`.
 fn open_as(
     algorithm: Algorithm,
     content: &str,
@@ -63,9 +65,10 @@ fn refusal(content: &str, expected: Option<&PublicKey>) -> String {
 fn every_format_gives_the_same_key_and_the_signatures_of_rfc_8032() {
     let joined = [SEED, key().verifying_key().to_bytes()].concat();
     let expanded: [u8; 64] = Sha512::digest(SEED).into();
-    // As a FROST dealer leaves it: reduced, so that clamping would make another key of it.
+    // A FROST dealer's scalar is reduced, so clamping it would give a different key.
     let mut reduced = ExpandedSecretKey::from_bytes(&expanded).scalar.to_bytes().to_vec();
     reduced.extend(&expanded[32..]);
+
     for content in [
         json("tendermint/PrivKeyEd25519"),
         format!("\n {}", json("tendermint/PrivKeyEd25519")),
@@ -90,6 +93,7 @@ fn every_format_gives_the_same_key_and_the_signatures_of_rfc_8032() {
         let mut opened = open(&content, Some(&public())).unwrap();
         assert_eq!(*opened.public_key(), public());
         opened.health().unwrap();
+
         let (approved, vote, extension) = approval(&public(), 5, Some(b"ext"));
         let signatures = opened.sign(Permit::Approved(approved)).unwrap();
         let expected = |bytes: &[u8]| {
@@ -103,12 +107,13 @@ fn every_format_gives_the_same_key_and_the_signatures_of_rfc_8032() {
 }
 
 #[test]
-fn an_expanded_key_is_taken_only_if_the_expected_public_key_proves_it() {
+fn expanded_key_requires_a_matching_expected_public_key() {
     let expanded: [u8; 64] = Sha512::digest(SEED).into();
     let content = BASE64.encode(expanded);
     assert!(refusal(&content, None).contains("set public_key for this chain"));
     let other = PublicKey::ed25519([5; 32]);
     assert!(refusal(&content, Some(&other)).contains(&other.base64()));
+
     let mut halves = [SEED, key().verifying_key().to_bytes()].concat();
     halves[40] ^= 1;
     assert!(refusal(&BASE64.encode(&halves), Some(&public())).contains("neither a seed"));
@@ -116,7 +121,7 @@ fn an_expanded_key_is_taken_only_if_the_expected_public_key_proves_it() {
 }
 
 #[test]
-fn an_expanded_key_with_a_prefix_that_everybody_knows_is_never_used() {
+fn expanded_key_with_a_predictable_nonce_prefix_is_refused() {
     let expanded: [u8; 64] = Sha512::digest(SEED).into();
     for (prefix, name) in
         [(*key().verifying_key().as_bytes(), "its public key"), ([0; 32], "zeros")]
@@ -128,7 +133,7 @@ fn an_expanded_key_with_a_prefix_that_everybody_knows_is_never_used() {
 }
 
 #[test]
-fn another_key_than_expected_is_refused_with_both() {
+fn wrong_key_error_shows_the_expected_and_actual_keys() {
     let other = PublicKey::ed25519([5; 32]);
     for content in [json("tendermint/PrivKeyEd25519"), BASE64.encode(SEED)] {
         let text = refusal(&content, Some(&other));
@@ -138,7 +143,7 @@ fn another_key_than_expected_is_refused_with_both() {
 }
 
 #[test]
-fn what_is_no_ed25519_key_is_refused_by_its_name_or_length() {
+fn invalid_ed25519_key_error_names_the_type_or_length() {
     for name in ["tendermint/PrivKeyRsa", "tendermint/PrivKeySr25519"] {
         assert!(refusal(&json(name), None).contains(name));
     }
@@ -151,16 +156,18 @@ fn what_is_no_ed25519_key_is_refused_by_its_name_or_length() {
 }
 
 #[test]
-fn a_file_that_others_may_read_is_refused() {
+fn world_readable_or_missing_key_file_is_refused() {
     let home = tempfile::tempdir().unwrap();
     let path = home.path().join("key");
     fs::write(&path, BASE64.encode(SEED)).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
     let source = FileSource { algorithm: Algorithm::Ed25519, path: path.clone() };
+
     assert!(matches!(
         FileKey::open(&source, None),
-        Err(FileKeyError::File(SecretFileError::Loose { mode: 0o644, .. }))
+        Err(FileKeyError::File(SecretFileError::InsecurePermissions { mode: 0o644, .. }))
     ));
+
     fs::remove_file(&path).unwrap();
     assert!(matches!(
         FileKey::open(&source, None),
@@ -168,13 +175,15 @@ fn a_file_that_others_may_read_is_refused() {
     ));
 }
 
-/// Every form of a private key's file.
-fn forms(algorithm: Algorithm) -> Vec<String> {
+/// Returns the same private key in each file format.
+fn file_formats(algorithm: Algorithm) -> Vec<String> {
     let (private, _) = key_pair(algorithm, 7);
     let (json, _) = comet_key_file(algorithm, 7);
     let other = json.replace("tendermint/", "other/").replace("cometbft/", "tendermint/");
     let mut forms = vec![json, other.replace("other/", "cometbft/")];
-    let (base64, hex) = (BASE64.encode(&private), hex::encode(&private));
+    let base64 = BASE64.encode(&private);
+    let hex = hex::encode(&private);
+
     match algorithm {
         Algorithm::Ed25519 | Algorithm::MlDsa65 | Algorithm::Bls12381 => forms.push(base64),
         // `xxd -p` breaks lines after 60 digits.
@@ -189,46 +198,49 @@ fn forms(algorithm: Algorithm) -> Vec<String> {
 }
 
 #[test]
-fn every_algorithm_signs_from_every_form_of_its_file_and_always_the_same() {
+fn every_algorithm_signs_identically_from_every_file_format() {
     for algorithm in Algorithm::ALL {
         let (_, public) = key_pair(algorithm, 7);
         let verifier = Verifier::new(&public).unwrap();
         let mut seen = None;
-        for content in forms(algorithm) {
+        for content in file_formats(algorithm) {
             for expected in [None, Some(&public)] {
                 let mut key = open_as(algorithm, &content, expected).unwrap();
                 assert_eq!(*key.public_key(), public);
                 key.health().unwrap();
+
                 let (approved, vote, extension) = approval(&public, 5, Some(b"ext"));
-                let made = key.sign(Permit::Approved(approved)).unwrap();
-                assert!(verifier.accepts(&vote, made.vote.as_ref().unwrap()), "{algorithm}");
-                assert!(verifier.accepts(&extension.unwrap(), made.extension.as_ref().unwrap()));
-                assert_eq!(*seen.get_or_insert(made.clone()), made, "{algorithm}");
+                let signatures = key.sign(Permit::Approved(approved)).unwrap();
+                assert!(verifier.accepts(&vote, signatures.vote.as_ref().unwrap()), "{algorithm}");
+                assert!(
+                    verifier.accepts(&extension.unwrap(), signatures.extension.as_ref().unwrap())
+                );
+                assert_eq!(*seen.get_or_insert(signatures.clone()), signatures, "{algorithm}");
             }
         }
     }
 }
 
-/// SHA-256 and RFC 6979: a vector that many wallets share.
+/// Uses a test vector for SHA-256 and RFC 6979 that many wallets share.
 #[test]
-fn ecdsa_nonces_are_those_of_rfc_6979() {
+fn ecdsa_nonces_follow_rfc_6979() {
     let one = format!("{:064x}", 1);
     let key = open_as(Algorithm::Secp256k1, &one, None).unwrap();
-    let made = key
+    let signature = key
         .secret
         .sign(b"All those moments will be lost in time, like tears in rain. Time to die...");
     let expected = "8600dbd41e348fe5c9465ab92d23e3db8b98b873beecd930736488696438cb6b\
                     547fe64427496db33bf66019dacbf0039c04199abb0122918601db38a72cfc21";
-    assert_eq!(hex::encode(made.unwrap().as_bytes()), expected);
+    assert_eq!(hex::encode(signature.unwrap().as_bytes()), expected);
 }
 
 #[test]
-fn a_key_of_another_algorithm_than_is_set_is_refused_with_both() {
-    for held in Algorithm::ALL {
-        let (json, _) = comet_key_file(held, 7);
-        for set in Algorithm::ALL.into_iter().filter(|set| *set != held) {
-            let text = open_as(set, &json, None).err().unwrap().to_string();
-            for word in [format!("holds a {held} key"), format!("algorithm = \"{set}\"")] {
+fn key_file_algorithm_mismatch_error_names_both_algorithms() {
+    for actual in Algorithm::ALL {
+        let (json, _) = comet_key_file(actual, 7);
+        for configured in Algorithm::ALL.into_iter().filter(|configured| *configured != actual) {
+            let text = open_as(configured, &json, None).err().unwrap().to_string();
+            for word in [format!("holds a {actual} key"), format!("algorithm = \"{configured}\"")] {
                 assert!(text.contains(&word), "no {word}: {text}");
             }
         }
@@ -236,30 +248,33 @@ fn a_key_of_another_algorithm_than_is_set_is_refused_with_both() {
 }
 
 #[test]
-fn files_of_other_algorithms_that_are_damaged_or_put_together_are_refused() {
+fn damaged_or_mixed_key_files_are_refused_for_every_algorithm() {
     for algorithm in Algorithm::ALL {
         let (text, public) = comet_key_file(algorithm, 7);
         let (other_text, other) = comet_key_file(algorithm, 8);
-        let of = |key: &PublicKey| BASE64.encode(key.as_bytes());
+        let encode = |key: &PublicKey| BASE64.encode(key.as_bytes());
         let refused = |content: &str| {
             let text = open_as(algorithm, content, None).err().unwrap().to_string();
             assert!(!text.contains(&BASE64.encode(key_pair(algorithm, 7).0)));
             text
         };
-        let mixed = text.replace(&of(&public), &of(&other));
+
+        let mixed = text.replace(&encode(&public), &encode(&other));
         assert!(refused(&mixed).contains("mixes two different keys"));
         let address = hex::encode_upper(public.address());
         let mixed = text.replace(&address, &hex::encode_upper(other.address()));
         assert!(refused(&mixed).contains("the key's address"));
-        let cut = text.replace("\"value\":\"", "\"value\":\"AAAA");
-        assert!(refused(&cut).contains("the file is damaged"));
+
+        let damaged = text.replace("\"value\":\"", "\"value\":\"AAAA");
+        assert!(refused(&damaged).contains("the file is damaged"));
+
         let wrong = open_as(algorithm, &other_text, Some(&public)).err().unwrap();
         assert!(matches!(wrong, FileKeyError::WrongKey { .. }));
     }
 }
 
 #[test]
-fn scalars_that_are_no_private_keys_are_refused() {
+fn invalid_secp256k1_private_keys_are_refused() {
     let order = "fffffffffffffffffffffffffffffffebaaedce6af48a03bbfd25e8cd0364141";
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
         let refused = |content: &str| open_as(algorithm, content, None).err().unwrap().to_string();
@@ -270,30 +285,37 @@ fn scalars_that_are_no_private_keys_are_refused() {
             assert!(refused(form).contains("32 bytes in hex"), "{form}");
         }
     }
-    // Only secp256k1 is kept in base64.
+
+    // secp256k1eth keys are not accepted in base64.
     let base64 = BASE64.encode([7; 32]);
     assert!(open_as(Algorithm::Secp256k1Eth, &base64, None).is_err());
 }
 
-/// What the arithmetic must never see, and parts of two keys.
+/// Covers out-of-range coefficients, which must not reach the arithmetic, and a mix of two keys.
 #[test]
-fn packed_ml_dsa_keys_that_are_none_are_refused() {
+fn invalid_packed_ml_dsa_keys_are_refused() {
     let (packed, _) = key_pair(Algorithm::MlDsa65, 7);
     let (other, _) = key_pair(Algorithm::MlDsa65, 8);
     let refused = |packed: &[u8]| {
         let content = BASE64.encode(packed);
         open_as(Algorithm::MlDsa65, &content, None).err().unwrap().to_string()
     };
-    for at in [128, 767, 768, 1535] {
+
+    for offset in [128, 767, 768, 1535] {
         for byte in [0x09, 0x90, 0xff] {
             let mut bad = packed.clone();
-            bad[at] = byte;
-            assert!(refused(&bad).contains("not a valid ML-DSA-65 private key"), "{at}: {byte:x}");
+            bad[offset] = byte;
+            assert!(
+                refused(&bad).contains("not a valid ML-DSA-65 private key"),
+                "{offset}: {byte:x}"
+            );
         }
     }
+
     assert!(refused(&packed[1..]).contains("4032 bytes"));
     assert!(refused(&[0xff; 4032]).contains("not a valid ML-DSA-65 private key"));
-    // ρ, tr, s1, t0 of another key. (Another s2 may leave the public key as it is.)
+
+    // Substitute ρ, tr, s1 or t0 from another key. A different s2 may not change the public key.
     for part in [0..32, 64..128, 128..768, 1536..4032] {
         let mut mixed = packed.clone();
         mixed[part.clone()].copy_from_slice(&other[part.clone()]);
@@ -304,7 +326,7 @@ fn packed_ml_dsa_keys_that_are_none_are_refused() {
 }
 
 #[test]
-fn signs_raw_bytes_as_they_are() {
+fn file_key_signs_raw_bytes_unchanged() {
     for algorithm in Algorithm::ALL {
         let (json, public) = comet_key_file(algorithm, 7);
         let mut key = open_as(algorithm, &json, None).unwrap();

@@ -1,4 +1,5 @@
-//! A session with a token, in which the key was found, compared and tested.
+//! A connection to a token: a session in which the key has been found, compared with the expected
+//! public key, and tested.
 
 use std::mem;
 use std::sync::Arc;
@@ -12,28 +13,28 @@ use cryptoki::session::Session;
 use cryptoki::slot::Slot;
 
 use super::fault::fault;
-use super::module::{Epoch, Module, Stale};
+use super::module::{Epoch, Module, StaleConnection};
 use super::{find, pin};
 use crate::backend::verified::{TEST_MESSAGE, verified, verifier};
 use crate::backend::{KeyFault, Pkcs11Source, ToSign};
 use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 
-/// No vote or proposal is longer; the longest has 182 bytes. Longer messages are extensions and raw
-/// bytes, which may exceed a token's limit. A token that refuses a shorter message is useless.
-const SHORT_BYTES: usize = 256;
+/// Every token must sign messages up to this length, because a vote or proposal has at most 182
+/// bytes. Longer messages are extensions or raw bytes, which may exceed a token's limit.
+const MAX_SHORT_MESSAGE_BYTES: usize = 256;
 
-/// How many random bytes to request. Some tokens refuse fewer.
+/// The number of random bytes that a health check requests. Some tokens refuse fewer.
 const RANDOM_BYTES: usize = 32;
 
-/// A connection. It is closed when dropped.
+/// A [`KeySession`] and the run of the module that it belongs to. Dropping it closes the session.
 pub(super) struct Connection {
     module: Arc<Module>,
     epoch: Epoch,
-    held: Option<Held>,
+    key_session: Option<KeySession>,
 }
 
-/// The key in its token, with a session that is logged in.
-pub(super) struct Held {
+/// A logged-in session and the key that was found in it.
+pub(super) struct KeySession {
     context: Pkcs11,
     session: Session,
     slot: Slot,
@@ -48,37 +49,38 @@ struct Key {
 }
 
 impl Connection {
-    /// Connects, and returns the public key too. `expected` is that key, if it is known.
+    /// Connects, and also returns the public key. `expected` is that key, if known.
     pub(super) fn open(
         module: &Arc<Module>,
         source: &Pkcs11Source,
         expected: Option<&PublicKey>,
     ) -> Result<(Self, PublicKey), KeyFault> {
-        let ((held, public_key), epoch) =
-            module.attempt(|context| Held::open(context, module, source, expected))?;
-        Ok((Self { module: Arc::clone(module), epoch, held: Some(held) }, public_key))
+        let ((key_session, public_key), epoch) =
+            module.with_retry(|context| KeySession::open(context, module, source, expected))?;
+        Ok((Self { module: Arc::clone(module), epoch, key_session: Some(key_session) }, public_key))
     }
 
-    /// Uses the key, unless the module was restarted since.
-    pub(super) fn with<T>(
+    /// Runs `action` on the session, unless the module has been restarted since the session opened.
+    pub(super) fn with_session<T>(
         &mut self,
-        act: impl FnOnce(&mut Held) -> Result<T, KeyFault>,
-    ) -> Result<Result<T, KeyFault>, Stale> {
-        let held = self.held.as_mut().ok_or(Stale)?;
-        self.module.within(&self.epoch, |_| act(held))
+        action: impl FnOnce(&mut KeySession) -> Result<T, KeyFault>,
+    ) -> Result<Result<T, KeyFault>, StaleConnection> {
+        let key_session = self.key_session.as_mut().ok_or(StaleConnection)?;
+        self.module.with_epoch(&self.epoch, |_| action(key_session))
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let Some(held) = self.held.take() else { return };
-        // Close the session only in its own run of the module. In a later run its number may belong
-        // to another key's session. An error means that the session no longer exists.
-        let _ = self.module.within(&self.epoch, |_| held.session.close());
+        let Some(key_session) = self.key_session.take() else { return };
+        // Close the session only in the run of the module that opened it. In a later run, its
+        // handle may belong to another key's session. An error means that the session no longer
+        // exists.
+        let _ = self.module.with_epoch(&self.epoch, |_| key_session.session.close());
     }
 }
 
-impl Held {
+impl KeySession {
     fn open(
         context: &Pkcs11,
         module: &Module,
@@ -86,51 +88,54 @@ impl Held {
         expected: Option<&PublicKey>,
     ) -> Result<(Self, PublicKey), KeyFault> {
         let (slot, serial) = find::token(context, &source.token)?;
-        // This session must be closed explicitly: see `Connection`.
+
+        // This session does not close on drop, and must be closed explicitly. See `Connection`.
         let session = open_session(context, slot).map_err(fault)?;
         let ready = pin::login(context, module, &session, slot, &source.pin)
             .and_then(|()| find::key(&session, source))
             .and_then(|(handle, public_key)| {
                 KeyFault::check_key(expected, &public_key)?;
-                let (algorithm, verifier) = (public_key.algorithm(), verifier(&public_key)?);
+                let algorithm = public_key.algorithm();
+                let verifier = verifier(&public_key)?;
                 let key = Key { handle, algorithm, verifier };
-                key.sign(&session, ToSign::of(algorithm, TEST_MESSAGE))?;
+                key.sign(&session, ToSign::new(algorithm, TEST_MESSAGE))?;
                 Ok((key, public_key))
             });
+
         match ready {
             Ok((key, public_key)) => {
                 let context = context.clone();
                 Ok((Self { context, session, slot, serial, key }, public_key))
             }
             Err(fault) => {
-                // Report the first fault.
+                // Ignore an error from closing, so that the original fault is reported.
                 let _ = session.close();
                 Err(fault)
             }
         }
     }
 
-    /// Signs a message or a digest, as the key requires. Returns only a signature that verifies (I5).
-    pub(super) fn sign(&mut self, what: ToSign<'_>) -> Result<Signature, KeyFault> {
-        let signed = self.key.sign(&self.session, what);
+    /// Signs a message or a digest. Returns only a signature that verifies (I5).
+    pub(super) fn sign(&mut self, to_sign: ToSign<'_>) -> Result<Signature, KeyFault> {
+        let signed = self.key.sign(&self.session, to_sign);
         if matches!(signed, Err(KeyFault::TooLong { .. })) {
-            self.change_session()?;
+            self.replace_session()?;
         }
         signed
     }
 
-    /// Opens a new session. By the standard, CKR_BUFFER_TOO_SMALL leaves a signature unfinished,
-    /// which blocks the next one. Only closing the session ends it with every module.
-    fn change_session(&mut self) -> Result<(), KeyFault> {
-        let other = open_session(&self.context, self.slot).map_err(fault)?;
+    /// Replaces the session. According to the standard, CKR_BUFFER_TOO_SMALL leaves the signing
+    /// operation active, which blocks the next one. Closing the session is the only way to end it
+    /// that works with every module.
+    fn replace_session(&mut self) -> Result<(), KeyFault> {
+        let new_session = open_session(&self.context, self.slot).map_err(fault)?;
         // Open the new session before closing the old one: closing the last session logs out.
-        let _ = mem::replace(&mut self.session, other).close();
+        let _ = mem::replace(&mut self.session, new_session).close();
         Ok(())
     }
 
-    /// Checks that the token and the key still exist, if possible without a signature. The session
-    /// alone does not show it: SoftHSM2 still returns the state of a session whose token is gone.
-    /// So check both.
+    /// Checks that the token and the key still exist, without signing if possible. The session
+    /// state is not enough, because SoftHSM2 still returns it after the token is gone.
     pub(super) fn check_health(&mut self) -> Result<(), KeyFault> {
         let token = self.context.get_token_info(self.slot).map_err(fault)?;
         if token.serial_number() != self.serial {
@@ -141,11 +146,14 @@ impl Held {
                 self.serial
             )));
         }
+
         self.session.get_attributes(self.key.handle, &[AttributeType::Class]).map_err(fault)?;
-        // A module may answer both from memory although the device is dead. Random numbers come
-        // from the token itself (CKF_RNG). If it returns none, test it with a signature.
+
+        // A module may answer both queries from its cache although the device is dead. Random
+        // numbers come from the token itself (CKF_RNG). If it returns none, test it with a
+        // signature.
         if self.session.generate_random_slice(&mut [0; RANDOM_BYTES]).is_err() {
-            self.sign(ToSign::of(self.key.algorithm, TEST_MESSAGE))?;
+            self.sign(ToSign::new(self.key.algorithm, TEST_MESSAGE))?;
         }
         Ok(())
     }
@@ -164,29 +172,31 @@ fn open_session(context: &Pkcs11, slot: Slot) -> Result<Session, Error> {
 
 impl Key {
     /// Returns only a signature that verifies (I5).
-    fn sign(&self, session: &Session, what: ToSign<'_>) -> Result<Signature, KeyFault> {
-        let made = match &what {
+    fn sign(&self, session: &Session, to_sign: ToSign<'_>) -> Result<Signature, KeyFault> {
+        let output = match &to_sign {
             ToSign::Digest(digest) => session.sign(&Mechanism::Ecdsa, self.handle, digest),
             ToSign::Message(message) => {
                 let mechanism = Mechanism::Eddsa(EddsaParams::new(EddsaSignatureScheme::Ed25519));
                 session.sign(&mechanism, self.handle, message)
             }
         };
-        let made = made.map_err(|error| match (error, &what) {
+
+        let output = output.map_err(|error| match (error, &to_sign) {
             (Error::Pkcs11(value, Function::Sign), ToSign::Message(message))
-                if is_of_the_length(&value) && message.len() > SHORT_BYTES =>
+                if may_be_length_error(&value) && message.len() > MAX_SHORT_MESSAGE_BYTES =>
             {
-                // The token does not tell its limit. It is below this length.
+                // The token does not report its limit. All we know is that it is below this length.
                 KeyFault::TooLong { length: message.len(), limit: message.len() - 1 }
             }
             (other, _) => fault(other),
         })?;
-        verified(&self.verifier, self.algorithm, &what, &made)
+
+        verified(&self.verifier, self.algorithm, &to_sign, &output)
     }
 }
 
-/// Whether a token may have refused a message because of its length. By the standard only the
-/// second value means that.
-const fn is_of_the_length(value: &RvError) -> bool {
+/// Whether a token may have refused a message because of its length. The standard specifies only
+/// CKR_DATA_LEN_RANGE for that.
+const fn may_be_length_error(value: &RvError) -> bool {
     matches!(value, RvError::BufferTooSmall | RvError::DataLenRange | RvError::ArgumentsBad)
 }

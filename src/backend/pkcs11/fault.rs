@@ -10,7 +10,7 @@ pub(super) fn fault(error: Error) -> KeyFault {
     let Error::Pkcs11(value, function) = &error else {
         return KeyFault::Other(error.to_string());
     };
-    let text = returned(value, *function);
+    let text = describe_return_value(value, *function);
     match value {
         RvError::DeviceRemoved
         | RvError::DeviceError
@@ -27,7 +27,7 @@ pub(super) fn fault(error: Error) -> KeyFault {
         | RvError::CryptokiNotInitialized
         | RvError::GeneralError
         | RvError::FunctionFailed => KeyFault::Unreachable(text),
-        value if is_pin(value) => KeyFault::Pin(text),
+        value if is_pin_error(value) => KeyFault::Pin(text),
         RvError::UserPinNotInitialized => {
             KeyFault::Pin(format!("{text}. The token has no user PIN yet. Set one"))
         }
@@ -45,7 +45,7 @@ pub(super) fn fault(error: Error) -> KeyFault {
 }
 
 /// Whether a login failed because of its PIN.
-pub(super) const fn is_pin(value: &RvError) -> bool {
+pub(super) const fn is_pin_error(value: &RvError) -> bool {
     matches!(
         value,
         RvError::PinIncorrect
@@ -58,7 +58,7 @@ pub(super) const fn is_pin(value: &RvError) -> bool {
 
 /// Names the call and its return value as the PKCS#11 standard does: `PinIncorrect` becomes
 /// `CKR_PIN_INCORRECT`.
-pub(super) fn returned(value: &RvError, function: Function) -> String {
+pub(super) fn describe_return_value(value: &RvError, function: Function) -> String {
     let mut name = format!("C_{function:?} returned CKR");
     for c in format!("{value:?}").chars() {
         if c.is_ascii_uppercase() {
@@ -73,19 +73,19 @@ pub(super) fn returned(value: &RvError, function: Function) -> String {
 mod tests {
     use super::*;
 
-    fn of(value: RvError) -> KeyFault {
+    fn sign_fault(value: RvError) -> KeyFault {
         fault(Error::Pkcs11(value, Function::Sign))
     }
 
     #[test]
-    fn names_the_return_value_as_the_standard_does() {
-        let text = of(RvError::DeviceRemoved).to_string();
+    fn fault_message_uses_the_standard_ckr_name() {
+        let text = sign_fault(RvError::DeviceRemoved).to_string();
         assert_eq!(text, "cannot be reached: C_Sign returned CKR_DEVICE_REMOVED");
     }
 
     #[test]
-    fn sorts_by_what_can_be_done_about_it() {
-        for (value, word, may_pass) in [
+    fn return_values_map_to_reason_codes_and_transience() {
+        for (value, reason_code, is_transient) in [
             (RvError::TokenNotPresent, "unreachable", true),
             (RvError::SessionHandleInvalid, "unreachable", true),
             (RvError::ObjectHandleInvalid, "unreachable", true),
@@ -95,8 +95,12 @@ mod tests {
             (RvError::MechanismInvalid, "unfit", false),
             (RvError::ArgumentsBad, "failed", true),
         ] {
-            let fault = of(value);
-            assert_eq!((fault.word(), fault.may_pass()), (word, may_pass), "{value:?}");
+            let fault = sign_fault(value);
+            assert_eq!(
+                (fault.reason_code(), fault.may_be_transient()),
+                (reason_code, is_transient),
+                "{value:?}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds a token by its label, and a key in it. Refuses a result that is not unique.
+//! Finds a token by its label or slot, and a key in that token. An ambiguous match is an error.
 
 use cryptoki::context::Pkcs11;
 use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHandle};
@@ -9,18 +9,19 @@ use super::fault::fault;
 use crate::backend::{KeyFault, Pkcs11Source, Token};
 use crate::types::{Algorithm, PublicKey};
 
-/// The relevant attributes of a key. Those that the token does not return are absent.
+/// The relevant attributes of a key. An attribute that the token does not return keeps its default.
 #[derive(Default)]
 struct KeyAttributes {
     label: String,
     id: Vec<u8>,
     key_type: Option<KeyType>,
-    signs: Option<bool>,
+    can_sign: Option<bool>,
     always_authenticates: bool,
     parameters: Option<Vec<u8>>,
     point: Option<Vec<u8>>,
 }
 
+/// Returns the slot and the serial number of the token.
 pub(super) fn token(context: &Pkcs11, token: &Token) -> Result<(Slot, String), KeyFault> {
     let label = match token {
         Token::Slot(number) => {
@@ -30,7 +31,9 @@ pub(super) fn token(context: &Pkcs11, token: &Token) -> Result<(Slot, String), K
         }
         Token::Label(label) => label,
     };
-    let (mut found, mut others) = (Vec::new(), Vec::new());
+
+    let mut found = Vec::new();
+    let mut others = Vec::new();
     for slot in context.get_slots_with_token().map_err(fault)? {
         match context.get_token_info(slot) {
             Ok(info) if info.label() == label => {
@@ -42,6 +45,7 @@ pub(super) fn token(context: &Pkcs11, token: &Token) -> Result<(Slot, String), K
             Err(error) => others.push(format!("slot {slot}: {}", fault(error))),
         }
     }
+
     let serials: Vec<&str> = found.iter().map(|(_, serial)| serial.as_str()).collect();
     Err(KeyFault::NotFound(match found.as_slice() {
         [(slot, serial)] => return Ok((*slot, serial.clone())),
@@ -60,6 +64,7 @@ pub(super) fn token(context: &Pkcs11, token: &Token) -> Result<(Slot, String), K
     }))
 }
 
+/// Returns the handle and the public key of the one private key that matches `source`.
 pub(super) fn key(
     session: &Session,
     source: &Pkcs11Source,
@@ -71,17 +76,20 @@ pub(super) fn key(
     if let Some(id) = &source.key_id {
         template.push(Attribute::Id(id.clone()));
     }
+
     let algorithm = source.algorithm;
     let mut keys = Vec::new();
     for object in session.find_objects(&template).map_err(fault)? {
         keys.push((object, KeyAttributes::read(session, object)?));
     }
-    let (of_type, others): (Vec<_>, Vec<_>) =
-        keys.into_iter().partition(|(_, key)| key.is_of(algorithm));
-    let [(object, key)] = of_type.as_slice() else {
-        return Err(no_such_key(source, &of_type, &others));
+
+    let (right_type, wrong_type): (Vec<_>, Vec<_>) =
+        keys.into_iter().partition(|(_, key)| key.matches_algorithm(algorithm));
+    let [(object, key)] = right_type.as_slice() else {
+        return Err(no_unique_key(source, &right_type, &wrong_type));
     };
-    if key.signs == Some(false) {
+
+    if key.can_sign == Some(false) {
         return Err(KeyFault::Unfit(format!(
             "{key} has CKA_SIGN false, so it is not allowed to sign"
         )));
@@ -91,23 +99,25 @@ pub(super) fn key(
             "{key} has CKA_ALWAYS_AUTHENTICATE, so it requires the PIN for every signature"
         )));
     }
+
     Ok((*object, public_key(session, key, algorithm)?))
 }
 
-/// Reads the public key from its own object, or else from the private key.
+/// Reads the public key from the public key object, or from the private key if that has no point.
 fn public_key(
     session: &Session,
     key: &KeyAttributes,
     algorithm: Algorithm,
 ) -> Result<PublicKey, KeyFault> {
-    let of_type = key.key_type.map(Attribute::KeyType);
+    let key_type = key.key_type.map(Attribute::KeyType);
     let mut template = vec![Attribute::Class(ObjectClass::PUBLIC_KEY)];
-    template.extend(of_type);
+    template.extend(key_type);
     if key.id.is_empty() {
         template.push(Attribute::Label(key.label.as_bytes().to_vec()));
     } else {
         template.push(Attribute::Id(key.id.clone()));
     }
+
     let mut points = Vec::new();
     for object in session.find_objects(&template).map_err(fault)? {
         points.extend(KeyAttributes::read(session, object)?.point);
@@ -117,8 +127,9 @@ fn public_key(
     }
     points.sort();
     points.dedup();
+
     match points.as_slice() {
-        [point] => key_of_point(algorithm, point).ok_or_else(|| {
+        [point] => parse_point(algorithm, point).ok_or_else(|| {
             KeyFault::Unfit(format!(
                 "{key} has a CKA_EC_POINT of {} bytes that is not a valid {algorithm} public key",
                 point.len()
@@ -136,9 +147,10 @@ fn public_key(
     }
 }
 
-fn no_such_key(
+/// Explains why the search did not find exactly one key of the right type.
+fn no_unique_key(
     source: &Pkcs11Source,
-    of_type: &[(ObjectHandle, KeyAttributes)],
+    right_type: &[(ObjectHandle, KeyAttributes)],
     others: &[(ObjectHandle, KeyAttributes)],
 ) -> KeyFault {
     let list = |keys: &[(ObjectHandle, KeyAttributes)]| -> String {
@@ -147,16 +159,17 @@ fn no_such_key(
     let label = source.key_label.iter().map(|label| format!("label {label:?}"));
     let id = source.key_id.iter().map(|id| format!("id {}", hex::encode(id)));
     let wanted = label.chain(id).collect::<Vec<_>>().join(" and ");
-    match (of_type, others) {
+
+    match (right_type, others) {
         ([], []) => KeyFault::NotFound(format!("the token has no private key with {wanted}")),
         ([], others) => {
-            let kinds = others.iter().map(|(_, key)| format!("{key} is {}", key.kind()));
+            let kinds = others.iter().map(|(_, key)| format!("{key} is {}", key.describe_type()));
             KeyFault::Unfit(format!(
                 "{}, but algorithm = \"{}\" requires {}. Correct `algorithm`, or select another \
                  key",
                 kinds.collect::<Vec<_>>().join(", "),
                 source.algorithm,
-                kind_of(source.algorithm),
+                describe_key_type(source.algorithm),
             ))
         }
         (several, _) => KeyFault::NotFound(format!(
@@ -168,7 +181,7 @@ fn no_such_key(
 }
 
 /// The PKCS#11 name of this algorithm's keys.
-const fn kind_of(algorithm: Algorithm) -> &'static str {
+const fn describe_key_type(algorithm: Algorithm) -> &'static str {
     match algorithm {
         Algorithm::Ed25519 => "an Ed25519 key (CKK_EC_EDWARDS)",
         Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => "a secp256k1 key (CKK_EC)",
@@ -178,23 +191,23 @@ const fn kind_of(algorithm: Algorithm) -> &'static str {
 }
 
 impl KeyAttributes {
-    fn is_of(&self, algorithm: Algorithm) -> bool {
+    fn matches_algorithm(&self, algorithm: Algorithm) -> bool {
         match algorithm {
             Algorithm::Ed25519 => self.key_type == Some(KeyType::EC_EDWARDS),
             Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => {
                 let parameters = self.parameters.as_deref().unwrap_or_default();
                 self.key_type == Some(KeyType::EC) && is_secp256k1(parameters)
             }
-            // The settings refuse this algorithm.
+            // The settings do not allow these algorithms with a token.
             Algorithm::MlDsa65 | Algorithm::Bls12381 => false,
         }
     }
 
-    /// Describes the kind of the key, with the names of [`kind_of`] if it is known.
-    fn kind(&self) -> String {
+    /// Describes the key's type, using [`describe_key_type`] for the supported ones.
+    fn describe_type(&self) -> String {
         let known = [Algorithm::Ed25519, Algorithm::Secp256k1];
-        match (known.into_iter().find(|known| self.is_of(*known)), self.key_type) {
-            (Some(known), _) => kind_of(known).to_owned(),
+        match (known.into_iter().find(|known| self.matches_algorithm(*known)), self.key_type) {
+            (Some(known), _) => describe_key_type(known).to_owned(),
             (None, Some(other)) => format!("a key of another type ({other})"),
             (None, None) => "a key of unknown type".to_owned(),
         }
@@ -210,13 +223,14 @@ impl KeyAttributes {
             AttributeType::EcParams,
             AttributeType::EcPoint,
         ];
+
         let mut key = Self::default();
         for attribute in session.get_attributes(object, &WANTED).map_err(fault)? {
             match attribute {
                 Attribute::Label(label) => key.label = String::from_utf8_lossy(&label).into_owned(),
                 Attribute::Id(id) => key.id = id,
                 Attribute::KeyType(key_type) => key.key_type = Some(key_type),
-                Attribute::Sign(signs) => key.signs = Some(signs),
+                Attribute::Sign(signs) => key.can_sign = Some(signs),
                 Attribute::AlwaysAuthenticate(always) => key.always_authenticates = always,
                 Attribute::EcParams(parameters) => key.parameters = Some(parameters),
                 Attribute::EcPoint(point) if !point.is_empty() => key.point = Some(point),
@@ -247,18 +261,20 @@ pub(super) fn is_secp256k1(parameters: &[u8]) -> bool {
 /// Parses a public key. The point is stored directly (PKCS#11 3.1 for Ed25519, some modules for all
 /// keys) or in a DER octet string. SoftHSM2 uses the first form for imported Ed25519 keys and the
 /// second for its own. Returns `None` for a key on another curve.
-pub(super) fn key_of_point(algorithm: Algorithm, point: &[u8]) -> Option<PublicKey> {
+pub(super) fn parse_point(algorithm: Algorithm, point: &[u8]) -> Option<PublicKey> {
     let lengths: &[u8] = match algorithm {
         Algorithm::Ed25519 => &[32],
         // Either both coordinates, or one and the sign of the other.
         Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => &[65, 33],
         Algorithm::MlDsa65 | Algorithm::Bls12381 => &[],
     };
+
     let wrapped = |length: u8| point.strip_prefix(&[OCTET_STRING, length]);
     let bare = |length: u8| {
-        let fits = |bytes: &&[u8]| bytes.len() == usize::from(length);
-        Some(point).filter(fits).or_else(|| wrapped(length).filter(fits))
+        let has_length = |bytes: &&[u8]| bytes.len() == usize::from(length);
+        Some(point).filter(has_length).or_else(|| wrapped(length).filter(has_length))
     };
+
     let bytes = lengths.iter().copied().find_map(bare)?;
     PublicKey::from_encoding(algorithm, bytes).ok()
 }
@@ -269,7 +285,7 @@ mod tests {
     use crate::backend::tests_support::key_pair;
 
     fn ed25519(point: &[u8]) -> Option<PublicKey> {
-        key_of_point(Algorithm::Ed25519, point)
+        parse_point(Algorithm::Ed25519, point)
     }
 
     fn der(bytes: &[u8]) -> Vec<u8> {
@@ -277,35 +293,37 @@ mod tests {
     }
 
     #[test]
-    fn takes_a_point_as_it_is_and_in_an_octet_string() {
+    fn parses_raw_and_der_wrapped_ed25519_points() {
         let raw: [u8; 32] = std::array::from_fn(|index| index as u8);
         assert_eq!(ed25519(&raw), Some(PublicKey::ed25519(raw)));
         assert_eq!(ed25519(&der(&raw)), Some(PublicKey::ed25519(raw)));
-        // Its first bytes look like the wrapping, and it is whole without.
+        // A bare point whose first bytes happen to look like the DER header.
         let mut like_der = raw;
         like_der[..2].copy_from_slice(&[OCTET_STRING, 32]);
         assert_eq!(ed25519(&like_der), Some(PublicKey::ed25519(like_der)));
     }
 
     #[test]
-    fn takes_points_of_secp256k1_with_one_and_two_coordinates() {
+    fn parses_compressed_and_uncompressed_secp256k1_points() {
         for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
             let (_, key) = key_pair(algorithm, 7);
-            let (short, long) = (key.as_bytes(), key.uncompressed().unwrap());
+            let short = key.as_bytes();
+            let long = key.uncompressed().unwrap();
             for point in [short.to_vec(), long.to_vec(), der(short), der(&long)] {
-                assert_eq!(key_of_point(algorithm, &point).as_ref(), Some(&key));
+                assert_eq!(parse_point(algorithm, &point).as_ref(), Some(&key));
             }
-            let mut off = long;
-            off[64] ^= 1;
-            assert_eq!(key_of_point(algorithm, &off), None, "not on the curve");
-            assert_eq!(key_of_point(algorithm, &long[..64]), None);
-            assert_eq!(key_of_point(algorithm, &[1; 32]), None);
+
+            let mut off_curve = long;
+            off_curve[64] ^= 1;
+            assert_eq!(parse_point(algorithm, &off_curve), None, "not on the curve");
+            assert_eq!(parse_point(algorithm, &long[..64]), None);
+            assert_eq!(parse_point(algorithm, &[1; 32]), None);
         }
-        assert_eq!(key_of_point(Algorithm::MlDsa65, &[1; 1952]), None);
+        assert_eq!(parse_point(Algorithm::MlDsa65, &[1; 1952]), None);
     }
 
     #[test]
-    fn refuses_points_of_other_curves_and_pieces() {
+    fn refuses_ed25519_points_of_the_wrong_length() {
         for length in [0, 1, 31, 33, 57, 65] {
             assert_eq!(ed25519(&vec![4; length]), None, "{length}");
         }

@@ -1,4 +1,4 @@
-//! Reads the PIN and logs in. A token never gets the same wrong PIN twice.
+//! Reads the PIN and logs in. This process never sends the same wrong PIN to a token twice.
 //!
 //! Tokens lock themselves after a few wrong PINs, some permanently. So a refused PIN is not tried
 //! again, and the last attempt before the lock is left to the operator.
@@ -12,12 +12,12 @@ use cryptoki::slot::Slot;
 use cryptoki::types::AuthPin;
 use zeroize::Zeroizing;
 
-use super::fault::{fault, is_pin, returned};
+use super::fault::{describe_return_value, fault, is_pin_error};
 use super::module::Module;
 use crate::backend::{KeyFault, Pin, secret_file};
 use crate::types::text_of;
 
-const MAX_BYTES: usize = 4096;
+const MAX_PIN_FILE_BYTES: usize = 4096;
 
 /// What is known about a PIN before it is tried.
 struct PinState {
@@ -28,8 +28,8 @@ struct PinState {
     final_try: bool,
 }
 
-/// Logs in to a token, unless this process is already logged in to it.
-/// [`KeyFault::Pin`] says what is wrong and what to do.
+/// Logs in to a token, unless this process is already logged in. A [`KeyFault::Pin`] describes the
+/// problem and its remedy.
 pub(super) fn login(
     context: &Pkcs11,
     module: &Module,
@@ -37,30 +37,32 @@ pub(super) fn login(
     slot: Slot,
     pin: &Pin,
 ) -> Result<(), KeyFault> {
-    // Keep this lock until the token has answered: see `Module`.
-    let mut refused = module.refused();
+    // Hold this lock until the token has answered, so that two keys cannot try the same wrong PIN.
+    let mut refused = module.lock_refused_pins();
     let state = session.get_session_info().map_err(fault)?.session_state();
     let token = context.get_token_info(slot).map_err(fault)?;
     if !token.login_required() || matches!(state, SessionState::RoUser | SessionState::RwUser) {
         return Ok(());
     }
-    let of = format!("token {:?} (serial {})", token.label(), token.serial_number());
+
+    let token_name = format!("token {:?} (serial {})", token.label(), token.serial_number());
     let text = read(pin)?;
     let pin_state = PinState {
         locked: token.user_pin_locked(),
         refused: refused.contains(token.serial_number(), &text),
         final_try: token.user_pin_final_try(),
     };
-    pin_state.allows_a_try(&of, pin)?;
+    pin_state.check_login_allowed(&token_name, pin)?;
+
     let secret = AuthPin::new(text.as_str().into());
     match session.login(UserType::User, Some(&secret)) {
         Ok(()) | Err(Error::Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Ok(()),
-        Err(Error::Pkcs11(value, function)) if is_pin(&value) => {
+        Err(Error::Pkcs11(value, function)) if is_pin_error(&value) => {
             refused.insert(token.serial_number(), &text);
-            let said = returned(&value, function);
+            let reason = describe_return_value(&value, function);
             Err(KeyFault::Pin(format!(
-                "{of}: {said}. The rejected PIN will not be retried. Put the correct PIN in {}",
-                place(pin)
+                "{token_name}: {reason}. The rejected PIN will not be retried. Put the correct PIN in {}",
+                pin_location(pin)
             )))
         }
         Err(error) => Err(fault(error)),
@@ -68,23 +70,23 @@ pub(super) fn login(
 }
 
 impl PinState {
-    fn allows_a_try(&self, of: &str, pin: &Pin) -> Result<(), KeyFault> {
+    fn check_login_allowed(&self, token_name: &str, pin: &Pin) -> Result<(), KeyFault> {
         if self.locked {
             return Err(KeyFault::Pin(format!(
-                "{of} has locked its user PIN (CKF_USER_PIN_LOCKED). Unlock it with the SO PIN. No \
+                "{token_name} has locked its user PIN (CKF_USER_PIN_LOCKED). Unlock it with the SO PIN. No \
                  login is attempted until then"
             )));
         }
         if self.refused {
             return Err(KeyFault::Pin(format!(
-                "{of} has already rejected this PIN, so it will not be retried. Put the correct \
+                "{token_name} has already rejected this PIN, so it will not be retried. Put the correct \
                  PIN in {}",
-                place(pin)
+                pin_location(pin)
             )));
         }
         if self.final_try {
             return Err(KeyFault::Pin(format!(
-                "{of} will lock after one more wrong PIN (CKF_USER_PIN_FINAL_TRY), so no login is \
+                "{token_name} will lock after one more wrong PIN (CKF_USER_PIN_FINAL_TRY), so no login is \
                  attempted. Log in once manually with the correct PIN"
             )));
         }
@@ -95,36 +97,40 @@ impl PinState {
 fn read(pin: &Pin) -> Result<Zeroizing<String>, KeyFault> {
     let text = match pin {
         Pin::Inline(text) => text.clone(),
-        Pin::Env(name) => env::var(name).map(Zeroizing::new).map_err(|why| {
+        Pin::Env(name) => env::var(name).map(Zeroizing::new).map_err(|error| {
             // Do not show this error: its text contains the value.
-            let is = if why == env::VarError::NotPresent { "not set" } else { "not UTF-8" };
-            KeyFault::Pin(format!("the environment variable {name} is {is}"))
+            let problem = if error == env::VarError::NotPresent { "not set" } else { "not UTF-8" };
+            KeyFault::Pin(format!("the environment variable {name} is {problem}"))
         })?,
         Pin::File(path) => {
-            let content = secret_file::read(path, "PIN", MAX_BYTES)
+            let content = secret_file::read(path, "PIN", MAX_PIN_FILE_BYTES)
                 .map_err(|error| KeyFault::Pin(error.to_string()))?;
             let text = text_of(&content)
-                .map_err(|why| KeyFault::Pin(format!("{}: {why}", path.display())))?;
+                .map_err(|error| KeyFault::Pin(format!("{}: {error}", path.display())))?;
             Zeroizing::new(text.to_owned())
         }
     };
-    // A line end comes from an editor or `echo` and is not part of the PIN.
+
+    // A trailing newline comes from an editor or `echo`, and is not part of the PIN.
     let line = text.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
     if line.is_empty() {
-        return Err(KeyFault::Pin(format!("the PIN is empty. Set it in {}", place(pin))));
+        return Err(KeyFault::Pin(format!("the PIN is empty. Set it in {}", pin_location(pin))));
     }
+
     // Refuse a PIN that is certainly wrong, because the token counts each attempt.
     if line.chars().any(char::is_control) {
         return Err(KeyFault::Pin(format!(
             "the PIN contains a line break or another control character, so it was not sent to the \
              token. Put only the PIN, on one line, in {}",
-            place(pin)
+            pin_location(pin)
         )));
     }
+
     Ok(Zeroizing::new(line.to_owned()))
 }
 
-fn place(pin: &Pin) -> String {
+/// Says where to put the PIN, as the end of an error message.
+fn pin_location(pin: &Pin) -> String {
     match pin {
         Pin::Inline(_) => "cosigner.toml and restart cosigner".to_owned(),
         Pin::Env(name) => format!("the environment variable {name} and restart cosigner"),
@@ -139,7 +145,7 @@ mod tests {
 
     use super::*;
 
-    fn in_file(content: &[u8], mode: u32) -> Result<Zeroizing<String>, KeyFault> {
+    fn read_from_file(content: &[u8], mode: u32) -> Result<Zeroizing<String>, KeyFault> {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("pin");
         fs::write(&path, content).unwrap();
@@ -148,49 +154,52 @@ mod tests {
     }
 
     #[test]
-    fn no_pin_is_offered_to_a_token_that_is_locked_or_one_try_before_it() {
-        let said = |locked, refused, final_try| {
+    fn login_is_refused_for_a_locked_token_rejected_pin_or_final_try() {
+        let check = |locked, refused, final_try| {
             let pin_state = PinState { locked, refused, final_try };
-            pin_state.allows_a_try("token", &Pin::Env("PIN".to_owned()))
+            pin_state.check_login_allowed("token", &Pin::Env("PIN".to_owned()))
         };
-        said(false, false, false).unwrap();
-        for (locked, refused, final_try, word) in [
+
+        check(false, false, false).unwrap();
+        for (locked, refused, final_try, expected) in [
             (true, false, false, "CKF_USER_PIN_LOCKED"),
             (false, true, false, "not be retried"),
             (false, false, true, "CKF_USER_PIN_FINAL_TRY"),
             (true, true, true, "CKF_USER_PIN_LOCKED"),
             (false, true, true, "not be retried"),
         ] {
-            let fault = said(locked, refused, final_try).unwrap_err();
-            assert!(matches!(&fault, KeyFault::Pin(text) if text.contains(word)), "{fault}");
+            let fault = check(locked, refused, final_try).unwrap_err();
+            assert!(matches!(&fault, KeyFault::Pin(text) if text.contains(expected)), "{fault}");
         }
     }
 
     #[test]
-    fn line_ends_and_byte_order_marks_are_no_part_of_a_pin_and_one_with_control_characters_is_none()
-    {
+    fn pin_ignores_line_endings_and_bom_but_rejects_control_characters() {
         for content in ["12 34", "12 34\n", "12 34\r\n", "\u{feff}12 34\n\n"] {
-            assert_eq!(in_file(content.as_bytes(), 0o600).unwrap().as_str(), "12 34");
+            assert_eq!(read_from_file(content.as_bytes(), 0o600).unwrap().as_str(), "12 34");
             let inline = Pin::Inline(Zeroizing::new(content.to_owned()));
             assert_eq!(read(&inline).unwrap().as_str(), "12 34");
         }
+
         for content in ["4321\n5678", "\n4321", "4321\t", "4\u{0}3\u{0}2\u{0}1\u{0}"] {
-            let refused = in_file(content.as_bytes(), 0o600).unwrap_err().to_string();
+            let refused = read_from_file(content.as_bytes(), 0o600).unwrap_err().to_string();
             assert!(refused.contains("on one line") && !refused.contains("4321"), "{refused}");
         }
     }
 
     #[test]
-    fn says_what_is_wrong_with_where_the_pin_is_and_never_the_pin() {
-        let loose = in_file(b"secret-pin", 0o644).unwrap_err().to_string();
+    fn pin_source_errors_never_reveal_the_pin() {
+        let loose = read_from_file(b"secret-pin", 0o644).unwrap_err().to_string();
         assert!(loose.contains("run: chmod 0600") && !loose.contains("secret-pin"), "{loose}");
-        assert!(in_file(b"\n", 0o600).unwrap_err().to_string().contains("the PIN is empty"));
-        let binary = in_file(b"secret-pin\xff", 0o600).unwrap_err().to_string();
+        assert!(read_from_file(b"\n", 0o600).unwrap_err().to_string().contains("the PIN is empty"));
+        let binary = read_from_file(b"secret-pin\xff", 0o600).unwrap_err().to_string();
         assert!(binary.contains("not UTF-8 text") && !binary.contains("secret-pin"), "{binary}");
+
         let unset = read(&Pin::Env("COSIGNER_NO_SUCH_PIN".to_owned())).unwrap_err();
         assert!(matches!(&unset, KeyFault::Pin(text) if text.contains("COSIGNER_NO_SUCH_PIN")));
+
         let inline = Pin::Inline(Zeroizing::new("secret-pin".to_owned()));
         assert_eq!(read(&inline).unwrap().as_str(), "secret-pin");
-        assert!(!place(&inline).contains("secret-pin"));
+        assert!(!pin_location(&inline).contains("secret-pin"));
     }
 }

@@ -1,4 +1,4 @@
-//! Flags that every command has that makes homes, or adds a chain to them.
+//! The flags shared by the commands that create home directories or add a chain to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use clap::ArgGroup;
 
 use crate::cli::address::{chain_id, prefix};
-use crate::cli::rpc::{NEW_CHAIN_HELP, UrlParser, given_urls};
-use crate::cli::state::{check_chain, height, now, verifies};
-use crate::cli::{Failure, network};
+use crate::cli::common::rpc::{NEW_CHAIN_HELP, UrlParser, given_urls};
+use crate::cli::common::state_path::check_chain;
+use crate::cli::common::values::{is_valid_signature, now, parse_height};
+use crate::cli::{Failure, common::network};
 use crate::config::{Bech32Prefix, KeySource, NewChain};
 use crate::fs::read_text;
 use crate::rpc::{RpcUrl, RpcUrls};
@@ -29,7 +30,7 @@ pub(in crate::cli) struct ChainArgs {
     state_file: Option<PathBuf>,
     /// Sign nothing at or below this height, in any round. If another signer has used the key,
     /// choose a height that the chain has not reached
-    #[arg(long, value_name = "H", group = "floor", value_parser = height)]
+    #[arg(long, value_name = "H", group = "floor", value_parser = parse_height)]
     state_height: Option<Height>,
     /// Declare that this key has never signed anything for this chain, anywhere
     #[arg(long, group = "floor")]
@@ -51,42 +52,50 @@ pub(in crate::cli) struct ChainArgs {
     rpc: Vec<RpcUrl>,
 }
 
-/// A chain's key, as homes begin with it.
+/// A chain's key with its initial settings and watermark, ready to be written to home directories.
 pub(in crate::cli) struct NewKey<'a> {
     pub(in crate::cli) args: &'a ChainArgs,
     pub(in crate::cli) public_key: PublicKey,
-    /// Where it is, as `cosigner.toml` will say.
+    /// Where the key is stored, as `cosigner.toml` will record it.
     pub(in crate::cli) source: KeySource,
-    /// The watermark that every home begins with.
+    /// The initial watermark of every home directory.
     pub(in crate::cli) record: Record,
     rpc: Option<RpcUrls>,
 }
 
 impl ChainArgs {
-    /// The record that the flags name, for this key: another key's state file is refused.
+    /// Builds the initial watermark from the flags. A state file of another key is refused.
     fn record(&self, key: &PublicKey, now: UnixMillis) -> Result<Record, Failure> {
         if let Some(height) = self.state_height {
             return Ok(Record::floor(height, now));
         }
         if self.state_later {
-            return Ok(Record::before_begin(now));
+            return Ok(Record::staged(now));
         }
-        // clap has seen to it that exactly one of the flags is there.
+        // clap ensures that exactly one of the four flags is set, so no file means
+        // `--never-signed`.
         let Some(path) = &self.state_file else { return Ok(Record::never_signed(now)) };
+
         let shown = path.display();
-        let text = read_text(path)
-            .map_err(|why| Failure::usage(format!("cannot read --state-file {shown}: {why}")))?;
-        let verify = |message: &[u8], signature: &[u8]| verifies(key, message, signature);
+        let text = read_text(path).map_err(|error| {
+            Failure::usage(format!("cannot read --state-file {shown}: {error}"))
+        })?;
+
+        let verify = |message: &[u8], signature: &[u8]| is_valid_signature(key, message, signature);
         let read = |dialect| read_state(dialect, "", &text, &self.chain_id, &verify);
-        // Only sign bytes that verify tell gno.land's file from those of programs that count steps in another way.
-        let of_gno = || read(Dialect::Gno).ok().flatten().filter(|mark| mark.fields().is_some());
+        // Accept a gno.land file only if its sign bytes verify. Nothing else distinguishes it from
+        // the files of signers that number the steps differently.
+        let read_as_gno =
+            || read(Dialect::Gno).ok().flatten().filter(|mark| mark.fields().is_some());
         let mark = read(Dialect::CometBft)
-            .or_else(|why| of_gno().map(Some).ok_or(why))
-            .map_err(|why| Failure::usage(format!("--state-file {shown}: {why}")))?;
+            .or_else(|error| read_as_gno().map(Some).ok_or(error))
+            .map_err(|error| Failure::usage(format!("--state-file {shown}: {error}")))?;
         check_chain(path, mark.as_ref(), &self.chain_id, &[])?;
-        // I2: beginning from nothing must be said, not found in a file.
+
+        // I2: the operator must state explicitly that the key has never signed. A file is not
+        // enough.
         match mark {
-            Some(mark) => Ok(Record::moved_in(mark, now)),
+            Some(mark) => Ok(Record::imported(mark, now)),
             None => Err(Failure::usage(format!(
                 "--state-file {shown} says that this key has never signed. If that is true, use \
                  --never-signed instead. Otherwise the file was reset. Find the real state file, \
@@ -101,16 +110,22 @@ impl ChainArgs {
         self.check_validators()
     }
 
-    /// Refuses a validator that is named twice, or by where it listens.
+    /// Refuses a node address that is listed twice, or that is a wildcard listen address.
     fn check_validators(&self) -> Result<(), Failure> {
-        if let Some(every) = self.validators.iter().find(|address| address.is_every_interface()) {
+        if let Some(wildcard) = self.validators.iter().find(|address| address.is_every_interface())
+        {
             return Err(Failure::usage(format!(
-                "--validator {every} is a wildcard listen address. Use the address of the node's \
+                "--validator {wildcard} is a wildcard listen address. Use the address of the node's \
                  machine, or 127.0.0.1 if the node runs on this machine"
             )));
         }
+
         let mut seen = BTreeSet::new();
-        match self.validators.iter().map(ToString::to_string).find(|one| !seen.insert(one.clone()))
+        match self
+            .validators
+            .iter()
+            .map(ToString::to_string)
+            .find(|address| !seen.insert(address.clone()))
         {
             Some(twice) => {
                 Err(Failure::usage(format!("--validator {twice} is listed twice. Remove one")))
@@ -119,8 +134,8 @@ impl ChainArgs {
         }
     }
 
-    /// The key with the watermark that the flags name.
-    pub(in crate::cli) fn begin(
+    /// Combines the key with the initial watermark that the flags specify.
+    pub(in crate::cli) fn new_key(
         &self,
         public_key: PublicKey,
         source: KeySource,
@@ -132,19 +147,20 @@ impl ChainArgs {
 }
 
 impl NewKey<'_> {
-    /// What a member's `cosigner.toml` says.
+    /// The chain's settings for the `cosigner.toml` of a cosigner in a cluster.
     pub(in crate::cli) fn settings(&self) -> NewChain {
         NewChain {
             chain: self.args.chain_id.clone(),
             prefix: self.args.bech32_prefix.clone(),
             key: self.source.clone(),
-            // The member list has it.
+            // In a cluster, the public key is in the member list.
             public_key: None,
             validators: self.args.validators.clone(),
             rpc: self.rpc.clone(),
         }
     }
 
+    /// The key's entry in the member list, as a whole key.
     pub(in crate::cli) fn listed(&self) -> ClusterKey {
         ClusterKey {
             chain: self.args.chain_id.clone(),

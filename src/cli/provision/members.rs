@@ -1,4 +1,4 @@
-//! The cosigners of a cluster to be made: their ids, ports and homes.
+//! Assigns member IDs, ports and home directories to the cosigners of a new cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use crate::cli::Failure;
 use crate::config::HostPort;
 use crate::types::{CertificatePin, Member, MemberId};
 
-/// First port tried for health and status.
+/// The first port that is tried for the health and status endpoints.
 const OPS_PORT: u16 = 2223;
 
 #[derive(Debug)]
@@ -26,10 +26,11 @@ impl Cosigner {
     }
 }
 
-/// Numbers the cosigners. `then` is what two on one machine mean, for the warning.
+/// Assigns member IDs in the order of `addresses`. If two cosigners share a machine, this adds a
+/// warning that ends with `consequence`.
 pub(in crate::cli) fn cosigners(
     addresses: &[HostPort],
-    then: &str,
+    consequence: &str,
     warnings: &mut Vec<String>,
 ) -> Result<Vec<Cosigner>, Failure> {
     let mut cosigners: Vec<Cosigner> = Vec::new();
@@ -39,29 +40,36 @@ pub(in crate::cli) fn cosigners(
                 "--cosigner {address} is listed twice. Each cosigner needs its own address"
             )));
         }
-        // The threshold's check has refused more cosigners than ids.
+
+        // The threshold check has already refused more cosigners than there are member IDs.
         let Ok(id) = MemberId::new(number) else { break };
         let shared = cosigners.iter().find(|other| same_machine(&other.address, address));
         if let Some(other) = shared.filter(|_| address.loopback().is_none()) {
             warnings.push(format!(
-                "cosigners {} and {id} are on the same machine ({}): {then}",
+                "cosigners {} and {id} are on the same machine ({}): {consequence}",
                 other.id,
                 address.host()
             ));
         }
+
         let ops_listen = ops_listen(address, addresses, &cosigners);
         cosigners.push(Cosigner { id, address: address.clone(), ops_listen });
     }
     Ok(cosigners)
 }
 
-/// The lowest port from 2223 that no cosigner of the same machine has, so that homes on one machine
-/// start as they are.
+/// Picks the lowest port from 2223 that no cosigner on the same machine uses, so that cosigners can
+/// share a machine without edits to their settings.
 fn ops_listen(address: &HostPort, all: &[HostPort], before: &[Cosigner]) -> SocketAddr {
-    let here = |other: &HostPort| same_machine(other, address);
+    let is_same_machine = |other: &HostPort| same_machine(other, address);
     let mut taken: BTreeSet<u16> =
-        all.iter().filter(|other| here(other)).map(HostPort::port).collect();
-    taken.extend(before.iter().filter(|it| here(&it.address)).map(|it| it.ops_listen.port()));
+        all.iter().filter(|other| is_same_machine(other)).map(HostPort::port).collect();
+    taken.extend(
+        before
+            .iter()
+            .filter(|cosigner| is_same_machine(&cosigner.address))
+            .map(|cosigner| cosigner.ops_listen.port()),
+    );
     let port = (OPS_PORT..=u16::MAX).find(|port| !taken.contains(port)).unwrap_or(OPS_PORT);
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
 }
@@ -70,8 +78,8 @@ fn same_machine(one: &HostPort, other: &HostPort) -> bool {
     one.host() == other.host() || (one.loopback().is_some() && other.loopback().is_some())
 }
 
-/// Where a node alone serves health and status.
-pub(in crate::cli) const fn ops_listen_alone() -> SocketAddr {
+/// The address at which a standalone signer serves health and status.
+pub(in crate::cli) const fn standalone_ops_listen() -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT)
 }
 
@@ -79,14 +87,14 @@ pub(in crate::cli) fn home_of(parent: &Path, id: MemberId) -> PathBuf {
     parent.join(format!("cosigner-{id}"))
 }
 
-/// Refuses every `cosigner-N` that is there, not only those to be written: homes of two clusters in
-/// one directory would be mixed up.
+/// Refuses any existing `cosigner-N` in `out`, even one that would not be written. The home
+/// directories of two clusters could otherwise be confused.
 pub(in crate::cli) fn check_out(out: &Path) -> Result<(), Failure> {
     let ids = (1..).map_while(|number| MemberId::new(number).ok());
     check_absent(ids.map(|id| home_of(out, id)), "--out")
 }
 
-/// Refuses whatever is there, also links that lead nowhere.
+/// Refuses if any of the paths exists, even as a dangling symlink.
 pub(in crate::cli) fn check_absent(
     paths: impl IntoIterator<Item = PathBuf>,
     flag: &str,
@@ -115,11 +123,11 @@ mod tests {
         let addresses: Vec<HostPort> = addresses.iter().map(|text| text.parse().unwrap()).collect();
         let mut warnings = Vec::new();
         let cosigners = cosigners(&addresses, "both go down", &mut warnings).unwrap();
-        (cosigners.iter().map(|it| it.ops_listen.port()).collect(), warnings)
+        (cosigners.iter().map(|cosigner| cosigner.ops_listen.port()).collect(), warnings)
     }
 
     #[test]
-    fn homes_on_one_machine_get_ports_that_do_not_meet() {
+    fn homes_on_one_machine_get_non_conflicting_ports() {
         let (ports, _) = planned(&["10.0.0.1:2222", "10.0.0.2:2222", "10.0.0.3:2222"]);
         assert_eq!(ports, [2223, 2223, 2223]);
         let (ports, _) = planned(&["127.0.0.1:2300", "127.0.0.1:2301", "localhost:2302"]);

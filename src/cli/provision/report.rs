@@ -1,4 +1,4 @@
-//! What the operator reads about new homes, whatever made them.
+//! The parts of the report that commands print after they have created home directories.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -8,21 +8,22 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
-use crate::cli::network::required_setting_lines;
-use crate::cli::state::AWAITS_BEGIN;
+use crate::cli::common::network::required_setting_lines;
+use crate::cli::common::values::STAGED_HINT;
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::validator::Address;
 use crate::watermark::is_floor;
 
 pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String {
-    let (chain, public_key) = (&key.args.chain_id, &key.public_key);
+    let chain = &key.args.chain_id;
+    let public_key = &key.public_key;
     let algorithm = match public_key.algorithm() {
         Algorithm::Ed25519 => String::new(),
         other => format!("algorithm   {other}\n"),
     };
     let watermark = match key.record.hrs() {
-        _ if key.record.awaits_begin() => AWAITS_BEGIN.to_owned(),
+        _ if key.record.is_staged() => STAGED_HINT.to_owned(),
         Some(hrs) if is_floor(hrs) => {
             format!("{}: nothing at or below this height is signed", hrs.height)
         }
@@ -30,6 +31,7 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
         Some(hrs) => format!("{hrs}: nothing below this is signed"),
         None => "never signed: the first signature may be at any height".to_owned(),
     };
+
     let settings = required_setting_lines(chain);
     format!(
         "chain       {chain}\npublic key  {}\n{algorithm}{}watermark   {watermark}\n{settings}",
@@ -38,7 +40,7 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
     )
 }
 
-/// A line with who the signer is, if a validator has to know.
+/// Returns a line with the signer's peer ID if a `noise://` node needs it, or else an empty string.
 pub(in crate::cli) fn peer_line(key: &NewKey<'_>, signer: &PeerId) -> String {
     if key.args.validators.iter().any(|address| matches!(address, Address::Noise { .. })) {
         return format!("peer id     {signer}: identifies this signer to noise:// nodes\n");
@@ -46,8 +48,9 @@ pub(in crate::cli) fn peer_line(key: &NewKey<'_>, signer: &PeerId) -> String {
     String::new()
 }
 
-/// What a validator listens at that is dialled there: of the same kind, or nobody reaches it.
-fn listening(ip: &str, host: &str, port: u16) -> String {
+/// Returns the address on which a node must listen to be reached at `host`. It must have the same
+/// IP version as `host`.
+fn node_bind_address(ip: &str, host: &str, port: u16) -> String {
     let ip = match (host.contains(':'), ip) {
         (true, "127.0.0.1") => "[::1]",
         (true, _) => "[::]",
@@ -62,36 +65,37 @@ fn listening(ip: &str, host: &str, port: u16) -> String {
     format!("{ip}:{port}")
 }
 
-/// `priv_validator_laddr` for the validator's config.toml; on noise:// it pins the `signer`.
+/// The `priv_validator_laddr` for the node's config.toml. A `noise://` address pins `signer`.
 fn listen_address(key: &NewKey<'_>, ip: &str, signer: &PeerId) -> String {
     match key.args.validators.first() {
         Some(Address::Unix(path)) => format!("unix://{}", path.display()),
-        Some(Address::Tcp(at)) => format!("tcp://{}", listening(ip, at.host(), at.port())),
+        Some(Address::Tcp(at)) => format!("tcp://{}", node_bind_address(ip, at.host(), at.port())),
         Some(Address::Noise { at, .. }) => {
-            format!("noise://{signer}@{}", listening(ip, &at.ip().to_string(), at.port()))
+            format!("noise://{signer}@{}", node_bind_address(ip, &at.ip().to_string(), at.port()))
         }
         None => "tcp://0.0.0.0:26659".to_owned(),
     }
 }
 
-/// The step that ends the old signer: `now`, unless its state comes later.
-pub(in crate::cli) fn stop_step(key: &NewKey<'_>, now: String) -> String {
-    if key.record.awaits_begin() { String::new() } else { now }
+/// Returns the step that stops the old signer. It is empty for a staged key, whose old signer keeps
+/// running until the cutover.
+pub(in crate::cli) fn stop_step(key: &NewKey<'_>, step: String) -> String {
+    if key.record.is_staged() { String::new() } else { step }
 }
 
-/// What comes before the validator gets its new signer, if the old one still signs.
+/// The cutover instructions for a staged key, which come before the node is pointed at the new
+/// signer. Empty for any other key.
 pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
-    match key.record.awaits_begin() {
-        true => {
-            "When you are ready for the cutover, stop the old signer permanently and pass its \
+    if key.record.is_staged() {
+        "When you are ready for the cutover, stop the old signer permanently and pass its \
              final state to `cosigner begin`. In a cluster, then run `cosigner approve` on the \
              other cosigners. "
-        }
-        false => "",
+    } else {
+        ""
     }
 }
 
-/// The step that names the signer to the validator.
+/// The step that points the node at the new signer.
 pub(in crate::cli) fn listen_step(key: &NewKey<'_>, signer: &PeerId, who: &str) -> String {
     let begin = begin_step(key);
     format!(
@@ -102,7 +106,7 @@ pub(in crate::cli) fn listen_step(key: &NewKey<'_>, signer: &PeerId, who: &str) 
     )
 }
 
-/// Key and members, with other lines about the key between them.
+/// Describes the key and the cosigners. `more` has further lines about the key.
 pub(in crate::cli) fn cluster_heading(
     new: &NewCluster<'_>,
     more: &str,
@@ -121,18 +125,18 @@ pub(in crate::cli) fn member_lines(out: &Path, list: &Cluster) -> String {
     list.members().values().map(line).collect()
 }
 
-/// Whether all cosigners are on this machine and the key has never signed. For any other key the
-/// steps that stop its validator must be read.
+/// Whether this is a test cluster: all cosigners are on this machine, and the key has never signed.
+/// For any other key, the operator must see the steps that stop the old signer.
 pub(in crate::cli) fn is_trial(new: &NewCluster<'_>) -> bool {
-    new.key.record.mark().is_none() && are_here(&new.cosigners)
+    new.key.record.mark().is_none() && are_all_local(&new.cosigners)
 }
 
-pub(in crate::cli) fn are_here(cosigners: &[Cosigner]) -> bool {
+pub(in crate::cli) fn are_all_local(cosigners: &[Cosigner]) -> bool {
     cosigners.iter().all(|cosigner| cosigner.address.loopback().is_some())
 }
 
-/// The steps of a trial: nothing is copied, no validator runs with the key. `at_stake` is what an intruder on
-/// this machine gets.
+/// The steps for a test cluster, which has nothing to copy and no old signer to stop. `at_stake` is
+/// what an attacker gets by compromising this machine.
 pub(in crate::cli) fn trial_steps(
     new: &NewCluster<'_>,
     signer: &PeerId,
@@ -159,7 +163,8 @@ pub(in crate::cli) fn trial_steps(
 }
 
 pub(in crate::cli) fn start_lines(out: &Path, cosigners: &[Cosigner]) -> String {
-    let line =
-        |it: &Cosigner| format!("    cosigner start --home {}\n", home_of(out, it.id).display());
+    let line = |cosigner: &Cosigner| {
+        format!("    cosigner start --home {}\n", home_of(out, cosigner.id).display())
+    };
     cosigners.iter().map(line).collect()
 }

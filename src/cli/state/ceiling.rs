@@ -1,10 +1,13 @@
-//! `state ceiling`.
+//! `state ceiling`: sets or removes the ceiling (max height) of a stopped cosigner.
 
 use super::remembered::check_votes_seen;
-use super::{ASKS_NEXT, check_meant, height, if_member, key_of, now, open_disk, refused, words};
+use super::{
+    STATE_RECOVERY_NOTE, check_unambiguous_chain, describe_hrs, if_in_cluster, now, open_disk,
+    parse_height, select_key, watermark_failure,
+};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
-use crate::home::{Home, take_state};
+use crate::home::{Home, lock_state};
 use crate::types::{ChainId, Height};
 use crate::watermark::{Event, Record, Refusal, Stored, peek, transition};
 
@@ -44,7 +47,7 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
     /// Sign nothing above this height
-    #[arg(long, value_name = "N", group = "what", value_parser = height)]
+    #[arg(long, value_name = "N", group = "what", value_parser = parse_height)]
     height: Option<Height>,
     /// Remove the ceiling
     #[arg(long, group = "what")]
@@ -52,10 +55,11 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = take_state(home)?;
-    let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
+    let taken = lock_state(home)?;
+    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
     let dir = home.watermarks();
-    let file_error = |error| refused(home, chain, error);
+    let file_error = |error| watermark_failure(home, chain, error);
+
     let record = peek(&dir, chain, &key.id()).map_err(file_error)?.record;
     let next = match transition(Some(&record), Event::SetCeiling(args.height), now()) {
         Err(Refusal::Inactive) => {
@@ -68,12 +72,16 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         next => next?,
     };
 
-    let has_ceiling = |other: &Stored| other.record.set_ceiling().is_some();
-    check_meant(home, args.chain_id.as_ref(), chain, has_ceiling)?;
-    // `None` is no ceiling, the highest that there is.
-    let is_lifted = record.set_ceiling().is_some_and(|old| args.height.is_none_or(|new| new > old));
+    let has_ceiling = |other: &Stored| other.record.configured_ceiling().is_some();
+    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, has_ceiling)?;
+
+    // No ceiling (`None`) counts as higher than any ceiling.
+    let is_lifted =
+        record.configured_ceiling().is_some_and(|old| args.height.is_none_or(|new| new > old));
     if is_lifted {
-        let ceiling = record.set_ceiling().and_then(|it| Record::floor(it, now()).hrs());
+        let ceiling = record
+            .configured_ceiling()
+            .and_then(|old_ceiling| Record::floor(old_ceiling, now()).hrs());
         check_votes_seen(home, &taken, (chain, &key.id()), record.hrs().max(ceiling))?;
     }
 
@@ -81,10 +89,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let mut text = format!(
         "chain {chain}: {}\nceiling before: {}\nceiling now: {}\n",
-        words(record.hrs()),
-        named(record.set_ceiling()),
-        named(args.height),
+        describe_hrs(record.hrs()),
+        describe_ceiling(record.configured_ceiling()),
+        describe_ceiling(args.height),
     );
+
     let signed = record.hrs().map(|hrs| hrs.height);
     if args.height.is_some_and(|ceiling| signed > Some(ceiling)) {
         text.push_str(
@@ -94,12 +103,14 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
              has not reached.\n",
         );
     }
+
     if !record.state().is_active() {
         text.push_str(
             "The key is still inactive. Run `cosigner state show` to see how to activate it.\n",
         );
     }
-    text.push_str(if_member(&taken, ASKS_NEXT));
+
+    text.push_str(if_in_cluster(&taken, STATE_RECOVERY_NOTE));
     if is_lifted {
         text.push_str(
             "WARNING: any signer that was set up to start above the previous ceiling would now \
@@ -108,23 +119,20 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
              state raise --height H` with a height that the chain has not reached.\n",
         );
     }
-    text.push_str(if_member(
+    text.push_str(if_in_cluster(
         &taken,
-        match is_lifted {
-            true => {
-                "Run this command on every cosigner of the cluster. Change at least the threshold \
+        if is_lifted {
+            "Run this command on every cosigner of the cluster. Change at least the threshold \
                  number of cosigners before you start any of them, or the others will restore the \
                  lower ceiling.\n"
-            }
-            false => {
-                "Set the same ceiling on every cosigner of the cluster. Cosigners with a higher \
+        } else {
+            "Set the same ceiling on every cosigner of the cluster. Cosigners with a higher \
                  ceiling, or none, can keep signing without this cosigner.\n"
-            }
         },
     ));
     crate::cli::print(&text)
 }
 
-fn named(ceiling: Option<Height>) -> String {
+fn describe_ceiling(ceiling: Option<Height>) -> String {
     ceiling.map_or_else(|| "none".to_owned(), |height| height.to_string())
 }

@@ -1,17 +1,27 @@
-//! `state export`.
+//! `state export`: writes the watermark as a CometBFT state file, and hands the chain over.
+//!
+//! The next signer starts from the exported state, so an export that is too low can cause a double
+//! sign. The command therefore requires a disk that is proven to be current, or that the operator
+//! vouches for (I8). It marks the chain as handed over before it releases the file.
+//!
+//! A single cosigner may have missed signatures while it was offline. The operator must export from
+//! the other cosigners too, and use the highest state.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{check_meant, key_of, now, open_disk, refused, verifies, words};
+use super::{
+    check_unambiguous_chain, describe_hrs, is_valid_signature, now, open_disk, select_key,
+    watermark_failure,
+};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::fs::write_new;
-use crate::home::{Home, LoadError, TakenState, take_state};
+use crate::home::{Home, LoadError, LockedState, lock_state};
 use crate::keystore::StoredKeys;
 use crate::privval::VoteEncoding;
-use crate::raft::{Settled, settled_in};
+use crate::raft::{SettledSignature, read_settled_signatures};
 use crate::rollback::{StoppedDisk, Verdict};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
 use crate::watermark::{
@@ -57,37 +67,46 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = take_state(home)?;
-    let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
+    let taken = lock_state(home)?;
+    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
     let disk = open_current(home, &taken, chain, args.disk_is_never_restored)?;
+
     let stored = peek(&home.watermarks(), chain, &key.id());
-    let record = stored.map_err(|error| refused(home, chain, error))?.record;
-    // The next signer of that other chain would begin too low.
+    let record = stored.map_err(|error| watermark_failure(home, chain, error))?.record;
+    // If the operator means another chain that is further ahead, that chain's next signer would
+    // start too low.
     let is_ahead = |other: &Stored| other.record.hrs() > record.hrs();
-    check_meant(home, args.chain_id.as_ref(), chain, is_ahead)?;
-    let replicated = replicated(&taken, chain, key);
-    let (hrs, signed) = exported(chain, key, &record, &replicated);
-    let pair = signed.map(|it| (it.sign_bytes.as_slice(), it.signature.as_bytes()));
+    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, is_ahead)?;
+
+    let replicated = replicated_signatures(&taken, chain, key);
+    let (hrs, signed) = state_to_export(chain, key, &record, &replicated);
+    let pair = signed.map(|settled| (settled.sign_bytes.as_slice(), settled.signature.as_bytes()));
     let text = to_cometbft_state(hrs, pair);
     let cluster = match taken.settings.node {
-        Some(_) => members(home, chain)?,
+        Some(_) => signers_of(home, chain)?,
         None => None,
     };
+
     if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
-        return Err(unwritten(path, &io::ErrorKind::AlreadyExists.into()));
+        return Err(write_failure(path, &io::ErrorKind::AlreadyExists.into()));
     }
-    // Before anybody can go on from the file.
+
+    // Record the handover first, before another signer can start from the file.
     hand_over(home, disk, chain, key)?;
     match &args.out {
-        Some(path) => write_new(path, text.as_bytes()).map_err(|why| unwritten(path, &why))?,
+        Some(path) => {
+            write_new(path, text.as_bytes()).map_err(|error| write_failure(path, &error))?
+        }
         None => crate::cli::print(&text)?,
     }
-    let notes = notes(chain, &record, hrs, signed.is_some(), cluster);
+
+    let notes = export_notes(chain, &record, hrs, signed.is_some(), cluster);
     crate::cli::note(format_args!("{}", notes.trim_end()));
     Ok(())
 }
 
-/// This cosigner signs nothing for the chain until it is told what the next signer has signed.
+/// Marks the chain as handed over. The cosigner then signs nothing for it until the operator takes
+/// it back with the next signer's state.
 pub(in crate::cli) fn hand_over(
     home: &Home,
     disk: StoppedDisk<'_>,
@@ -95,7 +114,7 @@ pub(in crate::cli) fn hand_over(
     key: &PublicKey,
 ) -> Result<(), Failure> {
     let dir = home.watermarks();
-    let file_error = |error| refused(home, chain, error);
+    let file_error = |error| watermark_failure(home, chain, error);
     let stored = peek(&dir, chain, &key.id()).map_err(file_error)?;
     let next = match transition(Some(&stored.record), Event::HandOver, now()) {
         Err(Refusal::Staged) => {
@@ -111,11 +130,11 @@ pub(in crate::cli) fn hand_over(
     Ok(disk.hand_over(chain, &key.id(), &next)?)
 }
 
-/// Opens a disk that is proven to be current, or for which the operator vouches. From a stale one,
-/// the next signer would begin too low.
+/// Opens a disk that is proven to be current, or that is merely unverified and that the operator
+/// vouches for. An export from a stale disk would make the next signer start too low.
 pub(in crate::cli) fn open_current<'t>(
     home: &'t Home,
-    taken: &'t TakenState,
+    taken: &'t LockedState,
     chain: &ChainId,
     is_never_restored: bool,
 ) -> Result<StoppedDisk<'t>, Failure> {
@@ -129,16 +148,16 @@ pub(in crate::cli) fn open_current<'t>(
         check_generation(home, chain)?;
     }
 
-    let why = match disk.verdict() {
+    let reason = match disk.verdict() {
         verdict if verdict.proves(chain) => return Ok(disk),
-        Verdict::RolledBack(why) => format!("this disk was rolled back: {why}"),
+        Verdict::RolledBack(evidence) => format!("this disk was rolled back: {evidence}"),
         Verdict::Lost => "this cosigner's state was lost and has not been recovered yet".to_owned(),
         _ if is_never_restored => return Ok(disk),
-        _ if is_standalone => return Err(unseen(chain)),
+        _ if is_standalone => return Err(unverified_standalone_failure(chain)),
         _ => "this disk is unverified and may have been restored or copied".to_owned(),
     };
     Err(Failure::refused(format!(
-        "chain {chain}: {why}. A stale export can make the new signer double-sign. Run this \
+        "chain {chain}: {reason}. A stale export can make the new signer double-sign. Run this \
          cosigner together with its peers until `cosigner status` shows it as ready. Then stop ALL \
          cosigners, export from each again, and discard the earlier exports. If the other \
          cosigners are lost, skip the export and give the new signer a height that the chain has \
@@ -147,11 +166,12 @@ pub(in crate::cli) fn open_current<'t>(
     )))
 }
 
-/// Only those that sign learn of each signature.
-fn check_holder(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<(), Failure> {
+/// Refuses a cosigner without a share of a split key, because only holders learn of signatures.
+fn check_holder(home: &Home, taken: &LockedState, chain: &ChainId) -> Result<(), Failure> {
     let cluster = home.cluster()?;
     let listed = cluster.keys().get(chain).filter(|listed| listed.threshold.is_some());
     let me = taken.settings.node.as_ref().map(|node| node.id);
+
     match listed.zip(me) {
         Some((listed, me)) if !listed.verifying_shares.contains_key(&me) => {
             let holders = name_members(listed.verifying_shares.keys());
@@ -164,22 +184,25 @@ fn check_holder(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<(), 
     }
 }
 
-/// A member that has heard of later shares than its own does not learn what is signed with them.
+/// Refuses a cosigner that has heard of a newer share generation than its own, because it does not
+/// learn what is signed with those shares.
 fn check_generation(home: &Home, chain: &ChainId) -> Result<(), Failure> {
-    let is_former = |key: &ClusterKey| {
+    let is_outdated = |key: &ClusterKey| {
         let stored = peek(&home.watermarks(), chain, &key.public_key.id());
-        stored.is_ok_and(|it| key.generation < it.record.lowest())
+        stored.is_ok_and(|stored| key.generation < stored.record.min_generation())
     };
-    if !home.cluster()?.keys().get(chain).is_some_and(is_former) {
+    if !home.cluster()?.keys().get(chain).is_some_and(is_outdated) {
         return Ok(());
     }
+
     Err(Failure::refused(format!(
         "chain {chain}: other cosigners have a newer share generation, and this cosigner does not \
          know what they signed with it. Export from those cosigners"
     )))
 }
 
-/// While its holders change, a member may not have heard yet what those before have signed.
+/// Refuses while the share holders are changing, because the cosigner may not know yet what the
+/// previous holders have signed.
 fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
     let is_split = |key: &ClusterKey| key.threshold.is_some();
     if !home.cluster()?.keys().get(chain).is_some_and(is_split) {
@@ -191,6 +214,7 @@ fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
     {
         return Ok(());
     }
+
     Err(Failure::refused(format!(
         "chain {chain}: a change of the key's share holders is unfinished, so this cosigner may \
          not know what the previous holders signed. Start this cosigner and finish the change \
@@ -200,8 +224,9 @@ fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
     )))
 }
 
-/// A node alone that has not started since its machine did: nothing has seen its disk.
-fn unseen(chain: &ChainId) -> Failure {
+/// The refusal for a standalone signer whose disk is unverified, because it has not started since
+/// the machine booted.
+fn unverified_standalone_failure(chain: &ChainId) -> Failure {
     Failure::refused(format!(
         "chain {chain}: this disk has not been verified since the machine booted. If it was \
          restored or copied, it is missing signatures and the new signer could double-sign. Skip \
@@ -211,10 +236,15 @@ fn unseen(chain: &ChainId) -> Failure {
     ))
 }
 
-/// Signatures that Raft has left on this disk. A hint: without it the file says less, not more.
-fn replicated(taken: &TakenState, chain: &ChainId, key: &PublicKey) -> Vec<Settled> {
+/// Reads the signatures that Raft has replicated to this disk. A read error is only reported,
+/// because the export can fall back on the watermark.
+fn replicated_signatures(
+    taken: &LockedState,
+    chain: &ChainId,
+    key: &PublicKey,
+) -> Vec<SettledSignature> {
     let Some(state) = &taken.state else { return Vec::new() };
-    settled_in(state, chain, &key.id()).unwrap_or_else(|error| {
+    read_settled_signatures(state, chain, &key.id()).unwrap_or_else(|error| {
         crate::cli::note(format_args!(
             "cosigner: cannot read the replicated signatures, continuing without them: {error}"
         ));
@@ -222,75 +252,90 @@ fn replicated(taken: &TakenState, chain: &ChainId, key: &PublicKey) -> Vec<Settl
     })
 }
 
-/// The last signature that verifies among those that Raft has left on this disk.
-pub(super) fn last_replicated(taken: &TakenState, chain: &ChainId, key: &PublicKey) -> Option<Hrs> {
-    verified(key, &replicated(taken, chain, key)).map(|(hrs, _)| hrs).max()
-}
-
-fn verified<'s>(
+/// The height, round and step of the highest valid signature that Raft has replicated to this disk.
+pub(super) fn last_replicated(
+    taken: &LockedState,
+    chain: &ChainId,
     key: &PublicKey,
-    replicated: &'s [Settled],
-) -> impl Iterator<Item = (Hrs, &'s Settled)> + Clone {
-    let valid =
-        replicated.iter().filter(|it| verifies(key, &it.sign_bytes, it.signature.as_bytes()));
-    valid.filter_map(|it| Some((it.hrs().ok()?, it)))
+) -> Option<Hrs> {
+    valid_signatures(key, &replicated_signatures(taken, chain, key)).map(|(hrs, _)| hrs).max()
 }
 
-/// The watermark, with its signature if that is known. A signature that verifies proves that the key
-/// has signed there, so one above the watermark counts more than the watermark (I2).
-fn exported<'s>(
+/// Keeps the signatures that are valid for `key`, each with its height, round and step.
+fn valid_signatures<'s>(
+    key: &PublicKey,
+    replicated: &'s [SettledSignature],
+) -> impl Iterator<Item = (Hrs, &'s SettledSignature)> + Clone {
+    let valid = replicated.iter().filter(|settled| {
+        is_valid_signature(key, &settled.sign_bytes, settled.signature.as_bytes())
+    });
+    valid.filter_map(|settled| Some((settled.hrs().ok()?, settled)))
+}
+
+/// Chooses the height, round and step to export, with the matching signature if it is known.
+///
+/// This is normally the watermark. A valid signature above the watermark proves that the key has
+/// signed there, so it takes precedence (I2).
+fn state_to_export<'s>(
     chain: &ChainId,
     key: &PublicKey,
     record: &Record,
-    replicated: &'s [Settled],
-) -> (Option<Hrs>, Option<&'s Settled>) {
-    let verified = verified(key, replicated);
+    replicated: &'s [SettledSignature],
+) -> (Option<Hrs>, Option<&'s SettledSignature>) {
+    let verified = valid_signatures(key, replicated);
     let newest = verified.clone().max_by_key(|(hrs, _)| *hrs);
     if let Some((hrs, settled)) = newest.filter(|(hrs, _)| Some(*hrs) > record.hrs()) {
         return (Some(hrs), Some(settled));
     }
-    let covers = |settled: &&Settled| {
+
+    let matches_watermark = |settled: &&SettledSignature| {
         let Some(fields) = record.mark().and_then(Mark::fields) else { return false };
         let mut encodings = VoteEncoding::ALL.iter();
         encodings.any(|encoding| encoding.sign_bytes(chain, fields) == settled.sign_bytes)
     };
-    (record.hrs(), verified.map(|(_, settled)| settled).find(covers))
+    (record.hrs(), verified.map(|(_, settled)| settled).find(matches_watermark))
 }
 
-fn unwritten(path: &Path, why: &io::Error) -> Failure {
+fn write_failure(path: &Path, error: &io::Error) -> Failure {
     let path = path.display();
-    if why.kind() == io::ErrorKind::AlreadyExists {
+    if error.kind() == io::ErrorKind::AlreadyExists {
         return Failure::refused(format!(
             "--out {path}: the file already exists, and a state file is never overwritten. Choose \
              another name"
         ));
     }
-    Failure::failed(format!("--out {path}: cannot write the file: {why}"))
+    Failure::failed(format!("--out {path}: cannot write the file: {error}"))
 }
 
-/// The cosigners that sign for a chain, as far as this one knows.
+/// The cosigners that can sign for a chain, according to the local member list.
 struct Signers {
     threshold: Threshold,
     members: BTreeSet<MemberId>,
-    /// The list has other members, too: they may have got shares while this one was away.
+    /// The list also has members without a share. They may have received one while this cosigner
+    /// was offline.
     may_have_changed: bool,
 }
 
-fn members(home: &Home, chain: &ChainId) -> Result<Option<Signers>, Failure> {
+/// Returns the share holders of a split key, or all members with a majority threshold for a whole
+/// key.
+fn signers_of(home: &Home, chain: &ChainId) -> Result<Option<Signers>, Failure> {
     let cluster = home.cluster()?;
     let all: BTreeSet<MemberId> = cluster.members().keys().copied().collect();
+
     let split = cluster
         .keys()
         .get(chain)
         .and_then(|key| Some((key.threshold?, key.verifying_shares.keys().copied().collect())));
     let whole = || Some((Threshold::majority(u16::try_from(all.len()).ok()?).ok()?, all.clone()));
+
     let signers =
         |(threshold, members)| Signers { may_have_changed: members != all, threshold, members };
     Ok(split.or_else(whole).map(signers))
 }
 
-/// The warning that belongs to an export of this record, if another signer may have had the chain.
-pub(in crate::cli) const fn signed_elsewhere(record: &Record) -> &'static str {
+/// Returns a warning for the export if another signer may have signed since this record, and
+/// otherwise an empty string.
+pub(in crate::cli) const fn stale_export_warning(record: &Record) -> &'static str {
     match record.ceiling() {
         Some(_) => {
             "WARNING: this chain was already handed over, or has a ceiling. If another signer has \
@@ -301,22 +346,23 @@ pub(in crate::cli) const fn signed_elsewhere(record: &Record) -> &'static str {
     }
 }
 
-/// What the reader must know of the file.
-fn notes(
+/// Explains what the exported file contains and what the operator must do next.
+fn export_notes(
     chain: &ChainId,
     record: &Record,
     hrs: Option<Hrs>,
     is_signed: bool,
     cluster: Option<Signers>,
 ) -> String {
-    let mut text = format!("chain {chain}: {}\n", words(hrs));
-    text.push_str(signed_elsewhere(record));
+    let mut text = format!("chain {chain}: {}\n", describe_hrs(hrs));
+    text.push_str(stale_export_warning(record));
     if hrs > record.hrs() {
         text.push_str(
             "The export uses a signature replicated from the other cosigners, because this \
              cosigner's own watermark is lower.\n",
         );
     }
+
     text.push_str(match (hrs, is_signed) {
         (None, _) => "The key has never signed, so the file is the same as for a new validator.\n",
         (Some(_), true) => "The file includes the last signature and its sign bytes.\n",
@@ -330,20 +376,23 @@ fn notes(
              continue from the next step.\n"
         }
     });
+
     if let Some(Signers { threshold, members, may_have_changed }) = cluster {
-        let (t, n) = (threshold.t(), threshold.n());
-        // Where one may lie, others must say, too, that the chain was handed over.
-        let enough = match threshold.limit_tellers() > 1 {
-            true => n.into(),
-            false => Threshold::in_every_set(n.into()),
+        let t = threshold.t();
+        let n = threshold.n();
+        // If the cluster tolerates a malicious cosigner, one report of the handover does not count.
+        // The operator must then export from all holders.
+        let min_exports = if threshold.required_limit_reports() > 1 {
+            n.into()
+        } else {
+            Threshold::in_every_set(n.into())
         };
-        let from = match may_have_changed {
-            true => "from every cosigner in the member list, because the share holders may have \
+        let from = if may_have_changed {
+            "from every cosigner in the member list, because the share holders may have \
                      changed"
-                .to_owned(),
-            false => {
-                format!("from every cosigner (at least {enough} of {})", name_members(&members))
-            }
+                .to_owned()
+        } else {
+            format!("from every cosigner (at least {min_exports} of {})", name_members(&members))
         };
         text.push_str(&format!(
             "Any {t} of {n} cosigners can sign, so this cosigner may not have the last signature. \
@@ -352,6 +401,7 @@ fn notes(
              cosigner that you do not export from must NEVER start again.\n"
         ));
     }
+
     text.push_str(
         "Keep this cosigner stopped. The new signer will not know about anything signed after this \
          export. The chain is now handed over, so this cosigner signs nothing for it until you \
@@ -394,26 +444,31 @@ mod tests {
         Record::at_mark(Mark::signed(fields), UnixMillis(0))
     }
 
-    fn settled(fields: &Fields) -> Settled {
+    fn settled(fields: &Fields) -> SettledSignature {
         let sign_bytes = crate::privval::sign_bytes(&chain(), fields);
         let signature = Signature::new(Algorithm::Ed25519, signer().sign(&sign_bytes).to_bytes());
-        Settled { chain: chain(), key: key().id(), sign_bytes, signature }
+        SettledSignature { chain: chain(), key: key().id(), sign_bytes, signature }
     }
 
-    fn forged(fields: &Fields) -> Settled {
-        Settled { signature: Signature::new(Algorithm::Ed25519, [7; 64]), ..settled(fields) }
+    fn forged(fields: &Fields) -> SettledSignature {
+        SettledSignature {
+            signature: Signature::new(Algorithm::Ed25519, [7; 64]),
+            ..settled(fields)
+        }
     }
 
-    fn export(record: &Record, replicated: &[Settled]) -> (i64, Option<Settled>) {
-        let (hrs, signed) = exported(&chain(), &key(), record, replicated);
+    fn export(record: &Record, replicated: &[SettledSignature]) -> (i64, Option<SettledSignature>) {
+        let (hrs, signed) = state_to_export(&chain(), &key(), record, replicated);
         (hrs.unwrap().height.get(), signed.cloned())
     }
 
     #[test]
-    fn the_signature_over_exactly_the_recorded_bytes_is_exported_if_it_verifies() {
-        let (own, older) = (prevote(5, 1), settled(&prevote(4, 1)));
+    fn export_includes_only_a_valid_signature_over_the_recorded_bytes() {
+        let own = prevote(5, 1);
+        let older = settled(&prevote(4, 1));
         let right = settled(&own);
         let found = [older.clone(), forged(&own), right.clone()];
+
         assert_eq!(export(&record(own.clone()), &found), (5, Some(right.clone())));
         for other in [forged(&own), settled(&prevote(5, 2)), older] {
             assert_eq!(export(&record(own.clone()), &[other]), (5, None));
@@ -425,8 +480,9 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_above_the_watermark_counts_more_than_the_watermark() {
-        let (above, below) = (settled(&prevote(7, 1)), settled(&prevote(6, 1)));
+    fn export_prefers_a_valid_signature_above_the_watermark() {
+        let above = settled(&prevote(7, 1));
+        let below = settled(&prevote(6, 1));
         let found = [below, above.clone(), forged(&prevote(9, 1))];
         assert_eq!(export(&record(prevote(5, 1)), &found), (7, Some(above.clone())));
         assert_eq!(export(&Record::never_signed(UnixMillis(0)), &found), (7, Some(above.clone())));

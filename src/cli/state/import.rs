@@ -1,4 +1,4 @@
-//! `state import`.
+//! `state import`: raises or creates the watermark from another signer's state files.
 
 use std::fmt::Write as _;
 use std::io::{self, Read as _};
@@ -7,27 +7,28 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::export::last_replicated;
-use super::remembered::{check_votes_seen, check_written};
+use super::remembered::{check_not_below_history, check_votes_seen};
 use super::{
-    ASKS_NEXT, HANDED_OVER, check_chain, check_meant, described, if_member, key_of, now, open_disk,
-    refused, verifies, words,
+    HANDED_OVER_HINT, STATE_RECOVERY_NOTE, check_chain, check_unambiguous_chain, describe_hrs,
+    describe_mark, if_in_cluster, is_valid_signature, now, open_disk, select_key,
+    watermark_failure,
 };
 use crate::cli::address::chain_id;
-use crate::cli::failure::{Exit, Failure};
+use crate::cli::common::failure::{Exit, Failure};
 use crate::fs::read_text;
-use crate::home::{Home, TakenState, take_state};
+use crate::home::{Home, LockedState, lock_state};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{
     Dialect, Event, Fault, Mark, Record, Refusal, highest, list, peek, read_state, transition,
 };
 
-/// How to do without a file that is refused.
-const OTHERWISE: &str = "To continue without the file, run `cosigner state raise --height H` \
+/// Tells the operator how to continue if a state file is refused.
+const WITHOUT_FILE_HINT: &str = "To continue without the file, run `cosigner state raise --height H` \
      (`cosigner state init --height H` if there is no watermark). Use a height that the chain has \
      not reached, a few blocks above its latest block";
 
-/// No state file of any program is longer.
-const LONGEST_FILE_BYTES: usize = 65_536;
+/// No supported signer writes a larger state file.
+const MAX_STATE_FILE_BYTES: usize = 65_536;
 
 /// Import the watermark from another signer's state files
 ///
@@ -95,47 +96,53 @@ impl From<Program> for Dialect {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = take_state(home)?;
-    let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
-    let takes_back =
-        peek(&home.watermarks(), chain, &key.id()).is_ok_and(|it| !it.record.state().is_active());
-    check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
+    let taken = lock_state(home)?;
+    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
+    let takes_back = peek(&home.watermarks(), chain, &key.id())
+        .is_ok_and(|stored| !stored.record.state().is_active());
+    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
+
     let mut text = String::new();
     let mut marks = Vec::new();
     for path in &args.files {
-        let mark = read_state_file(home, path, args.from.into(), chain, key, OTHERWISE)?;
+        let mark = read_state_file(home, path, args.from.into(), chain, key, WITHOUT_FILE_HINT)?;
         // Writing to a String does not fail.
-        let _ = writeln!(text, "{}: {}", path.display(), described(mark.as_ref()));
+        let _ = writeln!(text, "{}: {}", path.display(), describe_mark(mark.as_ref()));
         marks.push(mark);
     }
+
     let outcome = import(home, &taken, chain, key, highest(marks))?;
     let _ = writeln!(text, "chain {chain}: {outcome}");
     text.push_str("The signer that wrote these files must never sign with this key again.\n");
-    text.push_str(if_member(
+    text.push_str(if_in_cluster(
         &taken,
         "Import the same files into every other cosigner of the cluster.\n",
     ));
     crate::cli::print(&text)
 }
 
-/// The last signature in a state file, or on standard input for `-`. `otherwise` says how to do without the file.
+/// Reads the last sign state from a file, or from standard input if `path` is `-`. Returns `None`
+/// if the file says that the key has never signed. `hint` explains how to continue without the
+/// file.
 pub(in crate::cli) fn read_state_file(
     home: &Home,
     path: &Path,
     dialect: Dialect,
     chain: &ChainId,
     key: &PublicKey,
-    otherwise: &str,
+    hint: &str,
 ) -> Result<Option<Mark>, Failure> {
     let shown = path.display();
-    // Not by its path: another user may not open the pipe that he was given.
-    let from_input =
-        || io::read_to_string(io::stdin().take(LONGEST_FILE_BYTES as u64 + 1)).map(Zeroizing::new);
+    // Do not open /dev/stdin by path. A process of another user may read an inherited pipe, but may
+    // not reopen it.
+    let from_input = || {
+        io::read_to_string(io::stdin().take(MAX_STATE_FILE_BYTES as u64 + 1)).map(Zeroizing::new)
+    };
     let json = if path == Path::new("-") { from_input() } else { read_text(path) };
-    let json = json.map_err(|why| Failure::usage(format!("cannot read {shown}: {why}")))?;
-    if json.len() > LONGEST_FILE_BYTES {
+    let json = json.map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
+    if json.len() > MAX_STATE_FILE_BYTES {
         return Err(Failure::usage(format!(
-            "{shown}: not a state file (larger than {LONGEST_FILE_BYTES} bytes)"
+            "{shown}: not a state file (larger than {MAX_STATE_FILE_BYTES} bytes)"
         )));
     }
     if json.trim().is_empty() {
@@ -144,50 +151,55 @@ pub(in crate::cli) fn read_state_file(
              it"
         )));
     }
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let verify = |message: &[u8], signature: &[u8]| verifies(key, message, signature);
-    let mark = read_state(dialect, &name, &json, chain, &verify).map_err(|why| {
-        let exit = if why.is_foreign() { Exit::Refused } else { Exit::Usage };
-        Failure::new(exit, format!("{shown}: {why}. {otherwise}"))
+    let verify = |message: &[u8], signature: &[u8]| is_valid_signature(key, message, signature);
+    let mark = read_state(dialect, &name, &json, chain, &verify).map_err(|error| {
+        let exit = if error.is_foreign() { Exit::Refused } else { Exit::Usage };
+        Failure::new(exit, format!("{shown}: {error}. {hint}"))
     })?;
+
     let watermarks = list(&home.watermarks()).into_iter().flatten().flatten();
-    let known: Vec<ChainId> = watermarks.map(|it| it.chain).collect();
+    let known: Vec<ChainId> = watermarks.map(|stored| stored.chain).collect();
     check_chain(path, mark.as_ref(), chain, &known)?;
     Ok(mark)
 }
 
-/// Raises the watermark, or makes it; says what was done.
+/// Raises or creates the watermark, and returns a description of the outcome.
 fn import(
     home: &Home,
-    taken: &TakenState,
+    taken: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
-    found: Option<Mark>,
+    imported: Option<Mark>,
 ) -> Result<String, Failure> {
-    let (dir, id) = (home.watermarks(), key.id());
-    let refused = |source| refused(home, chain, source);
-    // The lock keeps other processes from writing between this look and the write. A look alone
-    // changes nothing, so neither does a refusal.
+    let dir = home.watermarks();
+    let id = key.id();
+    let refused = |source| watermark_failure(home, chain, source);
+
+    // The home directory's lock keeps other processes from writing between this read and the write.
+    // Reading changes nothing, so a refusal leaves the disk untouched.
     let recorded = match peek(&dir, chain, &id) {
         Ok(stored) => stored.record,
         Err(error) if matches!(error.fault, Fault::Missing) => {
-            return create(home, taken, chain, key, found);
+            return create(home, taken, chain, key, imported);
         }
         Err(error) => return Err(refused(error)),
     };
-    let at = found.as_ref().map(Mark::hrs);
-    let next = match transition(Some(&recorded), Event::Import(found.as_ref()), now()) {
+
+    let imported_hrs = imported.as_ref().map(Mark::hrs);
+    let next = match transition(Some(&recorded), Event::Import(imported.as_ref()), now()) {
         Err(Refusal::NotHigher(hrs)) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: this cosigner ({}) is ahead of the state files ({}). A watermark \
                  is never lowered. Nothing was imported",
-                words(Some(hrs)),
-                words(at)
+                describe_hrs(Some(hrs)),
+                describe_hrs(imported_hrs)
             )));
         }
         Err(Refusal::NeverSigned) => {
             return Err(Failure::refused(format!(
-                "chain {chain}: {HANDED_OVER}. The files say that this key has never signed, but a \
+                "chain {chain}: {HANDED_OVER_HINT}. The files say that this key has never signed, but a \
                  node that used a remote signer also writes such a file. Use the state file of the \
                  signer that was used last, or run `cosigner state raise --height H` with a height \
                  that the chain has not reached. Nothing was changed"
@@ -195,48 +207,53 @@ fn import(
         }
         next => next?,
     };
-    let nothing = format!("nothing to raise: {}", described(recorded.mark()));
+
+    let unchanged = format!("nothing to raise: {}", describe_mark(recorded.mark()));
     if *next.record() == recorded {
-        return Ok(nothing);
+        return Ok(unchanged);
     }
 
     if !recorded.state().is_active() {
-        check_votes_seen(home, taken, (chain, &id), at)?;
+        check_votes_seen(home, taken, (chain, &id), imported_hrs)?;
     }
     open_disk(home, taken)?.commit(chain, &id, &next)?;
 
     if next.record().mark() == recorded.mark() {
         return Ok(format!(
-            "{nothing}\n\
+            "{unchanged}\n\
              This cosigner will sign again above this watermark. According to the files, nothing \
              was signed since the handover.\n\
              WARNING: if another signer has signed since, do NOT start this cosigner. Import that \
              signer's state file first. Permanently stop any signer that was set up to take over, \
              even if it has not signed yet.{}",
-            asks_next(taken)
+            recovery_note(taken)
         ));
     }
-    let after = described(next.record().mark());
-    let before = described(recorded.mark());
-    Ok(format!("raised\nbefore: {before}\nnow: {after}{}", asks_next(taken)))
+
+    let after = describe_mark(next.record().mark());
+    let before = describe_mark(recorded.mark());
+    Ok(format!("raised\nbefore: {before}\nnow: {after}{}", recovery_note(taken)))
 }
 
-/// Makes the watermark of a chain that has none here; says what was done.
+/// Creates a missing watermark, and returns a description of the outcome.
 fn create(
     home: &Home,
-    taken: &TakenState,
+    taken: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
-    found: Option<Mark>,
+    imported: Option<Mark>,
 ) -> Result<String, Failure> {
-    let Some(mark) = found else {
+    let Some(mark) = imported else {
         return Err(Failure::refused(format!(
             "chain {chain}: the files say that this key has never signed. If the key has signed, \
              these files were reset and you must find the real ones. If it really has never \
              signed, run `cosigner state init --never-signed`"
         )));
     };
-    if let Some(later) = last_replicated(taken, chain, key).filter(|it| mark.hrs() < *it) {
+
+    if let Some(later) =
+        last_replicated(taken, chain, key).filter(|replicated| mark.hrs() < *replicated)
+    {
         return Err(Failure::refused(format!(
             "chain {chain}: the files end at {}, but this disk has a later signature from the key, \
              at {later}. Start this cosigner so that it recovers its watermark from its peers. If \
@@ -245,12 +262,13 @@ fn create(
             mark.hrs()
         )));
     }
-    check_written(home, taken, (chain, &key.id()), Some(mark.hrs()))?;
-    let record = Record::moved_in(mark, now());
+    check_not_below_history(home, taken, (chain, &key.id()), Some(mark.hrs()))?;
+
+    let record = Record::imported(mark, now());
     open_disk(home, taken)?.create(chain, &key.id(), &record)?;
-    Ok(format!("created {}{}", described(record.mark()), asks_next(taken)))
+    Ok(format!("created {}{}", describe_mark(record.mark()), recovery_note(taken)))
 }
 
-fn asks_next(taken: &TakenState) -> String {
-    format!("\n{}", if_member(taken, ASKS_NEXT)).trim_end().to_owned()
+fn recovery_note(taken: &LockedState) -> String {
+    format!("\n{}", if_in_cluster(taken, STATE_RECOVERY_NOTE)).trim_end().to_owned()
 }

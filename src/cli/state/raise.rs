@@ -1,15 +1,16 @@
-//! `state raise`.
+//! `state raise`: raises a watermark to a height, or repairs a damaged one.
 
 use std::io::{self, IsTerminal as _};
 
-use super::remembered::{check_votes_seen, check_written};
+use super::remembered::{check_not_below_history, check_votes_seen};
 use super::{
-    ASKS_NEXT, MAY_BE_ELSEWHERE, SET_CEILING_AGAIN, TAKEN_BACK, check_meant, confirm, height,
-    key_of, now, open_disk, refused, words,
+    OTHER_SIGNER_WARNING, SET_CEILING_NOTE, STATE_RECOVERY_NOTE, TAKEN_BACK_WARNING,
+    check_unambiguous_chain, confirm, describe_hrs, now, open_disk, parse_height, select_key,
+    watermark_failure,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
-use crate::home::{Home, TakenState, take_state};
+use crate::home::{Home, LockedState, lock_state};
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
     Event, Fault, FileCondition, FileError, Opened, Record, Refusal, Stored, WatermarkFile, list,
@@ -38,15 +39,17 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
     /// Sign nothing at or below this height, in any round
-    #[arg(long, value_name = "H", value_parser = height)]
+    #[arg(long, value_name = "H", value_parser = parse_height)]
     height: Height,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = take_state(home)?;
+    let taken = lock_state(home)?;
     let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
-    let (chain, height) = (&chain, args.height);
-    let before = look(home, chain, &key, height)?;
+    let chain = &chain;
+    let height = args.height;
+
+    let before = read_previous(home, chain, &key, height)?;
     let disk = open_disk(home, &taken)?;
     let file =
         if before.is_damaged { FileCondition::Damaged } else { disk.condition_of(chain, &key) };
@@ -55,7 +58,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             return Err(Failure::refused(format!(
                 "chain {chain}: {}. --height {height} would not raise the watermark, and a \
                  watermark is never lowered. Use a height that the chain has not reached",
-                words(Some(recorded))
+                describe_hrs(Some(recorded))
             )));
         }
         next => next?,
@@ -64,19 +67,20 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let stays_handed_over = !next.record().state().is_active();
     let was_inactive = before.record.is_some_and(|record| !record.state().is_active());
     let takes_back = was_inactive && !stays_handed_over;
-    check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
+    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
     if matches!(file, FileCondition::Damaged | FileCondition::RolledBack) {
-        check_written(home, &taken, (chain, &key), next.record().hrs())?;
+        check_not_below_history(home, &taken, (chain, &key), next.record().hrs())?;
     } else if takes_back {
         check_votes_seen(home, &taken, (chain, &key), next.record().hrs())?;
     }
+
     if takes_back && io::stdin().is_terminal() {
-        let what = "is not active here (handed over, staged or suspended), and this command \
+        let warning = "is not active here (handed over, staged or suspended), and this command \
              activates it.\n\
              If both signers run, the validator can DOUBLE SIGN";
         confirm(
             format_args!(
-                "Chain {chain} {what}.\n\
+                "Chain {chain} {warning}.\n\
                  Is the other signer permanently stopped? Type the chain ID to confirm: "
             ),
             chain.as_str(),
@@ -86,74 +90,88 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let signs = format!("This cosigner signs again once the chain passes height {height}.");
     let outcome = match (stays_handed_over, takes_back) {
-        (true, _) => STAYS_HANDED_OVER.to_owned(),
-        (_, true) => format!("{TAKEN_BACK}\n{signs}"),
+        (true, _) => STILL_INACTIVE_NOTE.to_owned(),
+        (_, true) => format!("{TAKEN_BACK_WARNING}\n{signs}"),
         _ if file != FileCondition::Current => {
-            format!("{MAY_BE_ELSEWHERE}\n{signs}")
+            format!("{OTHER_SIGNER_WARNING}\n{signs}")
         }
         _ => signs,
     };
-    let others = match taken.state {
-        None => format!("\n{SET_CEILING_AGAIN}"),
+
+    let next_steps = match taken.state {
+        None => format!("\n{SET_CEILING_NOTE}"),
         Some(_) if stays_handed_over => {
-            format!(" Do not change the other cosigners.\n{ASKS_NEXT}")
+            format!(" Do not change the other cosigners.\n{STATE_RECOVERY_NOTE}")
         }
         Some(_) => {
-            format!(" Also raise the other cosigners to height {height}.\n{ASKS_NEXT}")
+            format!(" Also raise the other cosigners to height {height}.\n{STATE_RECOVERY_NOTE}")
         }
     };
     crate::cli::print(&format!(
         "chain {chain}: this cosigner will sign nothing at or below height {height}, in any round\n\
          before: {}\n\
-         {outcome}{others}",
-        before.words
+         {outcome}{next_steps}",
+        before.description
     ))
 }
 
-const STAYS_HANDED_OVER: &str = "The watermark was raised, but the key is still not active, because \
+const STILL_INACTIVE_NOTE: &str = "The watermark was raised, but the key is still not active, because \
      another signer may have it. To activate it, stop that signer permanently. Then run this \
      command again with a height that the chain has not reached by then.";
 
-/// Also of a chain that is not in the settings any more, if this home still has its watermark: state recovery may
-/// wait for it.
+/// Selects the chain and key. This also accepts a chain that was removed from the settings but
+/// still has a watermark, because state recovery may be waiting for that watermark.
 fn key_to_raise(
     home: &Home,
-    taken: &TakenState,
+    taken: &LockedState,
     named: Option<&ChainId>,
 ) -> Result<(ChainId, KeyId), Failure> {
-    let unknown = match key_of(taken, named) {
+    let unknown = match select_key(taken, named) {
         Ok((chain, key)) => return Ok((chain.clone(), key.id())),
         Err(unknown) => unknown,
     };
-    let whole = list(&home.watermarks())?.into_iter().filter_map(Result::ok);
-    let mut kept = whole.filter(|file| Some(&file.chain) == named);
-    match (kept.next(), kept.next()) {
+
+    let readable = list(&home.watermarks())?.into_iter().filter_map(Result::ok);
+    let mut matching = readable.filter(|file| Some(&file.chain) == named);
+    match (matching.next(), matching.next()) {
         (Some(only), None) => Ok((only.chain, only.key)),
         _ => Err(unknown),
     }
 }
 
-/// How a file was before it is raised or repaired.
-struct Before {
-    words: String,
+/// The state of a watermark file before it is raised or repaired.
+struct PreviousWatermark {
+    description: String,
     is_damaged: bool,
     /// The highest record that can be read.
     record: Option<Record>,
 }
 
-/// Reads the file, and refuses a height that would not repair it. The lock of the home keeps other processes from writing between this look and
-/// the write. A look alone changes nothing, so neither does a refusal.
-fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Before, Failure> {
+/// Reads the watermark file, and refuses a height that would not repair it.
+///
+/// The home directory's lock keeps other processes from writing between this read and the write.
+/// Reading changes nothing, so a refusal leaves the disk untouched.
+fn read_previous(
+    home: &Home,
+    chain: &ChainId,
+    key: &KeyId,
+    height: Height,
+) -> Result<PreviousWatermark, Failure> {
     let dir = home.watermarks();
-    let refused = |source: FileError| refused(home, chain, source);
+    let refused = |source: FileError| watermark_failure(home, chain, source);
     let fault = match peek(&dir, chain, key) {
         Ok(Stored { record, .. }) => {
-            let words = words(record.hrs());
-            return Ok(Before { words, is_damaged: false, record: Some(record) });
+            let words = describe_hrs(record.hrs());
+            return Ok(PreviousWatermark {
+                description: words,
+                is_damaged: false,
+                record: Some(record),
+            });
         }
-        Err(error) if is_damage(&error.fault) => error.fault,
+        Err(error) if is_repairable(&error.fault) => error.fault,
         Err(error) => return Err(refused(error)),
     };
+
     let words = match fault {
         Fault::OneSlotDamaged { hrs: Some(readable), .. } if height <= readable.height => {
             return Err(Failure::refused(format!(
@@ -163,20 +181,21 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
             )));
         }
         Fault::OneSlotDamaged { hrs, .. } => {
-            format!("damaged (readable part: {})", words(hrs))
+            format!("damaged (readable part: {})", describe_hrs(hrs))
         }
         _ => "damaged".to_owned(),
     };
+
     let opened = WatermarkFile::open_for_recovery(&dir, chain, key).map_err(refused)?;
     let record = match opened {
         Opened::Damaged { best, .. } => best,
         Opened::Whole(_) => None,
     };
-    Ok(Before { words, is_damaged: true, record })
+    Ok(PreviousWatermark { description: words, is_damaged: true, record })
 }
 
-/// What [`WatermarkFile::repair`] repairs.
-const fn is_damage(fault: &Fault) -> bool {
+/// Whether [`WatermarkFile::repair`] can repair this fault.
+const fn is_repairable(fault: &Fault) -> bool {
     matches!(
         fault,
         Fault::Length { .. }

@@ -1,11 +1,11 @@
-//! `state rejoin`.
+//! `state rejoin`: replaces a lost `state/` with an empty one, which state recovery then fills.
 
 use super::{confirm, now};
 use crate::cli::Failure;
 use crate::cli::provision::write_empty_state;
 use crate::home::{Home, identity_of};
 
-const WORD: &str = "rejoin";
+const CONFIRMATION_WORD: &str = "rejoin";
 
 /// Recreate a lost state/ directory and recover its contents from the other cosigners
 ///
@@ -42,6 +42,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
              to a height that the chain has not reached",
         ));
     };
+
     confirm(
         format_args!(
             "Cosigner {me} will get an empty state and recover its watermarks from its peers when \
@@ -49,10 +50,11 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
              This can cause a DOUBLE SIGN unless both of these are true:\n  - The old machine and \
              every copy of this home directory are permanently stopped.\n  - No other cosigner's \
              state is lost or rolled back.\n\
-             Are both true? Type {WORD} to confirm: "
+             Are both true? Type {CONFIRMATION_WORD} to confirm: "
         ),
-        WORD,
+        CONFIRMATION_WORD,
     )?;
+
     write_empty_state(home, me, certificate, now())?;
     crate::cli::print(&format!(
         "Cosigner {me} has a new state. Start it now. It signs once enough other cosigners have \

@@ -1,16 +1,20 @@
-//! Checks a state that the operator gives against the node's history. That may lack the newest votes, so it can only refuse a state.
+//! Checks a state that the operator provides against the cosigner's history.
+//!
+//! The history may lack the newest votes. It can therefore show that a state is too low, but never
+//! that a state is high enough.
 
 use super::export::last_replicated;
 use crate::cli::Failure;
 use crate::history::Event;
-use crate::home::{Home, TakenState};
+use crate::home::{Home, LockedState};
 use crate::rollback::history_of;
 use crate::types::{ChainId, Hrs, KeyId};
 
-/// Refuses to make or raise the watermark of a node alone to less than it has written before: nobody else knows what it has signed.
-pub(super) fn check_written(
+/// Refuses to create or raise a standalone signer's watermark to less than its history records. A
+/// standalone signer has no peers that know what it has signed.
+pub(super) fn check_not_below_history(
     home: &Home,
-    taken: &TakenState,
+    taken: &LockedState,
     (chain, key): (&ChainId, &KeyId),
     new: Option<Hrs>,
 ) -> Result<(), Failure> {
@@ -22,14 +26,15 @@ pub(super) fn check_written(
     }
 }
 
-/// Refuses to take a chain back from another signer if this node has seen a vote of the key in a block, later than `last`.
+/// Refuses to take a chain back from another signer if this cosigner has seen a block with a vote
+/// from the key that is later than `last`.
 pub(super) fn check_votes_seen(
     home: &Home,
-    taken: &TakenState,
+    taken: &LockedState,
     (chain, key): (&ChainId, &KeyId),
     last: Option<Hrs>,
 ) -> Result<(), Failure> {
-    // These are the cluster's own.
+    // Replicated signatures are the cluster's own, so they are no evidence of another signer.
     let replicated = taken.keys.get(chain).and_then(|key| last_replicated(taken, chain, key));
     match history_of(home, chain, key)?.blocks(chain).vote_after(last.max(replicated)) {
         Some(height) => {
@@ -39,9 +44,9 @@ pub(super) fn check_votes_seen(
     }
 }
 
-fn refusal(home: &Home, chain: &ChainId, what: &str) -> Failure {
+fn refusal(home: &Home, chain: &ChainId, evidence: &str) -> Failure {
     Failure::refused(format!(
-        "chain {chain}: this cosigner's history shows that {what}, and more may have been signed \
+        "chain {chain}: this cosigner's history shows that {evidence}, and more may have been signed \
          since. Permanently stop every other signer of the key. Then run `cosigner state raise \
          --height H` with a height that the chain has not reached (`cosigner state init --height \
          H` if there is no watermark). Only if this is a test network that is restarting from its \

@@ -1,10 +1,11 @@
-//! `state reset`.
+//! `state reset`: erases the watermark for a test network that is restarting. No other command
+//! lowers a watermark (I2).
 
-use super::{confirm, key_of, now, open_disk, words};
+use super::{confirm, describe_hrs, now, open_disk, select_key};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
-use crate::home::{Home, take_state};
-use crate::raft::forget_in;
+use crate::home::{Home, lock_state};
+use crate::raft::remove_settled_signatures;
 use crate::types::ChainId;
 use crate::watermark::{Event, Refusal, peek, transition};
 
@@ -32,13 +33,15 @@ pub(in crate::cli) struct Args {
     chain_id: ChainId,
 }
 
-const TAKES_BACK: &str = "THIS CHAIN IS HANDED OVER, STAGED OR SUSPENDED, and a reset activates it. \
+const ACTIVATION_WARNING: &str = "THIS CHAIN IS HANDED OVER, STAGED OR SUSPENDED, and a reset activates it. \
      If another signer has the key, both would sign on the new network. Stop that signer permanently first.\n";
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = take_state(home)?;
-    let (chain, key) = key_of(&taken, Some(&args.chain_id))?;
-    let (dir, id) = (home.watermarks(), key.id());
+    let taken = lock_state(home)?;
+    let (chain, key) = select_key(&taken, Some(&args.chain_id))?;
+    let dir = home.watermarks();
+    let id = key.id();
+
     let stored = peek(&dir, chain, &id);
     let own = stored.as_ref().ok().map(|stored| &stored.record);
     let next = match transition(own, Event::Reset, now()) {
@@ -50,12 +53,14 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         }
         next => next?,
     };
-    let elsewhere = if own.is_some_and(|own| !own.state().is_active()) { TAKES_BACK } else { "" };
+
+    let activation_warning =
+        if own.is_some_and(|own| !own.state().is_active()) { ACTIVATION_WARNING } else { "" };
     let before = match stored {
-        Ok(stored) => words(stored.record.hrs()),
+        Ok(stored) => describe_hrs(stored.record.hrs()),
         Err(error) => error.fault.to_string(),
     };
-    let others = if taken.settings.node.is_some() {
+    let cluster_note = if taken.settings.node.is_some() {
         "Stop all cosigners of the cluster now, and reset all of them before you start any.\n"
     } else {
         ""
@@ -67,21 +72,24 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
              signed.\n\
              On a chain that keeps its existing blocks, that is a DOUBLE SIGN, and the validator \
              is permanently tombstoned.\n\
-             {elsewhere}{others}Is this a test network that is restarting from its first block? \
+             {activation_warning}{cluster_note}Is this a test network that is restarting from its first block? \
              Type the chain ID to confirm: "
         ),
         chain.as_str(),
     )?;
+
     let disk = open_disk(home, &taken)?;
     if let Some(state) = &taken.state {
-        // First, so that a watermark that begins anew never stands beside what Raft remembers.
-        forget_in(state, chain, &id).map_err(|why| {
+        // Delete the replicated signatures first, so that a reset watermark never coexists with
+        // them.
+        remove_settled_signatures(state, chain, &id).map_err(|error| {
             Failure::failed(format!(
-                "cannot delete the replicated signatures: {why}. Nothing was reset"
+                "cannot delete the replicated signatures: {error}. Nothing was reset"
             ))
         })?;
     }
     disk.reset(chain, &id, &next)?;
+
     crate::cli::print(&format!(
         "chain {chain}: reset to never signed, with no ceiling. The key may now sign at any \
          height\n\

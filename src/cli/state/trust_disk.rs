@@ -1,12 +1,16 @@
-//! `state trust-disk`.
+//! `state trust-disk`: lets the next start skip state recovery.
+//!
+//! The operator's word then replaces the peers' answers as proof that the disk is current (I8). The
+//! command refuses a disk that is known to be lost, damaged or rolled back, but it cannot detect
+//! every rollback.
 
 use super::confirm;
 use crate::cli::Failure;
-use crate::home::{Home, TakenState, take_state};
+use crate::home::{Home, LockedState, lock_state};
 use crate::rollback::{StoppedDisk, Verdict};
 use crate::watermark::{FileError, list, peek};
 
-const WORD: &str = "trust";
+const CONFIRMATION_WORD: &str = "trust";
 
 const NOTHING_TO_TRUST: &str = "there is nothing to trust, because `cosigner state rejoin` created \
      this state empty. Start this cosigner so that it recovers its watermarks from its peers";
@@ -35,11 +39,12 @@ Example:
 It is safer to start the missing cosigners. /readyz lists them.")]
 pub(in crate::cli) struct Args {}
 
-/// Only what is whole can be trusted.
-fn check_whole(home: &Home, taken: &TakenState) -> Result<(), Failure> {
-    if taken.incarnations.as_ref().is_some_and(|it| it.lost) {
+/// Refuses a state that was recreated empty, or that has an unreadable watermark.
+fn check_intact(home: &Home, taken: &LockedState) -> Result<(), Failure> {
+    if taken.incarnations.as_ref().is_some_and(|incarnations| incarnations.lost) {
         return Err(Failure::refused(NOTHING_TO_TRUST));
     }
+
     let unreadable = |error: FileError| {
         Failure::refused(format!(
             "{error}. An unreadable watermark cannot be trusted. Start this cosigner so that it \
@@ -52,20 +57,23 @@ fn check_whole(home: &Home, taken: &TakenState) -> Result<(), Failure> {
         let Some(key) = taken.keys.get(&chain.id) else { continue };
         peek(&dir, &chain.id, &key.id()).map_err(unreadable)?;
     }
-    // Also those of chains that are not in the settings: state recovery of the others relies on them.
+
+    // Also check chains that are not in the settings, because the peers' state recovery relies on
+    // their watermarks.
     let all = list(&dir).map_err(unreadable)?;
     all.into_iter().try_for_each(|file| file.map(drop).map_err(unreadable))
 }
 
 pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
-    let taken = take_state(home)?;
+    let taken = lock_state(home)?;
     if taken.state.is_none() {
         return crate::cli::print(
             "This is a standalone signer. It has no peers to ask, so it always relies on its own \
              disk. Nothing was changed.\n",
         );
     }
-    check_whole(home, &taken)?;
+
+    check_intact(home, &taken)?;
     let disk = StoppedDisk::open(home, &taken)?;
     confirm(
         format_args!(
@@ -74,15 +82,16 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
              of these are true:\n  - This disk has not been restored, copied or rolled back since \
              this cosigner last signed.\n  - No lost watermark was recreated below the height of \
              the chain.\n\
-             Are both true? Type {WORD} to confirm: "
+             Are both true? Type {CONFIRMATION_WORD} to confirm: "
         ),
-        WORD,
+        CONFIRMATION_WORD,
     )?;
+
     match disk.vouch()? {
         Verdict::Current => {}
-        Verdict::RolledBack(why) => {
+        Verdict::RolledBack(reason) => {
             return Err(Failure::refused(format!(
-                "this disk was rolled back and must not be trusted: {why}. Start the other \
+                "this disk was rolled back and must not be trusted: {reason}. Start the other \
                  cosigners so that this cosigner can recover its watermarks from them. Nothing was \
                  changed"
             )));
@@ -96,6 +105,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
             ));
         }
     }
+
     crate::cli::print(
         "The next start will trust this disk, unless the machine reboots first. The override \
          applies only once. After a later reboot, the cosigner runs state recovery again.\n",

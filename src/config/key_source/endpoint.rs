@@ -1,8 +1,8 @@
-//! Where a KMS is asked, if not at the region's own address.
+//! Validates `endpoint`, which overrides the region's default AWS KMS URL.
 
 use crate::config::{HostPort, ValueError};
 
-/// Refuses everything but `https://`, and `http://` to this machine.
+/// Accepts only `https://`, and `http://` to a loopback address.
 pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
     let (encrypted, rest) = match url.split_once("://") {
         Some(("https", rest)) => (true, rest),
@@ -14,9 +14,10 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
             )));
         }
     };
+
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if authority.contains('@') {
-        // Not shown: there may be a password before the @.
+        // Never show the URL, because there may be a password before the @.
         return Err(ValueError::new(
             "expected a URL without a user (user@host); set `profile` to choose AWS credentials"
                 .to_owned(),
@@ -27,7 +28,8 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
             "{url:?} must not have a query or a fragment; use https://host:port"
         )));
     }
-    // After the bracket of an IPv6 address, or without one, a colon begins the port.
+
+    // A colon starts the port, unless it is inside the brackets of an IPv6 address.
     let has_port = authority.rsplit(']').next().is_some_and(|rest| rest.contains(':'));
     let with_port = match (has_port, encrypted) {
         (true, _) => authority.to_owned(),
@@ -35,6 +37,7 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
         (false, false) => format!("{authority}:80"),
     };
     let host: HostPort = with_port.parse()?;
+
     if encrypted || host.loopback().is_some() {
         return Ok(());
     }
@@ -50,13 +53,13 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn refused(url: &str, says: &str) {
-        let refused = check_endpoint(url).unwrap_err().to_string();
-        assert!(refused.starts_with(&format!("{url:?}{says}")), "{refused}");
+    fn assert_refused(url: &str, expected: &str) {
+        let error = check_endpoint(url).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("{url:?}{expected}")), "{error}");
     }
 
     #[test]
-    fn takes_https_anywhere_and_http_on_this_machine() {
+    fn endpoint_accepts_https_anywhere_and_http_on_loopback() {
         for url in [
             "https://kms.us-east-1.amazonaws.com",
             "https://kms.example:4566/",
@@ -73,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_to_send_requests_in_the_clear() {
+    fn endpoint_refuses_plaintext_http_to_remote_hosts() {
         for url in [
             "http://kms.example",
             "http://10.0.0.1:4566",
@@ -82,37 +85,39 @@ mod tests {
             "http://[fd00::1]:80",
             "http://[::ffff:127.0.0.1]:80",
         ] {
-            refused(url, " is not encrypted");
+            assert_refused(url, " is not encrypted");
         }
     }
 
     #[test]
-    fn refuses_what_is_no_endpoint() {
+    fn endpoint_refuses_malformed_urls() {
         for url in ["", "kms.example", "ftp://a", "HTTPS://a", "https:/a", "://a"] {
-            refused(url, " is not a URL");
+            assert_refused(url, " is not a URL");
         }
-        for (url, says) in [
+
+        for (url, expected) in [
             ("https://", "\":443\" has no host"),
             ("https:///a", "\":443\" has no host"),
             ("https://:443", "\":443\" has no host"),
             ("https://a:0", "\"a:0\": the port"),
             ("https://0.0.0.0", "\"0.0.0.0:443\" means all interfaces"),
         ] {
-            let refused = check_endpoint(url).unwrap_err().to_string();
-            assert!(refused.starts_with(says), "{url}: {refused}");
+            let error = check_endpoint(url).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{url}: {error}");
         }
+
         for url in ["https://a?b", "https://a/b?c", "https://a/#b", "http://127.0.0.1#@b"] {
             assert!(check_endpoint(url).is_err(), "{url}");
         }
     }
 
     #[test]
-    fn never_shows_what_may_be_a_password() {
+    fn endpoint_errors_never_show_credentials() {
         // A loopback name in front of the @ is not the host.
         for url in ["https://user:secret@kms.example", "http://127.0.0.1@kms.example"] {
-            let refused = check_endpoint(url).unwrap_err().to_string();
-            assert!(refused.starts_with("expected a URL without a user"), "{refused}");
-            assert!(!refused.contains("secret") && !refused.contains("127.0.0.1"), "{refused}");
+            let error = check_endpoint(url).unwrap_err().to_string();
+            assert!(error.starts_with("expected a URL without a user"), "{error}");
+            assert!(!error.contains("secret") && !error.contains("127.0.0.1"), "{error}");
         }
     }
 }

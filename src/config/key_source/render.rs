@@ -1,4 +1,4 @@
-//! A key's table as it is written and shown.
+//! Renders a `key` table for `cosigner.toml` and `config show`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,21 +9,22 @@ use crate::backend::{Pin, Pkcs11Source, Source, Token};
 use crate::config::text::{joined, quoted};
 use crate::types::Algorithm;
 
-/// What is shown of a PIN that stands in `cosigner.toml` itself.
+/// Whether to render a PIN that is written in `cosigner.toml` itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::config) enum ShowPin {
-    /// All of it: the file is for its owner alone.
+    /// For the file itself, which only its owner can read.
     InFull,
     Hidden,
 }
 
-/// The key's table as TOML writes it, on one line.
+/// Renders the key as an inline TOML table.
 pub(in crate::config) fn render(key: &KeySource, show: ShowPin) -> Zeroizing<String> {
     let mut fields: Vec<Zeroizing<String>> = Vec::new();
     let mut put = |name: &str, value: String| {
-        let before = if fields.is_empty() { "{ " } else { ", " };
-        fields.push(joined(&[before, name, " = ", &Zeroizing::new(value)]));
+        let separator = if fields.is_empty() { "{ " } else { ", " };
+        fields.push(joined(&[separator, name, " = ", &Zeroizing::new(value)]));
     };
+
     match key {
         KeySource::Threshold => put("backend", quoted("threshold")),
         KeySource::Whole(source) => {
@@ -40,12 +41,14 @@ pub(in crate::config) fn render(key: &KeySource, show: ShowPin) -> Zeroizing<Str
                     }
                 }
             }
-            // The others are the exception.
+
+            // Ed25519 is the default.
             if source.algorithm() != Algorithm::Ed25519 {
                 put("algorithm", quoted(source.algorithm()));
             }
         }
     }
+
     let fields: Vec<&str> = fields.iter().map(|field| field.as_str()).chain([" }"]).collect();
     joined(&fields)
 }
@@ -56,8 +59,10 @@ fn pkcs11(token: &Pkcs11Source, show: ShowPin, put: &mut impl FnMut(&str, String
         Token::Label(label) => put("token_label", quoted(label)),
         Token::Slot(slot) => put("slot", slot.to_string()),
     }
+
     token.key_label.iter().for_each(|label| put("key_label", quoted(label)));
     token.key_id.iter().for_each(|id| put("key_id", quoted(hex::encode(id))));
+
     match &token.pin {
         Pin::Inline(_) if show == ShowPin::Hidden => put("pin", quoted("(hidden)")),
         Pin::Inline(pin) => put("pin", quoted(pin.as_str())),
@@ -66,6 +71,7 @@ fn pkcs11(token: &Pkcs11Source, show: ShowPin, put: &mut impl FnMut(&str, String
     }
 }
 
+/// Returns a copy of `source` with `change` applied to each of its paths.
 pub fn with_paths(source: &Source, change: impl Fn(&Path) -> PathBuf) -> Source {
     let mut source = source.clone();
     match &mut source {
@@ -78,5 +84,6 @@ pub fn with_paths(source: &Source, change: impl Fn(&Path) -> PathBuf) -> Source 
         }
         Source::AwsKms(_) => {}
     }
+
     source
 }

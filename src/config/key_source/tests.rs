@@ -1,7 +1,9 @@
+//! Tests of the `key` table and the equivalent flags of `init`.
+
 use super::*;
 use crate::config::{ConfigError, Settings};
 
-/// A home with this table as its chain's key, which stands in line 3.
+/// Parses a `cosigner.toml` that has these fields in its chain's `key`, on line 3.
 fn settings(key: &str) -> Result<Settings, ConfigError> {
     let text = format!("[[chain]]\nid = \"c\"\nkey = {{ {key} }}\n");
     Settings::parse(&text, Path::new("/h/cosigner.toml"), Path::new("/h"))
@@ -15,10 +17,10 @@ fn source(key: &str) -> Source {
 }
 
 #[track_caller]
-fn refused(key: &str, says: &[&str]) -> String {
+fn assert_refused(key: &str, expected: &[&str]) -> String {
     let text = settings(key).err().unwrap_or_else(|| panic!("{key} is taken")).to_string();
     assert!(text.starts_with("/h/cosigner.toml:3: "), "{key}: {text}");
-    for word in says {
+    for word in expected {
         assert!(text.contains(word), "{key}: no {word:?} in {text}");
     }
     text
@@ -38,7 +40,7 @@ fn reads_a_key_file_inside_and_outside_the_home() {
 }
 
 #[test]
-fn reads_every_way_to_name_a_token_a_key_and_a_pin() {
+fn pkcs11_source_parses_every_token_key_and_pin_option() {
     let read = source(
         "backend = \"pkcs11\", module = \"m.so\", token_label = \"t\", key_label = \"k\", pin_file = \"pin\"",
     );
@@ -51,6 +53,7 @@ fn reads_every_way_to_name_a_token_a_key_and_a_pin() {
         pin: Pin::File("/h/pin".into()),
     };
     assert_eq!(read, Source::Pkcs11(expected));
+
     let read = source(&format!(
         "{TOKEN}, slot = 0, key_label = \"k\", key_id = \"01fF\", pin_env = \"A_1\""
     ));
@@ -63,6 +66,7 @@ fn reads_every_way_to_name_a_token_a_key_and_a_pin() {
         pin: Pin::Env("A_1".to_owned()),
     };
     assert_eq!(read, Source::Pkcs11(expected));
+
     let Source::Pkcs11(read) =
         source(&format!("{TOKEN}, slot = 9, key_id = \"01\", pin = \"12 34\""))
     else {
@@ -73,7 +77,7 @@ fn reads_every_way_to_name_a_token_a_key_and_a_pin() {
 }
 
 #[test]
-fn reads_a_key_of_aws_with_what_is_said_and_no_more() {
+fn awskms_source_parses_with_and_without_optional_fields() {
     let bare = AwsKmsSource {
         algorithm: Algorithm::Ed25519,
         key_id: "alias/validator".to_owned(),
@@ -85,6 +89,7 @@ fn reads_a_key_of_aws_with_what_is_said_and_no_more() {
         source("backend = \"awskms\", key_id = \"alias/validator\""),
         Source::AwsKms(bare.clone())
     );
+
     let full = AwsKmsSource {
         region: Some("us-east-1".to_owned()),
         profile: Some("p".to_owned()),
@@ -103,69 +108,80 @@ fn reads_the_algorithm_of_a_whole_key_in_both_spellings() {
     let file = "backend = \"file\", path = \"k\"";
     let kms = "backend = \"awskms\", key_id = \"k\"";
     let token = &format!("{TOKEN}, slot = 1, key_label = \"k\", pin_env = \"A\"");
+
     for backend in [file, kms, token] {
         assert_eq!(source(backend).algorithm(), Algorithm::Ed25519);
         for algorithm in Algorithm::ALL {
             let text = format!("{backend}, algorithm = \"{algorithm}\"");
             if matches!(algorithm, Algorithm::MlDsa65 | Algorithm::Bls12381) && backend != file {
-                refused(&text, &[algorithm.name(), "Use a key file", "backend = \"file\""]);
+                assert_refused(&text, &[algorithm.name(), "Use a key file", "backend = \"file\""]);
                 continue;
             }
             let read = source(&text);
             assert_eq!(read.algorithm(), algorithm);
-            // As it is written and shown, it is read again.
+
+            // The rendered table parses back to the same source.
             let shown = render(&KeySource::Whole(read.clone()), ShowPin::InFull);
             assert_eq!(source(shown.trim_matches(['{', '}', ' '])), read);
-            let said = algorithm != Algorithm::Ed25519;
-            assert_eq!(shown.contains("algorithm"), said, "{}", *shown);
+            let is_explicit = algorithm != Algorithm::Ed25519;
+            assert_eq!(shown.contains("algorithm"), is_explicit, "{}", *shown);
         }
     }
+
     let read = source(&format!("{file}, algorithm = \"mldsa65\""));
     assert_eq!(read.algorithm(), Algorithm::MlDsa65);
-    refused(&format!("{file}, algorithm = \"rsa\""), &["`algorithm`", "secp256k1eth", "\"rsa\""]);
-    refused(&format!("{file}, algorithm = 1"), &["`algorithm`: expected a string"]);
+    assert_refused(
+        &format!("{file}, algorithm = \"rsa\""),
+        &["`algorithm`", "secp256k1eth", "\"rsa\""],
+    );
+    assert_refused(&format!("{file}, algorithm = 1"), &["`algorithm`: expected a string"]);
 }
 
 #[test]
-fn a_key_that_is_split_is_ed25519_or_bls() {
+fn only_ed25519_and_bls_keys_can_be_split() {
     let threshold = "backend = \"threshold\", algorithm =";
     for algorithm in ["secp256k1", "secp256k1eth", "ml_dsa_65", "mldsa65"] {
-        let says = ["only Ed25519 and BLS12-381 keys can be split", "whole key", "or in a cluster"];
-        refused(&format!("{threshold} \"{algorithm}\""), &says);
+        let expected =
+            ["only Ed25519 and BLS12-381 keys can be split", "whole key", "or in a cluster"];
+        assert_refused(&format!("{threshold} \"{algorithm}\""), &expected);
     }
-    // Said in full, and then refused for being alone.
+
+    // An explicit Ed25519 is accepted. The error is only about the missing cluster.
     let text = settings(&format!("{threshold} \"ed25519\"")).unwrap_err().to_string();
     assert!(text.contains("needs a [node]"), "{text}");
 }
 
 #[test]
-fn names_the_backends_that_there_are() {
+fn unknown_or_missing_backend_error_lists_the_backends() {
     let four = ["file", "pkcs11", "awskms", "threshold"];
-    refused("backend = \"vault\"", &[&["\"vault\""], four.as_slice()].concat());
-    refused("path = \"x\"", &[&["needs a `backend`"], four.as_slice()].concat());
-    refused("backend = 1", &["needs a `backend`"]);
+    assert_refused("backend = \"vault\"", &[&["\"vault\""], four.as_slice()].concat());
+    assert_refused("path = \"x\"", &[&["needs a `backend`"], four.as_slice()].concat());
+    assert_refused("backend = 1", &["needs a `backend`"]);
 }
 
 #[test]
-fn refuses_fields_of_other_backends_and_misspelt_ones_with_the_likely_meaning() {
-    refused(
+fn foreign_or_misspelt_backend_fields_are_refused_with_a_hint() {
+    assert_refused(
         "backend = \"file\", path = \"x\", module = \"y\"",
         &["file backend does not accept `module`", "it takes `path`"],
     );
-    refused(
+    assert_refused(
         "backend = \"threshold\", path = \"x\"",
         &["threshold backend does not accept `path`", "no other fields"],
     );
-    refused("backend = \"file\", pth = \"x\"", &["not accept `pth`", "did you mean `path`?"]);
-    refused(
+    assert_refused(
+        "backend = \"file\", pth = \"x\"",
+        &["not accept `pth`", "did you mean `path`?"],
+    );
+    assert_refused(
         "backend = \"awskms\", key_label = \"x\"",
         &["`key_id`, `region`, `profile`, `endpoint` and `algorithm`"],
     );
-    refused(&format!("{TOKEN}, pins = \"98765\""), &["did you mean `pin`?"]);
+    assert_refused(&format!("{TOKEN}, pins = \"98765\""), &["did you mean `pin`?"]);
 }
 
 #[test]
-fn names_the_line_of_the_field_that_is_wrong() {
+fn key_source_error_names_the_line_of_the_invalid_field() {
     let text =
         "[[chain]]\nid = \"c\"\n[chain.key]\nbackend = \"file\"\npath = \"x\"\nregion = \"y\"\n";
     let refused = Settings::parse(text, Path::new("f"), Path::new("/"));
@@ -174,63 +190,69 @@ fn names_the_line_of_the_field_that_is_wrong() {
 }
 
 #[test]
-fn refuses_what_is_missing() {
-    refused("backend = \"file\"", &["file backend needs `path`"]);
-    refused("backend = \"pkcs11\", slot = 1", &["pkcs11 backend needs `module`"]);
-    refused("backend = \"awskms\", region = \"x\"", &["awskms backend needs `key_id`"]);
-    refused(&format!("{TOKEN}, slot = 1, pin = \"1\""), &["needs `key_label` or `key_id`"]);
-    refused("backend = \"file\", path = \"\"", &["`path`: must not be empty"]);
-    refused(
+fn key_source_refuses_missing_or_empty_fields() {
+    assert_refused("backend = \"file\"", &["file backend needs `path`"]);
+    assert_refused("backend = \"pkcs11\", slot = 1", &["pkcs11 backend needs `module`"]);
+    assert_refused("backend = \"awskms\", region = \"x\"", &["awskms backend needs `key_id`"]);
+    assert_refused(&format!("{TOKEN}, slot = 1, pin = \"1\""), &["needs `key_label` or `key_id`"]);
+    assert_refused("backend = \"file\", path = \"\"", &["`path`: must not be empty"]);
+    assert_refused(
         "backend = \"awskms\", key_id = \"k\", profile = \"\"",
         &["`profile`: must not be empty"],
     );
 }
 
 #[test]
-fn refuses_two_tokens_and_two_pins_and_none() {
+fn pkcs11_source_requires_exactly_one_token_and_one_pin() {
     let rest = "key_label = \"k\", pin = \"98765\"";
     let token = ["exactly one of `token_label` and `slot`"];
-    refused(&format!("{TOKEN}, {rest}"), &[token.as_slice(), &["found none"]].concat());
-    let both = refused(&format!("{TOKEN}, {rest}, slot = 1, token_label = \"t\""), &token);
+    assert_refused(&format!("{TOKEN}, {rest}"), &[token.as_slice(), &["found none"]].concat());
+    let both = assert_refused(&format!("{TOKEN}, {rest}, slot = 1, token_label = \"t\""), &token);
     assert!(both.ends_with("found `token_label` and `slot`"), "{both}");
+
     let rest = "key_label = \"k\", slot = 1";
     let pin = ["exactly one of `pin`, `pin_env` and `pin_file`"];
-    refused(&format!("{TOKEN}, {rest}"), &[pin.as_slice(), &["found none"]].concat());
+    assert_refused(&format!("{TOKEN}, {rest}"), &[pin.as_slice(), &["found none"]].concat());
     for (pins, found) in [
         ("pin = \"98765\", pin_env = \"A\"", "found `pin` and `pin_env`"),
         ("pin_env = \"A\", pin_file = \"f\"", "found `pin_env` and `pin_file`"),
         ("pin = \"98765\", pin_file = \"f\"", "found `pin` and `pin_file`"),
     ] {
-        let text = refused(&format!("{TOKEN}, {rest}, {pins}"), &pin);
+        let text = assert_refused(&format!("{TOKEN}, {rest}, {pins}"), &pin);
         assert!(text.ends_with(found) && !text.contains("98765"), "{text}");
     }
 }
 
 #[test]
-fn refuses_values_that_cannot_be_meant() {
+fn key_source_refuses_invalid_values() {
     let rest = "pin_env = \"A\", key_label = \"k\"";
-    refused(&format!("{TOKEN}, {rest}, slot = -1"), &["`slot`", "0 or more", "-1"]);
-    refused(
+    assert_refused(&format!("{TOKEN}, {rest}, slot = -1"), &["`slot`", "0 or more", "-1"]);
+    assert_refused(
         &format!("{TOKEN}, {rest}, slot = \"1\""),
         &["`slot`: expected a number, found string"],
     );
-    refused("backend = \"file\", path = 7", &["`path`: expected a string, found integer"]);
+    assert_refused("backend = \"file\", path = 7", &["`path`: expected a string, found integer"]);
+
     for wrong in ["0", "xyz", "0x01"] {
         let key = format!("{TOKEN}, slot = 1, pin_env = \"A\", key_id = \"{wrong}\"");
-        refused(&key, &["`key_id`", "hexadecimal", wrong]);
+        assert_refused(&key, &["`key_id`", "hexadecimal", wrong]);
     }
+
     let kms = "backend = \"awskms\", key_id = \"k\"";
     for wrong in ["us east 1", "US-EAST-1", "a/b", "a.b"] {
-        refused(&format!("{kms}, region = \"{wrong}\""), &["`region`", "us-east-1", wrong]);
+        assert_refused(&format!("{kms}, region = \"{wrong}\""), &["`region`", "us-east-1", wrong]);
     }
     for wrong in ["http://kms.example", "kms.example", "ftp://a"] {
-        refused(&format!("{kms}, endpoint = \"{wrong}\""), &["`endpoint`", wrong, "https://"]);
+        assert_refused(
+            &format!("{kms}, endpoint = \"{wrong}\""),
+            &["`endpoint`", wrong, "https://"],
+        );
     }
 }
 
-/// Whatever is wrong about a PIN, and wherever it was written by mistake, nothing shows it.
+/// No error shows a PIN, even if it is malformed or in the wrong field.
 #[test]
-fn no_refusal_shows_what_may_be_a_pin() {
+fn key_source_errors_never_show_a_pin() {
     let rest = "slot = 1, key_label = \"k\"";
     for pin in [
         "pin = 98765",
@@ -243,9 +265,10 @@ fn no_refusal_shows_what_may_be_a_pin() {
         "pin = \"98765\", pin_env = \"98765\"",
         "pin = \"98765\", slott = 1",
     ] {
-        let text = refused(&format!("{TOKEN}, {rest}, {pin}"), &[]);
+        let text = assert_refused(&format!("{TOKEN}, {rest}, {pin}"), &[]);
         assert!(!text.contains("98765"), "{text}");
     }
+
     for chain in ["[[chain]]", "[service]\n[[service.key]]"] {
         for key in ["\"98765\"", "98765", "[\"98765\"]", "\"98765, expected 98765\""] {
             let text = format!("{chain}\nid = \"c\"\nkey = {key}\n");
@@ -257,13 +280,16 @@ fn no_refusal_shows_what_may_be_a_pin() {
             );
         }
     }
-    let text =
-        refused(&format!("{TOKEN}, {rest}, pin_env = \"98765\""), &["name of an environment"]);
+
+    let text = assert_refused(
+        &format!("{TOKEN}, {rest}, pin_env = \"98765\""),
+        &["name of an environment"],
+    );
     assert!(text.contains("`pin_env`"), "{text}");
 }
 
 #[test]
-fn flags_are_checked_alike_and_named_as_flags() {
+fn key_flags_are_validated_like_settings_and_named_as_flags() {
     let fields = |backend: &str, values: &[(&str, &str)]| {
         let value =
             |(name, value): &(&str, &str)| ((*name).to_owned(), Value::String((*value).to_owned()));
@@ -273,6 +299,7 @@ fn flags_are_checked_alike_and_named_as_flags() {
     let text = |backend: &str, values: &[(&str, &str)]| {
         fields(backend, values).unwrap_err().error.to_string()
     };
+
     let found = fields("file", &[("path", "k")]).unwrap();
     assert_eq!(
         found,
@@ -281,12 +308,14 @@ fn flags_are_checked_alike_and_named_as_flags() {
             path: "/w/k".into()
         }))
     );
+
     assert_eq!(text("file", &[]), "the file backend needs --path");
     let foreign = text("file", &[("path", "k"), ("token_label", "t")]);
     assert_eq!(
         foreign,
         "the file backend does not accept --token-label; it takes --path and --algorithm"
     );
+
     let pin = text("pkcs11", &[("module", "m"), ("token_label", "t"), ("key_label", "k")]);
     assert_eq!(pin, "the pkcs11 backend takes exactly one of --pin-env and --pin-file; found none");
 }

@@ -51,7 +51,7 @@ pub const NETWORKS: &[Network] = &[
         limits: &["a node that runs Autobahn consensus cannot use a remote signer"],
         ..plain("Sei", &["pacific-1", "atlantic-2"], Some("sei"))
     },
-    // Its testnet is left out, because many private networks are also called `devnet-1`.
+    // Story's testnet is omitted, because many private networks are also called `devnet-1`.
     Network {
         algorithm: Some(Algorithm::Secp256k1),
         limits: &["the node pays its block fees to the key in its key file, so the key must stay \

@@ -1,3 +1,5 @@
+//! Tests of the known networks and the settings that they require.
+
 use std::path::Path;
 
 use super::*;
@@ -28,7 +30,7 @@ fn a_star_matches_a_revision_number_and_nothing_else() {
 }
 
 #[test]
-fn a_new_chain_of_every_supported_network_has_all_it_needs() {
+fn new_chain_of_every_supported_network_has_the_required_settings() {
     for network in NETWORKS {
         for pattern in network.chain_ids {
             let id = chain(&pattern.replace('*', "7"));
@@ -55,7 +57,7 @@ fn each_missing_setting_is_named() {
 }
 
 #[test]
-fn the_tables_of_an_older_share_file_get_the_settings_that_they_lack() {
+fn settings_from_an_older_share_file_gain_missing_network_settings() {
     let id = "mainnet-beacon-80094";
     let completed = with_required_settings(&bare_table(id), &chain(id));
     assert!(warnings(&completed).is_empty(), "{completed}");

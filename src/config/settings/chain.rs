@@ -1,4 +1,4 @@
-//! `[[chain]]`.
+//! The `[[chain]]` tables of `cosigner.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +9,7 @@ use bech32::Hrp;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::config::error::share_alone;
+use crate::config::error::share_without_cluster;
 use crate::config::key_source::{KeyFields, KeySource, Spelling};
 use crate::config::read::{Chain, Number, Parsed, PublicKeyText, public_key};
 use crate::config::text::{Lines, quoted};
@@ -23,25 +23,25 @@ use crate::watermark::JumpLimit;
 pub struct ChainSettings {
     pub id: ChainId,
     pub key: KeySource,
-    /// Its public key, where the file pins that of a whole key: another one is never used, and a node
-    /// alone starts while this one cannot be reached.
+    /// The expected public key of a whole key. Any other key is refused, and a standalone signer
+    /// can start while the backend is unreachable.
     pub public_key: Option<PublicKey>,
-    /// How long requests may fail before the validator is told.
+    /// How long requests may keep failing before the node gets an error reply.
     pub give_up_after: GiveUp,
     pub dialect: Dialect,
     pub vote_encoding: VoteEncoding,
-    /// How far a height may be ahead of the last.
+    /// How far a height may be ahead of the last signed one.
     pub height_jump: JumpLimit,
-    /// What its addresses begin with, before `valcons`.
+    /// The prefix of the chain's addresses, without `valcons`.
     pub bech32_prefix: Bech32Prefix,
-    /// The RPCs of its nodes, whose blocks are compared with what was signed.
+    /// The RPC URLs that the chain check reads blocks from.
     pub rpc: Option<RpcUrls>,
     pub chain_check: ChainCheck,
 }
 
 impl ChainSettings {
-    /// The settings that the members of a cluster are expected to have alike, as the file would have them.
-    pub fn alike_on_all(&self) -> BTreeMap<String, String> {
+    /// The settings that should be equal on all cosigners of a cluster, with their values in TOML.
+    pub fn cluster_wide_settings(&self) -> BTreeMap<String, String> {
         let JumpLimit { most, per_second } = self.height_jump;
         let all = [
             ("give_up_after", quoted(self.give_up_after)),
@@ -53,6 +53,7 @@ impl ChainSettings {
             ("chain_check", quoted(self.chain_check)),
             ("height_jump", format!("{{ most = {most}, per_second = {per_second} }}")),
         ];
+
         all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
@@ -101,7 +102,7 @@ impl FromStr for ChainCheck {
     }
 }
 
-/// What a chain's addresses begin with: `cosmos`, `osmo` …
+/// The prefix of a chain's addresses, such as `cosmos` or `osmo`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bech32Prefix(String);
 
@@ -126,12 +127,12 @@ pub(super) struct RawChain {
 #[serde(deny_unknown_fields, expecting = "a table, as in { most = 10000, per_second = 20 }")]
 struct RawJump {
     most: Option<Number<0, { i64::MAX as u64 }>>,
-    /// Without it signing would end for good once the savings are spent.
+    /// At least 1, because signing would otherwise stop permanently once the credit is spent.
     per_second: Option<Number<1, { u32::MAX as u64 }>>,
 }
 
-/// Where the text came from, for errors and relative paths.
-pub(super) struct Place<'p> {
+/// The file that is being parsed: its lines for errors, and the root for relative paths.
+pub(super) struct ParseContext<'p> {
     pub(super) lines: Lines<'p>,
     pub(super) root: &'p Path,
 }
@@ -152,63 +153,74 @@ impl FromStr for Bech32Prefix {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // Other programs are told cosmosvalcons, cosmosvalconspub or cosmospub, and no chain's own part has these words.
+        // Accept and strip the suffixes that other tools expect, as in cosmosvalcons,
+        // cosmosvalconspub or cosmospub. No chain's base prefix contains them.
         let ending = ["valcons", "valoper"].iter().find_map(|word| text.split_once(word));
-        let own = ending.map_or_else(|| text.strip_suffix("pub").unwrap_or(text), |(own, _)| own);
-        let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let fits = (1..=60).contains(&own.len()) && own.chars().all(plain);
-        match fits && Hrp::parse(&format!("{own}valconspub")).is_ok() {
-            true => Ok(Self(own.to_owned())),
-            false => Err(ValueError::new(format!(
+        let base =
+            ending.map_or_else(|| text.strip_suffix("pub").unwrap_or(text), |(base, _)| base);
+
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+        let is_valid = (1..=60).contains(&base.len()) && base.chars().all(is_allowed);
+        if is_valid && Hrp::parse(&format!("{base}valconspub")).is_ok() {
+            Ok(Self(base.to_owned()))
+        } else {
+            Err(ValueError::new(format!(
                 "{text:?} is not a bech32 prefix; use 1 to 60 lower-case letters and digits, such as cosmos"
-            ))),
+            )))
         }
     }
 }
 
-pub(super) fn chains(
+pub(super) fn parse_chains(
     raw: Vec<RawChain>,
-    alone: bool,
-    place: &Place<'_>,
+    is_standalone: bool,
+    context: &ParseContext<'_>,
 ) -> Result<Vec<ChainSettings>, ConfigError> {
     let mut seen = BTreeSet::new();
     let mut chains = Vec::new();
     for raw in raw {
-        let line = place.lines.line(&raw.id);
-        let chain = chain(raw, alone, place)?;
+        let line = context.lines.line(&raw.id);
+        let chain = parse_chain(raw, is_standalone, context)?;
         if !seen.insert(chain.id.clone()) {
             let problem = format!("duplicate [[chain]] entry for {}; remove one", chain.id);
             return Err(line.refuse(problem));
         }
         chains.push(chain);
     }
+
     Ok(chains)
 }
 
-fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings, ConfigError> {
+fn parse_chain(
+    raw: RawChain,
+    is_standalone: bool,
+    context: &ParseContext<'_>,
+) -> Result<ChainSettings, ConfigError> {
     let id = raw.id.into_inner().0;
-    let line = place.lines.line(&raw.key);
-    let key = key_source(raw.key, place)?;
-    if key == KeySource::Threshold && alone {
-        return Err(line.refuse(share_alone(&id)));
+    let line = context.lines.line(&raw.key);
+    let key = parse_key_source(raw.key, context)?;
+    if key == KeySource::Threshold && is_standalone {
+        return Err(line.refuse(share_without_cluster(&id)));
     }
+
     let public_key = match (&raw.public_key, &key) {
         (None, _) => None,
         (Some(pinned), KeySource::Whole(source)) => {
-            Some(public_key(pinned, source.algorithm(), &place.lines)?)
+            Some(public_key(pinned, source.algorithm(), &context.lines)?)
         }
         (Some(pinned), KeySource::Threshold) => {
-            return Err(place.lines.line(pinned).refuse(format_args!(
+            return Err(context.lines.line(pinned).refuse(format_args!(
                 "public_key is for whole keys only, but the key of chain {id} is split. Remove the \
                  setting; cluster.toml already has the public key"
             )));
         }
     };
+
     let version = raw.privval_version.map(|version| version.0).unwrap_or_default();
-    if let Some(asked) = raw.non_rp_extensions.as_ref().filter(|asked| *asked.get_ref())
+    if let Some(enabled) = raw.non_rp_extensions.as_ref().filter(|enabled| *enabled.get_ref())
         && version != Version::V2
     {
-        return Err(place.lines.line(asked).refuse(format_args!(
+        return Err(context.lines.line(enabled).refuse(format_args!(
             "chain {id} has non_rp_extensions = true, which needs CometBFT v2. Set privval_version \
              = \"v2\" if its nodes run v2. Otherwise, remove non_rp_extensions"
         )));
@@ -218,6 +230,7 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
         non_rp_extensions: raw.non_rp_extensions.is_some_and(Spanned::into_inner),
         raw_bytes: raw.raw_bytes.map(|form| form.0).unwrap_or_default(),
     };
+
     let give_up_after = raw.give_up_after.map(|after| after.0).unwrap_or_default();
     let default = JumpLimit::default();
     let height_jump = raw.height_jump.map_or(default, |jump| JumpLimit {
@@ -226,14 +239,17 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
             .unwrap_or(default.per_second),
     });
     let bech32_prefix = raw.bech32_prefix.map(|prefix| prefix.0).unwrap_or_default();
-    let is_required = |it: &&Spanned<Parsed<ChainCheck>>| it.get_ref().0 == ChainCheck::Required;
+
+    let is_required =
+        |mode: &&Spanned<Parsed<ChainCheck>>| mode.get_ref().0 == ChainCheck::Required;
     if let Some(required) = raw.chain_check.as_ref().filter(is_required)
         && raw.rpc.is_none()
     {
-        return Err(place.lines.line(required).refuse(format_args!(
+        return Err(context.lines.line(required).refuse(format_args!(
             "chain {id} has chain_check = \"required\" but no `rpc`, so it could never sign; add `rpc`"
         )));
     }
+
     Ok(ChainSettings {
         id,
         key,
@@ -248,22 +264,24 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
     })
 }
 
-pub(super) fn key_source(
+/// Parses a `key` table. An error points to the offending field's line, or else to the table's.
+pub(super) fn parse_key_source(
     table: Spanned<BTreeMap<Spanned<String>, toml::Value>>,
-    place: &Place<'_>,
+    context: &ParseContext<'_>,
 ) -> Result<KeySource, ConfigError> {
-    let whole = place.lines.line(&table);
+    let table_line = context.lines.line(&table);
     let mut lines = BTreeMap::new();
     let mut values = BTreeMap::new();
     for (name, value) in table.into_inner() {
-        lines.insert(name.get_ref().clone(), place.lines.line(&name));
+        lines.insert(name.get_ref().clone(), context.lines.line(&name));
         values.insert(name.into_inner(), value);
     }
+
     let Some(toml::Value::String(backend)) = values.remove("backend") else {
-        return Err(whole.refuse("`key` needs a `backend`: file, pkcs11, awskms or threshold"));
+        return Err(table_line.refuse("`key` needs a `backend`: file, pkcs11, awskms or threshold"));
     };
-    KeyFields::new(&backend, values, Spelling::Keys).source(place.root).map_err(|bad| {
+    KeyFields::new(&backend, values, Spelling::Keys).source(context.root).map_err(|bad| {
         let line = bad.field.and_then(|field| lines.get(&field));
-        line.unwrap_or(&whole).refuse(bad.error)
+        line.unwrap_or(&table_line).refuse(bad.error)
     })
 }

@@ -1,4 +1,4 @@
-//! `[service]`.
+//! The `[service]` table of `cosigner.toml`, which configures the gRPC signer service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -8,7 +8,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::Bind;
-use super::chain::{Place, key_source};
+use super::chain::{ParseContext, parse_key_source};
 use crate::backend::Source;
 use crate::config::ConfigError;
 use crate::config::key_source::KeySource;
@@ -22,9 +22,10 @@ const MAX_ID_BYTES: usize = 128;
 #[derive(Clone, Debug)]
 pub struct ServiceSettings {
     pub listen: SocketAddr,
-    /// Its certificate and private key, absolute; `None` on loopback without TLS.
+    /// The server's certificate and private key, as absolute paths; `None` for plaintext on
+    /// loopback.
     pub tls: Option<TlsFiles>,
-    /// The keys that it offers, at least one, each id once.
+    /// The keys that the service offers. There is at least one, and their IDs are unique.
     pub keys: Vec<ServiceKeySettings>,
 }
 
@@ -38,7 +39,7 @@ pub struct TlsFiles {
 pub struct ServiceKeySettings {
     pub id: String,
     pub source: Source,
-    /// Its public key, where the file pins it.
+    /// The expected public key, if it is configured.
     pub public_key: Option<PublicKey>,
     pub callers: Callers,
 }
@@ -62,29 +63,31 @@ struct RawKey {
     public_key: Option<Spanned<Parsed<PublicKeyText>>>,
 }
 
-pub(super) fn service(
+pub(super) fn parse_service(
     raw: Spanned<RawService>,
-    place: &Place<'_>,
+    context: &ParseContext<'_>,
 ) -> Result<ServiceSettings, ConfigError> {
-    let lines = &place.lines;
-    let begins = lines.line(&raw);
+    let lines = &context.lines;
+    let table_line = lines.line(&raw);
     let RawService { listen, tls_cert, tls_key, key } = raw.into_inner();
-    let listen_line = listen.as_ref().map_or(begins, |listen| lines.line(listen));
+    let listen_line = listen.as_ref().map_or(table_line, |listen| lines.line(listen));
     let listen = listen.map_or(DEFAULT_LISTEN, |listen| listen.into_inner().0.0);
-    let half = |found: &Spanned<String>, what: &str| {
+
+    let incomplete_tls = |found: &Spanned<String>, what: &str| {
         lines
             .line(found)
             .refuse(format_args!("[service] has {what}; set both for TLS, or neither on loopback"))
     };
     let tls = match (tls_cert, tls_key) {
         (Some(certificate), Some(key)) => Some(TlsFiles {
-            certificate: place.root.join(certificate.into_inner()),
-            key: place.root.join(key.into_inner()),
+            certificate: context.root.join(certificate.into_inner()),
+            key: context.root.join(key.into_inner()),
         }),
-        (Some(found), None) => return Err(half(&found, "tls_cert but no tls_key")),
-        (None, Some(found)) => return Err(half(&found, "tls_key but no tls_cert")),
+        (Some(found), None) => return Err(incomplete_tls(&found, "tls_cert but no tls_key")),
+        (None, Some(found)) => return Err(incomplete_tls(&found, "tls_key but no tls_cert")),
         (None, None) => None,
     };
+
     if tls.is_none() && !listen.ip().to_canonical().is_loopback() {
         return Err(listen_line.refuse(format_args!(
             "[service] listen = \"{listen}\" is not loopback, so it needs TLS. Set tls_cert and \
@@ -92,11 +95,12 @@ pub(super) fn service(
              to the clients' certificate fingerprints. Alternatively, listen on 127.0.0.1"
         )));
     }
+
     let mut ids = BTreeSet::new();
     let mut keys = Vec::new();
     for raw in key {
         let line = lines.line(&raw.id);
-        let key = service_key(raw, tls.is_some(), place)?;
+        let key = parse_service_key(raw, tls.is_some(), context)?;
         if !ids.insert(key.id.clone()) {
             return Err(line.refuse(format_args!(
                 "duplicate service key id {:?}; give one of the keys another id",
@@ -106,19 +110,20 @@ pub(super) fn service(
         keys.push(key);
     }
     if keys.is_empty() {
-        return Err(begins.refuse(
+        return Err(table_line.refuse(
             "[service] has no key; add a [[service.key]] with `id` and `key`, or remove [service]",
         ));
     }
+
     Ok(ServiceSettings { listen, tls, keys })
 }
 
-fn service_key(
+fn parse_service_key(
     raw: RawKey,
     has_tls: bool,
-    place: &Place<'_>,
+    context: &ParseContext<'_>,
 ) -> Result<ServiceKeySettings, ConfigError> {
-    let line = place.lines.line(&raw.id);
+    let line = context.lines.line(&raw.id);
     let id = raw.id.into_inner();
     if id.is_empty() || id.len() > MAX_ID_BYTES || id.chars().any(char::is_control) {
         return Err(line.refuse(format_args!(
@@ -126,8 +131,9 @@ fn service_key(
              found {id:?}"
         )));
     }
-    let key_line = place.lines.line(&raw.key);
-    let source = match key_source(raw.key, place)? {
+
+    let key_line = context.lines.line(&raw.key);
+    let source = match parse_key_source(raw.key, context)? {
         KeySource::Whole(source) => source,
         KeySource::Threshold => {
             return Err(key_line.refuse(format_args!(
@@ -143,6 +149,7 @@ fn service_key(
              \"ed25519\", \"secp256k1\" and \"secp256k1eth\""
         )));
     }
+
     let callers = match raw.callers {
         None if has_tls => {
             return Err(line.refuse(format_args!(
@@ -152,9 +159,9 @@ fn service_key(
         }
         None => Callers::Any,
         Some(raw) => {
-            let line = place.lines.line(&raw);
-            let callers = callers(raw.get_ref())
-                .map_err(|why| line.refuse(format_args!("service key {id:?}: {why}")))?;
+            let line = context.lines.line(&raw);
+            let callers = parse_callers(raw.get_ref())
+                .map_err(|error| line.refuse(format_args!("service key {id:?}: {error}")))?;
             if !has_tls && callers != Callers::Any {
                 return Err(line.refuse(format_args!(
                     "service key {id:?} has callers, but clients cannot be identified without TLS. \
@@ -165,20 +172,21 @@ fn service_key(
             callers
         }
     };
+
     let pinned = raw.public_key.as_ref();
     let public_key =
-        pinned.map(|pinned| public_key(pinned, algorithm, &place.lines)).transpose()?;
+        pinned.map(|pinned| public_key(pinned, algorithm, &context.lines)).transpose()?;
     Ok(ServiceKeySettings { id, source, public_key, callers })
 }
 
-fn callers(value: &toml::Value) -> Result<Callers, CallersError> {
+fn parse_callers(value: &toml::Value) -> Result<Callers, CallersError> {
     match value {
         toml::Value::String(word) if word == "any" => Ok(Callers::Any),
         toml::Value::Array(pins) => {
             let pins: Option<Vec<&str>> = pins.iter().map(toml::Value::as_str).collect();
-            Callers::pinned(pins.ok_or(CallersError::Form)?)
+            Callers::pinned(pins.ok_or(CallersError::InvalidFormat)?)
         }
-        _ => Err(CallersError::Form),
+        _ => Err(CallersError::InvalidFormat),
     }
 }
 
@@ -198,13 +206,13 @@ mod tests {
     }
 
     #[track_caller]
-    fn refused(text: &str, line: usize, says: &str) {
-        let refused = parse(text).unwrap_err().to_string();
-        assert!(refused.starts_with(&format!("f:{line}: {says}")), "{refused}");
+    fn assert_refused(text: &str, line: usize, expected: &str) {
+        let error = parse(text).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("f:{line}: {expected}")), "{error}");
     }
 
     #[test]
-    fn on_loopback_a_key_needs_no_more_than_an_id_and_its_backend() {
+    fn service_key_on_loopback_needs_only_an_id_and_a_backend() {
         let service = parse(&format!("[service]\n[[service.key]]\nid = \"a\"\n{KEY}\n")).unwrap();
         assert_eq!(service.listen, "127.0.0.1:2224".parse().unwrap());
         assert_eq!((service.tls, service.keys.len()), (None, 1));
@@ -214,13 +222,14 @@ mod tests {
     }
 
     #[test]
-    fn takes_a_network_address_with_tls_and_callers() {
+    fn service_accepts_a_network_address_with_tls_and_callers() {
         let pin = format!("sha256:{}", "0f".repeat(32));
         let text = format!(
             "[service]\nlisten = \"0.0.0.0:2224\"\n{TLS}[[service.key]]\nid = \"a\"\ncallers = [\"{pin}\"]\n\
              key = {{ backend = \"file\", path = \"k\", algorithm = \"secp256k1eth\" }}\n\
              [[service.key]]\nid = \"b\"\ncallers = \"any\"\n{KEY}\n"
         );
+
         let service = parse(&text).unwrap();
         assert_eq!(service.tls.unwrap().certificate, Path::new("/h/c.pem"));
         assert_eq!(service.keys[0].callers, Callers::pinned([pin.as_str()]).unwrap());
@@ -229,17 +238,18 @@ mod tests {
     }
 
     #[test]
-    fn plain_text_off_loopback_is_refused_also_on_every_interface() {
+    fn service_refuses_plaintext_on_non_loopback_addresses() {
         for listen in ["10.0.0.1:1", "0.0.0.0:1", "[::]:1", "[::ffff:10.0.0.1]:1"] {
             let text = format!(
                 "[service]\nlisten = \"{listen}\"\n[[service.key]]\nid = \"a\"\ncallers = \"any\"\n{KEY}\n"
             );
-            refused(
+            assert_refused(
                 &text,
                 2,
                 &format!("[service] listen = \"{listen}\" is not loopback, so it needs TLS"),
             );
         }
+
         for listen in ["127.0.0.5:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
             let text =
                 format!("[service]\nlisten = \"{listen}\"\n[[service.key]]\nid = \"a\"\n{KEY}\n");
@@ -248,46 +258,55 @@ mod tests {
     }
 
     #[test]
-    fn callers_are_named_with_tls_and_not_without() {
+    fn service_callers_are_required_with_tls_and_refused_without_it() {
         let pin = format!("callers = [\"sha256:{}\"]", "0f".repeat(32));
         let with = |tls: &str, callers: &str| {
             format!("[service]\n{tls}[[service.key]]\nid = \"a\"\n{KEY}\n{callers}\n")
         };
-        refused(&with(TLS, ""), 5, "service key \"a\" has no callers");
-        refused(
+
+        assert_refused(&with(TLS, ""), 5, "service key \"a\" has no callers");
+        assert_refused(
             &with("", &pin),
             5,
             "service key \"a\" has callers, but clients cannot be identified",
         );
+
         for (callers, source) in [
-            ("callers = []", CallersError::Nobody),
-            ("callers = \"all\"", CallersError::Form),
-            ("callers = [1]", CallersError::Form),
-            ("callers = [\"sha256:0f\"]", CallersError::Pin("sha256:0f".into())),
+            ("callers = []", CallersError::Empty),
+            ("callers = \"all\"", CallersError::InvalidFormat),
+            ("callers = [1]", CallersError::InvalidFormat),
+            ("callers = [\"sha256:0f\"]", CallersError::InvalidFingerprint("sha256:0f".into())),
         ] {
-            refused(&with(TLS, callers), 7, &format!("service key \"a\": {source}"));
+            assert_refused(&with(TLS, callers), 7, &format!("service key \"a\": {source}"));
         }
     }
 
     #[test]
-    fn refuses_half_of_tls_shares_other_algorithms_and_what_is_there_twice() {
+    fn service_refuses_partial_tls_and_unsupported_or_duplicate_keys() {
         let half = format!("[service]\ntls_key = \"k\"\n[[service.key]]\nid = \"a\"\n{KEY}\n");
-        refused(&half, 2, "[service] has tls_key but no tls_cert");
-        refused(&half.replace("tls_key", "tls_cert"), 2, "[service] has tls_cert but no tls_key");
+        assert_refused(&half, 2, "[service] has tls_key but no tls_cert");
+        assert_refused(
+            &half.replace("tls_key", "tls_cert"),
+            2,
+            "[service] has tls_cert but no tls_key",
+        );
+
         let with = |id: &str, key: &str| format!("[service]\n[[service.key]]\nid = {id}\n{key}\n");
         let share = with("\"a\"", "key = { backend = \"threshold\" }");
-        refused(&share, 4, "service key \"a\" has backend = \"threshold\"");
+        assert_refused(&share, 4, "service key \"a\" has backend = \"threshold\"");
         let lattice = "key = { backend = \"file\", path = \"k\", algorithm = \"ml_dsa_65\" }";
-        let says = "service key \"a\" has algorithm = \"ml_dsa_65\"";
-        refused(&with("\"a\"", lattice), 4, says);
+        let expected = "service key \"a\" has algorithm = \"ml_dsa_65\"";
+        assert_refused(&with("\"a\"", lattice), 4, expected);
+
         let twice = format!("{}[[service.key]]\nid = \"a\"\n{KEY}\n", with("\"a\"", KEY));
-        refused(&twice, 6, "duplicate service key id \"a\"");
+        assert_refused(&twice, 6, "duplicate service key id \"a\"");
         for id in ["\"\"", "\"a\\n\""] {
-            let says = "a service key's id must have 1 to 128 bytes and no control characters";
-            refused(&with(id, KEY), 3, says);
+            let expected = "a service key's id must have 1 to 128 bytes and no control characters";
+            assert_refused(&with(id, KEY), 3, expected);
         }
-        refused("[service]\n", 1, "[service] has no key");
+
+        assert_refused("[service]\n", 1, "[service] has no key");
         let pinned = format!("{}public_key = \"AAAA\"\n", with("\"a\"", KEY));
-        refused(&pinned, 5, "public_key: ed25519 public keys have 32 bytes, not 3");
+        assert_refused(&pinned, 5, "public_key: ed25519 public keys have 32 bytes, not 3");
     }
 }

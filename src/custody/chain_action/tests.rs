@@ -1,3 +1,5 @@
+//! Tests of the approval rules for chain actions, and of the conditions for an export.
+
 use super::*;
 use crate::types::{Height, Round, Step};
 
@@ -10,7 +12,8 @@ fn hrs(height: i64) -> Hrs {
 }
 
 fn report(state: HolderState, height: i64) -> HolderReport {
-    let (watermark, setup) = (Some(hrs(height)), Some([1; 32]));
+    let watermark = Some(hrs(height));
+    let setup = Some([1; 32]);
     HolderReport {
         state,
         ceiling: None,
@@ -29,13 +32,17 @@ fn two_of_three(reports: [Option<HolderReport>; 3]) -> HolderReports {
 
 fn approving(proposals: [Option<&ChainProposal>; 3]) -> HolderReports {
     let active = report(HolderState::Active, 5);
-    two_of_three(proposals.map(|it| Some(HolderReport { approved: it.cloned(), ..active.clone() })))
+    two_of_three(
+        proposals
+            .map(|proposal| Some(HolderReport { approved: proposal.cloned(), ..active.clone() })),
+    )
 }
 
 #[test]
-fn a_proposal_is_carried_out_once_and_only_if_a_threshold_approve_exactly_it() {
+fn proposal_executes_once_and_needs_a_threshold_of_matching_approvals() {
     let [resume, earlier] = [1, 2].map(|id| proposal(id, ChainAction::Resume(None)));
-    let (mut approvals, now) = (ChainApprovals::default(), Instant::now());
+    let mut approvals = ChainApprovals::default();
+    let now = Instant::now();
     assert!(!approvals.take(&resume, &approving([Some(&resume), Some(&earlier), None]), now));
 
     let agreed = approving([Some(&resume), None, Some(&resume)]);
@@ -44,10 +51,12 @@ fn a_proposal_is_carried_out_once_and_only_if_a_threshold_approve_exactly_it() {
 }
 
 #[test]
-fn an_approval_ends_when_it_expires_is_withdrawn_or_another_proposal_is_carried_out() {
-    let (resume, pause) =
-        (proposal(1, ChainAction::Resume(None)), proposal(2, ChainAction::Pause(None)));
-    let (mut approvals, now, chain) = (ChainApprovals::default(), Instant::now(), &resume.chain);
+fn approval_ends_on_expiry_withdrawal_or_another_executed_proposal() {
+    let resume = proposal(1, ChainAction::Resume(None));
+    let pause = proposal(2, ChainAction::Pause(None));
+    let mut approvals = ChainApprovals::default();
+    let now = Instant::now();
+    let chain = &resume.chain;
 
     approvals.approve(resume.clone(), now);
     assert_eq!(approvals.approved(chain, now), Some(&resume));
@@ -66,8 +75,9 @@ fn an_approval_ends_when_it_expires_is_withdrawn_or_another_proposal_is_carried_
 }
 
 #[test]
-fn an_agreed_removal_counts_for_one_attempt_and_not_for_long() {
-    let (mut approvals, now) = (ChainApprovals::default(), Instant::now());
+fn agreed_removal_is_valid_once_within_the_grace_period() {
+    let mut approvals = ChainApprovals::default();
+    let now = Instant::now();
     for (id, later, expected) in [(1, Duration::ZERO, true), (2, GRACE_PERIOD, false)] {
         let remove = proposal(id, ChainAction::Remove);
         assert!(approvals.take(&remove, &approving([Some(&remove), Some(&remove), None]), now));
@@ -77,14 +87,14 @@ fn an_agreed_removal_counts_for_one_attempt_and_not_for_long() {
 }
 
 #[test]
-fn the_final_state_is_the_highest_and_needs_every_holder_handed_over_with_the_same_shares() {
+fn final_state_is_the_highest_and_requires_all_holders_handed_over() {
     let handed_over = |height| report(HolderState::HandedOver, height);
     let with_third =
         |third| two_of_three([Some(handed_over(7)), Some(handed_over(9)), third]).final_state();
     let third = || vec![MemberId::new(3).unwrap()];
 
     assert_eq!(with_third(Some(handed_over(8))), Ok(Some(hrs(9))));
-    assert_eq!(with_third(None), Err(ExportError::Unheard(third())));
+    assert_eq!(with_third(None), Err(ExportError::Unreachable(third())));
     for (state, error) in [
         (HolderState::Active, ExportError::NotHandedOver(third())),
         (HolderState::LeftOut, ExportError::NotHandedOver(third())),

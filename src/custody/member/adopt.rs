@@ -1,45 +1,54 @@
-//! A member takes its shard of a key that comes from outside.
+//! Imports a key on running cosigners, from one shard per cosigner or as a whole key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::lead::{FINISHING, Members, Say, say_what_is_left};
-use super::{Member, Peers, Vault, lock, unexpected};
-use crate::custody::adopt::{split_elsewhere, whole_elsewhere};
+use super::lead::{ClusterView, ProgressFn, RESUMING_MESSAGE, report_follow_ups};
+use super::{Member, Peers, Vault, describe_unexpected, lock};
+use crate::custody::adopt::{check_shards, check_whole_key};
 use crate::custody::holders::Holders;
 use crate::custody::{
-    Adoption, Call, CallReply, CustodyError, Generation, Past, Proposal, PublicShard, Shard,
+    Adoption, Call, CallReply, CustodyError, Generation, Proposal, PublicShard, Shard,
+    SigningHistory,
 };
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 
-/// The states of another program that come after the shares were made.
-const EARLIER_STATE: &str = "the shares were already created by an earlier import, using the states given then. If the old \
+/// The warning for a state that is imported after the shares were created.
+const EARLIER_STATE_WARNING: &str = "the shares were already created by an earlier import, using the states given then. If the old \
      signer has signed since, stop all cosigners and run `cosigner state import` on each before \
      they sign";
 
 impl<P: Peers, V: Vault> Member<P, V> {
-    /// The chains for which this member has a shard in memory.
+    /// The chains for which this cosigner has a shard in memory.
     pub fn chains_with_shard(&self) -> Vec<ChainId> {
         lock(&self.shards).keys().cloned().collect()
     }
 
-    /// Takes this member's shard. If it is the last one, all members get shares of the key, and its watermark
-    /// begins above what any of them knows to be signed. A run that was begun before and not finished is
-    /// finished.
-    /// The error says which shards do not fit, or which members refuse.
-    pub async fn adopt(&self, shard: Shard, say: Say<'_>) -> Result<Adoption, CustodyError> {
+    /// Imports this cosigner's shard. If it is the last one, all cosigners get shares of the key,
+    /// and the watermark starts above every signature that any of them knows of. An interrupted run
+    /// is resumed.
+    ///
+    /// The error names the shards that do not match, or the cosigners that refuse.
+    pub async fn adopt(
+        &self,
+        shard: Shard,
+        progress: ProgressFn<'_>,
+    ) -> Result<Adoption, CustodyError> {
         let (chain, kept, brought) = shard.open(self.me)?;
-        let (public_key, is_whole) = (kept.public.public_key.clone(), kept.share.is_none());
+        let public_key = kept.public.public_key.clone();
+        let is_whole = kept.share.is_none();
         let past = kept.public.past();
-        let is_it = |key: &ClusterKey| {
+        let is_same_key = |key: &ClusterKey| {
             key.threshold.is_none() == is_whole
                 && key.public_key.as_bytes() == public_key.0.as_slice()
         };
-        let local = self.look(&chain).await?;
+
+        let local = self.local_state(&chain).await?;
         let listed = local.cluster.keys().get(&chain);
-        if listed.is_some_and(|key| !is_it(key)) {
+        if listed.is_some_and(|key| !is_same_key(key)) {
             return Err(CustodyError::HasKey(chain));
         }
+
         if let Some(brought) = brought {
             self.vault.keep(&chain, public_key.clone(), brought);
         }
@@ -47,105 +56,122 @@ impl<P: Peers, V: Vault> Member<P, V> {
             lock(&self.shards).insert(chain.clone(), kept);
         }
         if is_whole {
-            return self.adopt_whole(&chain, say).await;
+            return self.adopt_whole(&chain, progress).await;
         }
 
-        let looked = match self.look_at_all(&chain, &BTreeSet::new()).await {
-            // They are named below, with those that have no shard.
+        let view = match self.cluster_view(&chain, &BTreeSet::new()).await {
+            // These cosigners are reported below, together with those that have no shard.
             Err(CustodyError::Members(missing)) if listed.is_none() => Err(missing),
-            looked => Ok(looked?),
+            view => Ok(view?),
         };
-        if let Ok(all) = &looked
+        if let Ok(all) = &view
             && all.holdings.values().any(|holding| holding.in_force.is_some())
         {
             let latest = all.latest().ok_or(CustodyError::ImportedWhileStopped)?;
-            if !all.local.held.get(&latest).is_some_and(is_it) {
+            if !all.local.held.get(&latest).is_some_and(is_same_key) {
                 return Err(CustodyError::HasKey(chain));
             }
-            return self.finish_import(all, latest, past, say).await.map(Adoption::Done);
+            return self.finish_import(all, latest, past, progress).await.map(Adoption::Done);
         }
 
         let (shards, missing) = self.shards_of_all(&chain, &local.cluster.signers()).await?;
         if !missing.is_empty() {
-            return Ok(Adoption::Waits(missing));
+            return Ok(Adoption::Waiting(missing));
         }
-        let all: Members = looked.map_err(CustodyError::Members)?;
-        // Each member checks it again.
+
+        let all: ClusterView = view.map_err(CustodyError::Members)?;
+        // Every cosigner repeats this check.
         let members = all.local.cluster.signers();
-        let (key, _) = split_elsewhere(&chain, &members, &shards)?;
+        let (key, _) = check_shards(&chain, &members, &shards)?;
         let t = key.threshold.map_or(0, Threshold::t);
         let holders = Holders::new(members, t)?;
-        say(format!("the shards of all cosigners match, with a threshold of {t}"));
+        progress(format!("the shards of all cosigners match, with a threshold of {t}"));
+
         let dealers = shards.iter().map(|(&member, shard)| (member, shard.verifying_share.clone()));
         let dealers = Some(dealers.take(t.into()).collect());
         let proposal = self.proposal(&chain, &holders, &all)?;
         let proposal = Proposal { dealers, shards: Some(shards), ..proposal };
-        let generation = self.carry_out(proposal, say).await?;
-        Ok(Adoption::Done(self.complete(&chain, generation, &BTreeSet::new(), say).await?))
+
+        let generation = self.run_ceremony(proposal, progress).await?;
+        Ok(Adoption::Done(self.complete(&chain, generation, &BTreeSet::new(), progress).await?))
     }
 
-    /// An earlier run has put these shares in force, on all members or some. A watermark that is in use is not raised from here.
+    /// Resumes an import whose shares an earlier run has activated on some or all cosigners. This
+    /// path never raises a watermark that is in use.
     async fn finish_import(
         &self,
-        all: &Members,
+        all: &ClusterView,
         latest: Generation,
-        past: Option<Past>,
-        say: Say<'_>,
+        past: Option<SigningHistory>,
+        progress: ProgressFn<'_>,
     ) -> Result<ClusterKey, CustodyError> {
-        let key = all.local.held.get(&latest).ok_or(CustodyError::Leaves)?;
+        let key = all.local.held.get(&latest).ok_or(CustodyError::LeaderHasNoShare)?;
         let chain = key.chain.clone();
-        let is_covered = async |past: Past| {
+        let is_covered = async |past: SigningHistory| {
             self.check_proven(&all.local)?;
             let own = self.vault.record(key).await.map_err(CustodyError::Vault)?;
-            Ok::<_, CustodyError>(own.is_some_and(|own| Past::of(&own) >= past))
+            Ok::<_, CustodyError>(own.is_some_and(|own| SigningHistory::from_record(&own) >= past))
         };
+
         if all.is_finished(latest) {
-            if past == Some(Past::ToldLater) && !is_covered(Past::ToldLater).await? {
-                return Err(CustodyError::DoesNotWait(chain));
+            if past == Some(SigningHistory::ToldLater)
+                && !is_covered(SigningHistory::ToldLater).await?
+            {
+                return Err(CustodyError::NotStaged(chain));
             }
-            say(EARLIER_STATE.to_owned());
+            progress(EARLIER_STATE_WARNING.to_owned());
             return Ok(key.clone());
         }
-        // I2: the key signs as soon as that run is finished, from the state that it was given.
+
+        // I2: once that run is finished, the key signs from the state that the run was given.
         if let Some(past) = past
             && !is_covered(past).await?
         {
             return Err(CustodyError::EarlierState(chain));
         }
-        say(EARLIER_STATE.to_owned());
-        say(FINISHING.to_owned());
-        self.complete(&chain, latest, &BTreeSet::new(), say).await
+
+        progress(EARLIER_STATE_WARNING.to_owned());
+        progress(RESUMING_MESSAGE.to_owned());
+        self.complete(&chain, latest, &BTreeSet::new(), progress).await
     }
 
-    /// Has all members list a whole key, once each has it from its own operator.
-    async fn adopt_whole(&self, chain: &ChainId, say: Say<'_>) -> Result<Adoption, CustodyError> {
-        let members = self.look(chain).await?.cluster.members().keys().copied().collect();
+    /// Asks all cosigners to add a whole key to their member lists, once every operator has
+    /// imported it.
+    async fn adopt_whole(
+        &self,
+        chain: &ChainId,
+        progress: ProgressFn<'_>,
+    ) -> Result<Adoption, CustodyError> {
+        let members = self.local_state(chain).await?.cluster.members().keys().copied().collect();
         let (shards, missing) = self.shards_of_all(chain, &members).await?;
         if !missing.is_empty() {
-            return Ok(Adoption::Waits(missing));
+            return Ok(Adoption::Waiting(missing));
         }
-        let (key, _) = whole_elsewhere(chain, &shards)?;
-        self.look_at_all(chain, &BTreeSet::new()).await?.check_same_list(chain)?;
-        say_what_is_left(
+
+        let (key, _) = check_whole_key(chain, &shards)?;
+        self.cluster_view(chain, &BTreeSet::new()).await?.check_same_list(chain)?;
+        report_follow_ups(
             self.ask_all(&members, Call::ListWhole { chain: chain.clone() }).await?,
-            say,
+            progress,
         );
         Ok(Adoption::Done(key))
     }
 
-    /// Only the key that this member's own operator has named, and all others, too.
+    /// Adds a whole key to the member list, but only if the local operator and all other operators
+    /// have imported that same key.
     pub(super) async fn list_whole(&self, chain: &ChainId) -> Result<Option<String>, CustodyError> {
-        let members = self.look(chain).await?.cluster.members().keys().copied().collect();
+        let members = self.local_state(chain).await?.cluster.members().keys().copied().collect();
         let (shards, missing) = self.shards_of_all(chain, &members).await?;
         if !missing.is_empty() {
             return Err(CustodyError::Members(missing));
         }
-        let (key, past) = whole_elsewhere(chain, &shards)?;
-        let left = self.vault.list_whole(key, past).await;
-        left.map_err(CustodyError::Vault)
+
+        let (key, past) = check_whole_key(chain, &shards)?;
+        let follow_up = self.vault.list_whole(key, past).await;
+        follow_up.map_err(CustodyError::Vault)
     }
 
-    /// What members say of their shards, and why others say nothing.
+    /// The public shard data of these members, and the reason for each one that is missing.
     async fn shards_of_all(
         &self,
         chain: &ChainId,
@@ -154,17 +180,20 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let call = Call::Shard { chain: chain.clone() };
         let mut replies = self.ask_others(members.iter().copied(), &call).await;
         replies.push((self.me, Ok(CallReply::Shard(self.public_shard(chain)))));
-        let (mut shards, mut missing) = (BTreeMap::new(), Vec::new());
+
+        let mut shards = BTreeMap::new();
+        let mut missing = Vec::new();
         for (member, reply) in replies {
             match reply {
                 Ok(CallReply::Shard(Some(shard))) => drop(shards.insert(member, shard)),
                 Ok(CallReply::Shard(None)) => {
                     missing.push((member, "has not imported the key yet".to_owned()))
                 }
-                Ok(reply) => missing.push((member, unexpected(reply))),
-                Err(why) => missing.push((member, why)),
+                Ok(reply) => missing.push((member, describe_unexpected(reply))),
+                Err(reason) => missing.push((member, reason)),
             }
         }
+
         Ok((shards, missing))
     }
 
@@ -172,7 +201,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         lock(&self.shards).get(chain).map(|kept| kept.public.clone())
     }
 
-    /// This member's shard, if a proposal says of it what this member says.
+    /// This cosigner's shard, if the proposal describes it exactly as this cosigner does.
     pub(super) fn own_shard(
         &self,
         chain: &ChainId,
@@ -181,7 +210,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let shards = lock(&self.shards);
         let kept = shards.get(chain);
         let kept = kept.filter(|kept| proposed.get(&self.me) == Some(&kept.public));
-        let share = kept.and_then(|kept| kept.share.as_ref()).ok_or(CustodyError::OtherShard)?;
+        let share = kept.and_then(|kept| kept.share.as_ref()).ok_or(CustodyError::ShardChanged)?;
         Ok(KeyShare::from_bytes(share.algorithm(), &share.to_bytes())?)
     }
 }

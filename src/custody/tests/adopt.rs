@@ -1,22 +1,23 @@
-//! Shards that another program has dealt become shares.
+//! Tests of importing shards that another program has dealt.
 
 use super::*;
 use crate::custody::{Adoption, Shard};
 use crate::frost::deal::Dealt;
 use crate::types::{Height, Hrs, Round, Step};
 
-/// What the program before has dealt.
+/// The shards that the old signer's dealer created.
 fn dealt(seed: u8, t: u16, n: u16) -> Dealt {
     deal(&[seed; 32], Threshold::new(t, n).unwrap(), &mut TestRng(seed.into(), 0)).unwrap()
 }
 
-fn at(height: i64) -> Option<Past> {
-    let (height, round) = (Height::new(height).unwrap(), Round::new(0).unwrap());
-    Some(Past::UpTo(Hrs { height, round, step: Step::Prevote }))
+fn at(height: i64) -> Option<SigningHistory> {
+    let height = Height::new(height).unwrap();
+    let round = Round::new(0).unwrap();
+    Some(SigningHistory::UpTo(Hrs { height, round, step: Step::Prevote }))
 }
 
-/// Member `of`'s shard, which member `to` gets.
-fn shard(dealt: &Dealt, of: u16, to: u16, t: u16, last_signed: Option<Past>) -> Shard {
+/// The shard of member `of`, addressed to member `to`.
+fn shard(dealt: &Dealt, of: u16, to: u16, t: u16, last_signed: Option<SigningHistory>) -> Shard {
     Shard::new(
         &chain(),
         id(to),
@@ -35,35 +36,40 @@ async fn import(world: &World, to: u16, shard: Shard) -> Result<Adoption, Custod
     world.process(id(to)).adopt(shard, &quiet).await
 }
 
-/// Imports a shard on each of three members; the last answer.
+/// Imports a shard on each of three cosigners, and returns the last result.
 async fn import_all(shards: [Shard; 3]) -> (Arc<World>, Result<Adoption, CustodyError>) {
     let world = World::new(None, 3, 1);
-    let mut last = Ok(Adoption::Waits(Vec::new()));
+    let mut last = Ok(Adoption::Waiting(Vec::new()));
     for (to, shard) in (1..).zip(shards) {
-        assert!(matches!(last, Ok(Adoption::Waits(_))), "{last:?}");
+        assert!(matches!(last, Ok(Adoption::Waiting(_))), "{last:?}");
         last = import(&world, to, shard).await;
     }
     (world, last)
 }
 
 #[tokio::test]
-async fn the_last_shard_makes_shares_of_the_same_key_that_the_shards_do_not_fit() {
-    let (dealt, world) = (dealt(7, 2, 3), World::new(None, 3, 1));
+async fn last_shard_import_creates_fresh_shares_of_the_same_key() {
+    let dealt = dealt(7, 2, 3);
+    let world = World::new(None, 3, 1);
+
     world.dead.lock().unwrap().insert(id(3));
     let waits = import(&world, 2, shard(&dealt, 2, 2, 2, at(40))).await;
     let missing =
         vec![(id(1), "has not imported the key yet".to_owned()), (id(3), "is gone".to_owned())];
-    assert_eq!(waits, Ok(Adoption::Waits(missing)));
+    assert_eq!(waits, Ok(Adoption::Waiting(missing)));
+
     world.dead.lock().unwrap().clear();
     let waits = import(&world, 1, shard(&dealt, 1, 1, 2, at(41))).await;
     assert_eq!(
         waits,
-        Ok(Adoption::Waits(vec![(id(3), "has not imported the key yet".to_owned())]))
+        Ok(Adoption::Waiting(vec![(id(3), "has not imported the key yet".to_owned())]))
     );
+
     let last = || shard(&dealt, 3, 3, 2, None);
     let Ok(Adoption::Done(key)) = import(&world, 3, last()).await else { panic!() };
     assert_eq!(world.key(), key);
     assert_eq!(key.public_key, dealt.public_key);
+
     for (member, disk) in &world.disks {
         let disk = disk.lock().unwrap();
         assert_eq!(disk.begins_above, at(41), "the highest of all");
@@ -71,27 +77,29 @@ async fn the_last_shard_makes_shares_of_the_same_key_that_the_shards_do_not_fit(
         assert_ne!(key.verifying_shares[member], shard);
         assert!(disk.held.values().all(|(key, _)| key.verifying_shares[member] != shard));
     }
-    // The answer may have been lost.
-    let said = Mutex::new(String::new());
-    let say = |what: String| said.lock().unwrap().push_str(&what);
-    assert_eq!(world.process(id(3)).adopt(last(), &say).await, Ok(Adoption::Done(key)));
-    assert!(said.lock().unwrap().contains("If the old signer has signed since"));
+
+    // The operator repeats the import, as after a lost answer.
+    let messages = Mutex::new(String::new());
+    let progress = |message: String| messages.lock().unwrap().push_str(&message);
+    assert_eq!(world.process(id(3)).adopt(last(), &progress).await, Ok(Adoption::Done(key)));
+    assert!(messages.lock().unwrap().contains("If the old signer has signed since"));
+
     let other = self::dealt(8, 2, 3);
     let refused = import(&world, 1, shard(&other, 1, 1, 2, None)).await;
     assert_eq!(refused, Err(CustodyError::HasKey(chain())));
 }
 
 #[tokio::test]
-async fn a_key_that_an_earlier_run_has_given_a_state_is_not_taken_to_wait() {
+async fn key_imported_with_a_state_cannot_be_reimported_as_staged() {
     let dealt = dealt(7, 2, 3);
     let (world, _) = import_all([1, 2, 3].map(|of| shard(&dealt, of, of, 2, at(5)))).await;
-    let again = import(&world, 3, shard(&dealt, 3, 3, 2, Some(Past::ToldLater))).await;
-    assert_eq!(again, Err(CustodyError::DoesNotWait(chain())));
+    let again = import(&world, 3, shard(&dealt, 3, 3, 2, Some(SigningHistory::ToldLater))).await;
+    assert_eq!(again, Err(CustodyError::NotStaged(chain())));
 }
 
-/// Wherever a member dies while the shares are put in force.
+/// Crashes a cosigner at every possible step of the activation.
 #[tokio::test]
-async fn an_import_that_broke_off_is_not_finished_for_a_later_state_or_another_key() {
+async fn interrupted_import_refuses_a_later_state_or_another_key() {
     let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
     let own = |of: u16, past| shard(&dealt, of, of, 2, past);
     let mut tried = 0;
@@ -100,26 +108,30 @@ async fn an_import_that_broke_off_is_not_finished_for_a_later_state_or_another_k
         for of in 1..=2 {
             import(&world, of, own(of, at(5))).await.unwrap();
         }
-        *world.fuse.lock().unwrap() = Some(steps);
+
+        *world.steps_until_crash.lock().unwrap() = Some(steps);
         if matches!(import(&world, 3, own(3, at(5))).await, Ok(Adoption::Done(_))) {
             break;
         }
         world.start_all();
+
         let lists = |member: &MemberId| generation(&world.disks[member].lock().unwrap().cluster);
-        let behind = || world.disks.keys().filter(|it| lists(it).is_none()).count();
+        let behind = || world.disks.keys().filter(|id| lists(id).is_none()).count();
         let before = behind();
         if before == 0 || before == 3 {
             continue;
         }
+
         tried += 1;
         for of in 1..=3 {
-            for later in [at(6), Some(Past::ToldLater)] {
+            for later in [at(6), Some(SigningHistory::ToldLater)] {
                 let refused = import(&world, of, own(of, later)).await;
                 assert_eq!(refused, Err(CustodyError::EarlierState(chain())));
             }
             let refused = import(&world, of, shard(&other, of, of, 2, at(5))).await;
             assert_eq!(refused, Err(CustodyError::HasKey(chain())));
         }
+
         assert_eq!(behind(), before);
         assert!(matches!(import(&world, 1, own(1, at(5))).await, Ok(Adoption::Done(_))));
         assert_eq!(behind(), 0);
@@ -128,17 +140,18 @@ async fn an_import_that_broke_off_is_not_finished_for_a_later_state_or_another_k
 }
 
 #[tokio::test]
-async fn shards_that_do_not_fit_are_refused_before_anything_is_stored() {
+async fn mismatched_shards_are_refused_before_anything_is_stored() {
     let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
     let own = |of: u16| shard(&dealt, of, of, 2, at(5));
-    let told = |of: u16, t: u16| shard(&dealt, of, of, t, at(5));
-    // Another chain's shard, of which somebody has changed the public key.
+    let with_threshold = |of: u16, t: u16| shard(&dealt, of, of, t, at(5));
+    // Another chain's shard, whose public key was edited.
     let foreign =
         Shard::new(&chain(), id(2), 2, &dealt.public_key, &(&other.shares[&id(2)]).into(), at(5));
     let never = |of: u16| shard(&dealt, of, of, 2, None);
     let three = self::dealt(9, 3, 3);
     let of_three = |of: u16| shard(&three, of, of, 2, at(5));
-    for (shards, says) in [
+
+    for (shards, expected) in [
         (
             [own(1), own(2), shard(&other, 3, 3, 2, at(5))],
             "belong to different keys: cosigner 1 has",
@@ -152,32 +165,35 @@ async fn shards_that_do_not_fit_are_refused_before_anything_is_stored() {
             "at least one cosigner has",
         ),
         (
-            [told(1, 3), told(2, 3), told(3, 3)],
+            [with_threshold(1, 3), with_threshold(2, 3), with_threshold(3, 3)],
             "the threshold of these shards is 2. Import again on cosigner",
         ),
-        ([own(1), told(2, 3), own(3)], "Import again on cosigner 2 with --threshold 2"),
+        ([own(1), with_threshold(2, 3), own(3)], "Import again on cosigner 2 with --threshold 2"),
         ([of_three(1), of_three(2), of_three(3)], "the threshold of these shards is 3"),
         ([never(1), never(2), never(3)], "has never signed"),
     ] {
         let (world, refused) = import_all(shards).await;
         let refused = refused.unwrap_err().to_string();
-        assert!(refused.contains(says), "{refused}");
+        assert!(refused.contains(expected), "{refused}");
         assert!(world.disks.values().all(|disk| disk.lock().unwrap().held.is_empty()));
     }
+
     let world = World::new(None, 3, 1);
     let refused = import(&world, 1, own(2)).await.unwrap_err().to_string();
     assert!(refused.contains("belongs to cosigner 2, but this is cosigner 1"), "{refused}");
 }
 
-/// A leader that says of a member's shard what this one does not say gets nothing of it.
+/// A cosigner does not deal its shard if the leader describes the shard differently.
 #[tokio::test]
-async fn a_member_deals_its_shard_only_as_it_has_described_it() {
-    let (dealt, world) = (dealt(7, 2, 3), World::new(None, 3, 1));
+async fn cosigner_deals_its_shard_only_if_the_description_matches() {
+    let dealt = dealt(7, 2, 3);
+    let world = World::new(None, 3, 1);
     let mut shards = BTreeMap::new();
     for of in 1..=2 {
         import(&world, of, shard(&dealt, of, of, 2, at(9))).await.unwrap();
     }
-    // Without the last one's answer, as the other two would see it.
+
+    // Import the last shard in a separate cluster, so that it does not complete the import.
     let three = World::new(None, 3, 1);
     import(&three, 3, shard(&dealt, 3, 3, 2, at(9))).await.unwrap();
     for (world, of) in [(&world, 1), (&world, 2), (&three, 3)] {
@@ -187,42 +203,48 @@ async fn a_member_deals_its_shard_only_as_it_has_described_it() {
         };
         shards.insert(id(of), shard);
     }
+
     let proposal = |shards| Proposal {
         run: Bytes(vec![1; 16]),
         chain: chain(),
         holders: [1, 2, 3].map(id).into(),
         threshold: 2,
         generation: 1,
-        list: members(3).hash_beside(&chain()),
+        list: members(3).hash_excluding(&chain()),
         is_bls: false,
         dealers: Some([1, 2].map(|of| (id(of), public(&dealt, of))).into()),
         shards: Some(shards),
     };
+
     let one = world.process(id(1));
     let deal = |shards| one.answer(id(2), Call::Deal(proposal(shards)));
     assert!(matches!(deal(shards.clone()).await, CallReply::Dealt(Some(_))));
     import(&world, 1, shard(&dealt, 1, 1, 2, at(10))).await.unwrap();
-    is_refused(deal(shards).await, "Import its shard again");
+    assert_refused(deal(shards).await, "Import its shard again");
 }
 
-/// Members die at any step, and the operators repeat their commands.
+/// Cosigners crash at random steps, and the operators repeat their commands.
 async fn schedule(seed: u64) {
     let (t, n) = [(2, 3), (3, 4), (3, 5)][usize::try_from(seed % 3).unwrap()];
-    let (dealt, world) = (dealt(7, t, n), World::new(None, n, seed));
+    let dealt = dealt(7, t, n);
+    let world = World::new(None, n, seed);
     let last = |of: u16| at(100 + i64::from(of));
+
     for _ in 0..=world.random(3) {
-        *world.fuse.lock().unwrap() = Some(1 + world.random(200 * u32::from(n)));
+        *world.steps_until_crash.lock().unwrap() = Some(1 + world.random(200 * u32::from(n)));
         for of in 1..=n {
             let _ = import(&world, of, shard(&dealt, of, of, t, last(of))).await;
             world.check();
         }
         world.start_all();
     }
+
     let mut made = None;
     for of in 1..=n {
         let done = import(&world, of, shard(&dealt, of, of, t, last(of))).await;
-        made = Some(done.unwrap_or_else(|why| panic!("schedule {seed}: {why}")));
+        made = Some(done.unwrap_or_else(|error| panic!("schedule {seed}: {error}")));
     }
+
     assert_eq!(made, Some(Adoption::Done(world.key())), "schedule {seed}");
     assert_eq!(world.key().public_key, dealt.public_key);
     for disk in world.disks.values() {
@@ -231,8 +253,8 @@ async fn schedule(seed: u64) {
 }
 
 #[tokio::test]
-async fn killed_at_any_step_the_same_imports_finish() {
-    let schedules = std::env::var("COSIGNER_SCHEDULES").ok().and_then(|it| it.parse().ok());
+async fn shard_import_can_be_completed_after_a_crash_at_any_step() {
+    let schedules = std::env::var("COSIGNER_SCHEDULES").ok().and_then(|value| value.parse().ok());
     for seed in 0..schedules.unwrap_or(50) {
         schedule(seed).await;
     }

@@ -1,21 +1,21 @@
-//! Turns what the signing engine and the watermark's writer report into events.
+//! Builds events from the reports of the signing engine and the watermark writer.
 
 use std::time::{Duration, Instant};
 
-use super::{Answered, Coordinated, Event, LONGEST_TEXT, MemberAnswer, What, Written};
+use super::{CoordinationEvent, Event, MAX_TEXT_BYTES, MemberAnswer, ReplyEvent, What, WriteEvent};
 use crate::signing::{Conclusion, RequestTrace, Verdict};
 use crate::types::{Hrs, UnixMillis, printable};
 
-/// The same moment on both clocks. Durations come from the monotonic one, times of day from the other.
+/// One moment on both clocks: the monotonic clock for durations, and the wall clock for timestamps.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct ClockReading {
     /// The monotonic clock.
     pub instant: Instant,
     pub wall: UnixMillis,
 }
 
-impl Now {
-    fn time_of(self, then: Instant) -> u64 {
+impl ClockReading {
+    fn to_unix_millis(self, then: Instant) -> u64 {
         let ago = self.instant.saturating_duration_since(then).as_millis();
         self.wall.0.saturating_sub(u64::try_from(ago).unwrap_or(u64::MAX))
     }
@@ -32,48 +32,50 @@ impl Event {
         }
     }
 
-    /// The answer to a validator of this node, given at `answered`.
-    pub fn of_reply(reply: &Conclusion, answered: Instant, now: Now) -> Self {
+    /// Records a reply to one of this cosigner's nodes, sent at `answered`.
+    pub fn from_reply(reply: &Conclusion, answered: Instant, now: ClockReading) -> Self {
         let trace = &reply.trace;
-        let (outcome, reason, why) = match &reply.verdict {
-            Verdict::Signed(_) | Verdict::Repeated(_) => (reply.verdict.word(), "", String::new()),
+        let (outcome, reason, explanation) = match &reply.verdict {
+            Verdict::Signed(_) | Verdict::Repeated(_) => (reply.verdict.name(), "", String::new()),
             Verdict::Denied(denial) => ("denied", denial.reason(), denial.to_string()),
-            Verdict::NotNow(why) => ("failed", reply.cause.word(), why.clone()),
-            Verdict::GivenUp(why) => ("given_up", reply.cause.word(), why.clone()),
+            Verdict::NotNow(explanation) => ("failed", reply.cause.word(), explanation.clone()),
+            Verdict::GivenUp(explanation) => ("given_up", reply.cause.word(), explanation.clone()),
         };
-        let what = What::Answered(Answered {
+
+        let what = What::Answered(ReplyEvent {
             outcome: outcome.to_owned(),
             reason: reason.to_owned(),
-            why: printable(&why, LONGEST_TEXT),
+            why: printable(&explanation, MAX_TEXT_BYTES),
             took_us: micros(answered.saturating_duration_since(trace.received)),
             coordinator: reply.coordinator.get().into(),
             nil: trace.is_nil(),
             no_prevote: false,
         });
-        Self::new(trace.hrs, now.time_of(trace.received), what)
+        Self::new(trace.hrs, now.to_unix_millis(trace.received), what)
     }
 
-    /// A request that this member has coordinated.
-    pub fn of_coordination(trace: &RequestTrace, now: Now) -> Self {
+    /// Records a request that this cosigner coordinated.
+    pub fn from_coordination(trace: &RequestTrace, now: ClockReading) -> Self {
         let since = |from: Instant, to: Instant| micros(to.saturating_duration_since(from));
         let answers = trace.answers.iter().map(|answer| MemberAnswer {
             member: answer.member.get().into(),
             after_us: answer.at.map(|at| since(trace.ordered.unwrap_or(trace.received), at)),
             refused: answer.refused.to_owned(),
         });
-        let what = What::Coordinated(Coordinated {
+
+        let what = What::Coordinated(CoordinationEvent {
             asked_after_us: trace.ordered.map(|ordered| since(trace.received, ordered)),
             signed_after_us: trace.ordered.zip(trace.settled).map(|(from, to)| since(from, to)),
             signers: trace.signers.iter().map(|signer| signer.get().into()).collect(),
             answers: answers.collect(),
         });
-        Self::new(trace.hrs, now.time_of(trace.received), what)
+        Self::new(trace.hrs, now.to_unix_millis(trace.received), what)
     }
 
-    /// A write of the watermark that has just ended.
-    pub fn of_write(hrs: Hrs, took: Duration, now: Now) -> Self {
-        let began = now.time_of(now.instant.checked_sub(took).unwrap_or(now.instant));
-        Self::new(hrs, began, What::Written(Written { took_us: micros(took) }))
+    /// Records a watermark write that has just finished.
+    pub fn from_write(hrs: Hrs, took: Duration, now: ClockReading) -> Self {
+        let began = now.to_unix_millis(now.instant.checked_sub(took).unwrap_or(now.instant));
+        Self::new(hrs, began, What::Written(WriteEvent { took_us: micros(took) }))
     }
 }
 

@@ -1,10 +1,10 @@
-//! Why a home was not opened.
+//! Errors in loading a home.
 
 use std::path::{Path, PathBuf};
 
 use crate::backend::{OpenError, SecretFileError};
 use crate::config::ConfigError;
-use crate::fs::shell;
+use crate::fs::shell_quote;
 use crate::home::directory::LOST_STATE;
 use crate::home::{HomeError, IncarnationError, NoiseIdentityError};
 use crate::keystore::KeystoreError;
@@ -36,7 +36,7 @@ pub enum LoadError {
     ServiceKey { id: String, source: Box<OpenError> },
     #[error("[service] TLS: {0}")]
     ServiceIdentity(#[from] service::IdentityError),
-    /// A share where the settings and the member list say that the key is whole.
+    /// The keystore has a share, but the settings and the member list say that the key is whole.
     #[error(
         "{path} holds a share of the key of chain {chain}, but cosigner.toml and cluster.toml list \
          it as a whole key. Restore the cluster.toml that `cosigner split-key` wrote, and set key \
@@ -57,7 +57,7 @@ pub enum LoadError {
     Refused(String),
 }
 
-/// Whether it is the state that is wrong, not the way to it.
+/// Whether the state itself is missing or damaged, rather than just inaccessible.
 const fn is_lost(source: &StoreError) -> bool {
     !matches!(
         source,
@@ -69,7 +69,7 @@ const fn is_lost(source: &StoreError) -> bool {
     )
 }
 
-/// The command in full, for this home.
+/// Returns the full command that fixes this fault, or an empty string if there is none.
 fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
     let verb = match fault {
         Fault::Missing => "init",
@@ -79,7 +79,9 @@ fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
         | Fault::SequenceGap { .. } => "raise",
         _ => return String::new(),
     };
-    let (home, chain) = (shell(&home.display().to_string()), shell(chain.as_str()));
+
+    let home = shell_quote(&home.display().to_string());
+    let chain = shell_quote(chain.as_str());
     let others = match fault {
         Fault::Missing => {
             ". If this disk was restored from a copy, also run `cosigner state raise` for the \
@@ -87,6 +89,7 @@ fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
         }
         _ => "",
     };
+
     format!(
         "{others}. Full command: cosigner state {verb} --home {home} --chain-id {chain} --height H"
     )

@@ -1,7 +1,8 @@
-//! One node alone for each key file.
+//! Stops two standalone signers from using the same key file.
 //!
-//! Two nodes alone with one key would each go by its own watermark and sign two blocks. Where both are
-//! on one machine the file itself tells: a node alone holds its lock for itself.
+//! Each would follow its own watermark, so together they could double-sign. A standalone signer
+//! therefore takes an exclusive lock on its key file, and cluster members take a shared lock. This
+//! protects only one file on one machine, and not a copy of the file or a key in another backend.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -15,11 +16,13 @@ use crate::config::{ChainSettings, KeySource};
 use crate::fs::LockFile;
 use crate::types::{ChainId, PublicKey};
 
-/// A key in a file, used under the file's lock alone. The kernel frees it with the process.
+/// A key that is used only while its file is locked. The kernel releases the lock when the process
+/// exits.
 pub(super) struct LockedKey {
     path: PathBuf,
     sharing: Sharing,
-    /// `None` as long as there is no file. Held as long as anybody can use the key.
+    /// `None` until the file has been locked. The lock is held for as long as any thread can use
+    /// the key.
     lock: Option<Arc<LockFile>>,
     key: Box<dyn WholeKey>,
 }
@@ -27,21 +30,21 @@ pub(super) struct LockedKey {
 /// Who else may use the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sharing {
-    /// Members of a cluster, who approve for each other.
+    /// Cosigners of a cluster, which need each other's approvals.
     Members,
-    /// No other node.
+    /// No other process.
     Nobody,
 }
 
-/// Refuses one key file for two chains of a node alone: it would get two watermarks, and the file's lock
-/// would take this node itself for another one.
-pub(super) fn one_chain_each(chains: &[ChainSettings]) -> Result<(), LoadError> {
+/// Refuses a standalone signer that uses one key file for two chains. The key would get two
+/// watermarks, and the second lock would fail as if another signer held it.
+pub(super) fn check_one_chain_per_key_file(chains: &[ChainSettings]) -> Result<(), LoadError> {
     let mut seen: BTreeMap<_, &ChainId> = BTreeMap::new();
     for chain in chains {
         let KeySource::Whole(Source::File(FileSource { path, .. })) = &chain.key else { continue };
-        // The same file, whatever links lead to it; one that is not there yet has only its path.
-        let place = fs::metadata(path).map(|file| (file.dev(), file.ino())).map_err(|_| path);
-        if let Some(other) = seen.insert(place, &chain.id) {
+        // Identify a file by its inode, to see through links. A missing file has only its path.
+        let file_id = fs::metadata(path).map(|file| (file.dev(), file.ino())).map_err(|_| path);
+        if let Some(other) = seen.insert(file_id, &chain.id) {
             return Err(LoadError::Refused(format!(
                 "chain {id}: {}: chain {other} already uses this key file. A key has one \
                  watermark, so it can sign for only one chain. Give chain {id} its own key, or \
@@ -55,7 +58,7 @@ pub(super) fn one_chain_each(chains: &[ChainSettings]) -> Result<(), LoadError> 
 }
 
 impl LockedKey {
-    /// Takes the lock of a key that is in a file. A file that is not there is locked when it comes.
+    /// Locks the key's file, if it has one. A missing file is locked once it appears.
     pub(super) fn take(
         source: &Source,
         sharing: Sharing,
@@ -63,17 +66,18 @@ impl LockedKey {
     ) -> Result<Box<dyn WholeKey>, LoadError> {
         let Source::File(FileSource { path, .. }) = source else { return Ok(key) };
         let mut locked = Self { path: path.clone(), sharing, lock: None, key };
+
         match locked.lock() {
             Ok(()) => {}
-            // Nothing was read from it either: both are done when it is there.
+            // The key could not be read either. It is locked and read once the file appears.
             Err(TryLockError::Error(_)) if locked.key.health().is_err() => {}
-            Err(why) => return Err(LoadError::Refused(locked.refusal(&why))),
+            Err(error) => return Err(LoadError::Refused(locked.refusal(&error))),
         }
         Ok(Box::new(locked))
     }
 
-    /// The same for a key whose lock is taken with its first use.
-    pub(super) fn when_used(
+    /// Like [`Self::take`], but locks the file when the key is first used.
+    pub(super) fn take_lazily(
         source: &Source,
         sharing: Sharing,
         key: Box<dyn WholeKey>,
@@ -86,6 +90,7 @@ impl LockedKey {
         if self.lock.is_some() {
             return Ok(());
         }
+
         let file = File::open(&self.path).map_err(TryLockError::Error)?;
         match self.sharing {
             Sharing::Members => file.try_lock_shared(),
@@ -95,9 +100,9 @@ impl LockedKey {
         Ok(())
     }
 
-    fn refusal(&self, why: &TryLockError) -> String {
+    fn refusal(&self, error: &TryLockError) -> String {
         let path = self.path.display();
-        match why {
+        match error {
             TryLockError::WouldBlock => format!(
                 "{path}: another cosigner on this machine is using this key file. Two independent \
                  signers can double-sign. Stop the other cosigner permanently, or set up both as \
@@ -107,12 +112,13 @@ impl LockedKey {
         }
     }
 
-    /// The key, once its file is locked. What is wrong with the file is told as the key tells it.
+    /// Locks the file and returns the key. If the file cannot be opened, the key's own error is
+    /// preferred.
     fn locked(&mut self) -> Result<&mut Box<dyn WholeKey>, KeyFault> {
-        let Err(why) = self.lock() else { return Ok(&mut self.key) };
-        match (&why, self.key.health()) {
-            (TryLockError::Error(_), Err(told)) => Err(told),
-            _ => Err(KeyFault::Other(self.refusal(&why))),
+        let Err(error) = self.lock() else { return Ok(&mut self.key) };
+        match (&error, self.key.health()) {
+            (TryLockError::Error(_), Err(fault)) => Err(fault),
+            _ => Err(KeyFault::Other(self.refusal(&error))),
         }
     }
 }
@@ -134,10 +140,12 @@ impl WholeKey for LockedKey {
         self.key.message_limit()
     }
 
-    /// Only once its file is locked.
+    /// Returns `None` until the file is locked.
     fn at_once(&self) -> Option<Box<dyn WholeKey>> {
-        let (lock, key) = (self.lock.clone()?, self.key.at_once()?);
-        let (path, sharing) = (self.path.clone(), self.sharing);
+        let lock = self.lock.clone()?;
+        let key = self.key.at_once()?;
+        let path = self.path.clone();
+        let sharing = self.sharing;
         Some(Box::new(Self { path, sharing, lock: Some(lock), key }))
     }
 }
@@ -154,7 +162,7 @@ mod tests {
     use crate::types::Algorithm;
 
     #[test]
-    fn a_key_that_signs_on_two_threads_is_locked_until_both_have_ended() {
+    fn key_used_by_two_threads_stays_locked_until_both_drop_it() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
         fs::write(&path, BASE64.encode([7; 32])).unwrap();
@@ -164,6 +172,7 @@ mod tests {
             let key = Backends::default().open(&source, None).unwrap();
             LockedKey::take(&source, Sharing::Nobody, key)
         };
+
         let key = take().unwrap();
         let again = key.at_once().expect("an Ed25519 key");
         drop(key);
@@ -172,6 +181,7 @@ mod tests {
             refused.contains("another cosigner on this machine is using this key"),
             "{refused}"
         );
+
         drop(again);
         assert!(take().is_ok());
     }

@@ -1,4 +1,4 @@
-//! What the node asks for, and whether what comes back is right.
+//! Builds the simulated node's requests, and verifies the signer's replies.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,15 +17,15 @@ use super::{Fault, Outcome};
 use crate::privval::proto::message::Sum;
 use crate::privval::proto::public_key::Sum as PublicKeySum;
 
-/// What a node takes from a signed reply; it ignores the rest.
+/// The fields that a node uses from a signed reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
     pub signature: Vec<u8>,
-    /// The timestamp in the reply. A node takes it for votes and ignores it for proposals.
+    /// The timestamp in the reply. A node adopts it for votes and ignores it for proposals.
     pub timestamp: Option<proto::Timestamp>,
     /// Empty if there is none.
     pub extension_signature: Vec<u8>,
-    /// Of v2's bytes without replay protection; empty if there is none.
+    /// The signature of v2's extension without replay protection; empty if there is none.
     pub non_rp_signature: Vec<u8>,
 }
 
@@ -40,7 +40,7 @@ pub fn now() -> Timestamp {
     Timestamp::new(seconds, nanos).unwrap_or(Timestamp::GO_ZERO)
 }
 
-/// A block that differs from those of other seeds.
+/// A block ID that is unique to `seed`.
 pub fn block(seed: u64) -> Option<BlockId> {
     let mut hash = [0xb1; 32];
     hash[..8].copy_from_slice(&seed.to_be_bytes());
@@ -49,14 +49,14 @@ pub fn block(seed: u64) -> Option<BlockId> {
     BlockId::new(Some(hash), 1, Some(parts_hash))
 }
 
-/// A vote with the present time. Negative numbers become 0.
+/// A vote with the current time. A negative height or round becomes 0.
 pub fn vote(kind: VoteKind, height: i64, round: i32, block_id: Option<BlockId>) -> Fields {
     let height = Height::new(height).unwrap_or_default();
     let round = Round::new(round).unwrap_or_default();
     Fields::Vote(Vote { kind, height, round, block_id, timestamp: now() })
 }
 
-/// A proposal with the present time and without proof of lock. Negative numbers become 0.
+/// A proposal with the current time and no proof of lock. A negative height or round becomes 0.
 pub fn proposal(height: i64, round: i32, block_id: Option<BlockId>) -> Fields {
     let height = Height::new(height).unwrap_or_default();
     let round = Round::new(round).unwrap_or_default();
@@ -69,6 +69,7 @@ pub fn request(chain: &str, fields: &Fields, extension: Option<&[u8]>) -> Sum {
     let time = fields.timestamp();
     let timestamp = Some(proto::Timestamp { seconds: time.seconds(), nanos: time.nanos() });
     let chain_id = chain.to_owned();
+
     match fields {
         Fields::Vote(vote) => {
             let vote = proto::Vote {
@@ -109,35 +110,41 @@ fn block_id(block_id: Option<&BlockId>) -> proto::BlockId {
         let part_set_header = Some(proto::PartSetHeader::default());
         return proto::BlockId { part_set_header, ..proto::BlockId::default() };
     };
+
     let bytes = |hash: Option<[u8; 32]>| hash.map_or_else(Vec::new, |hash| hash.to_vec());
-    let (total, hash) = (id.parts_total, bytes(id.parts_hash));
+    let total = id.parts_total;
+    let hash = bytes(id.parts_hash);
     let part_set_header = Some(proto::PartSetHeader { total, hash });
     proto::BlockId { hash: bytes(id.hash), part_set_header }
 }
 
+/// Extracts the public key from a reply, which must have the same key in the old and new formats.
 pub fn public_key(reply: Option<Sum>) -> Result<PublicKey, Fault> {
     let Some(Sum::PubKeyResponse(response)) = reply else {
         return Err(Fault::Unexpected(format!("{reply:?}")));
     };
     let unexpected = || Fault::Unexpected(format!("{response:?}"));
     let algorithm = Algorithm::from_name(&response.pub_key_type).map_err(|_| unexpected())?;
-    let old = match (response.pub_key.as_ref().and_then(|key| key.sum.as_ref()), algorithm) {
+
+    let legacy_bytes = match (response.pub_key.as_ref().and_then(|key| key.sum.as_ref()), algorithm)
+    {
         (Some(PublicKeySum::Ed25519(bytes)), Algorithm::Ed25519)
         | (Some(PublicKeySum::Secp256k1(bytes)), Algorithm::Secp256k1)
         | (Some(PublicKeySum::Bls12381(bytes)), Algorithm::Bls12381)
         | (Some(PublicKeySum::Mldsa65(bytes)), Algorithm::MlDsa65)
         | (Some(PublicKeySum::Secp256k1eth(bytes)), Algorithm::Secp256k1Eth) => bytes,
-        // v2 has another number for it.
+        // v2 sends secp256k1eth keys under the field number that ML-DSA has here.
         (Some(PublicKeySum::Mldsa65(bytes)), Algorithm::Secp256k1Eth) if bytes.len() == 65 => bytes,
         _ => return Err(unexpected()),
     };
-    if *old != response.pub_key_bytes || response.error.is_some() {
+
+    if *legacy_bytes != response.pub_key_bytes || response.error.is_some() {
         return Err(unexpected());
     }
-    PublicKey::from_encoding(algorithm, old).map_err(|_| unexpected())
+    PublicKey::from_encoding(algorithm, legacy_bytes).map_err(|_| unexpected())
 }
 
-/// How a request to sign ended; an error means: try again.
+/// Interprets the reply to a signing request. After an error, the node retries.
 pub fn outcome(reply: Option<Sum>) -> Result<Outcome, Fault> {
     let (error, signed) = match reply {
         None => return Err(Fault::Unexpected("of zero length".to_owned())),
@@ -161,6 +168,7 @@ pub fn outcome(reply: Option<Sum>) -> Result<Outcome, Fault> {
         }
         Some(other) => return Err(Fault::Unexpected(format!("{other:?}"))),
     };
+
     match (error, signed) {
         (Some(proto::RemoteSignerError { code, description }), _) => {
             Ok(Outcome::Refused { code, description })
@@ -170,8 +178,8 @@ pub fn outcome(reply: Option<Sum>) -> Result<Outcome, Fault> {
     }
 }
 
-/// Checks a reply over the bytes that the node builds from what it asked: a vote with the returned
-/// timestamp, a proposal with its own.
+/// Verifies a reply against the sign bytes that the node builds from its request. A vote uses the
+/// timestamp in the reply, and a proposal uses the one in the request.
 pub fn verify(
     chain: &str,
     key: &PublicKey,
@@ -181,7 +189,8 @@ pub fn verify(
 ) -> Result<(), WrongSignature> {
     let invalid = |what: &dyn ToString| WrongSignature(what.to_string());
     let chain = ChainId::new(chain).map_err(|error| invalid(&error))?;
-    let wrong_signature = || wrong(&fields.kind().to_string(), fields);
+    let wrong_signature = || invalid_signature(&fields.kind().to_string(), fields);
+
     let covered = match (fields, &signed.timestamp) {
         (Fields::Vote(_), Some(time)) => {
             let time = Timestamp::new(time.seconds, time.nanos).map_err(|error| invalid(&error))?;
@@ -190,34 +199,38 @@ pub fn verify(
         (Fields::Vote(_), None) => return Err(wrong_signature()),
         (Fields::Proposal(_), _) => fields.clone(),
     };
-    if !valid(key, &sign_bytes(&chain, &covered), &signed.signature) {
+    if !is_valid_signature(key, &sign_bytes(&chain, &covered), &signed.signature) {
         return Err(wrong_signature());
     }
-    // A node stops for good at an extension signature too many or too few.
+
+    // A node halts permanently if an extension signature is missing or unexpected.
     let extension = extension.filter(|_| fields.may_carry_extension());
-    let is_there = !signed.extension_signature.is_empty();
-    if !signed.non_rp_signature.is_empty() || (is_there && extension.is_none()) {
+    let has_extension_signature = !signed.extension_signature.is_empty();
+    if !signed.non_rp_signature.is_empty() || (has_extension_signature && extension.is_none()) {
         return Err(invalid(&"the reply has an extension signature that was not requested"));
     }
+
     let Some(extension) = extension else { return Ok(()) };
-    if !is_there {
+    if !has_extension_signature {
         return Err(invalid(&"an extension signature is missing"));
     }
+
     let hrs = fields.hrs();
     let bytes = extension_sign_bytes(&chain, hrs.height, hrs.round, extension);
-    match valid(key, &bytes, &signed.extension_signature) {
-        true => Ok(()),
-        false => Err(wrong("vote extension", fields)),
+    if is_valid_signature(key, &bytes, &signed.extension_signature) {
+        Ok(())
+    } else {
+        Err(invalid_signature("vote extension", fields))
     }
 }
 
-fn wrong(what: &str, fields: &Fields) -> WrongSignature {
+fn invalid_signature(what: &str, fields: &Fields) -> WrongSignature {
     let hrs = fields.hrs();
     WrongSignature(format!("invalid signature for the {what} at {}/{}", hrs.height, hrs.round))
 }
 
-/// Without the code under test.
-fn valid(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
+/// Verifies with the cryptographic libraries directly, independently of the code under test.
+fn is_valid_signature(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
     match key.algorithm() {
         Algorithm::Ed25519 => {
             let key: Option<[u8; 32]> = key.as_bytes().try_into().ok();
@@ -226,12 +239,14 @@ fn valid(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
             key.zip(signature)
                 .is_some_and(|(key, signature)| key.verify_strict(message, &signature).is_ok())
         }
-        Algorithm::Secp256k1 => ecdsa(key, &Sha256::digest(message), signature, None),
+        Algorithm::Secp256k1 => is_valid_ecdsa(key, &Sha256::digest(message), signature, None),
         Algorithm::Secp256k1Eth => {
             let digest = Keccak256::digest(message);
-            signature.split_last().is_some_and(|(v, pair)| ecdsa(key, &digest, pair, Some(*v)))
+            signature
+                .split_last()
+                .is_some_and(|(v, pair)| is_valid_ecdsa(key, &digest, pair, Some(*v)))
         }
-        // CometBFT's own vectors stand for this one.
+        // BLS is the exception. CometBFT's own test vectors cover this verifier.
         Algorithm::Bls12381 => crate::types::BlsKey::decode(key.as_bytes())
             .is_some_and(|key| key.accepts(message, signature)),
         Algorithm::MlDsa65 => {
@@ -244,8 +259,8 @@ fn valid(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
     }
 }
 
-/// With the lower s, and the v that gives this key.
-fn ecdsa(key: &PublicKey, digest: &[u8], pair: &[u8], v: Option<u8>) -> bool {
+/// Verifies an ECDSA signature, which must have a low `s`. If `v` is given, it must recover `key`.
+fn is_valid_ecdsa(key: &PublicKey, digest: &[u8], pair: &[u8], v: Option<u8>) -> bool {
     let Ok(pair) = k256::ecdsa::Signature::from_slice(pair) else { return false };
     let Ok(key) = k256::ecdsa::VerifyingKey::from_sec1_bytes(key.as_bytes()) else { return false };
     let recovered = v.is_none_or(|v| {

@@ -1,4 +1,4 @@
-//! Sockets of the node: listening, the handshake, messages and raw bytes.
+//! The simulated node's transport: listening, handshakes, and sending messages or raw bytes.
 
 use std::fmt::{self, Display};
 use std::io;
@@ -10,8 +10,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::time::timeout;
 
-use super::{Fault, READ_WRITE};
-use crate::fs::remove_if_there;
+use super::{Fault, READ_WRITE_TIMEOUT};
+use crate::fs::remove_if_exists;
 use crate::privval::noise::{Identity, PeerId, accept};
 use crate::privval::proto::message::Sum;
 use crate::privval::secret_connection::handshake;
@@ -24,49 +24,53 @@ type Reader = Box<dyn AsyncRead + Send + Unpin>;
 type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
 #[derive(Debug)]
-pub(super) enum Bound {
-    /// With noise for one signer on what it accepts, else with SecretConnection.
+pub(super) enum Listener {
+    /// TCP with Noise if there are pins, and otherwise with SecretConnection.
     Tcp(TcpListener, Option<Box<Pins>>),
-    /// Without either.
+    /// A Unix socket, which is not encrypted.
     Unix(UnixListener, PathBuf),
 }
 
-/// Who a node on `noise://` is, and the signer that it takes.
+/// The identity of a `noise://` node, and the only signer that it accepts.
 #[derive(Debug)]
 pub(super) struct Pins {
     node: Identity,
     signer: PeerId,
 }
 
-/// Accepted, nothing said yet; with the signer's address.
+/// A connection before the handshake, with the signer's address.
 type Accepted = (Reader, Writer, String);
 
 /// A connection to a signer after the handshake.
 pub struct Wire {
     reader: MessageReader<Reader>,
     writer: Writer,
-    /// The signer's address or, on unix sockets, nothing.
+    /// The signer's address. Empty on Unix sockets.
     pub signer: String,
 }
 
-impl Bound {
+impl Listener {
     pub(super) async fn bind(address: &str) -> io::Result<Self> {
-        let invalid =
-            |why: &str| io::Error::new(io::ErrorKind::InvalidInput, format!("{address}{why}"));
+        let invalid = |suffix: &str| {
+            io::Error::new(io::ErrorKind::InvalidInput, format!("{address}{suffix}"))
+        };
+
         if let Some(path) = address.strip_prefix("unix://") {
-            remove_if_there(Path::new(path))?;
+            remove_if_exists(Path::new(path))?;
             return Ok(Self::Unix(UnixListener::bind(path)?, PathBuf::from(path)));
         }
+
         if let Some(rest) = address.strip_prefix("noise://") {
-            let (signer, at) = rest.split_once('@').ok_or_else(|| invalid(""))?;
+            let (signer, host_port) = rest.split_once('@').ok_or_else(|| invalid(""))?;
             let signer = signer.parse().map_err(|_| invalid(""))?;
-            // Of the node's node_key.json: the same at every start.
+            // A fixed seed, because a real node keeps this identity in node_key.json.
             let node = Identity::from_seed(&[0x6e; 32]).map_err(|_| invalid(""))?;
             return Ok(Self::Tcp(
-                TcpListener::bind(at).await?,
+                TcpListener::bind(host_port).await?,
                 Some(Box::new(Pins { node, signer })),
             ));
         }
+
         let host_port = address.strip_prefix("tcp://").ok_or_else(|| {
             invalid(" is not of the form tcp://host:port, unix://path or noise://signer@ip:port")
         })?;
@@ -101,28 +105,30 @@ impl Bound {
 
     pub(super) async fn handshake(&self, accepted: Accepted) -> Result<Wire, Fault> {
         let (reader, writer, signer) = accepted;
-        let failed = |why: &dyn Display| Fault::Handshake(why.to_string());
+        let failed = |error: &dyn Display| Fault::Handshake(error.to_string());
+
         let (reader, writer): (Reader, Writer) = match self {
             Self::Unix(..) => (reader, writer),
             Self::Tcp(_, None) => {
                 let mut seed = [0; 32];
-                getrandom::fill(&mut seed).map_err(|why| failed(&why))?;
-                // As in every CometBFT, a new identity at each start; here at each connection.
+                getrandom::fill(&mut seed).map_err(|error| failed(&error))?;
+                // CometBFT generates a new identity at each start. Here, each connection has one.
                 let identity = SigningKey::from_bytes(&seed);
-                let shaken = handshake(reader, writer, &identity).await;
-                let (reader, writer, _) = shaken.map_err(|why| failed(&why))?;
+                let result = handshake(reader, writer, &identity).await;
+                let (reader, writer, _) = result.map_err(|error| failed(&error))?;
                 (Box::new(reader), Box::new(writer))
             }
             Self::Tcp(_, Some(pins)) => {
-                let shaken = accept(reader, writer, &pins.node).await;
-                let (peer, reader, writer) = shaken.map_err(|why| failed(&why))?;
-                // As `noise_listener.go` does: after the handshake, and by closing.
+                let result = accept(reader, writer, &pins.node).await;
+                let (peer, reader, writer) = result.map_err(|error| failed(&error))?;
+                // Like `noise_listener.go`, reject the peer by closing after the handshake.
                 if peer != pins.signer {
                     return Err(failed(&format!("signer peer {peer} not allowlisted")));
                 }
                 (Box::new(reader), Box::new(writer))
             }
         };
+
         Ok(Wire { reader: MessageReader::new(reader, MAX_REPLY_BYTES), writer, signer })
     }
 }
@@ -135,15 +141,15 @@ impl Wire {
         Ok(proto::Message::decode(reply.as_slice())?.sum)
     }
 
-    /// Writes any bytes within the encrypted channel.
+    /// Writes arbitrary bytes to the connection, inside its encryption.
     pub async fn send_raw(&mut self, bytes: &[u8]) -> Result<(), Fault> {
-        let sent = timeout(READ_WRITE, write_message(&mut self.writer, bytes)).await;
+        let sent = timeout(READ_WRITE_TIMEOUT, write_message(&mut self.writer, bytes)).await;
         Ok(sent.map_err(|_| Fault::Timeout)??)
     }
 
-    /// The next message of the signer, without its length.
+    /// Reads the signer's next message, without its length prefix.
     pub async fn receive_raw(&mut self) -> Result<Vec<u8>, Fault> {
-        let received = timeout(READ_WRITE, self.reader.read()).await;
+        let received = timeout(READ_WRITE_TIMEOUT, self.reader.read()).await;
         received.map_err(|_| Fault::Timeout)??.ok_or(Fault::EndOfStream)
     }
 }

@@ -1,4 +1,12 @@
-//! The look at the chain before the first signature of a process, or of a key that was activated.
+//! The initial chain check, which precedes the first signature of a process or of a newly activated
+//! key.
+//!
+//! It searches recent blocks, the blocks just above the watermark, and the *open height*, at which
+//! consensus is in progress. A foreign vote in a block suspends the key. A vote at the open height
+//! cannot be verified, so an unexplained one only holds back that height. A peer that has already
+//! checked the chain can vouch for it instead.
+//!
+//! Unless the mode is `required`, signing starts without the check if the RPC fails or is slow.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -21,18 +29,19 @@ use crate::watermark::{Record, is_floor};
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the cosigner asks its own engine, or peers that could not tell yet.
+/// How often the cosigner polls its own engine, or peers whose answers were inconclusive.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often one look asks such peers, before the next one reads the chain again.
+/// How often one check asks the peers, before the next check reads the chain again.
 const MAX_INQUIRIES: usize = 20;
 
-/// The newest blocks are searched, and the first ones above the watermark: a stale state is followed
-/// by the votes that it has lost.
+/// How many of the newest blocks are searched.
 const RECENT_BLOCKS: i64 = 16;
+/// How many blocks just above the watermark are searched. If the state is stale, they contain the
+/// votes that it has lost.
 const BLOCKS_ABOVE_WATERMARK: i64 = 2;
 
 #[derive(Debug, thiserror::Error)]
-enum Unchecked {
+enum CheckError {
     #[error(transparent)]
     Rpc(#[from] RpcError),
     #[error(
@@ -43,10 +52,11 @@ enum Unchecked {
 }
 
 impl ChainChecker {
-    pub(super) async fn first_look(&self, chain: &WatchedChain, reader: &ChainReader) {
+    pub(super) async fn run_initial_check(&self, chain: &WatchedChain, reader: &ChainReader) {
         if chain.mode == ChainCheck::Off {
             return;
         }
+
         // While the key is inactive, the votes of another signer prove nothing.
         let record = loop {
             let Some((_, own)) = self.snapshot(&chain.id).await else { return };
@@ -57,7 +67,7 @@ impl ChainChecker {
         };
 
         tokio::select! {
-            () = self.look_until_checked(chain, reader, &record) => {}
+            () = self.retry_until_checked(chain, reader, &record) => {}
             held = self.wait_for_voucher(chain) => held.into_iter().for_each(|height| hold(chain, height)),
             never = self.open_after_timeout(chain) => match never {},
         }
@@ -65,24 +75,26 @@ impl ChainChecker {
         chain.gate.open_checked();
     }
 
-    async fn look_until_checked(
+    async fn retry_until_checked(
         &self,
         chain: &WatchedChain,
         reader: &ChainReader,
         record: &Record,
     ) {
-        let look =
-            |node: Node| async move { (node.status.latest, self.look(chain, &node, record).await) };
+        let check_node = |node: Node| async move {
+            (node.status.latest, self.check_node(chain, &node, record).await)
+        };
         loop {
             let was_requested = chain.gate.is_requested();
             let was_recovering = self.is_recovering(chain).await;
-            let looks = reader.ask_nodes(look).await.map_err(Unchecked::from);
-            let is_busy = |error: &Unchecked| {
-                matches!(error, Unchecked::Rpc(RpcError::Busy)) && chain.gate.is_requested()
+            let results = reader.ask_nodes(check_node).await.map_err(CheckError::from);
+            let is_busy = |error: &CheckError| {
+                matches!(error, CheckError::Rpc(RpcError::Busy)) && chain.gate.is_requested()
             };
-            let error = match looks.and_then(conclude) {
+
+            let error = match results.and_then(combine_results) {
                 Err(error) if !is_busy(&error) => error,
-                // The look began at this disk's watermark, which may lag far behind the last
+                // The check began at this disk's watermark, which may lag far behind the last
                 // signature. State recovery raises it to where any lost votes would begin.
                 _ if was_recovering => {
                     while self.is_recovering(chain).await {
@@ -91,19 +103,23 @@ impl ChainChecker {
                     continue;
                 }
                 Ok(()) => return,
-                // The node would show the open height only after it has got its signature.
-                Err(why) => {
-                    return warn!(chain = %chain.id, %why,
+                // The node is busy, and would show the open height only after it has received its
+                // signature.
+                Err(busy_error) => {
+                    return warn!(chain = %chain.id, why = %busy_error,
                         "the chain check cannot see votes at the current height");
                 }
             };
-            chain.found().unchecked = Some(format!("{}: {error}", chain.urls));
+            chain.observations().unchecked = Some(format!("{}: {error}", chain.urls));
 
             // A node serves its RPC before it asks for a vote, so waiting longer would not help.
-            if was_requested && !matches!(error, Unchecked::Undecided) && self.can_sign(chain).await
+            if was_requested
+                && !matches!(error, CheckError::Undecided)
+                && self.can_sign(chain).await
             {
                 open_unchecked(chain);
             }
+
             tokio::select! {
                 () = sleep(RETRY_INTERVAL) => {}
                 () = chain.gate.first_request(), if !was_requested => {}
@@ -111,43 +127,50 @@ impl ChainChecker {
         }
     }
 
-    /// Opens the gate soon after a request could have been signed. Until then, waiting costs nothing.
+    /// Opens the gate shortly after a request could first have been signed. Until then, waiting
+    /// costs nothing.
     async fn open_after_timeout(&self, chain: &WatchedChain) -> Infallible {
         chain.gate.first_request().await;
         while !self.can_sign(chain).await {
             sleep(POLL_INTERVAL).await;
         }
+
         sleep(START_TIMEOUT).await;
-        chain.found().unchecked.get_or_insert_with(|| "the RPC did not answer in time".to_owned());
+        chain
+            .observations()
+            .unchecked
+            .get_or_insert_with(|| "the RPC did not answer in time".to_owned());
         open_unchecked(chain);
         pending().await
     }
 
-    /// Acts on whatever a node shows, even if the look is incomplete. `record` is that of the start.
-    async fn look(
+    /// Checks one node, and acts on any vote that it shows, even if the check is incomplete.
+    /// `record` is the watermark record from when the initial check began.
+    async fn check_node(
         &self,
         chain: &WatchedChain,
         node: &Node,
         record: &Record,
-    ) -> Result<(), Unchecked> {
+    ) -> Result<(), CheckError> {
         let watermark = self.snapshot(&chain.id).await.and_then(|(_, own)| own.watermark);
         let in_block = latest_vote(chain, node, watermark).await;
         let open = open_vote(chain, node, record);
 
         for _ in 0..MAX_INQUIRIES {
-            let of_open = match open {
+            let open_provenance = match open {
                 Ok(Some(hrs)) => Some((hrs.height, self.examine_step(chain, hrs).await)),
                 _ => None,
             };
-            if let Some((height, Provenance::Foreign)) = of_open {
+            if let Some((height, Provenance::Foreign)) = open_provenance {
                 hold(chain, height);
             }
-            let of_block = match &in_block {
+
+            let block_provenance = match &in_block {
                 Ok(Some(vote)) => self.examine(chain, vote).await,
                 _ => Provenance::Explained,
             };
 
-            match (of_block, of_open) {
+            match (block_provenance, open_provenance) {
                 (Provenance::Foreign, _) => return Ok(()),
                 (Provenance::Undecided, _) | (_, Some((_, Provenance::Undecided))) => {}
                 _ => {
@@ -159,7 +182,7 @@ impl ChainChecker {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(Unchecked::Undecided)
+        Err(CheckError::Undecided)
     }
 
     async fn is_recovering(&self, chain: &WatchedChain) -> bool {
@@ -177,7 +200,8 @@ impl ChainChecker {
         own.threshold.is_some_and(|threshold| proven >= threshold.t().into())
     }
 
-    /// Waits for a running cosigner that has checked the chain. Returns the height that it holds back.
+    /// Waits for a running peer that has checked the chain. Returns the height that the peer is
+    /// holding back, if any.
     async fn wait_for_voucher(&self, chain: &WatchedChain) -> Option<Height> {
         loop {
             let call = CheckCall::Vouch(chain.id.clone());
@@ -187,6 +211,7 @@ impl ChainChecker {
                     return held.and_then(|height| Height::new(height).ok());
                 }
             }
+
             let was_requested = chain.gate.is_requested();
             tokio::select! {
                 () = sleep(RETRY_INTERVAL) => {}
@@ -196,29 +221,32 @@ impl ChainChecker {
     }
 }
 
-/// Adds up the looks at all nodes, each with the node's height.
-fn conclude(mut looks: Vec<(i64, Result<(), Unchecked>)>) -> Result<(), Unchecked> {
-    // No node without the vote outweighs one that shows it.
-    if looks.iter().any(|(_, look)| matches!(look, Err(Unchecked::Undecided))) {
-        return Err(Unchecked::Undecided);
+/// Combines the results from all nodes. Each result comes with the node's height.
+fn combine_results(mut results: Vec<(i64, Result<(), CheckError>)>) -> Result<(), CheckError> {
+    // An undecided vote on one node outweighs all nodes that do not show it.
+    if results.iter().any(|(_, result)| matches!(result, Err(CheckError::Undecided))) {
+        return Err(CheckError::Undecided);
     }
+
     // A busy node is the last resort, because it hides the open height.
-    let is_busy = |(_, look): &(i64, Result<(), Unchecked>)| {
-        matches!(look, Err(Unchecked::Rpc(RpcError::Busy)))
+    let is_busy = |(_, result): &(i64, Result<(), CheckError>)| {
+        matches!(result, Err(CheckError::Rpc(RpcError::Busy)))
     };
-    if !looks.iter().all(is_busy) {
-        looks.retain(|look| !is_busy(look));
+    if !results.iter().all(is_busy) {
+        results.retain(|result| !is_busy(result));
     }
-    most_current(looks, |(height, _)| *height, |(_, look)| look.is_ok())?.1
+
+    most_current(results, |(height, _)| *height, |(_, result)| result.is_ok())?.1
 }
 
-/// The validator's newest vote in the blocks that are searched.
+/// Returns the validator's newest vote in the searched blocks.
 async fn latest_vote(
     chain: &WatchedChain,
     node: &Node,
     watermark: Option<Hrs>,
 ) -> Result<Option<SignedVote>, RpcError> {
-    let (status, signed) = (&node.status, watermark.map(|hrs| hrs.height.get()));
+    let status = &node.status;
+    let signed = watermark.map(|hrs| hrs.height.get());
     let lowest = signed.unwrap_or(1).max(status.earliest).max(1);
     let first_recent = lowest.max(status.latest.saturating_sub(RECENT_BLOCKS - 1));
     let last_lost = signed.map_or(0, |signed| signed.saturating_add(BLOCKS_ABOVE_WATERMARK));
@@ -233,14 +261,17 @@ async fn latest_vote(
     Ok(None)
 }
 
+/// Returns the height, round and step of the validator's vote at the open height, if the node shows
+/// one.
 fn open_vote(chain: &WatchedChain, node: &Node, record: &Record) -> Result<Option<Hrs>, RpcError> {
     let time = node.status.latest_time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let time = UnixMillis(time.and_then(|time| time.as_millis().try_into().ok()).unwrap_or(0));
+
     match &node.open_vote {
         // The node may still be serving the previous chain.
         _ if precedes_reset(record, time) => Ok(None),
-        Err(RpcError::Unsupported(why)) => {
-            warn!(chain = %chain.id, why, "the chain check cannot see votes at the current height");
+        Err(RpcError::Unsupported(reason)) => {
+            warn!(chain = %chain.id, why = reason, "the chain check cannot see votes at the current height");
             Ok(None)
         }
         open => open.clone(),
@@ -260,7 +291,7 @@ fn hold(chain: &WatchedChain, height: Height) {
 
 fn open_unchecked(chain: &WatchedChain) {
     if chain.mode != ChainCheck::Required && chain.gate.open_unchecked() {
-        let why = chain.found().unchecked.clone();
-        warn!(chain = %chain.id, why, "signing without the chain check: another signer would not be noticed");
+        let reason = chain.observations().unchecked.clone();
+        warn!(chain = %chain.id, why = reason, "signing without the chain check: another signer would not be noticed");
     }
 }

@@ -1,7 +1,7 @@
-//! Holds a node's requests for votes back until the first look at the chain has ended.
+//! Holds back a node's signing requests until the initial chain check has ended.
 //!
-//! Requests for the public key pass, because the RPC is often that of the node, which starts only
-//! after it has the key.
+//! Requests for the public key pass, because the RPC often belongs to the same node, which starts
+//! only after it has the key.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::WatchedChain;
-use crate::node::event::Event;
-use crate::node::share_calls;
+use crate::node::runtime::event::Event;
+use crate::node::runtime::peer_calls;
 use crate::signing::Verdict;
 use crate::types::Height;
 
@@ -23,11 +23,11 @@ pub(super) struct Gate(watch::Sender<State>);
 #[derive(Clone, Copy, Default)]
 struct State {
     is_open: bool,
-    /// A look has succeeded, here or on a cosigner that vouches for it.
+    /// An initial check has succeeded, here or on a peer that vouches for it.
     is_checked: bool,
     /// A node has asked for a signature while the gate was closed.
     is_requested: bool,
-    /// The key has voted at this height, and the cosigners do not account for it.
+    /// The key has voted at this height, but the cosigners have no record of that vote.
     held: Option<Height>,
 }
 
@@ -44,7 +44,7 @@ impl Gate {
         self.0.send_modify(|state| state.held = state.held.max(Some(height)));
     }
 
-    /// Returns whether it was closed.
+    /// Opens the gate without a successful check. Returns whether it was closed.
     pub(super) fn open_unchecked(&self) -> bool {
         self.0.send_if_modified(|state| !std::mem::replace(&mut state.is_open, true))
     }
@@ -85,15 +85,18 @@ impl WatchedChain {
         height: Height,
         events: &UnboundedSender<Event>,
     ) -> Result<(), Verdict> {
-        // The engine denies the requests of an inactive key, and says why.
+        // Requests for an inactive key pass, so that the engine denies them with the real reason.
         if self.gate.is_waiting() && !self.is_inactive(events).await && !self.gate.wait().await {
-            let why = self
-                .found()
+            let reason = self
+                .observations()
                 .unchecked
                 .clone()
                 .unwrap_or_else(|| "it is still in progress".to_owned());
-            return Err(Verdict::NotNow(format!("the chain check has not succeeded yet: {why}")));
+            return Err(Verdict::NotNow(format!(
+                "the chain check has not succeeded yet: {reason}"
+            )));
         }
+
         if self.gate.held() == Some(height) {
             return Err(Verdict::GivenUp(format!(
                 "not signing at height {height}: the key has already voted at this height, but the \
@@ -104,9 +107,10 @@ impl WatchedChain {
     }
 
     async fn is_inactive(&self, events: &UnboundedSender<Event>) -> bool {
-        let Ok(status) = share_calls::status(events).await else { return false };
+        let Ok(status) = peer_calls::status(events).await else { return false };
         let record = status.snapshot.chains.get(&self.id).and_then(|chain| chain.record.as_ref());
-        // An unproven cosigner passes requests on to others, whatever its own record says.
-        status.snapshot.recovery.is_none() && record.is_some_and(|it| !it.state().is_active())
+        // During state recovery, a cosigner forwards requests regardless of its own record.
+        status.snapshot.recovery.is_none()
+            && record.is_some_and(|record| !record.state().is_active())
     }
 }

@@ -1,4 +1,4 @@
-//! Asks the holders of a key whose a vote is, and answers their questions.
+//! Asks the holders of a key whether they signed a vote, and answers the same calls from peers.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,29 +13,30 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::resume::KeyReport;
 use super::{ChainChecker, FOREIGN_REPORT_TIMEOUT, WatchedChain};
 use crate::config::ChainCheck;
 use crate::custody::Bytes;
-use crate::node::event::Event;
+use crate::node::control::KeyReport;
+use crate::node::runtime::event::Event;
 use crate::privval::{parse_sign_bytes, sign_bytes};
 use crate::rpc::UnverifiedVote;
 use crate::signing::Input;
 use crate::types::{ChainId, Height, Hrs, MemberId};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A cosigner that is told of a foreign vote first asks all the others.
+/// Longer than [`ANSWER_TIMEOUT`], because a peer that receives a foreign vote first asks all
+/// holders itself.
 const SUSPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Earlier releases refuse these calls, and so remember nothing.
+/// A call between cosigners. Older releases refuse these calls, and so give no statement.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::node) enum CheckCall {
     Testify(ChainId, SentVote),
     TestifyStep(ChainId, Hrs),
-    /// The caller has found this vote to be foreign. The cosigner does not take its word for it.
+    /// The caller has found this vote to be foreign. The receiver verifies that independently.
     Suspend(ChainId, SentVote),
-    /// Has a look at the chain succeeded there, for a key that is active?
+    /// Asks whether the receiver's initial check has succeeded and its key is active.
     Vouch(ChainId),
     /// Resume above this height, if one is given, and report the state of the key.
     Resume(ChainId, Option<i64>),
@@ -51,7 +52,7 @@ pub(in crate::node) enum CheckReply {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::node) struct SentVote {
-    /// In the standard encoding on every chain.
+    /// Always in the standard encoding, regardless of the chain's vote encoding.
     sign_bytes: Bytes,
     signature: Bytes,
 }
@@ -70,11 +71,12 @@ impl SentVote {
 
 type Replies<'c> = FuturesUnordered<BoxFuture<'c, (MemberId, Option<CheckReply>)>>;
 
-/// This cosigner's statement, and those of the others that were needed.
+/// This cosigner's statement, and the peers' statements that were needed for a verdict.
 type Statements = (Statement, BTreeMap<MemberId, Statement>);
 
 impl ChainChecker {
-    /// Finds out whose a vote is. A foreign one suspends the key, here and on the other holders.
+    /// Determines who signed a vote. A foreign vote suspends the key, here and on the other
+    /// holders.
     pub(super) async fn examine(&self, chain: &WatchedChain, vote: &SignedVote) -> Provenance {
         let provenance = self.suspend_if_foreign(chain, vote).await;
         if provenance == Provenance::Foreign {
@@ -84,7 +86,7 @@ impl ChainChecker {
         provenance
     }
 
-    /// Finds out whether the cosigners account for a vote that cannot be verified.
+    /// Determines whether the cosigners can account for a vote whose signature cannot be verified.
     pub(super) async fn examine_step(&self, chain: &WatchedChain, hrs: Hrs) -> Provenance {
         let call = CheckCall::TestifyStep(chain.id.clone(), hrs);
         let statements = self.collect(chain, Claim::Step(hrs), &call).await;
@@ -92,7 +94,8 @@ impl ChainChecker {
     }
 
     async fn suspend_if_foreign(&self, chain: &WatchedChain, vote: &SignedVote) -> Provenance {
-        let (hrs, sent) = (vote.fields().hrs(), SentVote::new(&chain.id, vote));
+        let hrs = vote.fields().hrs();
+        let sent = SentVote::new(&chain.id, vote);
         let call = CheckCall::Testify(chain.id.clone(), sent);
         let statements = self.collect(chain, vote.claim(), &call).await;
         let proof =
@@ -101,7 +104,7 @@ impl ChainChecker {
             return self.conclude(chain, hrs, statements.as_ref()).await;
         };
 
-        let previous = chain.found().foreign.replace((hrs.height, Instant::now()));
+        let previous = chain.observations().foreign.replace((hrs.height, Instant::now()));
         if previous.is_none_or(|(_, at)| at.elapsed() > FOREIGN_REPORT_TIMEOUT) {
             error!(
                 chain = %chain.id, %hrs, chain_check = %chain.mode,
@@ -109,8 +112,10 @@ impl ChainChecker {
                  signer is using the key, or the cosigners' state is stale"
             );
         }
+
         if chain.mode.is_enforced() {
-            // Nobody takes it if this process is stopping. The next one finds the vote again.
+            // The send fails only if this process is stopping. The next process finds the vote
+            // again.
             let _ =
                 self.events.send(Event::Input(Input::Suspend(chain.id.clone(), Box::new(proof))));
         }
@@ -128,7 +133,7 @@ impl ChainChecker {
             return judged;
         }
 
-        // A cosigner of an earlier release gives no statement, but it reports its watermark.
+        // A peer on an older release gives no statement, but it reports its watermark.
         let Some((engine, _)) = self.snapshot(&chain.id).await else { return judged };
         let silent = engine.reachable.iter().filter(|(member, peer)| {
             peer.state_current && statements.is_none_or(|(_, others)| !others.contains_key(member))
@@ -144,7 +149,8 @@ impl ChainChecker {
         claim: Claim,
         call: &CheckCall,
     ) -> Option<Statements> {
-        let (own, mut others) = (self.testify(chain, claim).await?, BTreeMap::new());
+        let own = self.testify(chain, claim).await?;
+        let mut others = BTreeMap::new();
         if own.testimony == Testimony::Agreed {
             return Some((own, others));
         }
@@ -154,8 +160,11 @@ impl ChainChecker {
             if let Some(CheckReply::Statement(statement)) = reply {
                 others.insert(member, statement);
             }
-            let denials =
-                others.values().chain([&own]).filter(|it| it.testimony == Testimony::Denied);
+
+            let denials = others
+                .values()
+                .chain([&own])
+                .filter(|statement| statement.testimony == Testimony::Denied);
             let can_be_foreign = denials.count() + replies.len() >= own.threshold.into();
             match judge(&own, &others) {
                 Provenance::Foreign => break,
@@ -181,11 +190,13 @@ impl ChainChecker {
         let Some(others) = &self.others else { return Replies::new() };
         let holders =
             self.snapshot(&chain.id).await.map(|(_, own)| own.holders).unwrap_or_default();
-        let limit =
+        let call_timeout =
             if matches!(call, CheckCall::Suspend(..)) { SUSPEND_TIMEOUT } else { ANSWER_TIMEOUT };
 
         let ask = |member| -> BoxFuture<'c, _> {
-            Box::pin(async move { (member, others.ask(member, call, limit).await.ok().flatten()) })
+            Box::pin(async move {
+                (member, others.ask(member, call, call_timeout).await.ok().flatten())
+            })
         };
         holders.into_iter().filter(|member| *member != self.me).map(ask).collect()
     }

@@ -1,45 +1,20 @@
 //! `cosigner resume` in the running process: resumes a suspended key on all its holders.
 //!
-//! One operator's word is enough, because it lifts only what this check has added. It activates no
-//! key that is staged or handed over, and the check continues above the new watermark.
+//! One operator's request is enough, because it lifts only a suspension by the chain check. It
+//! activates no key that is staged or handed over, and the check continues above the new watermark.
 
 use std::collections::BTreeMap;
 
 use futures_util::StreamExt as _;
-use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::inquiry::{CheckCall, CheckReply};
 use super::{ChainChecker, WatchedChain};
-use crate::node::control_socket::ControlReply;
-use crate::node::event::Event;
+use crate::node::control::ControlReply;
+use crate::node::control::{KeyReport, KeyReports, ResumeRequest};
+use crate::node::runtime::event::Event;
 use crate::signing::Input;
-use crate::types::{ChainId, Height, MemberId};
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ResumeRequest {
-    pub chain: ChainId,
-    /// Without a height, nothing changes.
-    pub above: Option<i64>,
-}
-
-/// The key of a chain on one cosigner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyReport {
-    pub is_active: bool,
-    pub suspended_at: Option<i64>,
-    /// The height of its watermark.
-    pub height: Option<i64>,
-}
-
-/// The key of a chain on all its holders.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyReports {
-    pub threshold: u16,
-    /// `None` for a holder that has not answered.
-    pub holders: Vec<(MemberId, Option<KeyReport>)>,
-}
+use crate::types::Height;
 
 impl ChainChecker {
     pub(in crate::node) async fn request(&self, request: ResumeRequest) -> ControlReply {
@@ -75,7 +50,7 @@ impl ChainChecker {
 
         let after = self.report(chain).await?;
         if after.is_active {
-            chain.found().foreign.take_if(|(height, _)| *height <= above);
+            chain.observations().foreign.take_if(|(height, _)| *height <= above);
         }
         if after.is_active && !before.is_active {
             warn!(chain = %chain.id, %above, "resumed the suspended key");
@@ -83,7 +58,7 @@ impl ChainChecker {
         Some(after)
     }
 
-    /// `None` while the disk is not proven.
+    /// Reports the state of the key. `None` until the disk is proven to be current.
     pub(super) async fn report(&self, chain: &WatchedChain) -> Option<KeyReport> {
         let (engine, own) = self.snapshot(&chain.id).await?;
         let record = own.record.filter(|_| engine.recovery.is_none())?;

@@ -1,4 +1,4 @@
-//! Backups that are obsolete, and a cosigner that was restored from one.
+//! Findings about obsolete backups, and about a cosigner that was restored from one.
 
 use super::Finding;
 use crate::ops::status::Status;
@@ -12,10 +12,11 @@ pub(super) fn obsolete(status: &Status) -> Option<Finding> {
     );
     let remedy = "run `cosigner backup --out FILE` on that cosigner, then destroy its older \
                   backups";
-    Some(Finding::warning("backup_obsolete", text, remedy).of_member(status.node_id))
+    Some(Finding::warning("backup_obsolete", text, remedy).with_member(status.node_id))
 }
 
-/// A home from an obsolete backup cannot finish its state recovery, and would only name the cosigners that it misses.
+/// A cosigner restored from an obsolete backup cannot finish state recovery. Without this finding,
+/// it would only list the peers that it is waiting for.
 pub(super) fn restored(view: &View, own: &Status) -> Option<Finding> {
     let is_changing = view.statuses().any(|status| status.change.is_some());
     let ours = own
@@ -23,10 +24,11 @@ pub(super) fn restored(view: &View, own: &Status) -> Option<Finding> {
         .as_ref()
         .filter(|_| own.fence.is_some() && !is_changing && !own.chains.is_empty())?;
 
-    // Only cosigners that have recovered their state and have no earlier member list show the present.
+    // Compare only with cosigners that have finished state recovery and whose member list is at
+    // least as new as the local one.
     let current = view
         .statuses()
-        .filter(|it| it.fence.is_none() && it.members_edition >= own.members_edition);
+        .filter(|status| status.fence.is_none() && status.members_edition >= own.members_edition);
     let changes: Option<Vec<_>> =
         current.map(|status| status.inventory.as_ref()?.changes_since(ours)).collect();
     let changes = changes?.pop()?;
@@ -37,7 +39,7 @@ pub(super) fn restored(view: &View, own: &Status) -> Option<Finding> {
         own.node_id
     );
     Some(
-        Finding::warning("home_obsolete", text, changes.way_forward(own.node_id))
-            .of_member(own.node_id),
+        Finding::warning("home_obsolete", text, changes.remedy(own.node_id))
+            .with_member(own.node_id),
     )
 }

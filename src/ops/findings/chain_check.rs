@@ -1,4 +1,4 @@
-//! What the chain check has found, and where it cannot protect.
+//! Findings about what the chain check has detected, and about gaps in its protection.
 
 use super::Finding;
 use crate::ops::status::ChainStatus;
@@ -14,18 +14,20 @@ const FIND_THE_SIGNER: &str = "find the other signer that uses this key and stop
 pub(super) fn findings(view: &View, chain: &str) -> Vec<Finding> {
     let foreign = suspended(view, chain).or_else(|| foreign(view, chain));
     let found = [foreign, evidence(view, chain), held(view, chain), backlog(view, chain)];
-    let unchecked = view.of_chain(chain).filter_map(|(member, status)| unchecked(member, status));
-    found.into_iter().flatten().chain(unchecked).map(|finding| finding.of_chain(chain)).collect()
+    let unchecked =
+        view.chain_statuses(chain).filter_map(|(member, status)| unchecked(member, status));
+    found.into_iter().flatten().chain(unchecked).map(|finding| finding.with_chain(chain)).collect()
 }
 
 /// The highest height that any cosigner reports.
 fn highest(view: &View, chain: &str, height: impl Fn(&ChainStatus) -> Option<i64>) -> Option<i64> {
-    view.of_chain(chain).filter_map(|(_, status)| height(status)).max()
+    view.chain_statuses(chain).filter_map(|(_, status)| height(status)).max()
 }
 
 fn suspended(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.suspended_height)?;
-    let members = view.of_chain(chain).filter(|(_, status)| status.suspended_height.is_some());
+    let members =
+        view.chain_statuses(chain).filter(|(_, status)| status.suspended_height.is_some());
     let members: Vec<MemberId> =
         members.filter_map(|(id, _)| MemberId::new(id.into()).ok()).collect();
 
@@ -37,6 +39,7 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
         "chain {chain}: the key is suspended{place}, because block {height} contains a vote by \
          this key that the cosigners have no record of"
     );
+
     let remedy = format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`");
     Some(Finding::warning("key_suspended", text, remedy).problem_if(true))
 }
@@ -71,6 +74,7 @@ fn held(view: &View, chain: &str) -> Option<Finding> {
         "chain {chain}: height {height} is not being signed, because the RPC shows a vote by this \
          key at that height that the cosigners have no record of"
     );
+
     let remedy = "make sure that no other signer is running. Signing continues at the next height. \
                   If the chain has halted, see docs/chain-halts.md";
     (!has_block && !is_passed)
@@ -79,7 +83,7 @@ fn held(view: &View, chain: &str) -> Option<Finding> {
 
 fn backlog(view: &View, chain: &str) -> Option<Finding> {
     let caller = view.rpc_caller(chain)?;
-    let (_, status) = view.of_chain(chain).find(|(member, _)| *member == caller)?;
+    let (_, status) = view.chain_statuses(chain).find(|(member, _)| *member == caller)?;
     let rpc = status.rpc.as_ref().filter(|rpc| rpc.backlog > MAX_BACKLOG_BLOCKS)?;
 
     let text =
@@ -90,8 +94,9 @@ fn backlog(view: &View, chain: &str) -> Option<Finding> {
 }
 
 fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
-    let (check, chain) = (&status.chain_check, &status.id);
-    let why = check.unchecked.as_ref().filter(|_| status.state().is_active())?;
+    let check = &status.chain_check;
+    let chain = &status.id;
+    let reason = check.unchecked.as_ref().filter(|_| status.state().is_active())?;
     let is_required = status.settings.get("chain_check").is_some_and(|mode| mode == "\"required\"");
 
     // Until a node asks for a vote, its RPC may simply not have started.
@@ -100,11 +105,12 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
         (true, true) => "is not signing for its nodes until it has checked for another signer",
         (true, false) => return None,
     };
-    let text = format!("chain {chain}: cosigner {member} {effect} ({why})");
+
+    let text = format!("chain {chain}: cosigner {member} {effect} ({reason})");
     let remedy = "start the RPC node, or correct `rpc` in cosigner.toml and run `cosigner reload`";
     Some(
         Finding::warning("chain_unchecked", text, remedy)
             .problem_if(check.is_waiting)
-            .of_member(member),
+            .with_member(member),
     )
 }

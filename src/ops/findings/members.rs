@@ -1,4 +1,4 @@
-//! What is wrong with members and the links between them.
+//! Findings about cosigners and the connections between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,44 +9,47 @@ use crate::ops::view::View;
 use crate::types::{Edition, MemberId, Outdated, Refusal};
 use crate::wire_text::Inability;
 
-/// With less room, a cosigner may soon not start again: its start writes tens of MiB at most.
-const LITTLE_SPACE: u64 = 100 << 20;
-/// Members whose clocks differ by more than this do not agree on how far a height may jump.
-const CLOCKS_DIFFER_MS: u64 = 2_000;
+/// With less free space, a cosigner may soon fail to restart. Startup writes at most tens of MiB.
+const LOW_DISK_SPACE_BYTES: u64 = 100 << 20;
+/// Cosigners whose clocks differ by more than this disagree on the permitted height jump.
+const MAX_CLOCK_SKEW_MS: u64 = 2_000;
 
 pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in own.members.iter().filter(|member| member.id != own.node_id) {
         let found =
             link(own, member).into_iter().chain(clock(member)).chain(misbehaves(view, member.id));
-        findings.extend(found.map(|finding| finding.of_member(member.id)));
+        findings.extend(found.map(|finding| finding.with_member(member.id)));
     }
+
     for status in view.statuses() {
         let found =
             disk_space(own, status).into_iter().chain(raft(status)).chain(identity(own, status));
-        findings.extend(found.map(|finding| finding.of_member(status.node_id)));
+        findings.extend(found.map(|finding| finding.with_member(status.node_id)));
     }
+
     findings.extend(unable(view, own));
-    findings.extend(apart(view, own));
+    findings.extend(disconnected_pairs(view, own));
     findings.extend(outdated(view));
     findings.extend(change(view, own));
     findings.extend(view.statuses().flat_map(pending));
     findings
 }
 
-/// What the side says that refuses, and what to do. `peer` at `address` was called by `me`.
+/// Describes which side rejected a call from `me` to `peer` at `address`, and the remedy.
 pub fn refusal_status(
     me: MemberId,
     peer: MemberId,
     address: &str,
     refusal: Refusal,
 ) -> RefusalStatus {
-    let renew = |member| {
+    let rotation_remedy = |member| {
         format!(
             "on cosigner {member}, run `cosigner certificate renew` and follow its instructions. \
              If that machine has been replaced, stop its cosigner permanently instead"
         )
     };
+
     let (text, remedy) = match refusal {
         Refusal::OtherMember(owner) => (
             format!(
@@ -89,14 +92,14 @@ pub fn refusal_status(
                 "cosigner {me} is rejecting {address}, which presents a previous certificate of \
                  cosigner {member}"
             ),
-            renew(member),
+            rotation_remedy(member),
         ),
         Refusal::FormerThere => (
             format!(
                 "cosigner {peer} is running but is rejecting cosigner {me}, which presents a \
                  certificate from before a rotation"
             ),
-            renew(me),
+            rotation_remedy(me),
         ),
         Refusal::OtherList => (
             format!(
@@ -106,18 +109,20 @@ pub fn refusal_status(
             "check the log of either cosigner to see which one is out of date".to_owned(),
         ),
     };
-    let word =
+
+    let code =
         if matches!(refusal, Refusal::OtherMember(_)) { WRONG_ADDRESS } else { LINK_REFUSED };
-    RefusalStatus { word: word.to_owned(), text, remedy }
+    RefusalStatus { word: code.to_owned(), text, remedy }
 }
 
-/// A member that refuses or is refused, or is not there.
+/// Reports a peer that is offline, or whose connection either side is rejecting.
 fn link(own: &Status, member: &MemberStatus) -> Option<Finding> {
     let MemberStatus { id, address, connected, refusal, .. } = member;
     if let Some(RefusalStatus { word, text, remedy }) = refusal {
         return Some(Finding::warning(word, text, remedy));
     }
-    let left = match own.can_lose() {
+
+    let redundancy = match own.spare_cosigners() {
         None => String::new(),
         Some(0) => ". The other cosigners are still signing, but one more failure will stop \
                     signing. Until this is fixed, do not reboot another machine"
@@ -127,38 +132,44 @@ fn link(own: &Status, member: &MemberStatus) -> Option<Finding> {
                                 {spare} more"
         ),
     };
+
     let text = format!("cosigner {id} at {address} is offline or unreachable");
-    let remedy = format!("start it, or check the network if it is already running{left}");
+    let remedy = format!("start it, or check the network if it is already running{redundancy}");
     (!connected).then(|| Finding::warning(MEMBER_AWAY, text, remedy))
 }
 
-/// Members that are up, and take part in no signature of a chain. Of a chain that is not served here, only the others know that.
+/// Reports members that are online but cannot sign for a chain. For chains that this cosigner does
+/// not serve, the information comes from the peers.
 fn unable(view: &View, own: &Status) -> Vec<Finding> {
     let mut all: BTreeMap<(u16, &String), &String> = BTreeMap::new();
     for status in view.statuses() {
-        let is_news = |chain: &String| {
+        let is_relevant = |chain: &String| {
             status.node_id == own.node_id
-                || (!own.chains.is_empty() && own.chains.iter().all(|it| it.id != *chain))
+                || (!own.chains.is_empty() && own.chains.iter().all(|served| served.id != *chain))
         };
         for member in &status.members {
-            let unable = member.unable.iter().filter(|(chain, _)| is_news(chain));
-            all.extend(unable.map(|(chain, why)| ((member.id, chain), why)));
+            let unable = member.unable.iter().filter(|(chain, _)| is_relevant(chain));
+            all.extend(unable.map(|(chain, reason)| ((member.id, chain), reason)));
         }
     }
-    let finding = |((member, chain), why): ((u16, &String), &String)| {
-        let Inability { cause, remedy } = Inability::parse(why);
+
+    let finding = |((member, chain), reason): ((u16, &String), &String)| {
+        let Inability { cause, remedy } = Inability::parse(reason);
         let remedy = remedy.unwrap_or("check its log");
         let text = format!("chain {chain}: cosigner {member} cannot sign, because {cause}");
-        Finding::warning("member_unable", text, remedy).of_chain(chain).of_member(member)
+        Finding::warning("member_unable", text, remedy).with_chain(chain).with_member(member)
     };
     let is_listed = |((member, _), _): &((u16, &String), &String)| {
-        own.members.iter().any(|it| it.id == *member)
+        own.members.iter().any(|listed| listed.id == *member)
     };
+
     all.into_iter().filter(is_listed).map(finding).collect()
 }
 
 fn clock(member: &MemberStatus) -> Option<Finding> {
-    let (id, ahead) = (member.id, member.clock_ahead_ms?);
+    let id = member.id;
+    let ahead = member.clock_ahead_ms?;
+
     let side = if ahead > 0 { "ahead of" } else { "behind" };
     let text = format!(
         "the clock of cosigner {id} is {} s {side} the local clock",
@@ -166,29 +177,33 @@ fn clock(member: &MemberStatus) -> Option<Finding> {
     );
     let remedy =
         "run `timedatectl` on both machines, and enable time synchronization where it is off";
-    (ahead.unsigned_abs() > CLOCKS_DIFFER_MS)
+    (ahead.unsigned_abs() > MAX_CLOCK_SKEW_MS)
         .then(|| Finding::warning("clock_differs", text, remedy))
 }
 
-/// Only the member that coordinates may have seen it.
+/// Searches every status, because only the coordinator may have seen the misbehaviour.
 fn misbehaves(view: &View, id: u16) -> Option<Finding> {
-    let (seen_by, what) = view.statuses().find_map(|status| {
-        Some((status.node_id, status.members.iter().find(|it| it.id == id)?.misbehaved.as_ref()?))
+    let (seen_by, description) = view.statuses().find_map(|status| {
+        Some((
+            status.node_id,
+            status.members.iter().find(|member| member.id == id)?.misbehaved.as_ref()?,
+        ))
     })?;
-    let text = format!("cosigner {id} misbehaves, according to cosigner {seen_by}: {what}");
+    let text = format!("cosigner {id} misbehaves, according to cosigner {seen_by}: {description}");
     let remedy = "stop it and find the cause, such as different settings, faulty memory or a \
                   tampered binary";
     Some(Finding::warning("member_misbehaves", text, remedy))
 }
 
 fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
-    let free = status.disk_free_bytes.filter(|free| *free < LITTLE_SPACE)?;
-    let whose = if own.members.is_empty() {
+    let free = status.disk_free_bytes.filter(|free| *free < LOW_DISK_SPACE_BYTES)?;
+
+    let owner = if own.members.is_empty() {
         "this cosigner".to_owned()
     } else {
         format!("cosigner {}", status.node_id)
     };
-    let text = format!("the disk of {whose} has only {} MiB free", free >> 20);
+    let text = format!("the disk of {owner} has only {} MiB free", free >> 20);
     Some(Finding::warning(
         "disk_space",
         text,
@@ -196,10 +211,10 @@ fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
     ))
 }
 
-/// Each member that has approved a change says what it waits for. One of them is enough.
+/// Every cosigner that has approved a change reports what it is waiting for. One report is enough.
 fn change(view: &View, own: &Status) -> Option<Finding> {
-    let said = |status: &Status| Some((status.node_id, status.change.clone()?));
-    let (member, change) = said(own).or_else(|| view.statuses().find_map(said))?;
+    let report = |status: &Status| Some((status.node_id, status.change.clone()?));
+    let (member, change) = report(own).or_else(|| view.statuses().find_map(report))?;
     let text = format!("cosigner {member} has approved a membership change: {}", change.text);
     Some(Finding::warning("change_waits", text, change.remedy))
 }
@@ -211,7 +226,7 @@ fn pending(status: &Status) -> impl Iterator<Item = Finding> {
             format!("cosigner {}: {text}", status.node_id),
             remedy,
         );
-        Finding { chain_id: chain_id.clone(), ..finding.of_member(status.node_id) }
+        Finding { chain_id: chain_id.clone(), ..finding.with_member(status.node_id) }
     })
 }
 
@@ -229,11 +244,15 @@ fn raft(status: &Status) -> Option<Finding> {
     ))
 }
 
-/// A validator on `noise://` admits one signer.
+/// A `noise://` node accepts only one signer identity, so cosigners that share it need the same
+/// one.
 fn identity(own: &Status, status: &Status) -> Option<Finding> {
-    let (id, (ours, theirs)) = (status.node_id, own.peer_id.as_ref().zip(status.peer_id.as_ref())?);
-    let mut pinned = own.validators.iter().filter(|it| it.address.starts_with("noise://"));
-    let is_shared = pinned.any(|own| status.validators.iter().any(|it| it.address == own.address));
+    let id = status.node_id;
+    let (ours, theirs) = own.peer_id.as_ref().zip(status.peer_id.as_ref())?;
+    let mut pinned = own.validators.iter().filter(|node| node.address.starts_with("noise://"));
+    let is_shared =
+        pinned.any(|own| status.validators.iter().any(|node| node.address == own.address));
+
     let text = format!(
         "identity.json of cosigner {id} differs from the local one, but their noise:// node \
          accepts only one identity"
@@ -243,21 +262,33 @@ fn identity(own: &Status, status: &Status) -> Option<Finding> {
     (is_shared && ours != theirs).then(|| Finding::warning("identity_differs", text, remedy))
 }
 
-/// Pairs of members that are connected to this one, but not to each other, or that cannot call each other.
-fn apart(view: &View, own: &Status) -> Vec<Finding> {
-    let is_here =
-        |id: u16| own.members.iter().any(|it| it.id == id && it.connected && it.refusal.is_none());
+/// Reports pairs of peers that are connected to this cosigner but not to each other, and pairs in
+/// which one side is rejecting the other.
+fn disconnected_pairs(view: &View, own: &Status) -> Vec<Finding> {
+    let is_connected = |id: u16| {
+        own.members
+            .iter()
+            .any(|member| member.id == id && member.connected && member.refusal.is_none())
+    };
+
     let mut pairs: BTreeMap<(u16, u16), Option<&RefusalStatus>> = BTreeMap::new();
-    for status in view.statuses().filter(|it| it.node_id != own.node_id && is_here(it.node_id)) {
-        let is_apart =
-            |it: &&MemberStatus| it.refusal.is_some() || (!it.connected && it.id != own.node_id);
-        for other in status.members.iter().filter(is_apart).filter(|it| is_here(it.id)) {
+    for status in view
+        .statuses()
+        .filter(|status| status.node_id != own.node_id && is_connected(status.node_id))
+    {
+        let is_disconnected = |peer: &&MemberStatus| {
+            peer.refusal.is_some() || (!peer.connected && peer.id != own.node_id)
+        };
+        for other in
+            status.members.iter().filter(is_disconnected).filter(|peer| is_connected(peer.id))
+        {
             let known = pairs
                 .entry((status.node_id.min(other.id), status.node_id.max(other.id)))
                 .or_default();
             *known = known.or(other.refusal.as_ref());
         }
     }
+
     let finding = |((one, other), refusal): ((u16, u16), Option<&RefusalStatus>)| {
         let text = format!(
             "cosigners {one} and {other} are running but are not connected to each \
@@ -271,25 +302,31 @@ fn apart(view: &View, own: &Status) -> Vec<Finding> {
                              the cause",
             ),
         };
-        Finding::warning("members_apart", text, remedy).of_member(other)
+        Finding::warning("members_apart", text, remedy).with_member(other)
     };
+
     pairs.into_iter().map(finding).collect()
 }
 
-/// Members whose list is from before others joined or left, such as that of a restored home.
+/// Reports cosigners whose member list predates a membership change, for example after a restore.
 fn outdated(view: &View) -> Vec<Finding> {
     let edition = |status: &Status| {
-        let members = status.members.iter().filter_map(|it| MemberId::new(it.id.into()).ok());
+        let members =
+            status.members.iter().filter_map(|member| MemberId::new(member.id.into()).ok());
         Some(Edition { serial: status.members_edition?, members: members.collect::<BTreeSet<_>>() })
     };
-    let answers = view.members.iter().filter_map(|(id, it)| Some((*id, it.as_ref().ok()?)));
+    let statuses =
+        view.members.iter().filter_map(|(id, response)| Some((*id, response.as_ref().ok()?)));
     let editions: BTreeMap<MemberId, Edition> =
-        answers.filter_map(|(id, status)| Some((id, edition(status)?))).collect();
-    let Some(newest) = editions.values().max_by_key(|it| it.serial) else { return Vec::new() };
+        statuses.filter_map(|(id, status)| Some((id, edition(status)?))).collect();
+    let Some(newest) = editions.values().max_by_key(|edition| edition.serial) else {
+        return Vec::new();
+    };
+
     let finding = |(member, edition): (&MemberId, &Edition)| {
         let Outdated { since, remedy } = edition.outdated(*member, newest)?;
         let text = format!("cosigner {member} has an outdated member list: {since}");
-        Some(Finding::warning("earlier_list", text, remedy).of_member(member.get()))
+        Some(Finding::warning("earlier_list", text, remedy).with_member(member.get()))
     };
     editions.iter().filter_map(finding).collect()
 }

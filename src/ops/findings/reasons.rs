@@ -1,59 +1,65 @@
-//! The reasons of `/readyz` of all members, as findings.
+//! Turns the `/readyz` reasons of all cosigners into findings.
 
 use std::collections::BTreeMap;
 
 use super::Finding;
-use crate::ops::status::ready::{Line, NotReady};
+use crate::ops::status::ready::{NotReady, ReadinessLine};
 use crate::ops::status::{ChainStatus, Status};
 use crate::ops::view::View;
 use crate::wire_text;
 
-/// The reasons of all members. What all of them say stops the votes; what some say does not.
+/// A reason that every responding cosigner reports becomes one cluster-wide finding, which is
+/// usually a problem. Otherwise each cosigner that reports it gets its own warning.
 pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
-    let mut said: BTreeMap<_, BTreeMap<u16, Line<'_>>> = BTreeMap::new();
+    let mut reports: BTreeMap<_, BTreeMap<u16, ReadinessLine<'_>>> = BTreeMap::new();
     for status in view.statuses() {
-        // `member_unable` says it of a chain that is served here.
+        // For chains that this cosigner serves, `member_unable` already covers these reasons.
         let seen = own.members.iter().find(|member| member.id == status.node_id);
-        let is_told = |line: &Line<'_>| match (NotReady::of(line.word), line.chain, seen) {
-            (
-                Some(NotReady::FormerShare | NotReady::StateFailed | NotReady::CeilingReached),
-                Some(chain),
-                Some(seen),
-            ) => seen.unable.contains_key(&chain.id),
-            // `chain_check` says it, with the height.
-            (Some(NotReady::KeySuspended), ..) => true,
-            (Some(NotReady::NoKey), _, Some(seen)) => !seen.unable.is_empty(),
-            _ => false,
-        };
-        for line in status.lines().into_iter().filter(|line| !is_told(line)) {
-            let about = (NotReady::of(line.word), line.chain.map(|chain| &chain.id));
-            said.entry(about).or_default().insert(status.node_id, line);
+        let is_covered =
+            |line: &ReadinessLine<'_>| match (NotReady::from_code(line.code), line.chain, seen) {
+                (
+                    Some(NotReady::FormerShare | NotReady::StateFailed | NotReady::CeilingReached),
+                    Some(chain),
+                    Some(seen),
+                ) => seen.unable.contains_key(&chain.id),
+                // `chain_check` reports this, with the height.
+                (Some(NotReady::KeySuspended), ..) => true,
+                (Some(NotReady::NoKey), _, Some(seen)) => !seen.unable.is_empty(),
+                _ => false,
+            };
+
+        for line in status.lines().into_iter().filter(|line| !is_covered(line)) {
+            let key = (NotReady::from_code(line.code), line.chain.map(|chain| &chain.id));
+            reports.entry(key).or_default().insert(status.node_id, line);
         }
     }
-    let answers = view.statuses().count();
-    let findings = said.values().flat_map(|lines| match lines.get(&own.node_id) {
-        Some(line) if lines.len() == answers => vec![finding(line, None)],
+
+    let responding = view.statuses().count();
+    let findings = reports.values().flat_map(|lines| match lines.get(&own.node_id) {
+        Some(line) if lines.len() == responding => vec![finding(line, None)],
         _ => lines.iter().map(|(member, line)| finding(line, Some(*member))).collect(),
     });
     findings.collect()
 }
 
-/// `by` is the member that says it, unless all do.
-fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
-    let reason = NotReady::of(line.word);
-    let (meaning, remedy) = reason.map_or(("the cosigner is not ready", "check its log"), in_words);
+/// `reporter` is the cosigner that reports the reason, or `None` if all of them do.
+fn finding(line: &ReadinessLine<'_>, reporter: Option<u16>) -> Finding {
+    let reason = NotReady::from_code(line.code);
+    let (meaning, remedy) =
+        reason.map_or(("the cosigner is not ready", "check its log"), meaning_and_remedy);
     let handed_over = line.chain.filter(|chain| !chain.state().is_active());
-    let awaits_begin = reason == Some(NotReady::CeilingReached)
-        && line.chain.is_some_and(ChainStatus::awaits_begin);
-    let meaning = if awaits_begin {
+    let is_staged =
+        reason == Some(NotReady::CeilingReached) && line.chain.is_some_and(ChainStatus::is_staged);
+    let meaning = if is_staged {
         "the key is staged and signs nothing until `cosigner begin` activates it"
     } else {
         meaning
     };
+
     let remedy = match (&line.explanation, handed_over) {
-        // Every member tells what the validator of one asks for.
-        (Some(said), _) => wire_text::without_observer(said).to_owned(),
-        (None, Some(_)) if awaits_begin => {
+        // Every cosigner reports a mismatch, even if only one cosigner's node sent the request.
+        (Some(explanation), _) => wire_text::without_observer(explanation).to_owned(),
+        (None, Some(_)) if is_staged => {
             "stop the old signer permanently, then run `cosigner begin` with its final state on \
              one cosigner and `cosigner approve` on the others"
                 .to_owned()
@@ -68,20 +74,23 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
         }
         (None, _) => remedy.to_owned(),
     };
-    let member = by.map(|member| format!("cosigner {member}: ")).unwrap_or_default();
+
+    let member = reporter.map(|member| format!("cosigner {member}: ")).unwrap_or_default();
     let chain = line.chain.filter(|_| line.explanation.is_none());
     let chain = chain.map(|chain| format!("chain {}: ", chain.id)).unwrap_or_default();
-    let text = format!("{member}{chain}{meaning} ({})", line.head());
-    // Any member can coordinate without a leader, and every member reports the misfit of one validator.
+    let text = format!("{member}{chain}{meaning} ({})", line.heading());
+
+    // These two do not stop signing: any cosigner can coordinate without a leader, and a mismatch
+    // at a single node is reported by every cosigner.
     let is_mild = matches!(reason, Some(NotReady::NoQuorum | NotReady::ValidatorMismatch));
-    let word = reason.map_or("not_ready", NotReady::word);
-    let finding =
-        Finding::warning(word, text, remedy).problem_if(by.is_none() && !is_mild && !awaits_begin);
-    Finding { member: by, chain_id: line.chain.map(|chain| chain.id.clone()), ..finding }
+    let code = reason.map_or("not_ready", NotReady::code);
+    let finding = Finding::warning(code, text, remedy)
+        .problem_if(reporter.is_none() && !is_mild && !is_staged);
+    Finding { member: reporter, chain_id: line.chain.map(|chain| chain.id.clone()), ..finding }
 }
 
-/// What a reason means, and what to do where its line of `/readyz` does not say.
-const fn in_words(reason: NotReady) -> (&'static str, &'static str) {
+/// Returns the meaning of a reason, and the remedy to use if its `/readyz` line has none.
+const fn meaning_and_remedy(reason: NotReady) -> (&'static str, &'static str) {
     match reason {
         NotReady::NoQuorum => (
             "no leader is known",

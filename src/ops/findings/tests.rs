@@ -1,4 +1,4 @@
-//! Each finding is there exactly while something is wrong.
+//! Checks that each finding appears exactly while its condition holds.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-/// Three members with chains c and d; the first one has their validators.
+/// Three cosigners that serve chains c and d. The first is connected to both nodes.
 fn healthy() -> Vec<Status> {
     let member = |id: u16| {
         let validator = |chain: &str| {
@@ -31,34 +31,38 @@ fn healthy() -> Vec<Status> {
     (1..=3).map(member).collect()
 }
 
-fn told(view: &View) -> Vec<String> {
-    view.findings.iter().map(|it| format!("{:?} {}: {it}", it.level, it.word)).collect()
+fn render_findings(view: &View) -> Vec<String> {
+    view.findings
+        .iter()
+        .map(|finding| format!("{:?} {}: {finding}", finding.level, finding.word))
+        .collect()
 }
 
-/// This change makes exactly these findings: each begins with its first part, and has the others.
+/// Asserts that `change` causes exactly the expected findings. Each must start with its first
+/// expected part and contain the others.
 #[track_caller]
-fn finds(change: impl FnOnce(&mut Vec<Status>), votes: Vec<Vote>, expected: &[&[&str]]) {
+fn assert_findings(change: impl FnOnce(&mut Vec<Status>), votes: Vec<Vote>, expected: &[&[&str]]) {
     let mut all = healthy();
     change(&mut all);
-    let told = told(&view(all, votes));
+    let told = render_findings(&view(all, votes));
     assert_eq!(told.len(), expected.len(), "{told:#?}");
     for (told, parts) in told.iter().zip(expected) {
         assert!(
-            told.starts_with(parts[0]) && parts.iter().all(|it| told.contains(it)),
+            told.starts_with(parts[0]) && parts.iter().all(|part| told.contains(part)),
             "{parts:?}: {told}"
         );
     }
 }
 
 #[track_caller]
-fn one(change: impl FnOnce(&mut Vec<Status>), parts: &[&str]) {
-    finds(change, vec![], &[parts]);
+fn assert_one_finding(change: impl FnOnce(&mut Vec<Status>), parts: &[&str]) {
+    assert_findings(change, vec![], &[parts]);
 }
 
-/// Member 3 gives no answer, and has no link.
+/// Takes member 3 offline.
 fn lose_third(all: &mut Vec<Status>) {
     all.pop();
-    all.iter_mut().for_each(|it| it.members[2].connected = false);
+    all.iter_mut().for_each(|status| status.members[2].connected = false);
 }
 
 fn refusal(peer: u64, refusal: Refusal) -> Option<crate::ops::RefusalStatus> {
@@ -66,90 +70,109 @@ fn refusal(peer: u64, refusal: Refusal) -> Option<crate::ops::RefusalStatus> {
 }
 
 #[test]
-fn nothing_is_found_when_all_is_well_and_what_can_be_lost_is_a_fact() {
-    finds(|_| {}, vec![vote(1, "signed"), vote(2, "nil"), vote(3, "forgotten")], &[]);
+fn healthy_cluster_has_no_findings_and_reports_its_redundancy() {
+    assert_findings(|_| {}, vec![vote(1, "signed"), vote(2, "nil"), vote(3, "forgotten")], &[]);
     let margin = |change: fn(&mut Status)| {
         let mut all = healthy();
         all.iter_mut().for_each(change);
         let view = view(all, vec![]);
-        assert_eq!(told(&view), [""; 0]);
+        assert_eq!(render_findings(&view), [""; 0]);
         view.own().unwrap().margin().unwrap()
     };
+
     assert_eq!(margin(|_| {}), "the cluster can lose 1 cosigner");
-    assert_eq!(margin(|it| it.chains[1].threshold = 3), "no redundancy left");
-    assert_eq!(margin(|it| it.chains[1].holders = vec![1, 2]), "no redundancy left");
-    // Without validators it helps others, or waits for its go-live.
-    margin(|it| it.validators.clear());
+    assert_eq!(margin(|status| status.chains[1].threshold = 3), "no redundancy left");
+    assert_eq!(margin(|status| status.chains[1].holders = vec![1, 2]), "no redundancy left");
+    // A cosigner without nodes signs for its peers' nodes, or is waiting for the cutover.
+    margin(|status| status.validators.clear());
 }
 
 #[test]
-fn every_reason_of_readyz_has_its_word() {
+fn every_not_ready_reason_has_a_code_and_a_finding() {
     type Change = fn(&mut Status);
     fn fence() -> Value {
         json!({ "needed": 2, "answered": [2], "missing": [{ "id": 3 }], "failed": false })
     }
     let table: [(Change, &str); 10] = [
-        (|it| it.leader_id = None, "no_quorum\n"),
-        (|it| it.cannot_sign = Some("why".into()), "below_threshold: why\n"),
+        (|status| status.leader_id = None, "no_quorum\n"),
+        (|status| status.cannot_sign = Some("why".into()), "below_threshold: why\n"),
         (
-            |it| it.chains[1].key_fault = from(json!({ "cause": "pin", "text": "wrong" })),
+            |status| status.chains[1].key_fault = from(json!({ "cause": "pin", "text": "wrong" })),
             "key_unavailable pin: chain d: wrong\n",
         ),
-        (|it| it.chains.iter_mut().for_each(|it| it.state_failed = true), "state_failed\n"),
         (
-            |it| (it.fence, it.leader_id) = (from(fence()), None),
+            |status| status.chains.iter_mut().for_each(|status| status.state_failed = true),
+            "state_failed\n",
+        ),
+        (
+            |status| (status.fence, status.leader_id) = (from(fence()), None),
             "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner \
              that is offline\n",
         ),
-        (|it| it.chains[0].ceiling = Some(1), "ceiling_reached\n"),
+        (|status| status.chains[0].ceiling = Some(1), "ceiling_reached\n"),
         (
-            |it| it.validators.iter_mut().for_each(|it| it.state = "dialling".into()),
+            |status| {
+                status.validators.iter_mut().for_each(|status| status.state = "dialling".into())
+            },
             "no_validator\n",
         ),
         (
-            |it| it.chains[0].misfit = Some("it asks for x".into()),
+            |status| status.chains[0].misfit = Some("it asks for x".into()),
             "validator_mismatch: it asks for x\n",
         ),
-        (|it| (it.chains, it.get_key) = (vec![], Some("get one".into())), "no_key: get one\n"),
-        (|it| it.chains[0].unable = Some("renew".into()), "former_share: chain c: renew\n"),
+        (
+            |status| (status.chains, status.get_key) = (vec![], Some("get one".into())),
+            "no_key: get one\n",
+        ),
+        (|status| status.chains[0].unable = Some("renew".into()), "former_share: chain c: renew\n"),
     ];
+
     for ((change, expected), reason) in table.into_iter().zip(NotReady::ALL) {
         let mut all = healthy();
         change(&mut all[0]);
         let view = view(all, vec![]);
         let own = view.own().unwrap();
         assert_eq!((own.ready, own.why_not_ready().as_str()), (false, expected));
-        assert_eq!(own.not_ready, [reason.word()]);
+        assert_eq!(own.not_ready, [reason.code()]);
         assert!(
-            view.findings.iter().any(|it| it.word == reason.word() && it.is_reason_of(1)),
+            view.findings
+                .iter()
+                .any(|finding| finding.word == reason.code() && finding.is_not_ready_reason_for(1)),
             "{reason}"
         );
     }
 }
 
 #[test]
-fn what_all_say_is_a_problem_and_what_one_says_a_warning_with_its_name() {
-    one(
+fn fault_is_a_problem_on_all_cosigners_and_a_warning_on_one() {
+    assert_one_finding(
         |all| all[1].chains[1].state_failed = true,
         &["Warning state_failed: cosigner 2: chain d: a watermark"],
     );
-    let handed_over =
-        |all: &mut Vec<Status>| all.iter_mut().for_each(|it| it.chains[1].ceiling = Some(1));
-    one(
+
+    let handed_over = |all: &mut Vec<Status>| {
+        all.iter_mut().for_each(|status| status.chains[1].ceiling = Some(1))
+    };
+    assert_one_finding(
         handed_over,
         &["Problem ceiling_reached: chain d: ", "`cosigner begin --chain-id d --state-height H`"],
     );
-    let misfit = |all: &mut Vec<Status>| {
-        all.iter_mut()
-            .for_each(|it| it.chains[0].misfit = Some("it asks for x, says member 2".into()));
+
+    let mismatch = |all: &mut Vec<Status>| {
+        all.iter_mut().for_each(|status| {
+            status.chains[0].misfit = Some("it asks for x, says member 2".into())
+        });
     };
-    one(misfit, &["Warning validator_mismatch", "(validator_mismatch): it asks for x"]);
-    one(|all| drop(all.remove(0)), &["Problem not_alive"]);
+    assert_one_finding(
+        mismatch,
+        &["Warning validator_mismatch", "(validator_mismatch): it asks for x"],
+    );
+    assert_one_finding(|all| drop(all.remove(0)), &["Problem not_alive"]);
 }
 
 #[test]
-fn a_member_that_is_away_or_cannot_sign_is_named_once() {
-    one(
+fn offline_or_faulty_cosigner_is_reported_once() {
+    assert_one_finding(
         lose_third,
         &[
             "Warning member_away: cosigner 3 at 10.0.0.13:2222 is offline",
@@ -157,32 +180,36 @@ fn a_member_that_is_away_or_cannot_sign_is_named_once() {
             "do not reboot another",
         ],
     );
+
     let unable = |all: &mut Vec<Status>| {
         all[0].members[1].unable.insert("d".into(), "it has none: get one".into());
         all[1].chains[1].unable = Some("it has none: get one".into());
     };
-    one(
+    assert_one_finding(
         unable,
         &["Warning member_unable: chain d: cosigner 2 cannot sign, because it has none: get one"],
     );
-    let left_out = |all: &mut Vec<Status>| {
+
+    let unconfigured = |all: &mut Vec<Status>| {
         all[0].chains.pop();
         all[2].members[0].unable.insert("d".into(), "its settings lack it: add it".into());
     };
-    one(left_out, &["Warning member_unable: chain d: cosigner 1 cannot sign"]);
-    one(
+    assert_one_finding(unconfigured, &["Warning member_unable: chain d: cosigner 1 cannot sign"]);
+
+    assert_one_finding(
         |all| all[1].members[2].connected = false,
         &["Warning members_apart: cosigners 2 and 3 are running but are not connected"],
     );
-    one(
+    assert_one_finding(
         |all| all[2].members[1].misbehaved = Some("it lies".into()),
         &["Warning member_misbehaves: cosigner 2", "it lies"],
     );
 }
 
 #[test]
-fn a_link_that_is_refused_is_told_in_the_words_of_the_side_that_refuses() {
-    let (pin, two) = (CertificatePin([7; 32]), MemberId::new(2).unwrap());
+fn refused_connection_is_reported_with_its_reason_and_remedy() {
+    let pin = CertificatePin([7; 32]);
+    let two = MemberId::new(2).unwrap();
     let table = [
         (
             Refusal::OtherMember(two),
@@ -199,17 +226,18 @@ fn a_link_that_is_refused_is_told_in_the_words_of_the_side_that_refuses() {
         (Refusal::FormerThere, "link_refused", "on cosigner 1, run `cosigner certificate renew`"),
         (Refusal::OtherList, "link_refused", "different member lists"),
     ];
-    for (why, word, says) in table {
+
+    for (reason, code, expected) in table {
         let refuse = |all: &mut Vec<Status>| {
             lose_third(all);
-            all[0].members[2].refusal = refusal(3, why);
+            all[0].members[2].refusal = refusal(3, reason);
         };
-        one(refuse, &[&format!("Warning {word}"), says]);
+        assert_one_finding(refuse, &[&format!("Warning {code}"), expected]);
     }
 }
 
 #[test]
-fn a_member_that_all_refuse_is_told_neither_to_start_them_nor_to_trust_its_disk() {
+fn cosigner_refused_by_all_peers_is_told_only_to_rotate_its_certificate() {
     let fence = json!({ "needed": 2, "answered": [], "missing": [{ "id": 2 }, { "id": 3 }], "failed": false });
     let change =
         json!({ "fence": fence, "cannot_sign": "start them, or see `cosigner state trust-disk`" });
@@ -217,47 +245,50 @@ fn a_member_that_all_refuse_is_told_neither_to_start_them_nor_to_trust_its_disk(
     own.members[1].refusal = refusal(2, Refusal::FormerThere);
     own.members[2].refusal = refusal(3, Refusal::FormerThere);
     let view = view(vec![own], vec![]);
-    let said = view.own().unwrap().why_not_ready() + &told(&view).concat();
+
+    let output = view.own().unwrap().why_not_ready() + &render_findings(&view).concat();
     assert!(
-        said.contains("certificate renew")
-            && !said.contains("trust-disk")
-            && !said.contains("start"),
-        "{said}"
+        output.contains("certificate renew")
+            && !output.contains("trust-disk")
+            && !output.contains("start"),
+        "{output}"
     );
 }
 
 #[test]
-fn what_is_wrong_with_the_machine_of_any_member_is_found_here() {
-    one(
+fn local_problems_of_any_cosigner_appear_in_the_findings() {
+    assert_one_finding(
         |all| all[2].disk_free_bytes = Some(5 << 20),
         &["Warning disk_space: the disk of cosigner 3 has only 5 MiB"],
     );
-    one(
+    assert_one_finding(
         |all| all[0].members[1].clock_ahead_ms = Some(-61_000),
         &["Warning clock_differs", "cosigner 2 is 61 s behind"],
     );
-    one(
+    assert_one_finding(
         |all| all[1].raft_failed = Some("full".into()),
         &["Warning raft_stopped", "cosigner 2 (full)"],
     );
-    one(
+    assert_one_finding(
         |all| all[1].peer_id = Some("q".into()),
         &["Warning identity_differs: identity.json of cosigner 2"],
     );
+
     let differs = |all: &mut Vec<Status>| {
         drop(all[2].chains[1].settings.insert("privval_version".into(), "v2".into()))
     };
-    one(
+    assert_one_finding(
         differs,
         &["Warning settings_differ: chain d", "cosigner 3", "privval_version = v2 there, v1 here"],
     );
-    finds(|all| all[2].chains[1].settings.clear(), vec![], &[]);
+    assert_findings(|all| all[2].chains[1].settings.clear(), vec![], &[]);
+
     let restored = |all: &mut Vec<Status>| {
         let fourth = MemberStatus { id: 4, ..all[1].members[0].clone() };
         all[1].members.push(fourth);
         all[1].members_edition = Some(2);
     };
-    one(
+    assert_one_finding(
         restored,
         &[
             "Warning earlier_list",
@@ -268,53 +299,66 @@ fn what_is_wrong_with_the_machine_of_any_member_is_found_here() {
 }
 
 #[test]
-fn a_chain_without_its_validator_is_found_beside_one_that_has_it() {
-    let away = |it: &mut Status| it.validators[1].state = "dialling".into();
-    one(
-        |all| all.iter_mut().for_each(away),
+fn chain_without_a_node_is_reported_even_if_another_has_one() {
+    let unreachable = |status: &mut Status| status.validators[1].state = "dialling".into();
+    assert_one_finding(
+        |all| all.iter_mut().for_each(unreachable),
         &["Problem validator_away: chain d: the node at noise://d"],
     );
-    one(|all| away(&mut all[2]), &["Warning validator_away: cosigner 3: chain d"]);
-    let none = |all: &mut Vec<Status>| all.iter_mut().for_each(|it| it.validators.truncate(1));
-    one(none, &["Problem validator_away: chain d: no cosigner has a [[validator]]"]);
+    assert_one_finding(
+        |all| unreachable(&mut all[2]),
+        &["Warning validator_away: cosigner 3: chain d"],
+    );
+    let none =
+        |all: &mut Vec<Status>| all.iter_mut().for_each(|status| status.validators.truncate(1));
+    assert_one_finding(none, &["Problem validator_away: chain d: no cosigner has a [[validator]]"]);
 }
 
 #[test]
-fn votes_that_are_missed_denied_or_not_asked_for_are_found() {
-    let of = |votes, parts: &[&str]| finds(|_| {}, votes, &[parts]);
+fn missed_denied_and_stopped_votes_are_reported() {
+    let check = |votes, parts: &[&str]| assert_findings(|_| {}, votes, &[parts]);
     let gap = vec![vote(1, "signed"), vote(2, "never_asked"), vote(3, "signed")];
-    of(
+    check(
         gap,
         &["Warning votes_missed", "1 of the last 3 votes", "`cosigner explain 2 --chain-id c`"],
     );
-    of(vec![vote(1, "signed"), vote(2, "no_quorum")], &["Problem votes_missed"]);
+    check(vec![vote(1, "signed"), vote(2, "no_quorum")], &["Problem votes_missed"]);
+
     let old = || Vote { at: Some(1), ..vote(1, "signed") };
-    of(vec![old()], &["Problem votes_stopped", "for 9 min"]);
-    of(vec![old(), Vote { at: None, ..vote(2, "not_in_set") }], &["Problem not_in_set", "jailed"]);
-    one(|all| all[0].validators[0].since = Some(60), &["Problem votes_stopped", "for 9 min"]);
-    // A block each second, or each six seconds, until 15 s ago.
-    let paced = |apart: u64| {
-        let at = |height: i64| Some(585_000 - apart * (30 - height.unsigned_abs()));
+    check(vec![old()], &["Problem votes_stopped", "for 9 min"]);
+    check(
+        vec![old(), Vote { at: None, ..vote(2, "not_in_set") }],
+        &["Problem not_in_set", "jailed"],
+    );
+    assert_one_finding(
+        |all| all[0].validators[0].since = Some(60),
+        &["Problem votes_stopped", "for 9 min"],
+    );
+
+    // One block every second or every six seconds, until 15 s ago.
+    let paced = |interval: u64| {
+        let at = |height: i64| Some(585_000 - interval * (30 - height.unsigned_abs()));
         (1..=30).map(|height| Vote { at: at(height), ..vote(height, "signed") }).collect()
     };
-    of(paced(1000), &["Problem votes_stopped", "for 15 s"]);
-    finds(|_| {}, paced(6000), &[]);
+    check(paced(1000), &["Problem votes_stopped", "for 15 s"]);
+    assert_findings(|_| {}, paced(6000), &[]);
+
     let denied = json!({ "reason": "height_jump", "text": "", "height": 9000, "round": 0, "step": 2, "at": 599 });
-    one(
+    assert_one_finding(
         |all| all[1].chains[0].last_denied = from(denied),
         &["Problem height_jump", "9000", "--chain-id c"],
     );
 }
 
 #[test]
-fn votes_that_are_signed_but_absent_from_the_newest_blocks_are_a_problem() {
+fn signed_votes_absent_from_the_latest_blocks_are_a_problem() {
     let compared = |all: &mut Vec<Status>| all[0].chains[0].compared_height = Some(3);
     let votes = |first| {
         let verdicts = [first, "absent", "absent", "signed", "signed"];
         (1..).zip(verdicts).map(|(height, verdict)| vote(height, verdict)).collect()
     };
-    finds(compared, votes("signed"), &[&["Warning votes_missed"]]);
-    finds(compared, votes("absent"), &[&["Problem votes_missed"]]);
+    assert_findings(compared, votes("signed"), &[&["Warning votes_missed"]]);
+    assert_findings(compared, votes("absent"), &[&["Problem votes_missed"]]);
 }
 
 #[test]
@@ -327,13 +371,17 @@ fn refused_raw_bytes_name_the_setting() {
             all[1].chains[0].raw_refusal = from(json!({ "form": "celestia", "text": "reason" }));
         }
     };
+
     let finding = "Warning raw_bytes_refused: chain c: cosigner 2";
-    one(refused("\"off\""), &[finding, "reason", "set raw_bytes = \"celestia\""]);
-    one(refused("\"celestia\""), &[finding, "check that every cosigner has raw_bytes"]);
+    assert_one_finding(refused("\"off\""), &[finding, "reason", "set raw_bytes = \"celestia\""]);
+    assert_one_finding(
+        refused("\"celestia\""),
+        &[finding, "check that every cosigner has raw_bytes"],
+    );
 }
 
 #[test]
-fn raw_bytes_that_an_inactive_key_refuses_name_no_setting() {
+fn raw_bytes_refused_by_an_inactive_key_suggest_no_setting() {
     let mut all = healthy();
     all[1].chains[0].key_state = Some("handed_over".into());
     all[1].chains[0].raw_refusal = from(json!({ "form": "celestia", "text": "reason" }));
@@ -343,7 +391,7 @@ fn raw_bytes_that_an_inactive_key_refuses_name_no_setting() {
 }
 
 #[test]
-fn an_rpc_is_silent_when_it_has_told_none_of_the_members_that_have_it() {
+fn rpc_is_reported_silent_only_if_it_fails_for_every_cosigner() {
     let rpc = |silent: Option<&str>| {
         Some(RpcStatus {
             url: "http://n:1".into(),
@@ -356,24 +404,32 @@ fn an_rpc_is_silent_when_it_has_told_none_of_the_members_that_have_it() {
             (all[0].chains[0].rpc, all[1].chains[0].rpc) = (rpc(Some("refused")), rpc(second))
         }
     };
-    finds(with(None), vec![], &[]);
-    one(with(Some("refused")), &["Warning rpc_silent", "http://n:1 are failing (refused)"]);
+
+    assert_findings(with(None), vec![], &[]);
+    assert_one_finding(
+        with(Some("refused")),
+        &["Warning rpc_silent", "http://n:1 are failing (refused)"],
+    );
 }
 
 #[test]
-fn a_finding_knows_since_when_it_lasts_and_how_many_votes_were_missed_since() {
+fn finding_tracks_its_duration_and_missed_votes() {
     let mut timeline = Timeline::default();
-    let mut at = |now: u64, is_away: bool, votes: &[(i64, &str)]| {
+    let mut at = |now: u64, is_offline: bool, votes: &[(i64, &str)]| {
         let mut all = healthy();
-        if is_away {
+        if is_offline {
             lose_third(&mut all);
         }
         let votes = votes.iter().map(|(height, verdict)| vote(*height, verdict)).collect();
         let mut view = View { now: UnixMillis(now * 1000), ..view(all, votes) };
-        timeline.note(&view);
-        timeline.date(&mut view);
-        view.findings.iter().find(|it| it.word == "member_away").map(|it| it.age(now))
+        timeline.update(&view);
+        timeline.annotate(&mut view);
+        view.findings
+            .iter()
+            .find(|finding| finding.word == "member_away")
+            .map(|finding| finding.age(now))
     };
+
     assert_eq!(at(599, false, &[(1, "absent"), (2, "signed")]), None);
     assert_eq!(at(601, true, &[(1, "absent"), (2, "signed")]).unwrap(), "for 0 s");
     assert_eq!(
@@ -389,14 +445,14 @@ fn a_finding_knows_since_when_it_lasts_and_how_many_votes_were_missed_since() {
 }
 
 #[test]
-fn votes_that_were_missed_before_the_start_do_not_count_for_a_finding() {
+fn votes_missed_before_startup_do_not_count_towards_a_finding() {
     let mut timeline = Timeline::default();
     let mut missed_at = |now: u64, votes: Vec<Vote>| {
         let mut all = healthy();
         lose_third(&mut all);
         let mut view = View { now: UnixMillis(now), ..view(all, votes) };
-        timeline.note(&view);
-        timeline.date(&mut view);
+        timeline.update(&view);
+        timeline.annotate(&mut view);
         view.findings.iter().find(|finding| finding.word == "member_away").unwrap().missed_votes
     };
     let timed = |height, verdict, at| Vote { at, ..vote(height, verdict) };

@@ -1,4 +1,4 @@
-//! Since when each finding lasts, how many votes were missed meanwhile, and its lines in the log.
+//! Tracks how long each finding has lasted and how many votes were missed meanwhile, and logs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,48 +8,50 @@ use super::{Finding, Level};
 use crate::history::Vote;
 use crate::ops::view::View;
 
-/// Seconds before the first line, so that members which are started one after the other cause none.
-const FIRST_LINE: u64 = 10;
-/// Seconds between further lines while votes are not signed, because an operator has to act.
-const AGAIN: u64 = 60;
+/// Delays the first log line, so that starting the cosigners one after another logs nothing.
+const FIRST_LOG_DELAY_SECS: u64 = 10;
+/// While votes are not being signed, the line is repeated because an operator has to act.
+const REPEAT_LOG_INTERVAL_SECS: u64 = 60;
 
-/// No cosigner reports votes this far below those that were counted, unless the chain has restarted.
+/// Votes this far below the counted heights mean that the chain has restarted.
 const RESTART_GAP_BLOCKS: i64 = 100;
 
-/// What makes a finding the same one, though its text changes: word, chain and member.
-type About = (String, Option<String>, Option<u16>);
+/// Identifies a finding even when its text changes: the code, the chain and the member.
+type FindingKey = (String, Option<String>, Option<u16>);
 
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
-    open: BTreeMap<About, Open>,
-    /// Since when too few members can sign.
-    hindered: Option<Open>,
-    missed: BTreeMap<String, Missed>,
-    /// When this process first looked, in milliseconds since the Unix epoch.
+    open: BTreeMap<FindingKey, OpenFinding>,
+    /// Set while too few cosigners can sign.
+    quorum_shortfall: Option<OpenFinding>,
+    missed: BTreeMap<String, MissedVoteCounter>,
+    /// The time of the first update, in milliseconds since the Unix epoch.
     started: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Open {
+struct OpenFinding {
     since: u64,
-    /// The missed votes of its chains before.
+    /// The missed-vote count of the affected chains when the finding first appeared.
     missed: u64,
     logged: Option<u64>,
 }
 
-/// The missed votes of a chain since this process began.
+/// Counts the missed votes of a chain since this process started.
 #[derive(Clone, Debug, Default)]
-struct Missed {
-    /// Among the newest votes, where a block can still change that.
+struct MissedVoteCounter {
+    /// Missed heights among the recent votes. A block can still change their outcome.
     newest: BTreeSet<i64>,
     older: u64,
-    /// Heights below this one are in `older`. They can return to the newest votes with a cosigner that was offline.
+    /// Missed heights below this are already counted in `older`. They can reappear among the recent
+    /// votes when an offline cosigner returns.
     counted_below: i64,
 }
 
-impl Missed {
+impl MissedVoteCounter {
     fn update(&mut self, votes: &[Vote], started: u64) {
         let Some((first, last)) = votes.first().zip(votes.last()) else { return };
+
         // The chain has restarted from a lower height.
         let has_restarted = last.height.saturating_add(RESTART_GAP_BLOCKS) < self.counted_below;
         self.counted_below =
@@ -58,7 +60,7 @@ impl Missed {
         let is_final = |height: &&i64| has_restarted || **height < self.counted_below;
         self.older = self.older.saturating_add(self.newest.iter().filter(is_final).count() as u64);
 
-        // The disk and the other cosigners also report votes from before this process.
+        // The stored history and the peers also report votes from before this process started.
         let is_recent = |vote: &&Vote| vote.at.is_none_or(|at| at >= started);
         let recent = votes.iter().rev().take_while(is_recent);
         let missed = recent.filter(|vote| vote.missed).map(|vote| vote.height);
@@ -66,11 +68,12 @@ impl Missed {
     }
 }
 
-impl Open {
+impl OpenFinding {
+    /// Whether the finding should be logged now. If so, records that it was logged.
     fn is_due(&mut self, now: u64, is_urgent: bool) -> bool {
         let is_due = match self.logged {
-            None => now.abs_diff(self.since) >= FIRST_LINE,
-            Some(logged) => is_urgent && now.abs_diff(logged) >= AGAIN,
+            None => now.abs_diff(self.since) >= FIRST_LOG_DELAY_SECS,
+            Some(logged) => is_urgent && now.abs_diff(logged) >= REPEAT_LOG_INTERVAL_SECS,
         };
         if is_due {
             self.logged = Some(now);
@@ -80,71 +83,77 @@ impl Open {
 }
 
 impl Timeline {
-    /// Notes what is found now, and logs what has lasted, or is over.
-    pub fn note(&mut self, view: &View) {
+    /// Records the current findings. Logs a finding once it has persisted, and again when it ends.
+    pub fn update(&mut self, view: &View) {
         let now = view.now.0 / 1000;
         let cannot_sign = view.own().and_then(|own| own.cannot_sign.as_ref());
-        self.log_hindrance(cannot_sign, now);
-        let mut over = std::mem::take(&mut self.open);
+        self.log_quorum_shortfall(cannot_sign, now);
+
+        let mut resolved = std::mem::take(&mut self.open);
         for finding in &view.findings {
             let Finding { word, chain_id: chain, member, .. } = finding;
-            let new = Open { since: now, missed: self.missed(chain.as_ref()), logged: None };
+            let new = OpenFinding { since: now, missed: self.missed(chain.as_ref()), logged: None };
             let open = self
                 .open
-                .entry(about(finding))
-                .or_insert(over.remove(&about(finding)).unwrap_or(new));
-            let is_said = cannot_sign.is_some_and(|why| *why == finding.remedy);
+                .entry(finding_key(finding))
+                .or_insert(resolved.remove(&finding_key(finding)).unwrap_or(new));
+
+            let is_already_logged = cannot_sign.is_some_and(|reason| *reason == finding.remedy);
             let is_urgent = finding.level == Level::Problem;
-            match (!is_said && open.is_due(now, is_urgent), is_urgent) {
+            match (!is_already_logged && open.is_due(now, is_urgent), is_urgent) {
                 (true, true) => error!(finding = word, chain, member, "{finding}"),
                 (true, false) => warn!(finding = word, chain, member, "{finding}"),
                 (false, _) => {}
             }
         }
-        for ((word, chain, member), _) in over.into_iter().filter(|(_, open)| open.logged.is_some())
+
+        for ((word, chain, member), _) in
+            resolved.into_iter().filter(|(_, open)| open.logged.is_some())
         {
             info!(finding = word, chain, member, "this finding is over");
         }
+
         let started = *self.started.get_or_insert(view.now.0);
         for (chain, votes) in view.votes.iter() {
             self.missed.entry(chain.clone()).or_default().update(votes, started);
         }
     }
 
-    /// Says of each finding since when it lasts, and how many votes were missed since.
-    pub fn date(&self, view: &mut View) {
+    /// Fills in each finding's start time and the number of votes missed since then.
+    pub fn annotate(&self, view: &mut View) {
         for finding in &mut view.findings {
-            let (open, missed) =
-                (self.open.get(&about(finding)), self.missed(finding.chain_id.as_ref()));
+            let open = self.open.get(&finding_key(finding));
+            let missed = self.missed(finding.chain_id.as_ref());
             finding.since = open.map_or(view.now.0 / 1000, |open| open.since);
             finding.missed_votes = open.map_or(0, |open| missed.saturating_sub(open.missed));
         }
     }
 
-    /// Of one chain, or of all.
+    /// Returns the missed-vote count of one chain, or of all chains for `None`.
     fn missed(&self, chain: Option<&String>) -> u64 {
         let all = self.missed.iter().filter(|(id, _)| chain.is_none_or(|chain| chain == *id));
-        all.map(|(_, it)| it.older.saturating_add(it.newest.len() as u64)).sum()
+        all.map(|(_, counter)| counter.older.saturating_add(counter.newest.len() as u64)).sum()
     }
 
-    fn log_hindrance(&mut self, why: Option<&String>, now: u64) {
-        let Some(why) = why else {
-            if self.hindered.take().is_some_and(|open| open.logged.is_some()) {
+    fn log_quorum_shortfall(&mut self, reason: Option<&String>, now: u64) {
+        let Some(reason) = reason else {
+            if self.quorum_shortfall.take().is_some_and(|open| open.logged.is_some()) {
                 info!("enough cosigners can sign again");
             }
             return;
         };
+
         if self
-            .hindered
-            .get_or_insert(Open { since: now, missed: 0, logged: None })
+            .quorum_shortfall
+            .get_or_insert(OpenFinding { since: now, missed: 0, logged: None })
             .is_due(now, true)
         {
-            error!("nothing can be signed: {why}");
+            error!("nothing can be signed: {reason}");
         }
     }
 }
 
-fn about(finding: &Finding) -> About {
+fn finding_key(finding: &Finding) -> FindingKey {
     (finding.word.clone(), finding.chain_id.clone(), finding.member)
 }
 
@@ -154,12 +163,12 @@ mod tests {
     use crate::ops::view::tests::vote;
 
     #[test]
-    fn a_missed_vote_counts_once_although_its_height_leaves_the_newest_votes_and_returns() {
+    fn missed_vote_counts_once_if_it_reenters_the_recent_window() {
         let votes = |from: i64, to: i64| -> Vec<Vote> {
             let verdict = |height| if height % 1000 == 5 { "never_asked" } else { "signed" };
             (from..=to).map(|height| vote(height, verdict(height))).collect()
         };
-        let mut missed = Missed::default();
+        let mut missed = MissedVoteCounter::default();
         let mut count = |from, to| {
             missed.update(&votes(from, to), 0);
             missed.older + missed.newest.len() as u64

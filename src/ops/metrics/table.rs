@@ -28,12 +28,12 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "Always 1. The label holds the version of the binary",
             |sample| vec![Row(vec![sample.status.version.clone()], Value::Number(1))],
         ),
-        of_node(
+        process_gauge(
             "cosigner_start_timestamp_seconds",
             "Start time of the process, in seconds since the Unix epoch",
             |sample| Value::Real(Duration::from_millis(sample.started.0).as_secs_f64()),
         ),
-        of_node("cosigner_ready", "1 while /readyz returns 200", |sample| {
+        process_gauge("cosigner_ready", "1 while /readyz returns 200", |sample| {
             flag(sample.status.ready)
         }),
         metric(
@@ -92,13 +92,13 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
              commit, nil, absent, not_in_set or unknown",
             compared_blocks,
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_compared_height",
             "Height of the last block that any cosigner compared with the signed votes. Absent \
              without rpc",
             |chain| chain.compared_height,
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_foreign_vote_height",
             "Height of a vote by this key that the cluster did not sign. 0 unless the key is \
              suspended or such a vote was found recently",
@@ -111,7 +111,7 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
                     .or(Some(0))
             },
         ),
-        of_requests(
+        request_counter(
             "cosigner_missed_prevotes",
             "Heights with no prevote sent, between two heights that had one",
             |stats| stats.kinds.get("prevote").map_or(0, |kind| kind.missed),
@@ -123,24 +123,24 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "Nil votes. The node did not see a proposal, or enough votes for it, in time",
             nil_votes,
         ),
-        of_requests(
+        request_counter(
             "cosigner_hedged_sets",
             "Additional signing sets opened after the first, for requests that this cosigner \
              coordinated",
             |stats| stats.hedged_sets,
         ),
-        of_requests(
+        request_counter(
             "cosigner_requests_by_deputies",
             "Requests from this cosigner's nodes that were coordinated by a cosigner other than \
              the leader",
             |stats| stats.by_deputies,
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_signed_height",
             "Height of the last new signature for this cosigner's nodes",
             |chain| chain.last_signed.as_ref().map(|last| last.height),
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_signed_round",
             "Round of the last new signature for this cosigner's nodes",
             |chain| chain.last_signed.as_ref().map(|last| last.round.into()),
@@ -153,16 +153,16 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
              epoch",
             last_signed,
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_floor_height",
             "Height of this cosigner's watermark, below which nothing is signed. Absent if the key \
              has never signed",
             |chain| chain.watermark.map(|mark| mark.height),
         ),
-        of_chain("cosigner_floor_round", "Round of this cosigner's watermark", |chain| {
+        chain_gauge("cosigner_floor_round", "Round of this cosigner's watermark", |chain| {
             chain.watermark.map(|mark| mark.round.into())
         }),
-        of_chain(
+        chain_gauge(
             "cosigner_floor_step",
             "Step of this cosigner's watermark: 1 proposal, 2 prevote, 3 precommit",
             |chain| chain.watermark.map(|mark| mark.step.into()),
@@ -177,18 +177,18 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
                 writes.map(|(chain, took)| row([chain], Value::Durations(*took))).collect()
             },
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_ceiling_height",
             "Height above which nothing is signed. Absent if no ceiling is set",
             |chain| chain.ceiling,
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_nonces_ready",
             "Nonce commitments available from the cosigner that has the fewest. Absent for a whole \
              key",
             |chain| chain.nonces_ready.and_then(|count| i64::try_from(count).ok()),
         ),
-        of_chain(
+        chain_gauge(
             "cosigner_key_ready",
             "1 while this cosigner can use the chain's whole key. Absent for a split key",
             |chain| chain.nonces_ready.is_none().then_some(chain.key_fault.is_none().into()),
@@ -201,23 +201,23 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
              /readyz",
             key_faults,
         ),
-        of_peer("cosigner_peer_up", Gauge, "1 while the peer is connected", |_, peer| {
+        peer_metric("cosigner_peer_up", Gauge, "1 while the peer is connected", |_, peer| {
             Some(flag(peer.connected))
         }),
-        of_peer(
+        peer_metric(
             "cosigner_peer_rtt_seconds",
             Gauge,
             "Round-trip time of the last ping to the peer",
             |_, peer| peer.rtt_ms.map(|rtt| Value::Real(rtt / 1000.0)),
         ),
-        of_peer(
+        peer_metric(
             "cosigner_peer_lag_heights",
             Gauge,
             "Number of heights by which the peer's watermark is behind this cosigner's, on the \
              chain with the largest lag",
             |_, peer| peer.watermark_lag.map(Value::Number),
         ),
-        of_peer(
+        peer_metric(
             "cosigner_peer_bad_shares",
             Counter,
             "Invalid signature shares from the peer, in requests from this cosigner's nodes that \
@@ -232,10 +232,10 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
              for the kinds",
             faults,
         ),
-        of_node(
+        process_gauge(
             "cosigner_members_connected",
             "Connected cosigners, including this cosigner. 0 for a standalone signer",
-            |sample| number(sample.status.members.iter().filter(|it| it.connected).count()),
+            |sample| number(sample.status.members.iter().filter(|member| member.connected).count()),
         ),
         metric(
             "cosigner_finding",
@@ -253,12 +253,12 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
                 sample
                     .status
                     .disk_free_bytes
-                    .map(|it| Row(vec![], number(it)))
+                    .map(|bytes| Row(vec![], number(bytes)))
                     .into_iter()
                     .collect()
             },
         ),
-        of_peer(
+        peer_metric(
             "cosigner_peer_clock_ahead_seconds",
             Gauge,
             "How far the peer's clock is ahead of this cosigner's",
@@ -274,26 +274,26 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "1 for this cosigner's current role: single, leader, follower or candidate",
             |sample| ROLES.map(|role| row([role], flag(sample.status.role == role))).into(),
         ),
-        of_cluster("cosigner_raft_is_leader", "1 while this cosigner is the leader", |sample| {
+        cluster_gauge("cosigner_raft_is_leader", "1 while this cosigner is the leader", |sample| {
             Some(flag(sample.status.is_leader))
         }),
-        of_cluster(
+        cluster_gauge(
             "cosigner_raft_leader",
             "Member ID of the leader, or 0 if no leader is known",
             |sample| Some(number(sample.status.leader_id.unwrap_or_default())),
         ),
-        of_cluster(
+        cluster_gauge(
             "cosigner_raft_term",
             "Current Raft term, which increases with each \
             election",
             |sample| Some(number(sample.status.term)),
         ),
-        of_cluster(
+        cluster_gauge(
             "cosigner_raft_applied_index",
             "Index of the last Raft log entry that this cosigner applied",
             |sample| sample.status.raft_applied.map(number),
         ),
-        of_validator(
+        node_metric(
             "cosigner_validator_connected",
             Gauge,
             "1 while the node has accepted this cosigner's connection",
@@ -306,13 +306,13 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "Nodes of the chain that have accepted this cosigner's connection",
             validators_connected,
         ),
-        of_validator(
+        node_metric(
             "cosigner_validator_connects",
             Counter,
             "Connections from this cosigner that the node has accepted",
             |validator| Value::Count(validator.connects),
         ),
-        of_validator(
+        node_metric(
             "cosigner_validator_losses",
             Counter,
             "Connections to the node that were lost after it had accepted them",
@@ -325,7 +325,7 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "Log lines lost because the log output was blocked or could not be written",
             |_| vec![Row(vec![], Value::Count(lost_log_lines()))],
         ),
-        of_validator(
+        node_metric(
             "cosigner_log_lines_left_out",
             Counter,
             "Log lines about the node that were suppressed by rate limiting",
@@ -344,12 +344,12 @@ fn metric(
     Metric { name, kind, labels, help, rows: Box::new(rows) }
 }
 
-fn of_node(name: &'static str, help: &'static str, value: fn(&Sample) -> Value) -> Metric {
+fn process_gauge(name: &'static str, help: &'static str, value: fn(&Sample) -> Value) -> Metric {
     metric(name, Gauge, &[], help, move |sample| vec![Row(vec![], value(sample))])
 }
 
-/// A gauge with a single series in a cluster, and none for a node alone.
-fn of_cluster(
+/// A gauge with one series in a cluster, and none for a standalone signer.
+fn cluster_gauge(
     name: &'static str,
     help: &'static str,
     value: fn(&Sample) -> Option<Value>,
@@ -360,44 +360,48 @@ fn of_cluster(
     })
 }
 
-fn of_chain(
+fn chain_gauge(
     name: &'static str,
     help: &'static str,
     value: fn(&ChainStatus) -> Option<i64>,
 ) -> Metric {
     metric(name, Gauge, CHAIN, help, move |sample| {
-        let of = |chain: &ChainStatus| Some(row([&chain.id], Value::Number(value(chain)?)));
-        sample.status.chains.iter().filter_map(of).collect()
+        let to_row = |chain: &ChainStatus| Some(row([&chain.id], Value::Number(value(chain)?)));
+        sample.status.chains.iter().filter_map(to_row).collect()
     })
 }
 
-fn of_requests(name: &'static str, help: &'static str, count: fn(&ChainStats) -> u64) -> Metric {
+fn request_counter(
+    name: &'static str,
+    help: &'static str,
+    count: fn(&ChainStats) -> u64,
+) -> Metric {
     metric(name, Counter, CHAIN, help, move |sample| {
         let chains = sample.request_stats.chains.iter();
         chains.map(|(chain, stats)| row([chain], Value::Count(count(stats)))).collect()
     })
 }
 
-fn of_peer(
+fn peer_metric(
     name: &'static str,
     kind: MetricType,
     help: &'static str,
     value: fn(&Sample, &MemberStatus) -> Option<Value>,
 ) -> Metric {
     metric(name, kind, &["peer"], help, move |sample| {
-        others(sample).filter_map(|peer| Some(row([peer.id], value(sample, peer)?))).collect()
+        peers(sample).filter_map(|peer| Some(row([peer.id], value(sample, peer)?))).collect()
     })
 }
 
-fn of_validator(
+fn node_metric(
     name: &'static str,
     kind: MetricType,
     help: &'static str,
     value: fn(&ValidatorStatus) -> Value,
 ) -> Metric {
     metric(name, kind, &["chain_id", "addr"], help, move |sample| {
-        let of = |it: &ValidatorStatus| row([&it.chain_id, &it.address], value(it));
-        sample.status.validators.iter().map(of).collect()
+        let to_row = |node: &ValidatorStatus| row([&node.chain_id, &node.address], value(node));
+        sample.status.validators.iter().map(to_row).collect()
     })
 }
 
@@ -405,38 +409,39 @@ fn row<const N: usize>(labels: [impl ToString; N], value: Value) -> Row {
     Row(labels.map(|label| label.to_string()).into(), value)
 }
 
-fn flag(holds: bool) -> Value {
-    Value::Number(holds.into())
+fn flag(is_set: bool) -> Value {
+    Value::Number(is_set.into())
 }
 
 fn number(count: impl TryInto<i64>) -> Value {
     Value::Number(count.try_into().unwrap_or(i64::MAX))
 }
 
-fn others(sample: &Sample) -> impl Iterator<Item = &MemberStatus> {
+fn peers(sample: &Sample) -> impl Iterator<Item = &MemberStatus> {
     sample.status.members.iter().filter(|member| member.id != sample.status.node_id)
 }
 
 fn ready_states(sample: &Sample) -> Vec<Row> {
     let status = &sample.status;
     let reason = |reason: NotReady| {
-        let word = reason.to_string();
-        let holds = status.not_ready.contains(&word);
-        Row(vec![word], flag(holds))
+        let code = reason.to_string();
+        let applies = status.not_ready.contains(&code);
+        Row(vec![code], flag(applies))
     };
     let ready = row(["ready"], flag(status.ready));
     std::iter::once(ready).chain(NotReady::ALL.map(reason)).collect()
 }
 
-/// Returns the series of each chain and kind of request: those of `values`, by their last label.
+/// Returns the series for each chain and request kind. `values` supplies each series' last label
+/// and its value.
 fn kinds<const N: usize>(
     sample: &Sample,
     values: fn(&KindStats) -> [(&'static str, Value); N],
 ) -> Vec<Row> {
     let mut rows = Vec::new();
     for (chain, stats) in &sample.request_stats.chains {
-        for (kind, of_kind) in &stats.kinds {
-            let values = values(of_kind).into_iter();
+        for (kind, kind_stats) in &stats.kinds {
+            let values = values(kind_stats).into_iter();
             rows.extend(values.map(|(last, value)| row([chain.as_str(), kind, last], value)));
         }
     }
@@ -468,7 +473,9 @@ fn by_reason(sample: &Sample, counts: fn(&ChainStats) -> &BTreeMap<&'static str,
     let mut rows = Vec::new();
     for (chain, stats) in &sample.request_stats.chains {
         let counts = counts(stats).iter();
-        rows.extend(counts.map(|(why, count)| row([chain.as_str(), why], Value::Count(*count))));
+        rows.extend(
+            counts.map(|(reason, count)| row([chain.as_str(), reason], Value::Count(*count))),
+        );
     }
     rows
 }
@@ -477,7 +484,11 @@ fn nil_votes(sample: &Sample) -> Vec<Row> {
     let mut rows = Vec::new();
     for (chain, stats) in &sample.request_stats.chains {
         let votes = stats.kinds.iter().filter(|(kind, _)| **kind != "proposal");
-        rows.extend(votes.map(|(kind, of)| row([chain.as_str(), kind], Value::Count(of.nil))));
+        rows.extend(
+            votes.map(|(kind, kind_stats)| {
+                row([chain.as_str(), kind], Value::Count(kind_stats.nil))
+            }),
+        );
     }
     rows
 }
@@ -485,45 +496,49 @@ fn nil_votes(sample: &Sample) -> Vec<Row> {
 fn last_signed(sample: &Sample) -> Vec<Row> {
     let mut rows = Vec::new();
     for (chain, stats) in &sample.request_stats.chains {
-        for (kind, of_kind) in &stats.kinds {
-            rows.extend(of_kind.last_at.map(|at| row([chain.as_str(), kind], number(at))));
+        for (kind, kind_stats) in &stats.kinds {
+            rows.extend(kind_stats.last_at.map(|at| row([chain.as_str(), kind], number(at))));
         }
     }
     rows
 }
 
 fn findings(sample: &Sample) -> Vec<Row> {
-    let is_known = |chain: &&String| sample.status.chains.iter().any(|it| it.id == **chain);
+    let is_known = |chain: &&String| sample.status.chains.iter().any(|served| served.id == **chain);
     let labels = |finding: &Finding| {
         let level = if finding.level == Level::Problem { "problem" } else { "warning" };
         let peer = finding.member.map(|id| id.to_string()).unwrap_or_default();
         let chain = finding.chain_id.as_ref().filter(is_known).cloned().unwrap_or_default();
         [finding.word.clone(), level.to_owned(), chain, peer]
     };
+
     let series: BTreeSet<[String; 4]> = sample.status.findings.iter().map(labels).collect();
     series.into_iter().map(|labels| row(labels, Value::Number(1))).collect()
 }
 
-/// Where the blocks are compared, they alone count: no vote is counted twice in a cluster.
+/// If blocks are being compared, only they count, so that a cluster counts no vote twice.
 fn missed_precommits(sample: &Sample) -> Vec<Row> {
-    let of = |(chain, stats): (&ChainId, &ChainStats)| {
+    let to_row = |(chain, stats): (&ChainId, &ChainStats)| {
         let mut chains = sample.status.chains.iter();
-        let missed = match chains.any(|it| it.id == chain.as_str() && it.compared_height.is_some())
+        let missed = if chains
+            .any(|status| status.id == chain.as_str() && status.compared_height.is_some())
         {
-            true => sample.compared.get(chain).and_then(|it| it.get(&InBlock::Absent)).copied(),
-            false => stats.kinds.get("precommit").map(|kind| kind.missed),
+            sample.compared.get(chain).and_then(|counts| counts.get(&InBlock::Absent)).copied()
+        } else {
+            stats.kinds.get("precommit").map(|kind| kind.missed)
         };
         row([chain], Value::Count(missed.unwrap_or(0)))
     };
-    sample.request_stats.chains.iter().map(of).collect()
+
+    sample.request_stats.chains.iter().map(to_row).collect()
 }
 
 fn compared_blocks(sample: &Sample) -> Vec<Row> {
-    let of = |(chain, found): (&ChainId, &BTreeMap<InBlock, u64>)| {
+    let to_row = |(chain, found): (&ChainId, &BTreeMap<InBlock, u64>)| {
         let count = |vote| Value::Count(found.get(&vote).copied().unwrap_or(0));
-        InBlock::ALL.map(|vote| row([chain.as_str(), vote.word()], count(vote)))
+        InBlock::ALL.map(|vote| row([chain.as_str(), vote.code()], count(vote)))
     };
-    sample.compared.iter().flat_map(of).collect()
+    sample.compared.iter().flat_map(to_row).collect()
 }
 
 fn validators_connected(sample: &Sample) -> Vec<Row> {
@@ -535,15 +550,15 @@ fn validators_connected(sample: &Sample) -> Vec<Row> {
     chains.map(|chain| row([&chain.id], number(count(chain)))).collect()
 }
 
-/// Returns a series for every kind of misbehaviour of each other member. All begin at 0, so that
-/// the first one shows as a change.
+/// Returns a series for each peer and kind of misbehaviour. All start at 0, so that the first fault
+/// shows as an increase.
 fn faults(sample: &Sample) -> Vec<Row> {
     let count = |member: u16, kind: Misbehaviour| {
-        let mut of = sample.faults.iter();
-        let found = of.find(|((id, of), _)| id.get() == member && *of == kind);
+        let mut recorded = sample.faults.iter();
+        let found = recorded.find(|((id, recorded), _)| id.get() == member && *recorded == kind);
         found.map_or(0, |(_, count)| *count)
     };
-    let kinds = others(sample).flat_map(|peer| Misbehaviour::ALL.map(|kind| (peer.id, kind)));
+    let kinds = peers(sample).flat_map(|peer| Misbehaviour::ALL.map(|kind| (peer.id, kind)));
     kinds
         .map(|(id, kind)| row([&id.to_string(), kind.name()], Value::Count(count(id, kind))))
         .collect()

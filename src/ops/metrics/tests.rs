@@ -1,3 +1,5 @@
+//! Tests for the rendered metrics.
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -100,7 +102,7 @@ fn sample(chain: &str, validator: &str) -> Sample {
 }
 
 #[test]
-fn every_metric_is_in_the_text_with_its_type_and_its_unit_in_the_name() {
+fn every_metric_is_rendered_with_help_type_and_a_valid_name() {
     let text = render(sample("c", "unix:///s")).unwrap();
     for Metric { name, kind, help, .. } in descriptions() {
         let kind = kind.as_str();
@@ -113,7 +115,7 @@ fn every_metric_is_in_the_text_with_its_type_and_its_unit_in_the_name() {
 }
 
 #[test]
-fn series_say_what_status_and_tally_say() {
+fn metric_values_match_the_status_and_counters() {
     let text = render(sample("c", "unix:///s")).unwrap();
     for line in [
         "cosigner_build_info{version=\"1.2.3\"} 1",
@@ -123,7 +125,7 @@ fn series_say_what_status_and_tally_say() {
         "cosigner_ready_state{state=\"no_quorum\"} 0",
         "cosigner_sign_requests_total{chain_id=\"c\",kind=\"precommit\",result=\"denied\"} 0",
         "cosigner_sign_denied_total{chain_id=\"c\",reason=\"height_jump\"} 0",
-        // A height is exact beyond what a float holds.
+        // Heights stay exact even beyond the precision of a float.
         "cosigner_floor_height{chain_id=\"c\"} 9007199254740993",
         "cosigner_floor_step{chain_id=\"c\"} 3",
         "cosigner_signed_height{chain_id=\"c\"} 7",
@@ -138,7 +140,8 @@ fn series_say_what_status_and_tally_say() {
     ] {
         assert!(text.lines().any(|found| found == line), "no {line} in\n{text}");
     }
-    // A node alone has no Raft, and no ceiling is set.
+
+    // A standalone signer has no Raft, and no ceiling is set.
     assert!(
         !text.contains("\ncosigner_raft_term ") && !text.contains("\ncosigner_ceiling_height{")
     );
@@ -152,7 +155,7 @@ fn labels_are_escaped() {
 }
 
 #[test]
-fn what_is_answered_is_counted_by_kind_result_and_reason() {
+fn replies_are_counted_by_kind_result_and_reason() {
     use crate::signing::{Conclusion, RequestTrace, Verdict};
     use crate::types::{Height, Hrs, MemberId, Round, Step};
 
@@ -184,16 +187,19 @@ fn what_is_answered_is_counted_by_kind_result_and_reason() {
         deputy: sets == 0,
         cause: crate::signing::Cause::NoQuorum,
     };
+
     for _ in 0..3 {
         let reply = reply(Verdict::NotNow("no".to_owned()), 3);
         request_stats.count(&reply, received, |_| None);
         request_stats.count_coordinated(&reply.trace);
     }
     request_stats.count(&reply(Verdict::GivenUp("no".to_owned()), 0), received, |_| None);
-    // For a validator of another member.
+
+    // A request from a peer's node.
     let mut trace = reply(Verdict::NotNow(String::new()), 1).trace;
     (trace.ordered, trace.settled) = (Some(received), Some(received));
     request_stats.count_coordinated(&trace);
+
     let text = render(Sample { request_stats, ..sample("c", "unix:///s") }).unwrap();
     for line in [
         "cosigner_sign_requests_total{chain_id=\"c\",kind=\"prevote\",result=\"failed\"} 4",
@@ -210,7 +216,7 @@ fn what_is_answered_is_counted_by_kind_result_and_reason() {
 }
 
 #[test]
-fn every_kind_of_fault_of_every_other_member_is_there_from_the_start() {
+fn fault_counters_exist_for_every_peer_and_kind_from_startup() {
     let mut sample = sample("c", "unix:///s");
     let member = |id| MemberStatus {
         refusal: None,
@@ -229,6 +235,7 @@ fn every_kind_of_fault_of_every_other_member_is_there_from_the_start() {
     sample.status.members = [1, 2, 3].map(member).to_vec();
     let id = MemberId::new(3).unwrap();
     sample.faults.insert((id, Misbehaviour::WrongShare), 7);
+
     let text = render(sample).unwrap();
     let lines: Vec<&str> =
         text.lines().filter(|line| line.starts_with("cosigner_member_faults_total{")).collect();

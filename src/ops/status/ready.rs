@@ -1,8 +1,9 @@
-//! Whether a member is ready, with one word for each reason why not, and who can sign each of its chains.
+//! Determines whether a cosigner is ready, the reason codes if it is not, and which members can
+//! sign for each chain.
 
 use std::fmt;
 
-use super::{ChainStatus, GET_KEY, MemberStatus, MissingStatus, RecoveryStatus, Status};
+use super::{ChainStatus, MemberStatus, MissingStatus, NO_KEY_REMEDY, RecoveryStatus, Status};
 use crate::types::Height;
 use crate::watermark::KeyState;
 
@@ -10,33 +11,33 @@ use crate::watermark::KeyState;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotReady {
     NoQuorum,
-    /// Fewer than t members can sign. The others are away or in state recovery.
+    /// Fewer than t members can sign. The others are offline or in state recovery.
     BelowThreshold,
-    /// This node cannot use a whole key. Another node may be able to.
+    /// This cosigner cannot use a whole key. Another cosigner may be able to.
     KeyUnavailable,
-    /// A watermark could not be written, so its chain signs nothing any more.
+    /// A watermark could not be written, so this cosigner has stopped signing for that chain.
     StateFailed,
-    /// This node's disk may have gone back in time. It gives no shares until enough peers have
-    /// answered (I8).
+    /// This cosigner's disk may have been rolled back. It releases no signature shares until enough
+    /// peers have responded (I8).
     StateFenced,
     /// A chain's watermark has reached its ceiling (`state ceiling`), so nothing above it is
     /// signed.
     CeilingReached,
-    /// No validator is connected, and this node waits in no backlog.
+    /// No node is connected, and no connection is waiting in a node's listen backlog.
     NoValidator,
-    /// A validator's request contradicts the settings: it is for another chain, or for something
-    /// that is turned off.
+    /// A node's request conflicts with the settings: it is for another chain, or for a disabled
+    /// feature.
     ValidatorMismatch,
-    /// This member of a cluster has no chain yet, and so no key.
+    /// This cosigner belongs to a cluster but has no chain yet, and therefore no key.
     NoKey,
-    /// This member's share of a chain does not fit those of the others.
+    /// This cosigner's share for a chain does not match the shares of its peers.
     FormerShare,
     /// The chain has a vote that the cosigners did not make.
     KeySuspended,
 }
 
 impl NotReady {
-    /// All reasons, in the order of the answer.
+    /// All reasons, in the order in which `/readyz` lists them.
     pub const ALL: [Self; 11] = [
         Self::NoQuorum,
         Self::BelowThreshold,
@@ -51,8 +52,8 @@ impl NotReady {
         Self::KeySuspended,
     ];
 
-    /// Its word in `/readyz`.
-    pub const fn word(self) -> &'static str {
+    /// The reason code in `/readyz`.
+    pub const fn code(self) -> &'static str {
         match self {
             Self::NoQuorum => "no_quorum",
             Self::BelowThreshold => "below_threshold",
@@ -68,44 +69,47 @@ impl NotReady {
         }
     }
 
-    pub(in crate::ops) fn of(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|reason| reason.word() == word)
+    pub(in crate::ops) fn from_code(code: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.code() == code)
     }
 
-    /// A follower is ready. A failing key of the gRPC service is no reason: validators do not need it, and a supervisor would
-    /// restart a node that reports itself as not ready.
-    fn holds(self, status: &Status) -> bool {
+    /// Whether this reason applies to the cosigner.
+    ///
+    /// Being a follower is not a reason. Neither is a failing key of the gRPC service: nodes do not
+    /// need it, and a supervisor would restart a cosigner that reports itself as not ready.
+    fn applies(self, status: &Status) -> bool {
         let Status { members, chains, validators, .. } = status;
         let is_recovering = status.fence.is_some();
+
         match self {
-            // Raft starts only after state recovery. Until then a missing leader is no reason of its own.
+            // Raft starts only after state recovery, so a missing leader is expected until then.
             Self::NoQuorum => status.leader_id.is_none() && !is_recovering,
-            // During state recovery `state_fenced` already says that members have not answered.
+            // During state recovery, `state_fenced` already reports the missing responses.
             Self::BelowThreshold if is_recovering => {
-                let up = members.iter().filter(|member| member.connected).count();
-                chains.iter().any(|chain| up < chain.threshold.into())
+                let connected = members.iter().filter(|member| member.connected).count();
+                chains.iter().any(|chain| connected < chain.threshold.into())
             }
             Self::BelowThreshold => status.cannot_sign.is_some(),
             Self::StateFenced => is_recovering,
             Self::NoValidator => {
-                !validators.is_empty() && validators.iter().all(|it| it.state == "dialling")
+                !validators.is_empty() && validators.iter().all(|node| node.state == "dialling")
             }
-            // A node alone without chains serves callers over gRPC.
+            // A standalone signer without chains only serves gRPC callers.
             Self::NoKey => !members.is_empty() && chains.is_empty(),
-            _ => chains.iter().any(|chain| self.concerns(status, chain)),
+            _ => chains.iter().any(|chain| self.applies_to_chain(status, chain)),
         }
     }
 
-    /// Whether it is a reason that single chains have, and this one has it.
-    fn concerns(self, status: &Status, chain: &ChainStatus) -> bool {
+    /// Whether this is a per-chain reason that applies to `chain`.
+    fn applies_to_chain(self, status: &Status, chain: &ChainStatus) -> bool {
         match self {
             Self::KeyUnavailable => chain.key_fault.is_some(),
             Self::StateFailed => chain.state_failed,
             Self::KeySuspended => chain.suspended_height.is_some(),
             Self::CeilingReached if chain.suspended_height.is_some() => false,
             // A cutover that is planned for later does not keep the other chains from signing.
-            Self::CeilingReached if chain.awaits_begin() => !status.has_active_key(),
-            // At most later rounds of that height are still signed.
+            Self::CeilingReached if chain.is_staged() => !status.has_active_key(),
+            // At the ceiling's height, only later rounds can still be signed.
             Self::CeilingReached => {
                 let height = chain.watermark.map(|mark| mark.height);
                 !chain.state().is_active()
@@ -121,13 +125,14 @@ impl NotReady {
 }
 
 impl ChainStatus {
-    /// The state of the key. A status does not tell a key that was left out from one that was
+    /// The state of the key. A status does not distinguish an unconfigured key from one that was
     /// handed over.
     pub fn state(&self) -> KeyState {
         if let Some(height) = self.suspended_height.and_then(|height| Height::new(height).ok()) {
             return KeyState::Suspended(height);
         }
-        // Earlier releases report an inactive key only as a ceiling of 1.
+
+        // Older releases report an inactive key only as a ceiling of 1.
         let is_active = match &self.key_state {
             Some(code) => code == KeyState::Active.code(),
             None => self.ceiling != Some(1),
@@ -142,57 +147,64 @@ impl ChainStatus {
         if is_staged { KeyState::Staged } else { KeyState::HandedOver }
     }
 
-    /// Its old signer still signs, so its validators are not dialled.
-    pub fn awaits_begin(&self) -> bool {
+    /// Whether the key is staged. The old signer is still signing, so the nodes are not dialled.
+    pub fn is_staged(&self) -> bool {
         self.state() == KeyState::Staged
     }
 }
 
 impl fmt::Display for NotReady {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.code())
     }
 }
 
-/// Says in a status what follows from its facts: who can sign each chain, and whether this member is ready.
+/// Fills in the derived fields of a status: which members can sign for each chain, and whether this
+/// cosigner is ready.
 pub fn assess(status: &mut Status) {
-    let is_alone = status.members.is_empty();
+    let is_standalone = status.members.is_empty();
     for chain in &mut status.chains {
         let is_able = |member: &MemberStatus| {
-            let is_unable = match member.id == status.node_id {
-                true => chain.unable.is_some(),
-                false => member.unable.contains_key(&chain.id),
+            let is_unable = if member.id == status.node_id {
+                chain.unable.is_some()
+            } else {
+                member.unable.contains_key(&chain.id)
             };
             member.connected && member.proven != Some(false) && !is_unable
         };
+
         let able = status.members.iter().filter(|member| is_able(member)).map(|member| member.id);
-        let alone = (is_alone && chain.unable.is_none()).then_some(status.node_id);
-        chain.able = able.chain(alone).filter(|id| chain.holders.contains(id)).collect();
+        let standalone = (is_standalone && chain.unable.is_none()).then_some(status.node_id);
+        chain.able = able.chain(standalone).filter(|id| chain.holders.contains(id)).collect();
     }
-    // Those that run and refuse are not to be started, and their answers are not to be done without.
-    status.cannot_sign = status.cannot_sign.take().map(|why| status.refusals().unwrap_or(why));
-    let reasons = NotReady::ALL.into_iter().filter(|reason| reason.holds(status));
+
+    // If a peer is running but a connection is being rejected, the default remedy is wrong. The
+    // operator must neither start that peer nor skip its response in state recovery.
+    status.cannot_sign =
+        status.cannot_sign.take().map(|reason| status.describe_refusals().unwrap_or(reason));
+
+    let reasons = NotReady::ALL.into_iter().filter(|reason| reason.applies(status));
     status.not_ready = reasons.map(|reason| reason.to_string()).collect();
     status.ready = status.not_ready.is_empty();
 }
 
-/// One line of the answer of `/readyz`.
+/// One line of the `/readyz` response.
 #[derive(Debug)]
-pub struct Line<'s> {
-    pub word: &'s str,
+pub struct ReadinessLine<'s> {
+    pub code: &'s str,
     pub chain: Option<&'s ChainStatus>,
     pub explanation: Option<String>,
 }
 
 impl Status {
-    /// The answer of `/readyz` when the node is not ready. Each reason has a line that begins with
-    /// its word. Unusable keys have a line for each chain, with the cause.
+    /// The `/readyz` response when the cosigner is not ready. Each reason has a line that starts
+    /// with its code. Unusable keys have one line for each chain, with the cause.
     pub fn why_not_ready(&self) -> String {
         self.not_ready_lines().iter().map(|line| format!("{line}\n")).collect()
     }
 
     /// The lines of [`Self::why_not_ready`].
-    pub fn not_ready_lines(&self) -> Vec<Line<'_>> {
+    pub fn not_ready_lines(&self) -> Vec<ReadinessLine<'_>> {
         let mut lines = self.lines();
         lines.dedup_by_key(|line| line.to_string());
         lines
@@ -202,15 +214,17 @@ impl Status {
         self.chains.iter().any(|chain| chain.state().is_active())
     }
 
-    /// How many more members the cluster can lose, of the chain where it is fewest; `None` if it cannot sign.
-    pub fn can_lose(&self) -> Option<usize> {
-        let spare = self.chains.iter().map(|it| it.able.len().checked_sub(it.threshold.into()));
+    /// How many more cosigners the cluster can lose, on the chain with the least redundancy. `None`
+    /// if there are no chains or one of them cannot be signed for.
+    pub fn spare_cosigners(&self) -> Option<usize> {
+        let spare =
+            self.chains.iter().map(|chain| chain.able.len().checked_sub(chain.threshold.into()));
         spare.min().flatten()
     }
 
-    /// The same as a fact, for a cluster that signs.
+    /// Describes [`Self::spare_cosigners`] for operators.
     pub fn margin(&self) -> Option<String> {
-        Some(match self.can_lose()? {
+        Some(match self.spare_cosigners()? {
             _ if self.members.is_empty() => {
                 "this is a standalone signer, with no failover".to_owned()
             }
@@ -220,43 +234,51 @@ impl Status {
         })
     }
 
-    pub(in crate::ops) fn lines(&self) -> Vec<Line<'_>> {
+    pub(in crate::ops) fn lines(&self) -> Vec<ReadinessLine<'_>> {
         // Two reasons can have the same cause. Explain it only once.
         let mut cannot_sign = self.cannot_sign.clone();
         let mut lines = Vec::new();
+
         for word in &self.not_ready {
-            let reason = NotReady::of(word);
+            let reason = NotReady::from_code(word);
             let chains = self
                 .chains
                 .iter()
-                .filter(|it| reason.is_some_and(|reason| reason.concerns(self, it)));
+                .filter(|chain| reason.is_some_and(|reason| reason.applies_to_chain(self, chain)));
             let chains: Vec<Option<&ChainStatus>> = chains.map(Some).collect();
+
             for chain in if chains.is_empty() { vec![None] } else { chains } {
-                let of_chain = |why: &str| Some(format!("chain {}: {why}", chain?.id));
+                let with_chain = |detail: &str| Some(format!("chain {}: {detail}", chain?.id));
                 let explanation = match reason {
                     Some(NotReady::NoQuorum | NotReady::BelowThreshold) => cannot_sign.take(),
-                    Some(NotReady::StateFenced) => self.fence.as_ref().map(|it| self.waits_for(it)),
-                    Some(NotReady::NoKey) => {
-                        Some(self.get_key.as_deref().unwrap_or(GET_KEY).to_owned())
+                    Some(NotReady::StateFenced) => {
+                        self.fence.as_ref().map(|recovery| self.describe_recovery(recovery))
                     }
-                    Some(NotReady::ValidatorMismatch) => chain.and_then(|it| it.misfit.clone()),
+                    Some(NotReady::NoKey) => {
+                        Some(self.get_key.as_deref().unwrap_or(NO_KEY_REMEDY).to_owned())
+                    }
+                    Some(NotReady::ValidatorMismatch) => {
+                        chain.and_then(|status| status.misfit.clone())
+                    }
                     Some(NotReady::FormerShare | NotReady::CeilingReached) => {
-                        chain.and_then(|it| of_chain(it.unable.as_ref()?))
+                        chain.and_then(|status| with_chain(status.unable.as_ref()?))
                     }
                     Some(NotReady::KeyUnavailable) => {
-                        chain.and_then(|it| of_chain(&it.key_fault.as_ref()?.text))
+                        chain.and_then(|status| with_chain(&status.key_fault.as_ref()?.text))
                     }
                     _ => None,
                 };
-                lines.push(Line { word, chain, explanation });
+                lines.push(ReadinessLine { code: word, chain, explanation });
             }
         }
+
         lines
     }
 
-    /// Names the members whose answers are missing, with the reason if an answer does not count.
-    fn waits_for(&self, fence: &RecoveryStatus) -> String {
-        let RecoveryStatus { needed, answered, missing, failed } = fence;
+    /// Names the peers that state recovery is waiting for, with the reason if a response does not
+    /// count.
+    fn describe_recovery(&self, recovery: &RecoveryStatus) -> String {
+        let RecoveryStatus { needed, answered, missing, failed } = recovery;
         if *failed {
             return "the recovered state could not be written. Check the log".to_owned();
         }
@@ -264,16 +286,20 @@ impl Status {
             return "enough cosigners have responded, and the recovered state is being written. If \
                     this persists, check the log".to_owned();
         }
-        let one = |missing: &MissingStatus| match &missing.why {
-            Some(why) => format!("cosigner {} ({why})", missing.id),
+
+        let describe = |missing: &MissingStatus| match &missing.why {
+            Some(reason) => format!("cosigner {} ({reason})", missing.id),
             None => format!("cosigner {}", missing.id),
         };
-        let names: Vec<String> = missing.iter().map(one).collect();
-        let remedy =
-            self.refusals().unwrap_or_else(|| "start any cosigner that is offline".to_owned());
-        // While holders change, or answers disagree, all that are named must answer.
+        let names: Vec<String> = missing.iter().map(describe).collect();
+        let remedy = self
+            .describe_refusals()
+            .unwrap_or_else(|| "start any cosigner that is offline".to_owned());
+
+        // While the holders are changing or responses disagree, every listed peer must respond.
         let needed =
             if answered.len() < *needed { *needed } else { answered.len() + missing.len() };
+
         format!(
             "{} of {needed} responses received, waiting for {}; {remedy}",
             answered.len(),
@@ -281,37 +307,39 @@ impl Status {
         )
     }
 
-    /// Why members without a link have none, if one of them runs.
-    fn refusals(&self) -> Option<String> {
-        let away = self.members.iter().filter(|member| !member.connected);
-        let why = |member: &MemberStatus| match &member.refusal {
+    /// Explains why each disconnected peer is disconnected. `None` unless at least one of them is
+    /// running and its connection is being rejected.
+    fn describe_refusals(&self) -> Option<String> {
+        let disconnected = self.members.iter().filter(|member| !member.connected);
+        let describe = |member: &MemberStatus| match &member.refusal {
             Some(refusal) => format!("{}: {}", refusal.text, refusal.remedy),
             None => format!("cosigner {} is offline or unreachable: start it", member.id),
         };
-        let all = || away.clone().map(why).collect::<Vec<_>>().join("; ");
-        away.clone().any(|member| member.refusal.is_some()).then(all)
+
+        let all = || disconnected.clone().map(describe).collect::<Vec<_>>().join("; ");
+        disconnected.clone().any(|member| member.refusal.is_some()).then(all)
     }
 }
 
-impl Line<'_> {
-    /// `None` for a reason code of a later release.
+impl ReadinessLine<'_> {
+    /// `None` for a reason code from a newer release.
     pub fn reason(&self) -> Option<NotReady> {
-        NotReady::of(self.word)
+        NotReady::from_code(self.code)
     }
 
-    /// Its word, and the cause where a key cannot be used.
-    pub(in crate::ops) fn head(&self) -> String {
-        let is_of_key = self.word == NotReady::KeyUnavailable.word();
-        match self.chain.and_then(|chain| chain.key_fault.as_ref()).filter(|_| is_of_key) {
-            Some(fault) => format!("{} {}", self.word, fault.cause),
-            None => self.word.to_owned(),
+    /// The reason code, followed by the cause if a key cannot be used.
+    pub(in crate::ops) fn heading(&self) -> String {
+        let is_key_fault = self.code == NotReady::KeyUnavailable.code();
+        match self.chain.and_then(|chain| chain.key_fault.as_ref()).filter(|_| is_key_fault) {
+            Some(fault) => format!("{} {}", self.code, fault.cause),
+            None => self.code.to_owned(),
         }
     }
 }
 
-impl fmt::Display for Line<'_> {
+impl fmt::Display for ReadinessLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.head())?;
+        f.write_str(&self.heading())?;
         self.explanation.iter().try_for_each(|explanation| write!(f, ": {explanation}"))
     }
 }

@@ -1,4 +1,4 @@
-//! A network that swallows everything without a word.
+//! Tests with a network that silently drops all traffic.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -6,12 +6,13 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// Forwards one connection until told to swallow; then it reads no more and closes nothing.
+/// Forwards one connection until `swallow` is set. It then stops reading, but closes nothing.
 async fn forward(from: TcpStream, to: String, mut swallow: watch::Receiver<bool>) {
     let to = TcpStream::connect(to).await.unwrap();
-    let ((mut from_read, mut from_write), (mut to_read, mut to_write)) =
-        (from.into_split(), to.into_split());
-    let there = async {
+    let (mut from_read, mut from_write) = from.into_split();
+    let (mut to_read, mut to_write) = to.into_split();
+
+    let upstream = async {
         let mut buffer = vec![0; 4096];
         while let Ok(length @ 1..) = from_read.read(&mut buffer).await {
             if to_write.write_all(&buffer[..length]).await.is_err() {
@@ -19,7 +20,7 @@ async fn forward(from: TcpStream, to: String, mut swallow: watch::Receiver<bool>
             }
         }
     };
-    let back = async {
+    let downstream = async {
         let mut buffer = vec![0; 4096];
         while let Ok(length @ 1..) = to_read.read(&mut buffer).await {
             if from_write.write_all(&buffer[..length]).await.is_err() {
@@ -27,19 +28,21 @@ async fn forward(from: TcpStream, to: String, mut swallow: watch::Receiver<bool>
             }
         }
     };
+
     tokio::select! {
-        _ = async { tokio::join!(there, back) } => return,
+        _ = async { tokio::join!(upstream, downstream) } => return,
         _ = swallow.wait_for(|swallow| *swallow) => {}
     }
     std::future::pending::<()>().await;
 }
 
 #[tokio::test]
-async fn both_sides_find_that_a_silent_network_has_gone() {
-    let mut world = World::new(2).await;
+async fn both_sides_detect_a_black_holed_connection_and_reconnect() {
+    let mut world = TestNetwork::new(2).await;
     let hole = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let one = world.usual(1);
-    look_at(&one, &[(2, &hole.local_addr().unwrap().to_string())]);
+    let one = world.default_setup(1);
+    set_addresses(&one, &[(2, &hole.local_addr().unwrap().to_string())]);
+
     let (swallow, swallowing) = watch::channel(false);
     let address = world.addresses[1].clone();
     tokio::spawn(async move {
@@ -47,14 +50,18 @@ async fn both_sides_find_that_a_silent_network_has_gone() {
             tokio::spawn(forward(stream, address.clone(), swallowing.clone()));
         }
     });
-    let (mut one, mut two) = (world.start_with(one), world.start(2));
+
+    let mut one = world.start_with(one);
+    let mut two = world.start(2);
     let (link, _) = one.up().await;
     two.up().await;
     link.send(Message::Ping(1)).unwrap();
     assert_eq!(two.message().await.2, Message::Ping(1));
+
     swallow.send(true).unwrap();
     assert_eq!(one.down().await.0, id(2));
     assert_eq!(two.down().await.0, id(1));
+
     swallow.send(false).unwrap();
     one.up().await;
     two.up().await;

@@ -1,4 +1,4 @@
-//! Incarnations on their way between members, signed and forged.
+//! Tests that send valid and forged incarnations between cosigners.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,21 @@ fn incarnation(number: u64) -> Incarnation {
     Incarnation { number, id: [number as u8; 16] }
 }
 
-/// An incarnation of a member, signed by this one.
+/// An incarnation of `member`, signed with the key of `signer`.
 fn signed_incarnation(
-    world: &World,
+    world: &TestNetwork,
     signer: usize,
     member: usize,
     number: u64,
 ) -> SignedIncarnation {
-    SignedIncarnation::begin(&world.identities[signer - 1], id(member), incarnation(number))
-        .unwrap()
+    SignedIncarnation::sign(&world.identities[signer - 1], id(member), incarnation(number)).unwrap()
 }
 
 #[tokio::test]
-async fn a_member_asks_for_its_recovery_and_is_told_what_the_other_knows() {
-    let mut world = World::new(3).await;
-    let (mut one, mut two) = (world.start(1), world.start(2));
+async fn recovery_request_and_answers_are_delivered_over_a_link() {
+    let mut world = TestNetwork::new(3).await;
+    let mut one = world.start(1);
+    let mut two = world.start(2);
     let (to_two, _) = one.up().await;
     let (to_one, _) = two.up().await;
 
@@ -33,7 +33,7 @@ async fn a_member_asks_for_its_recovery_and_is_told_what_the_other_knows() {
     let (peer, _, message, _) = two.message().await;
     assert_eq!((peer, message), (id(1), ask));
 
-    // One that member 2 has made up is left out.
+    // The incarnation that cosigner 2 has forged for cosigner 3 is ignored.
     let incarnations = vec![
         signed_incarnation(&world, 1, 1, 7),
         signed_incarnation(&world, 2, 3, 9),
@@ -49,6 +49,7 @@ async fn a_member_asks_for_its_recovery_and_is_told_what_the_other_knows() {
         };
         Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body })
     };
+
     to_one.send(answer(incarnations.clone())).unwrap();
     let (peer, _, message, _) = one.message().await;
     assert_eq!(
@@ -64,7 +65,7 @@ async fn a_member_asks_for_its_recovery_and_is_told_what_the_other_knows() {
 
 #[tokio::test]
 async fn a_forged_incarnation_ends_the_stream() {
-    let mut world = World::new(3).await;
+    let mut world = TestNetwork::new(3).await;
     let refusal = |signed_incarnation| {
         let body = RecoveryBody::Refused(signed_incarnation);
         Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(1), body })
@@ -72,6 +73,7 @@ async fn a_forged_incarnation_ends_the_stream() {
     let forged = signed_incarnation(&world, 1, 3, 9);
     let not_its_own = Message::AskRecovery(signed_incarnation(&world, 2, 2, 9));
     let stranger = Message::Superseded(signed_incarnation(&world, 3, 4, 9));
+
     let mut two = world.start(2);
     for (message, reason) in [
         (
@@ -83,7 +85,7 @@ async fn a_forged_incarnation_ends_the_stream() {
         (refusal(forged), "is signed with the unknown certificate"),
         (stranger, "which is not in the member list"),
     ] {
-        let mut one = Puppet::greet(&world.usual(1), 2).await;
+        let mut one = MockPeer::greet(&world.default_setup(1), 2).await;
         two.up().await;
         one.send(message).await;
         let (peer, _, found) = two.down().await;

@@ -1,4 +1,4 @@
-//! Streams: up, down, over again, and what ends them.
+//! Tests of a link's lifecycle: coming up, going down and reconnecting.
 
 use tonic::Code;
 
@@ -12,13 +12,15 @@ fn sink() -> (EventSink, mpsc::UnboundedReceiver<Event>) {
 }
 
 #[tokio::test]
-async fn two_members_exchange_messages_in_both_directions() {
-    let mut world = World::new(2).await;
-    let (mut one, mut two) = (world.start(1), world.start(2));
+async fn two_cosigners_exchange_messages_in_both_directions() {
+    let mut world = TestNetwork::new(2).await;
+    let mut one = world.start(1);
+    let mut two = world.start(2);
     let (to_two, hello) = one.up().await;
-    assert_eq!((to_two.peer, hello), (id(2), world.usual(2).hello));
+    assert_eq!((to_two.peer, hello), (id(2), world.default_setup(2).hello));
     let (to_one, hello) = two.up().await;
-    assert_eq!((to_one.peer, hello), (id(1), world.usual(1).hello));
+    assert_eq!((to_one.peer, hello), (id(1), world.default_setup(1).hello));
+
     for number in 0..500 {
         to_two.send(Message::Ping(number)).unwrap();
         to_one.send(Message::Pong(number)).unwrap();
@@ -29,6 +31,7 @@ async fn two_members_exchange_messages_in_both_directions() {
         let (peer, link, message, _) = two.message().await;
         assert_eq!((peer, link, message), (id(1), to_one.id, Message::Ping(number)));
     }
+
     to_one.close();
     assert_eq!(two.down().await, (id(1), to_one.id, "the connection was closed".to_owned()));
     assert_eq!(one.down().await, (id(2), to_two.id, "the connection was closed".to_owned()));
@@ -36,17 +39,19 @@ async fn two_members_exchange_messages_in_both_directions() {
 }
 
 #[tokio::test]
-async fn a_member_that_starts_again_is_found_again() {
-    let mut world = World::new(2).await;
+async fn link_is_restored_after_a_peer_restarts() {
+    let mut world = TestNetwork::new(2).await;
     let mut one = world.start(1);
     let mut two = world.start(2);
     let (before, _) = one.up().await;
     two.up().await;
+
     two.stop().await;
     assert_eq!(one.down().await.1, before.id);
     assert_eq!(before.send(Message::Ping(1)), Err(LinkError::Closed(id(2))));
+
     let listener = TcpListener::bind(&world.addresses[1]).await.unwrap();
-    let mut two = Node::start(listener, world.usual(2));
+    let mut two = TestCosigner::start(listener, world.default_setup(2));
     let (after, _) = one.up().await;
     assert!(after.id > before.id);
     two.up().await;
@@ -55,61 +60,73 @@ async fn a_member_that_starts_again_is_found_again() {
 }
 
 #[tokio::test]
-async fn the_newest_stream_of_a_member_wins_and_the_old_one_goes_down_first() {
-    let mut world = World::new(2).await;
+async fn new_stream_replaces_the_old_one_after_closing_it() {
+    let mut world = TestNetwork::new(2).await;
     let mut two = world.start(2);
-    let setup = world.usual(1);
-    let mut first = Puppet::greet(&setup, 2).await;
+    let setup = world.default_setup(1);
+    let mut first = MockPeer::greet(&setup, 2).await;
     let (old, _) = two.up().await;
-    let second = Puppet::greet(&setup, 2).await;
+
+    let second = MockPeer::greet(&setup, 2).await;
     assert_eq!(two.down().await.1, old.id);
     let (new, _) = two.up().await;
     assert!(new.id > old.id);
     assert_eq!(first.end().await.code(), Code::Aborted);
+
     second.send(Message::Ping(3)).await;
     let (peer, link, message, _) = two.message().await;
     assert_eq!((peer, link, message), (id(1), new.id, Message::Ping(3)));
 }
 
-/// What member 1, dialling, says of member 2, and what member 2 tells it.
-async fn mismatch(one: Setup, two: Setup, world: &mut World) -> (String, Status) {
+/// Dials cosigner 2 as cosigner 1. Returns the mismatch that cosigner 1 finds, and the status that
+/// cosigner 2 sends.
+async fn mismatch(one: Setup, two: Setup, world: &mut TestNetwork) -> (String, Status) {
     let mut called = world.start_with(two);
     let (events, mut seen) = sink();
     let dialer = dialer(&one, 2);
     let reason =
         dial::connect_once(&dialer, &one, &events, &mut ConnectionLog::default()).await.unwrap();
     let CloseReason::Handshake(text) = reason else { panic!("a mismatch, not {reason:?}") };
+
     let first = vec![wire::encode_hello(&one.hello)];
-    let status = Puppet::connect(&one, 2, first).await.unwrap().end().await;
+    let status = MockPeer::connect(&one, 2, first).await.unwrap().end().await;
     assert!(seen.try_recv().is_err() && called.events.try_recv().is_err(), "no event");
     (text, status)
 }
 
 #[tokio::test]
-async fn another_member_list_is_refused_and_the_side_that_is_behind_is_named() {
-    let mut world = World::new(3).await;
-    let (one, two) = (world.cluster(1, 2), world.cluster(2, 3));
-    let (one, two) = (world.setup(1, one), world.setup(2, two));
+async fn membership_mismatch_error_names_the_outdated_cosigner() {
+    let mut world = TestNetwork::new(3).await;
+    let one = world.cluster(1, 2);
+    let two = world.cluster(2, 3);
+    let one = world.setup(1, one);
+    let two = world.setup(2, two);
+
     let (text, status) = mismatch(one, two, &mut world).await;
     assert!(text.starts_with("cosigner 1 is out of date: it has membership version 1,"), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
 }
 
 #[tokio::test]
-async fn another_split_is_refused_as_such() {
-    let mut world = World::new(3).await;
-    let (one, two) = (world.cluster(4, 2), world.cluster(4, 3));
-    let (one, two) = (world.setup(1, one), world.setup(2, two));
+async fn peer_from_a_different_key_split_is_refused() {
+    let mut world = TestNetwork::new(3).await;
+    let one = world.cluster(4, 2);
+    let two = world.cluster(4, 3);
+    let one = world.setup(1, one);
+    let two = world.setup(2, two);
+
     let (text, status) = mismatch(one, two, &mut world).await;
     assert!(text.starts_with("cosigners 1 and 2 come from different key splits"), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
 }
 
 #[tokio::test]
-async fn another_protocol_is_refused_and_the_side_that_is_behind_is_named() {
-    let mut world = World::new(2).await;
-    let (mut one, two) = (world.usual(1), world.usual(2));
+async fn protocol_mismatch_error_names_the_outdated_cosigner() {
+    let mut world = TestNetwork::new(2).await;
+    let mut one = world.default_setup(1);
+    let two = world.default_setup(2);
     one.hello.protocol = PROTOCOL + 1;
+
     let (text, status) = mismatch(one, two, &mut world).await;
     let expected = format!("cosigner 2 is out of date: it speaks protocol {PROTOCOL}");
     assert!(text.starts_with(&expected), "{text}");
@@ -117,29 +134,32 @@ async fn another_protocol_is_refused_and_the_side_that_is_behind_is_named() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_long_ends_its_own_link_and_no_other() {
-    let mut world = World::new(3).await;
+async fn oversized_message_closes_only_its_own_link() {
+    let mut world = TestNetwork::new(3).await;
     let mut three = world.start(3);
-    let mut one = Puppet::greet(&world.usual(1), 3).await;
+    let mut one = MockPeer::greet(&world.default_setup(1), 3).await;
     let (from_one, _) = three.up().await;
-    let two = Puppet::greet(&world.usual(2), 3).await;
+    let two = MockPeer::greet(&world.default_setup(2), 3).await;
     let (from_two, _) = three.up().await;
+
     one.send.send(wire::commitments_of(MAX_MESSAGE_BYTES + 1)).await.unwrap();
     let (peer, link, reason) = three.down().await;
     assert_eq!((peer, link), (id(1), from_one.id));
     assert!(reason.contains("too large"), "{reason}");
     one.end().await;
+
     two.send(Message::Ping(5)).await;
     let (peer, link, message, _) = three.message().await;
     assert_eq!((peer, link, message), (id(2), from_two.id, Message::Ping(5)));
 }
 
 #[tokio::test]
-async fn a_message_that_would_take_far_more_memory_than_bytes_ends_its_link() {
-    let mut world = World::new(2).await;
+async fn message_with_excessive_decoded_size_closes_its_link() {
+    let mut world = TestNetwork::new(2).await;
     let mut two = world.start(2);
-    let mut one = Puppet::greet(&world.usual(1), 2).await;
+    let mut one = MockPeer::greet(&world.default_setup(1), 2).await;
     two.up().await;
+
     one.send.send(wire::empty_signers(200_000)).await.unwrap();
     let (_, _, reason) = two.down().await;
     assert!(reason.starts_with("the message without extensions and raw bytes has"), "{reason}");
@@ -147,15 +167,17 @@ async fn a_message_that_would_take_far_more_memory_than_bytes_ends_its_link() {
 }
 
 #[tokio::test]
-async fn nonsense_ends_the_link_with_the_reason() {
-    let mut world = World::new(2).await;
+async fn malformed_message_closes_the_link_with_a_reason() {
+    let mut world = TestNetwork::new(2).await;
     let mut two = world.start(2);
-    let setup = world.usual(1);
-    let mut one = Puppet::greet(&setup, 2).await;
+    let setup = world.default_setup(1);
+    let mut one = MockPeer::greet(&setup, 2).await;
     two.up().await;
+
     one.send(Message::Ping(1)).await;
     one.send.send(wire::encode_hello(&setup.hello)).await.unwrap();
     assert_eq!(two.message().await.2, Message::Ping(1));
+
     let (_, _, reason) = two.down().await;
     assert_eq!(reason, format!("the peer sent a malformed message: {}", WireError::Hello));
     let status = one.end().await;
@@ -163,21 +185,22 @@ async fn nonsense_ends_the_link_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_stream_that_does_not_begin_with_a_greeting_never_comes_up() {
-    let mut world = World::new(2).await;
+async fn stream_that_does_not_start_with_hello_is_refused() {
+    let mut world = TestNetwork::new(2).await;
     let mut two = world.start(2);
     let first = vec![wire::encode(Message::Ping(1)).unwrap().0];
-    let mut one = Puppet::connect(&world.usual(1), 2, first).await.unwrap();
+    let mut one = MockPeer::connect(&world.default_setup(1), 2, first).await.unwrap();
     assert_eq!(one.end().await.code(), Code::FailedPrecondition);
     assert!(two.events.try_recv().is_err());
 }
 
 #[tokio::test]
-async fn a_member_that_floods_is_held_up_until_its_messages_are_dealt_with() {
-    let mut world = World::new(3).await;
+async fn flooding_peer_is_blocked_until_its_messages_are_processed() {
+    let mut world = TestNetwork::new(3).await;
     let mut three = world.start(3);
-    let one = Puppet::greet(&world.usual(1), 3).await;
+    let one = MockPeer::greet(&world.default_setup(1), 3).await;
     three.up().await;
+
     for number in 0..1000 {
         one.send(Message::Ping(number)).await;
     }
@@ -187,22 +210,25 @@ async fn a_member_that_floods_is_held_up_until_its_messages_are_dealt_with() {
         assert_eq!(message, Message::Ping(number));
         held.push(permit);
     }
-    // Everything of member 2 passes by.
-    let two = Puppet::greet(&world.usual(2), 3).await;
+
+    // Messages from cosigner 2 are not delayed.
+    let two = MockPeer::greet(&world.default_setup(2), 3).await;
     three.up().await;
     two.send(Message::Ping(7)).await;
     assert_eq!(three.message().await.0, id(2));
     assert!(three.events.try_recv().is_err());
+
     drop(held);
     assert_eq!(three.message().await.2, Message::Ping(256));
 }
 
 #[tokio::test]
-async fn a_member_that_does_not_read_loses_its_link() {
-    let mut world = World::new(2).await;
+async fn peer_that_stops_reading_is_disconnected() {
+    let mut world = TestNetwork::new(2).await;
     let mut two = world.start(2);
-    let mut one = Puppet::greet(&world.usual(1), 2).await;
+    let mut one = MockPeer::greet(&world.default_setup(1), 2).await;
     let (link, _) = two.up().await;
+
     let commitments = vec![crate::frost::RawCommitment([1; 64]); MAX_COMMITMENTS];
     let mut refused = None;
     for _ in 0..100_000 {
@@ -213,38 +239,46 @@ async fn a_member_that_does_not_read_loses_its_link() {
         // tonic takes what it can, until the window of the other side is used up.
         tokio::task::yield_now().await;
     }
+
     assert_eq!(refused, Some(LinkError::Full(id(1))));
     assert_eq!(two.down().await.2, CloseReason::NotReading.to_string());
     one.end().await;
 }
 
 #[tokio::test]
-async fn both_ends_send_small_messages_at_once() {
-    let mut world = World::new(2).await;
-    let (one, two) = (world.usual(1), world.usual(2));
+async fn both_ends_of_a_link_set_tcp_nodelay() {
+    let mut world = TestNetwork::new(2).await;
+    let one = world.default_setup(1);
+    let two = world.default_setup(2);
     let listener = world.listeners[1].take().unwrap();
     let acceptor = two.server_tls().unwrap().into();
+
     let accepted = async {
         let (stream, _) = listener.accept().await.unwrap();
         serve::handshake(stream, &acceptor, &two).await.unwrap()
     };
     let dialer = dialer(&one, 2);
     let (accepted, dialled) = tokio::join!(accepted, dialer.connect());
+
     for stream in [accepted, dialled.unwrap()] {
         assert!(stream.io.get_ref().0.nodelay().unwrap());
     }
 }
 
 #[tokio::test]
-async fn a_member_that_joins_is_dialled_and_one_that_leaves_is_let_go() {
-    let mut world = World::new(3).await;
+async fn added_member_is_dialled_and_removed_member_is_disconnected() {
+    let mut world = TestNetwork::new(3).await;
     let pair = world.cluster(1, 2);
     let setup = world.setup(1, pair.clone());
     let world_two = world.setup(2, pair.clone());
-    let (list, certificates) = (setup.cluster.clone(), setup.certificates.clone());
+    let list = setup.cluster.clone();
+    let certificates = setup.certificates.clone();
+
     let others = RaftChannels::new(Arc::new(world.setup(1, pair.clone()))).unwrap();
     assert_eq!(others.others(), [id(2)]);
-    let (mut one, mut two) = (world.start_with(setup), world.start_with(world_two));
+
+    let mut one = world.start_with(setup);
+    let mut two = world.start_with(world_two);
     assert_eq!((one.up().await.0.peer, two.up().await.0.peer), (id(2), id(1)));
 
     let listed = |count| world.cluster(1, count).members().values().cloned().collect();
@@ -252,11 +286,12 @@ async fn a_member_that_joins_is_dialled_and_one_that_leaves_is_let_go() {
     let shrunk = grown.with_members(listed(2)).unwrap();
     let new = world.setup(3, grown.clone());
     let mut three = world.start_with(new);
-    certificates.send_modify(|known| *known = known.for_list(&grown).unwrap());
+
+    certificates.send_modify(|known| *known = known.for_cluster(&grown).unwrap());
     list.send_replace(Arc::new(grown));
     assert_eq!((one.up().await.0.peer, three.up().await.0.peer), (id(3), id(1)));
 
-    certificates.send_modify(|known| *known = known.for_list(&shrunk).unwrap());
+    certificates.send_modify(|known| *known = known.for_cluster(&shrunk).unwrap());
     list.send_replace(Arc::new(shrunk));
     assert_eq!((one.down().await.0, three.down().await.0), (id(3), id(1)));
 }

@@ -1,4 +1,4 @@
-//! Who gets in.
+//! Tests of which certificates are accepted.
 
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig};
@@ -9,15 +9,16 @@ use tonic::Code;
 
 use super::*;
 
-/// The alert that a caller gets from member 1.
-async fn alert(world: &World, config: Arc<ClientConfig>) -> AlertDescription {
+/// The TLS alert that a caller receives from cosigner 1.
+async fn alert(world: &TestNetwork, config: Arc<ClientConfig>) -> AlertDescription {
     let tcp = TcpStream::connect(&world.addresses[0]).await.unwrap();
     let name = ServerName::try_from("cosigner").unwrap();
-    // In TLS 1.3 the client is done before the server has judged it.
+    // In TLS 1.3, the client finishes its handshake before the server checks its certificate.
     let refused = match TlsConnector::from(config).connect(name, tcp).await {
-        Ok(mut stream) => timeout(PATIENCE, stream.read_u8()).await.unwrap().unwrap_err(),
+        Ok(mut stream) => timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap().unwrap_err(),
         Err(error) => error,
     };
+
     match refused.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(&rustls::Error::AlertReceived(alert)) => alert,
         _ => panic!("an alert, not {refused:?}"),
@@ -26,18 +27,21 @@ async fn alert(world: &World, config: Arc<ClientConfig>) -> AlertDescription {
 
 #[tokio::test]
 async fn a_caller_without_a_listed_certificate_is_refused() {
-    let mut world = World::new(2).await;
+    let mut world = TestNetwork::new(2).await;
     let mut one = world.start(1);
-    let certificates = world.usual(2).certificates.subscribe();
+    let certificates = world.default_setup(2).certificates.subscribe();
     let as_client =
         |identity: &Identity| client_config(identity, id(1), certificates.clone()).unwrap();
+
     let stranger = as_client(&Identity::generate().unwrap());
     assert_eq!(alert(&world, stranger).await, AlertDescription::CertificateUnknown);
-    let thief_of_our_own = as_client(&world.identities[0]);
-    assert_eq!(alert(&world, thief_of_our_own).await, AlertDescription::CertificateUnknown);
-    let mut nobody = (*as_client(&world.identities[1])).clone();
-    nobody.client_auth_cert_resolver = Arc::new(NoCertificate);
-    assert_eq!(alert(&world, Arc::new(nobody)).await, AlertDescription::CertificateRequired);
+
+    let own_certificate = as_client(&world.identities[0]);
+    assert_eq!(alert(&world, own_certificate).await, AlertDescription::CertificateUnknown);
+
+    let mut anonymous = (*as_client(&world.identities[1])).clone();
+    anonymous.client_auth_cert_resolver = Arc::new(NoCertificate);
+    assert_eq!(alert(&world, Arc::new(anonymous)).await, AlertDescription::CertificateRequired);
     assert!(one.events.try_recv().is_err());
 }
 
@@ -58,55 +62,60 @@ impl rustls::client::ResolvesClientCert for NoCertificate {
     }
 }
 
-/// Shows one member's certificate without having its key.
+/// The caller presents a member's certificate without having its private key.
 #[tokio::test]
-async fn a_copied_certificate_is_worth_nothing_without_its_key() {
-    let mut world = World::new(2).await;
+async fn copied_certificate_is_refused_without_its_private_key() {
+    let mut world = TestNetwork::new(2).await;
     let _one = world.start(1);
-    let certificates = world.usual(2).certificates.subscribe();
+
+    let certificates = world.default_setup(2).certificates.subscribe();
     let config = client_config(&world.identities[1], id(1), certificates).unwrap();
     let mut config = (*config).clone();
     let mut copied = world.identities[1].certified_key();
     copied.key = Identity::generate().unwrap().certified_key().key;
     config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(copied));
+
     assert_eq!(alert(&world, Arc::new(config)).await, AlertDescription::DecryptError);
 }
 
 #[tokio::test]
-async fn a_member_at_another_members_address_is_not_taken_for_it() {
-    let mut world = World::new(3).await;
+async fn dialer_refuses_a_different_cosigner_at_the_expected_address() {
+    let mut world = TestNetwork::new(3).await;
     let _three = world.start(3);
-    let one = world.usual(1);
-    look_at(&one, &[(2, &world.addresses[2]), (3, &world.addresses[1])]);
+    let one = world.default_setup(1);
+    set_addresses(&one, &[(2, &world.addresses[2]), (3, &world.addresses[1])]);
+
     let refused = dialer(&one, 2).connect().await.err().unwrap().to_string();
-    let [shown, pinned] = [2, 1].map(|index: usize| world.identities[index].pin());
+    let [presented, pinned] = [2, 1].map(|index: usize| world.identities[index].pin());
     let address = &world.addresses[2];
     let expected = format!(
-        "{address} failed the TLS handshake: the peer presented certificate {shown}, expected \
+        "{address} failed the TLS handshake: the peer presented certificate {presented}, expected \
          {pinned}. That certificate belongs to cosigner 3. Correct the address of cosigner 2"
     );
     assert_eq!(refused, expected);
 }
 
 #[tokio::test]
-async fn a_member_speaks_for_itself_whatever_it_says() {
-    let mut world = World::new(3).await;
+async fn peer_is_identified_by_its_certificate_not_its_hello() {
+    let mut world = TestNetwork::new(3).await;
     let mut three = world.start(3);
-    // Member 1 greets as member 2 would.
-    let mut one = world.usual(1);
-    one.hello = world.usual(2).hello;
-    let puppet = Puppet::greet(&one, 3).await;
+
+    // Cosigner 1 sends the hello of cosigner 2.
+    let mut one = world.default_setup(1);
+    one.hello = world.default_setup(2).hello;
+
+    let puppet = MockPeer::greet(&one, 3).await;
     assert_eq!(three.up().await.0.peer, id(1));
     puppet.send(Message::Ping(1)).await;
     assert_eq!(three.message().await.0, id(1));
 }
 
 #[tokio::test]
-async fn the_higher_member_does_not_dial_the_lower() {
-    let mut world = World::new(2).await;
+async fn connection_from_a_higher_member_id_is_refused() {
+    let mut world = TestNetwork::new(2).await;
     let mut one = world.start(1);
-    let two = world.usual(2);
-    let refused = Puppet::connect(&two, 1, vec![wire::encode_hello(&two.hello)]).await;
+    let two = world.default_setup(2);
+    let refused = MockPeer::connect(&two, 1, vec![wire::encode_hello(&two.hello)]).await;
     let status = refused.err().unwrap();
     assert_eq!(status.code(), Code::FailedPrecondition);
     assert_eq!(status.message(), "cosigner 1 must dial cosigner 2, not the other way round");
@@ -114,9 +123,9 @@ async fn the_higher_member_does_not_dial_the_lower() {
 }
 
 #[tokio::test]
-async fn an_identity_of_another_split_does_not_even_start() {
-    let world = World::new(2).await;
-    let mut setup = world.usual(1);
+async fn peer_setup_refuses_an_unlisted_own_identity() {
+    let world = TestNetwork::new(2).await;
+    let mut setup = world.default_setup(1);
     setup.identity = Identity::generate().unwrap();
     assert!(matches!(setup.check(), Err(SetupError::OtherIdentity { .. })));
     assert!(matches!(RaftChannels::new(Arc::new(setup)), Err(SetupError::OtherIdentity { .. })));

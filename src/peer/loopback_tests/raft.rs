@@ -1,10 +1,10 @@
-//! Raft's calls.
+//! Tests of Raft calls.
 
 use super::*;
 use crate::peer::setup::CONNECT_TIMEOUT;
 use crate::peer::{RaftCallError, RaftChannels, RaftHandler};
 
-/// Answers with the caller's id and what it sent; never answers to "hang".
+/// Replies with the payload followed by the caller's ID. Never replies to "hang".
 #[derive(Clone)]
 pub(super) struct Echo;
 
@@ -27,25 +27,27 @@ impl RaftHandler for Echo {
 }
 
 #[tokio::test]
-async fn a_call_is_answered_to_the_member_of_the_certificate() {
-    let mut world = World::new(2).await;
-    let (_one, _two) = (world.start(1), world.start(2));
-    // Both ways, the higher member too, and from a runtime of its own.
+async fn raft_caller_is_identified_by_its_certificate() {
+    let mut world = TestNetwork::new(2).await;
+    let _one = world.start(1);
+    let _two = world.start(2);
+
+    // Call in both directions, because the higher ID dials too. Each call uses a separate runtime.
     for (from, to) in [(1, 2), (2, 1)] {
-        let channels = RaftChannels::new(Arc::new(world.usual(from))).unwrap();
+        let channels = RaftChannels::new(Arc::new(world.default_setup(from))).unwrap();
         let answered = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(async move {
                 assert_eq!(
-                    channels.call(id(from), vec![], PATIENCE).await,
+                    channels.call(id(from), vec![], TEST_TIMEOUT).await,
                     Err(RaftCallError::UnknownMember(id(from)))
                 );
                 let bytes = vec![0; MAX_RAFT_BYTES];
                 assert_eq!(
-                    channels.call(id(to), bytes, PATIENCE).await.unwrap().len(),
+                    channels.call(id(to), bytes, TEST_TIMEOUT).await.unwrap().len(),
                     MAX_RAFT_BYTES + 1
                 );
-                channels.call(id(to), b"vote".to_vec(), PATIENCE).await
+                channels.call(id(to), b"vote".to_vec(), TEST_TIMEOUT).await
             })
         });
         assert_eq!(answered.await.unwrap().unwrap(), [b"vote".as_slice(), &[from as u8]].concat());
@@ -53,53 +55,59 @@ async fn a_call_is_answered_to_the_member_of_the_certificate() {
 }
 
 #[tokio::test]
-async fn a_call_that_hangs_ends_at_its_deadline_and_holds_up_no_other() {
-    let mut world = World::new(2).await;
+async fn hanging_raft_call_times_out_without_blocking_other_calls() {
+    let mut world = TestNetwork::new(2).await;
     let _two = world.start(2);
-    let channels = RaftChannels::new(Arc::new(world.usual(1))).unwrap();
+    let channels = RaftChannels::new(Arc::new(world.default_setup(1))).unwrap();
+
     let deadline = Duration::from_millis(300);
     let hanging = channels.call(id(2), b"hang".to_vec(), deadline);
-    let quick = channels.call(id(2), b"x".to_vec(), PATIENCE);
-    let (hanging, quick) = tokio::join!(timeout(PATIENCE, hanging), quick);
+    let quick = channels.call(id(2), b"x".to_vec(), TEST_TIMEOUT);
+    let (hanging, quick) = tokio::join!(timeout(TEST_TIMEOUT, hanging), quick);
     assert_eq!(hanging.unwrap(), Err(RaftCallError::Deadline { to: id(2), deadline }));
     assert_eq!(quick.unwrap(), b"x\x01");
 }
 
 #[tokio::test]
-async fn a_member_of_another_list_is_refused() {
-    let mut world = World::new(3).await;
+async fn raft_call_with_a_different_member_list_is_refused() {
+    let mut world = TestNetwork::new(3).await;
     let two = world.setup(2, world.cluster(2, 3));
     let _two = world.start_with(two);
     let channels = RaftChannels::new(Arc::new(world.setup(1, world.cluster(1, 2)))).unwrap();
-    let refused = channels.call(id(2), vec![1], PATIENCE).await.unwrap_err();
+    let refused = channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, RaftCallError::OtherList { .. }), "{refused}");
 }
 
 #[tokio::test]
-async fn an_absent_member_is_called_again_when_it_is_back() {
-    let mut world = World::new(2).await;
+async fn raft_calls_resume_when_an_offline_peer_returns() {
+    let mut world = TestNetwork::new(2).await;
     drop(world.listeners[1].take());
-    let channels = RaftChannels::new(Arc::new(world.usual(1))).unwrap();
-    let absent = channels.call(id(2), vec![1], PATIENCE).await.unwrap_err();
+    let channels = RaftChannels::new(Arc::new(world.default_setup(1))).unwrap();
+
+    let absent = channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap_err();
     assert!(matches!(absent, RaftCallError::Unreachable { .. }), "{absent}");
     assert!(absent.to_string().contains(&world.addresses[1]), "{absent}");
+
     let listener = TcpListener::bind(&world.addresses[1]).await.unwrap();
-    let _two = Node::start(listener, world.usual(2));
-    assert_eq!(channels.call(id(2), vec![1], PATIENCE).await.unwrap(), [1, 1]);
+    let _two = TestCosigner::start(listener, world.default_setup(2));
+    assert_eq!(channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap(), [1, 1]);
 }
 
-/// Nothing continues a handshake whose call has ended, so the other side closes the connection.
+/// Nothing polls a handshake after its call has ended, so the peer closes the connection.
 #[tokio::test]
-async fn a_handshake_that_a_call_left_unfinished_does_not_fail_the_next_call() {
-    let mut world = World::new(2).await;
+async fn abandoned_handshake_does_not_fail_the_next_raft_call() {
+    let mut world = TestNetwork::new(2).await;
     let listener = world.listeners[1].take().unwrap();
-    let channels = RaftChannels::new(Arc::new(world.usual(1))).unwrap();
-    let left = channels.call(id(2), vec![1], Duration::from_millis(50)).await.unwrap_err();
-    assert!(matches!(left, RaftCallError::Deadline { .. }), "{left}");
+    let channels = RaftChannels::new(Arc::new(world.default_setup(1))).unwrap();
+
+    let abandoned = channels.call(id(2), vec![1], Duration::from_millis(50)).await.unwrap_err();
+    assert!(matches!(abandoned, RaftCallError::Deadline { .. }), "{abandoned}");
+
     drop(listener.accept().await.unwrap());
     tokio::time::pause();
     tokio::time::advance(CONNECT_TIMEOUT).await;
     tokio::time::resume();
-    let _two = Node::start(listener, world.usual(2));
-    assert_eq!(channels.call(id(2), vec![1], PATIENCE).await.unwrap(), [1, 1]);
+
+    let _two = TestCosigner::start(listener, world.default_setup(2));
+    assert_eq!(channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap(), [1, 1]);
 }

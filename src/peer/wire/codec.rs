@@ -1,5 +1,5 @@
-//! Limits the memory that a message needs, before it is decoded. An entry of a list takes two bytes
-//! on the wire and up to two hundred in memory: 4 MiB of empty signers would become 140 MiB.
+//! Limits the memory that a message needs, before it is decoded. A list entry can take two bytes on
+//! the wire but up to two hundred in memory, so 4 MiB of empty signers would become 140 MiB.
 
 use std::marker::PhantomData;
 
@@ -9,22 +9,26 @@ use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
-use super::{Envelope, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, RaftCall, RaftReply, WireError, at_most};
+use super::{
+    Envelope, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, RaftCall, RaftReply, WireError, check_limit,
+};
 
-/// Most bytes of a message's lists and short fields. The largest honest share request has 75 KiB.
+/// Limits a message's outline: its lists and short fields, without the [`BULK_FIELDS`]. The largest
+/// honest share request has 75 KiB.
 pub(super) const MAX_OUTLINE_BYTES: usize = 256 << 10;
-/// Most bytes of an answer to a state recovery. 4096 watermarks with the longest content have 900
-/// KiB.
+/// Limits a state recovery answer. 4096 watermarks with the longest content have 900 KiB.
 pub(super) const MAX_RECOVERY_ANSWER_BYTES: usize = 2 << 20;
 
-/// Fields that hold long bytes and no list, as (field of the envelope, field within it): the vote
-/// extensions of share requests, approval requests and forwarded requests, and raw bytes of both
-/// kinds.
-const BULK: [(usize, usize); 5] = [(2, 7), (12, 6), (6, 4), (20, 5), (20, 6)];
-const RECOVERY_ANSWER: usize = 14;
-const GIVEN: usize = 3;
+/// The fields that hold long byte strings and no list, as pairs of a field number in the envelope
+/// and a field number within that body. They are the vote extensions of share requests, approval
+/// requests and forwarded requests, and both kinds of raw bytes.
+const BULK_FIELDS: [(usize, usize); 5] = [(2, 7), (12, 6), (6, 4), (20, 5), (20, 6)];
+/// The field number of a state recovery answer in the envelope.
+const RECOVERY_ANSWER_FIELD: usize = 14;
+/// The field number of `given` in a state recovery answer.
+const GIVEN_FIELD: usize = 3;
 
-/// A message that is checked before it is decoded.
+/// A message whose size is checked before it is decoded.
 pub(in crate::peer) trait Outlined {
     /// Refuses an encoded message that would need too much memory.
     fn check(encoded: &[u8]) -> Result<(), WireError>;
@@ -32,32 +36,40 @@ pub(in crate::peer) trait Outlined {
 
 impl Outlined for Envelope {
     fn check(encoded: &[u8]) -> Result<(), WireError> {
-        let (mut outline, mut answer, mut given) = (0, 0, 0);
-        // Add up repeated fields: protobuf merges them when it decodes.
-        each_field(encoded, |body, content, length| {
-            if body != RECOVERY_ANSWER {
-                outline += length - bulk(body, content)?;
+        let mut outline_bytes = 0;
+        let mut answer_bytes = 0;
+        let mut given_entries = 0;
+
+        // Sum over all occurrences of a field, because protobuf merges them when it decodes.
+        for_each_field(encoded, |body, content, length| {
+            if body != RECOVERY_ANSWER_FIELD {
+                outline_bytes += length - bulk_bytes(body, content)?;
                 return Ok(());
             }
-            answer += length;
-            given += entries(content)?;
+            answer_bytes += length;
+            given_entries += count_entries(content)?;
             Ok(())
         })?;
-        at_most("the message without extensions and raw bytes", MAX_OUTLINE_BYTES, outline)?;
-        at_most("an answer to a state recovery", MAX_RECOVERY_ANSWER_BYTES, answer)?;
-        let entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
-        at_most("an answer to a state recovery", entries, given)
+
+        check_limit(
+            "the message without extensions and raw bytes",
+            MAX_OUTLINE_BYTES,
+            outline_bytes,
+        )?;
+        check_limit("an answer to a state recovery", MAX_RECOVERY_ANSWER_BYTES, answer_bytes)?;
+        let max_entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
+        check_limit("an answer to a state recovery", max_entries, given_entries)
     }
 }
 
 /// Counts the list entries in an answer to a state recovery.
-fn entries(answer: &[u8]) -> Result<usize, WireError> {
+fn count_entries(answer: &[u8]) -> Result<usize, WireError> {
     let mut found = 0;
-    each_field(answer, |number, given, _| {
-        if number != GIVEN {
+    for_each_field(answer, |number, given, _| {
+        if number != GIVEN_FIELD {
             return Ok(());
         }
-        each_field(given, |_, _, _| {
+        for_each_field(given, |_, _, _| {
             found += 1;
             Ok(())
         })
@@ -66,42 +78,44 @@ fn entries(answer: &[u8]) -> Result<usize, WireError> {
 }
 
 /// Counts the bytes of vote extensions and raw bytes in a body.
-fn bulk(body: usize, content: &[u8]) -> Result<usize, WireError> {
+fn bulk_bytes(body: usize, content: &[u8]) -> Result<usize, WireError> {
     let mut found = 0;
-    if BULK.iter().any(|(holder, _)| *holder == body) {
-        each_field(content, |number, content, _| {
-            found += if BULK.contains(&(body, number)) { content.len() } else { 0 };
+    if BULK_FIELDS.iter().any(|(holder, _)| *holder == body) {
+        for_each_field(content, |number, content, _| {
+            found += if BULK_FIELDS.contains(&(body, number)) { content.len() } else { 0 };
             Ok(())
         })?;
     }
     Ok(found)
 }
 
-/// How many fields a message has, with those of the messages within it to this depth. A short message can need much
-/// memory, but not without many fields.
-pub(crate) fn fields(encoded: &[u8], depth: u32) -> usize {
+/// Counts the fields of a message, including those of nested messages down to `depth`. A short
+/// message can need much memory only if it has many fields.
+pub(crate) fn count_fields(encoded: &[u8], depth: u32) -> usize {
     let mut count = 0;
-    // What cannot be read here is a text, or will not be decoded.
-    let _ = each_field(encoded, |_, content, _| {
-        count += 1 + if depth > 1 { fields(content, depth - 1) } else { 0 };
+    // Content that is not valid protobuf is either a string, or will fail to decode anyway.
+    let _ = for_each_field(encoded, |_, content, _| {
+        count += 1 + if depth > 1 { count_fields(content, depth - 1) } else { 0 };
         Ok(())
     });
     count
 }
 
-/// Calls back for each field with its number, its content if that has variable length, and its
-/// encoded length.
-fn each_field(
+/// Calls `visit` for each field with its number, its content (empty for a varint), and its encoded
+/// length.
+fn for_each_field(
     mut encoded: &[u8],
-    mut call: impl FnMut(usize, &[u8], usize) -> Result<(), WireError>,
+    mut visit: impl FnMut(usize, &[u8], usize) -> Result<(), WireError>,
 ) -> Result<(), WireError> {
     /// Lengths, keys and numbers are all varints.
     fn varint(encoded: &mut &[u8]) -> Result<usize, WireError> {
         prost::decode_length_delimiter(encoded).map_err(|_| WireError::NotProtobuf)
     }
+
     while !encoded.is_empty() {
         let before = encoded.len();
         let key = varint(&mut encoded)?;
+        // The low three bits of the key are the wire type, and the others are the field number.
         let length = match key & 7 {
             0 => varint(&mut encoded).map(|_| 0)?,
             1 => 8,
@@ -109,21 +123,22 @@ fn each_field(
             5 => 4,
             _ => return Err(WireError::NotProtobuf),
         };
+
         let (content, rest) = encoded.split_at_checked(length).ok_or(WireError::NotProtobuf)?;
         encoded = rest;
-        call(key >> 3, content, before - rest.len())?;
+        visit(key >> 3, content, before - rest.len())?;
     }
     Ok(())
 }
 
-/// It has no lists.
+/// A Raft call has no lists.
 impl Outlined for RaftCall {
     fn check(_encoded: &[u8]) -> Result<(), WireError> {
         Ok(())
     }
 }
 
-/// It has no lists.
+/// A Raft reply has no lists.
 impl Outlined for RaftReply {
     fn check(_encoded: &[u8]) -> Result<(), WireError> {
         Ok(())

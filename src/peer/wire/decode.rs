@@ -1,4 +1,4 @@
-//! Converts protobuf to checked values.
+//! Converts protobuf to validated values.
 
 use super::extension::{decode_carried, decode_extension, decode_extension_signature};
 use super::fields::{
@@ -8,8 +8,8 @@ use super::fields::{
 use super::sets::{decode_sets, decode_shares};
 use super::verdict::{decode_denial, decode_failure};
 use super::{
-    MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SOFTWARE_BYTES, WireError, array, at_most, pb,
-    raw, recovery,
+    MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SOFTWARE_BYTES, WireError, array, check_limit,
+    pb, raw, recovery,
 };
 use crate::bls::SignatureShare;
 use crate::frost::RawCommitment;
@@ -61,9 +61,9 @@ pub(super) fn hello(hello: pb::Hello) -> Result<Hello, WireError> {
         protocol: hello.protocol,
         software: text("software", MAX_SOFTWARE_BYTES, hello.software)?,
         serial: hello.serial,
-        members: SetupHash(array("members hash", &hello.members)?),
+        members_hash: SetupHash(array("members hash", &hello.members)?),
         incarnation: decode_incarnation(hello.incarnation)?,
-        present: recovery::decode_members(hello.present),
+        member_ids: recovery::decode_members(hello.present),
     })
 }
 
@@ -71,6 +71,7 @@ fn share_request(request: pb::ShareRequest) -> Result<ShareRequest, WireError> {
     let mut sets = decode_sets("sets", Part::Vote, request.sets)?;
     sets.extend(decode_sets("extension sets", Part::Extension, request.extension_sets)?);
     sets.extend(decode_sets("non-rp sets", Part::NonRp, request.non_rp_sets)?);
+
     Ok(ShareRequest {
         session: session(&request.session)?,
         chain: ChainId::new(request.chain)?,
@@ -86,6 +87,7 @@ fn approval_request(request: pb::ApprovalRequest) -> Result<ApprovalRequest, Wir
     let asked = members("asked members", request.asked, |entry| {
         Ok((entry.member, decode_incarnation(entry.incarnation)?))
     })?;
+
     Ok(ApprovalRequest {
         session: session(&request.session)?,
         chain: ChainId::new(request.chain)?,
@@ -98,7 +100,8 @@ fn approval_request(request: pb::ApprovalRequest) -> Result<ApprovalRequest, Wir
 }
 
 fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
-    at_most("answered sets", 3 * MAX_SETS, answer.sets.len())?;
+    check_limit("answered sets", 3 * MAX_SETS, answer.sets.len())?;
+
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
         pb::answer::Body::Shares(message) => {
             let mut shares = decode_shares("shares", Part::Vote, &message.shares)?;
@@ -111,7 +114,7 @@ fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
             AnswerBody::Shares(shares)
         }
         pb::answer::Body::BlsShares(pb::BlsShares { shares }) => {
-            at_most("BLS shares", Part::ALL.len(), shares.len())?;
+            check_limit("BLS shares", Part::ALL.len(), shares.len())?;
             let shares = shares.iter().map(|share| array("BLS share", share).map(SignatureShare));
             AnswerBody::BlsShares(shares.collect::<Result<_, _>>()?)
         }
@@ -123,11 +126,12 @@ fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
         pb::answer::Body::Denied(denial) => AnswerBody::Denied(decode_denial(denial)?),
         pb::answer::Body::Failed(value) => AnswerBody::Failed(decode_failure(value)?),
     };
+
     Ok(Answer { session: session(&answer.session)?, sets: answer.sets, body })
 }
 
 fn commitments(pairs: &[u8]) -> Result<Vec<RawCommitment>, WireError> {
-    at_most("commitments", MAX_COMMITMENTS, pairs.len().div_ceil(64))?;
+    check_limit("commitments", MAX_COMMITMENTS, pairs.len().div_ceil(64))?;
     pairs.chunks(64).map(|pair| Ok(RawCommitment(array("commitment", pair)?))).collect()
 }
 
@@ -171,22 +175,22 @@ fn signed(signed: pb::Signed) -> Result<Signed, WireError> {
 }
 
 fn report(report: pb::Report) -> Result<Report, WireError> {
-    let misfit = text("misfit", MAX_REASON_BYTES, report.misfit)?;
+    let mismatch = text("misfit", MAX_REASON_BYTES, report.misfit)?;
     let unable = text("unable", MAX_REASON_BYTES, report.unable)?;
     let setups = report.setups.iter().map(|setup| Ok(SetupHash(array("setup hash", setup)?)));
+
     Ok(Report {
         chain: ChainId::new(report.chain)?,
         key: key(&report.key)?,
-        // Absent fields mean that the member knows none. If they are present, they must be
-        // complete.
+        // Absent fields mean that the peer knows none. If they are present, they must be complete.
         fields: report.fields.map(|fields| decode_fields(Some(fields))).transpose()?,
         signature: report.signature.map(decode_signature).transpose()?,
         key_ready: report.key_ready,
-        misfit: (!misfit.is_empty()).then_some(misfit),
+        mismatch: (!mismatch.is_empty()).then_some(mismatch),
         setups: setups.collect::<Result<_, WireError>>()?,
         now: UnixMillis(report.now),
         unserved: report.unserved,
-        has_begun: report.has_begun,
+        is_activated: report.has_begun,
         unable: (!unable.is_empty()).then_some(unable),
     })
 }

@@ -1,4 +1,4 @@
-//! Converts checked values to protobuf.
+//! Converts validated values to protobuf.
 
 use super::extension::{encode_carried, encode_extension, encode_extension_signature};
 use super::fields::{
@@ -8,7 +8,7 @@ use super::sets::{encode_sets, encode_shares};
 use super::verdict::{encode_denial, encode_failure};
 use super::{
     MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SIGNERS, MAX_SOFTWARE_BYTES, WireError,
-    at_most, pb, raw, recovery,
+    check_limit, pb, raw, recovery,
 };
 use crate::frost::RawCommitment;
 use crate::protocol::{
@@ -55,9 +55,9 @@ pub(super) fn hello(hello: &Hello) -> pb::Hello {
         protocol: hello.protocol,
         software: printable(&hello.software, MAX_SOFTWARE_BYTES),
         serial: hello.serial,
-        members: hello.members.0.to_vec(),
+        members: hello.members_hash.0.to_vec(),
         incarnation: Some(encode_incarnation(hello.incarnation)),
-        present: recovery::encode_members(&hello.present),
+        present: recovery::encode_members(&hello.member_ids),
     }
 }
 
@@ -76,11 +76,12 @@ fn share_request(request: ShareRequest) -> Result<pb::ShareRequest, WireError> {
 }
 
 fn approval_request(request: ApprovalRequest) -> Result<pb::ApprovalRequest, WireError> {
-    at_most("asked members", MAX_SIGNERS, request.asked.len())?;
+    check_limit("asked members", MAX_SIGNERS, request.asked.len())?;
     let asked = request.asked.iter().map(|(member, incarnation)| pb::AskedMember {
         member: u32::from(member.get()),
         incarnation: Some(encode_incarnation(*incarnation)),
     });
+
     Ok(pb::ApprovalRequest {
         session: request.session.0.to_vec(),
         chain: request.chain.as_str().to_owned(),
@@ -93,7 +94,8 @@ fn approval_request(request: ApprovalRequest) -> Result<pb::ApprovalRequest, Wir
 }
 
 fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
-    at_most("answered sets", 3 * MAX_SETS, answer.sets.len())?;
+    check_limit("answered sets", 3 * MAX_SETS, answer.sets.len())?;
+
     let body = match answer.body {
         AnswerBody::Shares(shares) => pb::answer::Body::Shares(pb::Shares {
             shares: encode_shares("shares", Part::Vote, &shares)?,
@@ -101,7 +103,7 @@ fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
             non_rp_shares: encode_shares("non-rp shares", Part::NonRp, &shares)?,
         }),
         AnswerBody::BlsShares(shares) => {
-            at_most("BLS shares", Part::ALL.len(), shares.len())?;
+            check_limit("BLS shares", Part::ALL.len(), shares.len())?;
             pb::answer::Body::BlsShares(pb::BlsShares {
                 shares: shares.iter().map(|share| share.0.to_vec()).collect(),
             })
@@ -114,11 +116,12 @@ fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
         AnswerBody::Denied(denial) => pb::answer::Body::Denied(encode_denial(denial)),
         AnswerBody::Failed(failure) => pb::answer::Body::Failed(encode_failure(failure)),
     };
+
     Ok(pb::Answer { session: answer.session.0.to_vec(), sets: answer.sets, body: Some(body) })
 }
 
 fn commitments(commitments: &[RawCommitment]) -> Result<pb::Commitments, WireError> {
-    at_most("commitments", MAX_COMMITMENTS, commitments.len())?;
+    check_limit("commitments", MAX_COMMITMENTS, commitments.len())?;
     let mut pairs = Vec::with_capacity(64 * commitments.len());
     for commitment in commitments {
         pairs.extend_from_slice(&commitment.0);
@@ -149,10 +152,11 @@ fn forwarded(forwarded: Forwarded) -> Result<pb::Forwarded, WireError> {
         Err(Declined::NotLeader(leader)) => {
             Wire::NotLeader(pb::NotLeader { leader: leader.map(|id| u32::from(id.get())) })
         }
-        Err(Declined::KeyUnavailable(why)) => {
-            Wire::KeyUnavailable(printable(&why, MAX_REASON_BYTES))
+        Err(Declined::KeyUnavailable(reason)) => {
+            Wire::KeyUnavailable(printable(&reason, MAX_REASON_BYTES))
         }
     };
+
     Ok(pb::Forwarded { id: forwarded.id.0, outcome: Some(outcome) })
 }
 
@@ -169,7 +173,7 @@ fn signed(signed: &Signed) -> Result<pb::Signed, WireError> {
 
 fn report(report: Report) -> Result<pb::Report, WireError> {
     Ok(pb::Report {
-        misfit: printable(report.misfit.as_deref().unwrap_or_default(), MAX_REASON_BYTES),
+        misfit: printable(report.mismatch.as_deref().unwrap_or_default(), MAX_REASON_BYTES),
         chain: report.chain.as_str().to_owned(),
         key: report.key.as_bytes().to_vec(),
         fields: report.fields.map(encode_fields),
@@ -177,7 +181,7 @@ fn report(report: Report) -> Result<pb::Report, WireError> {
         key_ready: report.key_ready,
         now: report.now.0,
         unserved: report.unserved,
-        has_begun: report.has_begun,
+        has_begun: report.is_activated,
         setups: report.setups.iter().map(|setup| setup.0.to_vec()).collect(),
         unable: printable(report.unable.as_deref().unwrap_or_default(), MAX_REASON_BYTES),
     })

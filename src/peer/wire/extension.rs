@@ -1,20 +1,20 @@
 //! Converts vote extensions and their signatures. Bytes are shared, never copied.
 
 use super::fields::{decode_signature, encode_signature};
-use super::{WireError, array, at_most, pb};
+use super::{WireError, array, check_limit, pb};
 use crate::privval::{Extension, ExtensionSignature, MAX_EXTENSION_BYTES};
-use crate::protocol::Carried;
+use crate::protocol::CarriedExtension;
 use pb::carried::Form;
 
 pub(super) fn encode_extension(extension: Extension) -> Result<pb::Extension, WireError> {
     let bytes = extension.bytes().clone();
     let extension = pb::Extension { bytes, non_rp: extension.non_rp().cloned() };
-    check(&extension)?;
+    check_lengths(&extension)?;
     Ok(extension)
 }
 
 pub(super) fn decode_extension(extension: pb::Extension) -> Result<Extension, WireError> {
-    check(&extension)?;
+    check_lengths(&extension)?;
     let pb::Extension { bytes, non_rp } = extension;
     let extension = Extension::new(bytes);
     Ok(match non_rp {
@@ -23,32 +23,33 @@ pub(super) fn decode_extension(extension: pb::Extension) -> Result<Extension, Wi
     })
 }
 
-fn check(extension: &pb::Extension) -> Result<(), WireError> {
-    at_most("extension", MAX_EXTENSION_BYTES, extension.bytes.len())?;
+fn check_lengths(extension: &pb::Extension) -> Result<(), WireError> {
+    check_limit("extension", MAX_EXTENSION_BYTES, extension.bytes.len())?;
     let non_rp = extension.non_rp.as_ref().map_or(0, |bytes| bytes.len());
-    at_most("non-rp extension", MAX_EXTENSION_BYTES, non_rp)
+    check_limit("non-rp extension", MAX_EXTENSION_BYTES, non_rp)
 }
 
-pub(super) fn encode_carried(carried: Carried) -> Result<pb::Carried, WireError> {
+pub(super) fn encode_carried(carried: CarriedExtension) -> Result<pb::Carried, WireError> {
     let form = match carried {
-        Carried::Whole(extension) => Form::Whole(encode_extension(extension)?),
-        Carried::Named(digest) => Form::Named(digest.to_vec()),
+        CarriedExtension::Whole(extension) => Form::Whole(encode_extension(extension)?),
+        CarriedExtension::Named(digest) => Form::Named(digest.to_vec()),
     };
     Ok(pb::Carried { form: Some(form) })
 }
 
-pub(super) fn decode_carried(carried: pb::Carried) -> Result<Carried, WireError> {
+pub(super) fn decode_carried(carried: pb::Carried) -> Result<CarriedExtension, WireError> {
     match carried.form.ok_or(WireError::Missing("form of an extension"))? {
-        Form::Whole(extension) => Ok(Carried::Whole(decode_extension(extension)?)),
-        Form::Named(digest) => Ok(Carried::Named(array("name of an extension", &digest)?)),
+        Form::Whole(extension) => Ok(CarriedExtension::Whole(decode_extension(extension)?)),
+        Form::Named(digest) => Ok(CarriedExtension::Named(array("name of an extension", &digest)?)),
     }
 }
 
-type Pair = (Option<pb::Signature>, Option<pb::Signature>);
+/// The replay-protected signature, and the signature without replay protection.
+type SignaturePair = (Option<pb::Signature>, Option<pb::Signature>);
 
 pub(super) fn encode_extension_signature(
     signature: Option<&ExtensionSignature>,
-) -> Result<Pair, WireError> {
+) -> Result<SignaturePair, WireError> {
     let Some(ExtensionSignature { replay_protected, non_rp }) = signature else {
         return Ok((None, None));
     };

@@ -1,7 +1,7 @@
 //! Converts the fields of votes and proposals.
 
 use super::MAX_SIGNERS;
-use super::{MAX_SIGNATURE_BYTES, WireError, array, at_most, pb};
+use super::{MAX_SIGNATURE_BYTES, WireError, array, check_limit, pb};
 use crate::privval::{BlockId, Fields, Proposal, Vote, VoteKind};
 use crate::protocol::SessionId;
 use crate::types::KeyId;
@@ -112,7 +112,8 @@ pub(super) fn decode_incarnation(
 }
 
 pub(super) fn encode_signature(signature: &Signature) -> Result<pb::Signature, WireError> {
-    at_most("signature", MAX_SIGNATURE_BYTES, signature.as_bytes().len())?;
+    check_limit("signature", MAX_SIGNATURE_BYTES, signature.as_bytes().len())?;
+
     let algorithm = match signature.algorithm() {
         Algorithm::Ed25519 => pb::Algorithm::Ed25519,
         Algorithm::Secp256k1 => pb::Algorithm::Secp256k1,
@@ -124,7 +125,8 @@ pub(super) fn encode_signature(signature: &Signature) -> Result<pb::Signature, W
 }
 
 pub(super) fn decode_signature(signature: pb::Signature) -> Result<Signature, WireError> {
-    at_most("signature", MAX_SIGNATURE_BYTES, signature.bytes.len())?;
+    check_limit("signature", MAX_SIGNATURE_BYTES, signature.bytes.len())?;
+
     let algorithm = match pb::Algorithm::try_from(signature.algorithm) {
         Ok(pb::Algorithm::Ed25519) => Algorithm::Ed25519,
         Ok(pb::Algorithm::Secp256k1) => Algorithm::Secp256k1,
@@ -148,23 +150,24 @@ pub(super) fn session(bytes: &[u8]) -> Result<SessionId, WireError> {
 }
 
 pub(super) fn text(field: &'static str, limit: usize, text: String) -> Result<String, WireError> {
-    at_most(field, limit, text.len())?;
+    check_limit(field, limit, text.len())?;
     if text.chars().any(char::is_control) {
         return Err(WireError::ControlCharacter(field));
     }
     Ok(text)
 }
 
-/// Decodes a list with an entry for each of some members, one at least.
+/// Decodes a non-empty list with at most one entry per member.
 pub(super) fn members<E, T>(
     field: &'static str,
     entries: Vec<E>,
     decode: impl Fn(E) -> Result<(u32, T), WireError>,
 ) -> Result<BTreeMap<MemberId, T>, WireError> {
-    at_most(field, MAX_SIGNERS, entries.len())?;
+    check_limit(field, MAX_SIGNERS, entries.len())?;
     if entries.is_empty() {
         return Err(WireError::Empty(field));
     }
+
     let mut members = BTreeMap::new();
     for entry in entries {
         let (id, value) = decode(entry)?;

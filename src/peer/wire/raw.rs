@@ -3,7 +3,7 @@
 use super::fields::{key, session, text};
 use super::sets::{decode_sets, decode_shares, encode_sets, encode_shares};
 use super::verdict::{decode_failure, encode_failure};
-use super::{MAX_REASON_BYTES, MAX_SETS, WireError, array, at_most, pb};
+use super::{MAX_REASON_BYTES, MAX_SETS, WireError, array, check_limit, pb};
 use crate::bls::SignatureShare;
 use crate::privval::{MAX_RAW_BYTES, RawMessage};
 use crate::protocol::{Part, RawAnswer, RawAnswerBody, RawShareRequest};
@@ -21,6 +21,7 @@ pub(super) fn encode_share_request(
             Message::Celestia(pb::CelestiaRaw { raw_bytes, unique_id })
         }
     };
+
     Ok(pb::RawShareRequest {
         session: request.session.0.to_vec(),
         chain: request.chain.as_str().to_owned(),
@@ -41,6 +42,7 @@ pub(super) fn decode_share_request(
         }
     };
     check_message(&message)?;
+
     Ok(RawShareRequest {
         session: session(&request.session)?,
         chain: ChainId::new(request.chain)?,
@@ -51,32 +53,34 @@ pub(super) fn decode_share_request(
     })
 }
 
-/// Applies the same limits as privval, so that every accepted request can travel.
+/// Applies the same limits as privval, so that every accepted request can be sent to a peer.
 fn check_message(message: &RawMessage) -> Result<(), WireError> {
-    at_most("raw bytes", MAX_RAW_BYTES, message.len())?;
+    check_limit("raw bytes", MAX_RAW_BYTES, message.len())?;
     match message {
         RawMessage::Plain(_) => Ok(()),
         RawMessage::Celestia { unique_id, .. } => {
-            at_most("unique id", MAX_RAW_BYTES, unique_id.len())
+            check_limit("unique id", MAX_RAW_BYTES, unique_id.len())
         }
     }
 }
 
 pub(super) fn encode_answer(answer: RawAnswer) -> Result<pb::RawAnswer, WireError> {
-    at_most("answered sets", MAX_SETS, answer.sets.len())?;
+    check_limit("answered sets", MAX_SETS, answer.sets.len())?;
+
     let body = match answer.body {
         RawAnswerBody::Shares(shares) => {
             Body::Shares(pb::RawShares { shares: encode_shares("shares", Part::Vote, &shares)? })
         }
         RawAnswerBody::BlsShare(share) => Body::BlsShare(share.0.to_vec()),
-        RawAnswerBody::Refused(why) => Body::Refused(printable(&why, MAX_REASON_BYTES)),
+        RawAnswerBody::Refused(reason) => Body::Refused(printable(&reason, MAX_REASON_BYTES)),
         RawAnswerBody::Failed(failure) => Body::Failed(encode_failure(failure)),
     };
     Ok(pb::RawAnswer { session: answer.session.0.to_vec(), sets: answer.sets, body: Some(body) })
 }
 
 pub(super) fn decode_answer(answer: pb::RawAnswer) -> Result<RawAnswer, WireError> {
-    at_most("answered sets", MAX_SETS, answer.sets.len())?;
+    check_limit("answered sets", MAX_SETS, answer.sets.len())?;
+
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
         Body::Shares(message) => {
             RawAnswerBody::Shares(decode_shares("shares", Part::Vote, &message.shares)?)
@@ -84,7 +88,7 @@ pub(super) fn decode_answer(answer: pb::RawAnswer) -> Result<RawAnswer, WireErro
         Body::BlsShare(share) => {
             RawAnswerBody::BlsShare(SignatureShare(array("BLS share", &share)?))
         }
-        Body::Refused(why) => RawAnswerBody::Refused(text("reason", MAX_REASON_BYTES, why)?),
+        Body::Refused(reason) => RawAnswerBody::Refused(text("reason", MAX_REASON_BYTES, reason)?),
         Body::Failed(value) => RawAnswerBody::Failed(decode_failure(value)?),
     };
     Ok(RawAnswer { session: session(&answer.session)?, sets: answer.sets, body })

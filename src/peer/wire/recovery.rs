@@ -1,6 +1,7 @@
-//! Converts incarnations and the messages of state recovery. A received incarnation is checked
-//! against the members' certificates here, so that no other module ever holds one that its member has not
-//! signed.
+//! Converts incarnations and the messages of state recovery.
+//!
+//! Every received incarnation is verified against the members' certificates here, so no other
+//! module ever holds an incarnation that its member has not signed (I8).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,14 +10,14 @@ use super::fields::{
     encode_incarnation, key,
 };
 use super::{
-    MAX_INCARNATION_SIGNATURE_BYTES, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, WireError, at_most, pb,
+    MAX_INCARNATION_SIGNATURE_BYTES, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, WireError, check_limit, pb,
 };
 use crate::protocol::{
     Certificates, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, RecoveryAnswer,
     RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing, UncheckedIncarnation,
 };
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
-use crate::watermark::{Elsewhere, Epoch, Epochs, Mark};
+use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use pb::known_watermark::Mark as Wire;
 use pb::recovery_answer::Body;
 
@@ -31,6 +32,7 @@ pub(super) fn encode_signed_incarnation(
         certificate,
         signature,
     };
+
     check_lengths(&signed)?;
     Ok(signed)
 }
@@ -42,23 +44,28 @@ pub(super) fn decode_signed_incarnation(
 ) -> Result<SignedIncarnation, WireError> {
     check_lengths(&signed)?;
     let member = MemberId::new(signed.member.into())?;
-    let known = certificates.of(member).ok_or(WireError::UnknownPeer(member))?;
+    let known = certificates.get(member).ok_or(WireError::UnknownPeer(member))?;
+
     let incarnation = decode_incarnation(signed.incarnation)?;
     let pb::SignedIncarnation { certificate, signature, .. } = signed;
     Ok(UncheckedIncarnation { member, incarnation, certificate, signature }.check(known)?)
 }
 
 fn check_lengths(signed: &pb::SignedIncarnation) -> Result<(), WireError> {
-    at_most("certificate", MAX_CERTIFICATE_BYTES, signed.certificate.len())?;
-    at_most("signature of an incarnation", MAX_INCARNATION_SIGNATURE_BYTES, signed.signature.len())
+    check_limit("certificate", MAX_CERTIFICATE_BYTES, signed.certificate.len())?;
+    check_limit(
+        "signature of an incarnation",
+        MAX_INCARNATION_SIGNATURE_BYTES,
+        signed.signature.len(),
+    )
 }
 
 pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::RecoveryAnswer, WireError> {
     let body = match answer.body {
         RecoveryBody::Refused(signed) => Body::Refused(encode_signed_incarnation(&signed)?),
         RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced: _ } => {
-            at_most("known watermarks", MAX_KNOWN_WATERMARKS, watermarks.len())?;
-            at_most("incarnations", MAX_SIGNERS, incarnations.len())?;
+            check_limit("known watermarks", MAX_KNOWN_WATERMARKS, watermarks.len())?;
+            check_limit("incarnations", MAX_SIGNERS, incarnations.len())?;
             Body::Given(pb::Given {
                 incarnation: Some(encode_incarnation(incarnation)),
                 watermarks: watermarks.into_iter().map(encode_watermark).collect(),
@@ -70,6 +77,7 @@ pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::RecoveryAnswer
             })
         }
     };
+
     Ok(pb::RecoveryAnswer { asked: Some(encode_incarnation(answer.asked)), body: Some(body) })
 }
 
@@ -82,14 +90,16 @@ pub(super) fn decode_answer(
             RecoveryBody::Refused(decode_signed_incarnation(signed, certificates)?)
         }
         Body::Given(given) => {
-            at_most("known watermarks", MAX_KNOWN_WATERMARKS, given.watermarks.len())?;
+            check_limit("known watermarks", MAX_KNOWN_WATERMARKS, given.watermarks.len())?;
+
             let signers = decode_signers(given.signers);
-            // Only 0.2.0 and earlier releases name no present members.
+            // Only releases up to 0.2.0 leave `present` empty.
             let is_legacy = signers.present.is_empty();
             let watermarks = given.watermarks.into_iter().map(|known| {
                 decode_watermark(if is_legacy { from_legacy_watermark(known) } else { known })
             });
             let (incarnations, replaced) = reported_incarnations(given.incarnations, certificates)?;
+
             RecoveryBody::Given {
                 incarnation: decode_incarnation(given.incarnation)?,
                 watermarks: watermarks.collect::<Result<_, _>>()?,
@@ -99,12 +109,15 @@ pub(super) fn decode_answer(
             }
         }
     };
+
     Ok(RecoveryAnswer { asked: decode_incarnation(answer.asked)?, body })
 }
 
-/// Bit n stands for member n, bit 0 for a change, and bit 16 + n for member n with a share of the generation in force.
+/// Bit 0 is `is_changing`. Bit n is set if member n is in `members`, and bit 16 + n if it is in
+/// `present`, which means that it holds a share of the active generation.
 fn encode_signers(signers: &KnownSigners) -> u32 {
-    let (present, members) = (encode_members(&signers.present), encode_members(&signers.members));
+    let present = encode_members(&signers.present);
+    let members = encode_members(&signers.members);
     present << 16 | members | u32::from(signers.is_changing)
 }
 
@@ -126,13 +139,15 @@ fn decode_signers(bits: u32) -> KnownSigners {
     }
 }
 
-/// Returns the highest incarnation of each member, and who has signed one under a certificate that is not known as that
-/// member's. One that its member has not signed is ignored; the rest of the answer still counts.
+/// Returns the highest valid incarnation of each member. Also returns the members whose incarnation
+/// carries a certificate that no member has ever had, because their machine may have been replaced.
+/// An incarnation that fails verification is ignored, and the rest of the answer still counts.
 fn reported_incarnations(
     incarnations: Vec<pb::SignedIncarnation>,
     certificates: &Certificates,
 ) -> Result<(Vec<SignedIncarnation>, BTreeMap<MemberId, CertificatePin>), WireError> {
-    at_most("incarnations", MAX_SIGNERS, incarnations.len())?;
+    check_limit("incarnations", MAX_SIGNERS, incarnations.len())?;
+
     let mut highest = BTreeMap::<MemberId, SignedIncarnation>::new();
     let mut replaced = BTreeMap::new();
     for unchecked in incarnations {
@@ -151,6 +166,7 @@ fn reported_incarnations(
             Err(_) => {}
         }
     }
+
     Ok((highest.into_values().collect(), replaced))
 }
 
@@ -160,15 +176,16 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
         None => Wire::BytesUnknown(encode_hrs(mark.hrs())),
     });
     let ceiling = known.ceiling.map_or(0, Height::get);
+
     pb::KnownWatermark {
         chain: known.chain.as_str().to_owned(),
         key: known.key.as_bytes().to_vec(),
-        // A release that does not know of another signer keeps to this.
+        // An older release ignores `elsewhere`, but obeys this ceiling of 1.
         ceiling: if known.elsewhere.is_some() { Height::FIRST.get() } else { ceiling },
         elsewhere: known
             .elsewhere
-            .map(|it| pb::Elsewhere { ceiling, left_out: it == Elsewhere::LeftOut }),
-        lowest: known.lowest,
+            .map(|state| pb::Elsewhere { ceiling, left_out: state == InactiveReason::LeftOut }),
+        lowest: known.min_generation,
         idle: known.is_idle,
         ceiling_epoch: known.epochs.ceiling.0,
         handover_epoch: known.epochs.handover.0,
@@ -177,8 +194,8 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
     }
 }
 
-/// Releases up to 0.2.0 read the file of an inactive key as a ceiling of 1, and report it so. Adopted
-/// as a ceiling, that would outlast the key's activation and deny every vote.
+/// Releases up to 0.2.0 read the file of an inactive key as a ceiling of 1, and report it as such.
+/// If it were adopted as a ceiling, it would outlast the key's activation and deny every vote.
 fn from_legacy_watermark(known: pb::KnownWatermark) -> pb::KnownWatermark {
     let is_inactive = known.ceiling == Height::FIRST.get();
     let left_out = is_inactive.then_some(pb::Elsewhere { ceiling: 0, left_out: true });
@@ -191,18 +208,22 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
         Some(Wire::BytesUnknown(hrs)) => Some(Mark::bytes_unknown(decode_hrs(Some(hrs))?)),
         None => None,
     };
-    let ceiling = known.elsewhere.map_or(known.ceiling, |it| it.ceiling);
-    let elsewhere = known.elsewhere.map(|it| match it.left_out {
-        true => Elsewhere::LeftOut,
-        false => Elsewhere::HandedOver,
+
+    let ceiling = known.elsewhere.map_or(known.ceiling, |state| state.ceiling);
+    let elsewhere = known.elsewhere.map(|state| {
+        if state.left_out { InactiveReason::LeftOut } else { InactiveReason::HandedOver }
     });
     let ceiling = (ceiling != 0).then(|| Height::new(ceiling)).transpose()?;
-    let (chain, lowest, is_idle) = (ChainId::new(known.chain)?, known.lowest, known.idle);
+
+    let chain = ChainId::new(known.chain)?;
+    let lowest = known.lowest;
+    let is_idle = known.idle;
     let epochs =
         Epochs { ceiling: Epoch(known.ceiling_epoch), handover: Epoch(known.handover_epoch) };
     let key = key(&known.key)?;
     let suspended_at =
         (known.suspended_at != 0).then(|| Height::new(known.suspended_at)).transpose()?;
+
     Ok(KnownWatermark {
         chain,
         key,
@@ -211,14 +232,14 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
         elsewhere,
         suspended_at,
         epochs,
-        lowest,
+        min_generation: lowest,
         is_idle,
     })
 }
 
 pub(super) fn encode_standing(standing: &Standing) -> Result<pb::Standing, WireError> {
     let Standing { incarnation, state_current, raft_generation, recorded } = standing;
-    at_most("incarnations", MAX_SIGNERS, recorded.len())?;
+    check_limit("incarnations", MAX_SIGNERS, recorded.len())?;
     Ok(pb::Standing {
         incarnation: Some(encode_incarnation(*incarnation)),
         proven: *state_current,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::fields::{decode_incarnation, encode_incarnation, members};
-use super::{MAX_SETS, MAX_SIGNERS, WireError, array, at_most, pb};
+use super::{MAX_SETS, MAX_SIGNERS, WireError, array, check_limit, pb};
 use crate::frost::{RawCommitment, RawShare};
 use crate::protocol::{Part, SetShare, Signer, SigningSet};
 
@@ -18,7 +18,7 @@ pub(super) fn encode_shares(
     Ok(shares.map(encoded).collect())
 }
 
-/// On the wire each part has a list of its own.
+/// Encodes the sets of one part. Each part has its own list on the wire.
 pub(super) fn encode_sets(
     field: &'static str,
     part: Part,
@@ -34,7 +34,7 @@ fn check_set_ids(
     field: &'static str,
     ids: impl Iterator<Item = u32> + Clone,
 ) -> Result<(), WireError> {
-    at_most(field, MAX_SETS, ids.clone().count())?;
+    check_limit(field, MAX_SETS, ids.clone().count())?;
     let mut seen = BTreeSet::new();
     for id in ids {
         if !seen.insert(id) {
@@ -75,10 +75,11 @@ fn signing_set(set: pb::SigningSet, part: Part) -> Result<SigningSet, WireError>
 }
 
 fn encode_set(set: &SigningSet) -> Result<pb::SigningSet, WireError> {
-    at_most("signers", MAX_SIGNERS, set.signers.len())?;
+    check_limit("signers", MAX_SIGNERS, set.signers.len())?;
     if set.signers.is_empty() {
         return Err(WireError::Empty("signers"));
     }
+
     let signers = set.signers.iter().map(|(member, signer)| pb::Signer {
         member: u32::from(member.get()),
         incarnation: Some(encode_incarnation(signer.incarnation)),

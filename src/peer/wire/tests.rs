@@ -1,4 +1,4 @@
-//! Every message in both directions, and what must not get through.
+//! Tests that every message survives a round trip, and that invalid messages are refused.
 
 mod outline;
 mod recovery;
@@ -15,9 +15,9 @@ use crate::privval::{
     RawMessage, Vote, VoteKind,
 };
 use crate::protocol::{
-    Answer, AnswerBody, Approval, ApprovalRequest, Carried, Declined, Forward, Forwarded, Part,
-    RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
-    Verdict,
+    Answer, AnswerBody, Approval, ApprovalRequest, CarriedExtension, Declined, Forward, Forwarded,
+    Part, RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
+    SigningSet, Verdict,
 };
 use crate::protocol::{RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{
@@ -48,10 +48,12 @@ fn all_fields() -> Vec<Fields> {
     let timestamp = Timestamp::new(-5, 999_999_999).unwrap();
     let whole = BlockId { hash: Some([1; 32]), parts_total: 4, parts_hash: Some([2; 32]) };
     let hollow = BlockId { hash: None, parts_total: u32::MAX, parts_hash: None };
+
     let mut all = Vec::new();
     for block_id in [None, Some(whole), Some(hollow)] {
         for kind in [VoteKind::Prevote, VoteKind::Precommit] {
-            let (height, round) = (Height::new(i64::MAX).unwrap(), Round::MAX);
+            let height = Height::new(i64::MAX).unwrap();
+            let round = Round::MAX;
             let block_id = block_id.clone();
             all.push(Fields::Vote(Vote { kind, height, round, block_id, timestamp }));
         }
@@ -65,6 +67,7 @@ fn all_fields() -> Vec<Fields> {
             }));
         }
     }
+
     all
 }
 
@@ -78,16 +81,16 @@ fn set(number: u32, members: u64) -> SigningSet {
     SigningSet { id: number, part: Part::Vote, signers: signers.collect() }
 }
 
-fn whole(length: usize) -> Option<Carried> {
-    Some(Carried::Whole(Extension::new(vec![1; length])))
+fn whole(length: usize) -> Option<CarriedExtension> {
+    Some(CarriedExtension::Whole(Extension::new(vec![1; length])))
 }
 
-/// Both kinds.
+/// An extension with both a replay-protected part and a part without replay protection.
 fn pair(length: usize) -> Extension {
     Extension::new(vec![1; length]).with_non_rp(vec![2; length])
 }
 
-fn order() -> ShareRequest {
+fn share_request() -> ShareRequest {
     ShareRequest {
         session: SessionId([9; 16]),
         chain: chain(),
@@ -105,11 +108,11 @@ fn order() -> ShareRequest {
 }
 
 fn without_extension_sets() -> ShareRequest {
-    ShareRequest { sets: order().sets[..2].to_vec(), ..order() }
+    ShareRequest { sets: share_request().sets[..2].to_vec(), ..share_request() }
 }
 
 fn approval_request(members: u64) -> ApprovalRequest {
-    let ShareRequest { session, chain, key, setup, fields, extension, .. } = order();
+    let ShareRequest { session, chain, key, setup, fields, extension, .. } = share_request();
     let asked = (1..=members).map(|member| (id(member), signer(member as u8).incarnation));
     ApprovalRequest { session, chain, key, setup, fields, extension, asked: asked.collect() }
 }
@@ -120,7 +123,8 @@ fn raw_share_request(message: RawMessage) -> RawShareRequest {
 }
 
 fn celestia(raw_bytes: usize, unique_id: usize) -> RawMessage {
-    let (raw_bytes, unique_id) = (vec![1; raw_bytes], "ä".repeat(unique_id / 2));
+    let raw_bytes = vec![1; raw_bytes];
+    let unique_id = "ä".repeat(unique_id / 2);
     RawMessage::Celestia { raw_bytes, unique_id }
 }
 
@@ -131,7 +135,8 @@ fn raw_messages() -> Vec<Message> {
         celestia(0, 0),
         celestia(MAX_RAW_BYTES, MAX_RAW_BYTES),
     ];
-    let orders = messages.map(|message| Message::RawShareRequest(raw_share_request(message)));
+    let requests = messages.map(|message| Message::RawShareRequest(raw_share_request(message)));
+
     let share = |set| SetShare { set, part: Part::Vote, share: RawShare([7; 32]) };
     let mut bodies = vec![
         RawAnswerBody::Shares(vec![]),
@@ -139,9 +144,10 @@ fn raw_messages() -> Vec<Message> {
         RawAnswerBody::Refused("raw_bytes = \"off\"".into()),
     ];
     bodies.extend(crate::protocol::ALL_FAILURES.map(RawAnswerBody::Failed));
+
     let answer = |body| RawAnswer { session: SessionId([2; 16]), sets: vec![0, u32::MAX], body };
     let answers = bodies.into_iter().map(|body| Message::RawAnswer(answer(body)));
-    orders.into_iter().chain(answers).collect()
+    requests.into_iter().chain(answers).collect()
 }
 
 fn signed(extension: bool) -> Signed {
@@ -152,7 +158,7 @@ fn signed(extension: bool) -> Signed {
     Signed { signature, timestamp: Timestamp::GO_ZERO, extension_signature }
 }
 
-/// With a signature of each kind of extension.
+/// A result with a signature for each kind of extension.
 fn signed_both() -> Signed {
     let mut signed = signed(true);
     let non_rp = Some(Signature::new(Algorithm::Ed25519, vec![6; 64]));
@@ -161,8 +167,10 @@ fn signed_both() -> Signed {
 }
 
 fn denials() -> Vec<Denial> {
-    let (low, high) = (Height::new(1).unwrap(), Height::new(i64::MAX).unwrap());
-    let (first, last) = (Round::default(), Round::MAX);
+    let low = Height::new(1).unwrap();
+    let high = Height::new(i64::MAX).unwrap();
+    let first = Round::default();
+    let last = Round::MAX;
     vec![
         Denial::HeightRegression { asked: low, recorded: high },
         Denial::RoundRegression { height: high, asked: first, recorded: last },
@@ -201,12 +209,13 @@ fn every_extension() -> Vec<Message> {
         None,
         whole(0),
         whole(1 << 20),
-        Some(Carried::Whole(pair(0))),
-        Some(Carried::Whole(pair(1 << 20))),
-        Some(Carried::Named([4; 32])),
+        Some(CarriedExtension::Whole(pair(0))),
+        Some(CarriedExtension::Whole(pair(1 << 20))),
+        Some(CarriedExtension::Named([4; 32])),
     ];
-    let both = |extension: Option<Carried>| {
-        let order = ShareRequest { extension: extension.clone(), ..order() };
+
+    let both = |extension: Option<CarriedExtension>| {
+        let order = ShareRequest { extension: extension.clone(), ..share_request() };
         [
             Message::ShareRequest(order),
             Message::ApprovalRequest(ApprovalRequest { extension, ..approval_request(15) }),
@@ -229,18 +238,19 @@ fn every_message() -> Vec<Message> {
         Message::AskWatermark { chain: chain(), key: key() },
         Message::Watermark(Report {
             key_ready: false,
-            misfit: Some("other chain".to_owned()),
+            mismatch: Some("other chain".to_owned()),
             unable: Some("no share".to_owned()),
             unserved: true,
-            has_begun: true,
+            is_activated: true,
             now: UnixMillis(7),
-            ..Report::of(chain(), key())
+            ..Report::new(chain(), key())
         }),
         Message::Ping(0),
         Message::Ping(u64::MAX),
         Message::Pong(0),
         Message::Pong(1),
     ];
+
     let mut bodies = vec![
         AnswerBody::Shares(vec![
             SetShare { part: Part::Extension, ..share(0) },
@@ -261,16 +271,18 @@ fn every_message() -> Vec<Message> {
             .into_iter()
             .map(|body| Message::Answer(Answer { session, sets: vec![0, 9, u32::MAX], body })),
     );
+
     all.extend(every_extension());
     all.extend(every_outcome());
     all.extend(raw_messages().into_iter().chain(recovery::messages()));
+
     for fields in all_fields() {
-        all.push(Message::ShareRequest(ShareRequest { fields: fields.clone(), ..order() }));
+        all.push(Message::ShareRequest(ShareRequest { fields: fields.clone(), ..share_request() }));
         all.push(Message::Watermark(Report {
             fields: Some(fields.clone()),
             signature: Some(signed(false).signature),
             setups: vec![SetupHash([8; 32]), SetupHash([9; 32])],
-            ..Report::of(chain(), key())
+            ..Report::new(chain(), key())
         }));
         let ask = ApprovalRequest { fields: fields.clone(), ..approval_request(15) };
         all.push(Message::ApprovalRequest(ask));
@@ -286,12 +298,12 @@ fn every_message() -> Vec<Message> {
     all
 }
 
-/// As member 1 sends it.
+/// Decodes an envelope as if cosigner 1 had sent it.
 fn decode(envelope: Envelope) -> Result<Message, WireError> {
     super::decode(envelope, &recovery::certificates(), id(1))
 }
 
-fn over_the_wire(message: Message) -> Result<Message, WireError> {
+fn round_trip(message: Message) -> Result<Message, WireError> {
     let (envelope, bytes) = encode(message)?;
     let encoded = envelope.encode_to_vec();
     assert_eq!(encoded.len(), bytes);
@@ -300,41 +312,42 @@ fn over_the_wire(message: Message) -> Result<Message, WireError> {
 }
 
 #[test]
-fn every_message_arrives_as_it_was_sent() {
+fn every_peer_message_round_trips() {
     for message in every_message() {
-        assert_eq!(over_the_wire(message.clone()), Ok(message));
+        assert_eq!(round_trip(message.clone()), Ok(message));
     }
 }
 
 #[test]
-fn a_greeting_arrives_as_it_was_sent_and_only_as_a_greeting() {
+fn hello_round_trips_and_is_distinct_from_other_messages() {
     let hello = Hello {
         protocol: 1,
         software: "0.1.0".into(),
         serial: 4,
-        present: [1, 15].map(|id| MemberId::new(id).unwrap()).into(),
-        members: SetupHash([6; 32]),
+        member_ids: [1, 15].map(|id| MemberId::new(id).unwrap()).into(),
+        members_hash: SetupHash([6; 32]),
         incarnation: Incarnation { number: 3, id: [1; 16] },
     };
+
     let envelope = encode_hello(&hello);
     assert_eq!(decode_hello(envelope.clone()), Ok(hello));
     assert_eq!(decode(envelope), Err(WireError::Hello));
     assert_eq!(decode_hello(encode(Message::Ping(1)).unwrap().0), Err(WireError::Hello));
 }
 
-/// A share request on the wire, changed by the test.
-fn bad_order(change: impl FnOnce(&mut pb::ShareRequest)) -> WireError {
-    let Some(Body::ShareRequest(mut order)) =
-        encode(Message::ShareRequest(order())).unwrap().0.body
+/// Applies `change` to an encoded share request, and returns the decoding error.
+fn bad_share_request(change: impl FnOnce(&mut pb::ShareRequest)) -> WireError {
+    let Some(Body::ShareRequest(mut request)) =
+        encode(Message::ShareRequest(share_request())).unwrap().0.body
     else {
         panic!("an order");
     };
-    change(&mut order);
-    decode(Envelope { body: Some(Body::ShareRequest(order)) }).unwrap_err()
+    change(&mut request);
+    decode(Envelope { body: Some(Body::ShareRequest(request)) }).unwrap_err()
 }
 
 fn bad_vote(change: impl FnOnce(&mut pb::Vote)) -> WireError {
-    bad_order(|order| match order.fields.as_mut().unwrap().kind.as_mut().unwrap() {
+    bad_share_request(|request| match request.fields.as_mut().unwrap().kind.as_mut().unwrap() {
         pb::fields::Kind::Vote(vote) => change(vote),
         pb::fields::Kind::Proposal(_) => panic!("a vote"),
     })
@@ -345,20 +358,26 @@ fn length(field: &'static str, expected: usize, found: usize) -> WireError {
 }
 
 #[test]
-fn refuses_wrong_lengths_and_absent_parts() {
+fn refuses_wrong_lengths_and_missing_fields() {
     assert_eq!(decode(Envelope { body: None }), Err(WireError::Missing("body")));
-    assert_eq!(bad_order(|order| order.session.truncate(15)), length("session", 16, 15));
-    assert_eq!(bad_order(|order| order.key.push(0)), length("key", 32, 33));
-    assert_eq!(bad_order(|order| order.setup.clear()), length("setup hash", 32, 0));
-    assert_eq!(bad_order(|order| order.fields = None), WireError::Missing("fields"));
+    assert_eq!(
+        bad_share_request(|request| request.session.truncate(15)),
+        length("session", 16, 15)
+    );
+    assert_eq!(bad_share_request(|request| request.key.push(0)), length("key", 32, 33));
+    assert_eq!(bad_share_request(|request| request.setup.clear()), length("setup hash", 32, 0));
+    assert_eq!(bad_share_request(|request| request.fields = None), WireError::Missing("fields"));
     let hollow = Some(pb::Fields { kind: None });
-    assert_eq!(bad_order(|order| order.fields = hollow), WireError::Missing("fields"));
-    let signer =
-        |change: fn(&mut pb::Signer)| bad_order(|order| change(&mut order.sets[0].signers[0]));
-    assert_eq!(signer(|it| it.commitment.truncate(63)), length("commitment", 64, 63));
-    assert_eq!(signer(|it| it.incarnation = None), WireError::Missing("incarnation"));
-    let short = |it: &mut pb::Signer| it.incarnation.as_mut().unwrap().id.truncate(8);
+    assert_eq!(bad_share_request(|request| request.fields = hollow), WireError::Missing("fields"));
+
+    let signer = |change: fn(&mut pb::Signer)| {
+        bad_share_request(|request| change(&mut request.sets[0].signers[0]))
+    };
+    assert_eq!(signer(|entry| entry.commitment.truncate(63)), length("commitment", 64, 63));
+    assert_eq!(signer(|entry| entry.incarnation = None), WireError::Missing("incarnation"));
+    let short = |entry: &mut pb::Signer| entry.incarnation.as_mut().unwrap().id.truncate(8);
     assert_eq!(signer(short), length("incarnation id", 16, 8));
+
     for length in [1, 63, 65] {
         let odd = Body::Commitments(pb::Commitments { pairs: vec![0; length] });
         assert!(matches!(decode(Envelope { body: Some(odd) }), Err(WireError::Length { .. })));
@@ -366,69 +385,86 @@ fn refuses_wrong_lengths_and_absent_parts() {
 }
 
 #[test]
-fn refuses_fields_that_no_block_has() {
+fn refuses_invalid_vote_fields_and_chain_ids() {
     let negative = HrsError::NegativeHeight(-1);
     assert_eq!(bad_vote(|vote| vote.height = -1), WireError::Hrs(negative));
     let negative = HrsError::NegativeRound(-1);
     assert_eq!(bad_vote(|vote| vote.round = -1), WireError::Hrs(negative));
+
     for value in [0, 3, -1] {
         let unknown = WireError::UnknownValue { field: "vote kind", value };
         assert_eq!(bad_vote(|vote| vote.kind = value), unknown);
     }
+
     assert_eq!(bad_vote(|vote| vote.timestamp = None), WireError::Missing("timestamp"));
     let late = Some(pb::Timestamp { seconds: i64::MAX, nanos: 0 });
     assert!(matches!(bad_vote(|vote| vote.timestamp = late), WireError::Timestamp(_)));
+
     let block = pb::BlockId { hash: Some(vec![0; 20]), parts_total: 1, parts_hash: None };
     assert_eq!(bad_vote(|vote| vote.block_id = Some(block)), length("block hash", 32, 20));
     let block = pb::BlockId { hash: None, parts_total: 1, parts_hash: Some(vec![]) };
     assert_eq!(bad_vote(|vote| vote.block_id = Some(block)), length("part-set hash", 32, 0));
-    assert!(matches!(bad_order(|order| order.chain.clear()), WireError::Chain(_)));
-    assert!(matches!(bad_order(|order| order.chain = "x".repeat(51)), WireError::Chain(_)));
+
+    assert!(matches!(bad_share_request(|request| request.chain.clear()), WireError::Chain(_)));
+    assert!(matches!(
+        bad_share_request(|request| request.chain = "x".repeat(51)),
+        WireError::Chain(_)
+    ));
 }
 
 #[test]
-fn refuses_signing_sets_that_no_cluster_has() {
-    assert_eq!(bad_order(|order| order.sets[0].signers.clear()), WireError::Empty("signers"));
-    let twin = |order: &mut pb::ShareRequest| {
-        let signer = order.sets[0].signers[0].clone();
-        order.sets[0].signers.push(signer);
+fn refuses_invalid_signing_sets() {
+    assert_eq!(
+        bad_share_request(|request| request.sets[0].signers.clear()),
+        WireError::Empty("signers")
+    );
+
+    let twin = |request: &mut pb::ShareRequest| {
+        let signer = request.sets[0].signers[0].clone();
+        request.sets[0].signers.push(signer);
     };
-    assert_eq!(bad_order(twin), WireError::Duplicate { field: "signers", id: 1 });
+    assert_eq!(bad_share_request(twin), WireError::Duplicate { field: "signers", id: 1 });
+
     for member in [0, 16, u32::MAX] {
-        let stranger = bad_order(|order| order.sets[0].signers[0].member = member);
+        let stranger = bad_share_request(|request| request.sets[0].signers[0].member = member);
         assert_eq!(stranger, WireError::Member(MemberIdError(member.into())));
     }
-    let crowd = |order: &mut pb::ShareRequest| {
-        let signer = order.sets[0].signers[0].clone();
-        order.sets[0].signers = vec![signer; 16];
+
+    let crowd = |request: &mut pb::ShareRequest| {
+        let signer = request.sets[0].signers[0].clone();
+        request.sets[0].signers = vec![signer; 16];
     };
     let too_many = WireError::TooMany { field: "signers", limit: 15, found: 16 };
-    assert_eq!(bad_order(crowd), too_many);
+    assert_eq!(bad_share_request(crowd), too_many);
+
     let numbered = |count: u32| {
-        let Some(Body::ShareRequest(order)) =
-            encode(Message::ShareRequest(order())).unwrap().0.body
+        let Some(Body::ShareRequest(request)) =
+            encode(Message::ShareRequest(share_request())).unwrap().0.body
         else {
             panic!("an order");
         };
-        (0..count).map(|id| pb::SigningSet { id, ..order.sets[0].clone() }).collect::<Vec<_>>()
+        (0..count).map(|id| pb::SigningSet { id, ..request.sets[0].clone() }).collect::<Vec<_>>()
     };
     let too_many = WireError::TooMany { field: "sets", limit: 16, found: 17 };
-    assert_eq!(bad_order(|order| order.sets = numbered(17)), too_many);
+    assert_eq!(bad_share_request(|request| request.sets = numbered(17)), too_many);
     let too_many = WireError::TooMany { field: "extension sets", limit: 16, found: 17 };
-    assert_eq!(bad_order(|order| order.extension_sets = numbered(17)), too_many);
+    assert_eq!(bad_share_request(|request| request.extension_sets = numbered(17)), too_many);
     let too_many = WireError::TooMany { field: "non-rp sets", limit: 16, found: 17 };
-    assert_eq!(bad_order(|order| order.non_rp_sets = numbered(17)), too_many);
-    let twin = bad_order(|order| order.sets[1].id = order.sets[0].id);
+    assert_eq!(bad_share_request(|request| request.non_rp_sets = numbered(17)), too_many);
+
+    let twin = bad_share_request(|request| request.sets[1].id = request.sets[0].id);
     assert_eq!(twin, WireError::Duplicate { field: "sets", id: 0 });
 }
 
 #[test]
-fn refuses_extensions_that_no_validator_sends() {
+fn refuses_malformed_or_oversized_extensions() {
     use pb::carried::Form;
-    let bad = |form| bad_order(|order| order.extension = Some(pb::Carried { form }));
+    let bad = |form| bad_share_request(|request| request.extension = Some(pb::Carried { form }));
     assert_eq!(bad(None), WireError::Missing("form of an extension"));
     assert_eq!(bad(Some(Form::Named(vec![0; 31]))), length("name of an extension", 32, 31));
-    let (limit, found) = (MAX_EXTENSION_BYTES, MAX_EXTENSION_BYTES + 1);
+
+    let limit = MAX_EXTENSION_BYTES;
+    let found = MAX_EXTENSION_BYTES + 1;
     let long = pb::Extension { bytes: vec![0; found].into(), non_rp: None };
     let too_many = WireError::TooMany { field: "extension", limit, found };
     assert_eq!(bad(Some(Form::Whole(long))), too_many);
@@ -438,7 +474,7 @@ fn refuses_extensions_that_no_validator_sends() {
 }
 
 #[test]
-fn refuses_the_signature_of_an_extension_without_replay_protection_alone() {
+fn refuses_a_non_rp_signature_without_an_extension_signature() {
     let signature = Some(pb::Signature { algorithm: 1, bytes: vec![0; 64] });
     let timestamp = Some(pb::Timestamp::default());
     let signed = pb::Signed {
@@ -447,6 +483,7 @@ fn refuses_the_signature_of_an_extension_without_replay_protection_alone() {
         extension_signature: None,
         non_rp_signature: signature,
     };
+
     let outcome = Some(pb::forwarded::Outcome::Signed(signed));
     let alone = bad(Body::Forwarded(pb::Forwarded { id: 1, outcome }));
     assert_eq!(alone, WireError::Missing("extension signature"));
@@ -460,20 +497,24 @@ fn bad(body: Body) -> WireError {
 fn refuses_unknown_answers_and_outcomes() {
     let answer = |body| Body::Answer(pb::Answer { session: vec![0; 16], sets: vec![], body });
     assert_eq!(bad(answer(None)), WireError::Missing("body of an answer"));
+
     for value in [0, 10, -1] {
         let failed = answer(Some(pb::answer::Body::Failed(value)));
         assert_eq!(bad(failed), WireError::UnknownValue { field: "failure", value });
     }
+
     let denied = answer(Some(pb::answer::Body::Denied(pb::Denial { reason: None })));
     assert_eq!(bad(denied), WireError::Missing("reason of a denial"));
     let hrs = pb::Hrs { height: 1, round: 0, step: 4 };
     let reason = Some(pb::denial::Reason::BytesUnknown(hrs));
     let denied = answer(Some(pb::answer::Body::Denied(pb::Denial { reason })));
     assert_eq!(bad(denied), WireError::Hrs(HrsError::UnknownStep(4)));
+
     let share = pb::SetShare { set: 1, share: vec![0; 32] };
     let twins = pb::Shares { shares: vec![share.clone(), share], ..pb::Shares::default() };
     let twins = answer(Some(pb::answer::Body::Shares(twins)));
     assert_eq!(bad(twins), WireError::Duplicate { field: "shares", id: 1 });
+
     let many = pb::Answer { session: vec![0; 16], sets: vec![0; 49], body: None };
     let too_many = WireError::TooMany { field: "answered sets", limit: 48, found: 49 };
     assert_eq!(bad(Body::Answer(many)), too_many);
@@ -484,6 +525,7 @@ fn refuses_unknown_answers_and_outcomes() {
     assert_eq!(bad(failed), WireError::ControlCharacter("reason"));
     let failed = forwarded(Some(pb::forwarded::Outcome::Failed("x".repeat(1025))));
     assert!(matches!(bad(failed), WireError::TooMany { field: "reason", .. }));
+
     let signature = |algorithm, length| {
         let signature = Some(pb::Signature { algorithm, bytes: vec![0; length] });
         let signed = pb::Signed { signature, ..pb::Signed::default() };
@@ -495,21 +537,25 @@ fn refuses_unknown_answers_and_outcomes() {
 }
 
 #[test]
-fn does_not_send_what_another_member_would_refuse() {
+fn encoder_enforces_the_limits_of_the_decoder() {
     let many = Message::Commitments(vec![RawCommitment([0; 64]); MAX_COMMITMENTS + 1]);
     assert!(matches!(encode(many), Err(WireError::TooMany { limit: 256, found: 257, .. })));
     let pairs = vec![0; 64 * (MAX_COMMITMENTS + 1)];
     let many = bad(Body::Commitments(pb::Commitments { pairs }));
     assert!(matches!(many, WireError::TooMany { limit: 256, found: 257, .. }));
+
     let empty = SigningSet { id: 0, part: Part::Vote, signers: BTreeMap::new() };
-    let empty = Message::ShareRequest(ShareRequest { sets: vec![empty], ..order() });
+    let empty = Message::ShareRequest(ShareRequest { sets: vec![empty], ..share_request() });
     assert_eq!(encode(empty).unwrap_err(), WireError::Empty("signers"));
-    let twins = Message::ShareRequest(ShareRequest { sets: vec![set(1, 2), set(1, 3)], ..order() });
+    let twins =
+        Message::ShareRequest(ShareRequest { sets: vec![set(1, 2), set(1, 3)], ..share_request() });
     assert_eq!(encode(twins).unwrap_err(), WireError::Duplicate { field: "sets", id: 1 });
-    let long = ShareRequest { extension: whole(MAX_EXTENSION_BYTES + 1), ..order() };
+
+    let long = ShareRequest { extension: whole(MAX_EXTENSION_BYTES + 1), ..share_request() };
     assert!(matches!(encode(Message::ShareRequest(long)), Err(WireError::TooMany { .. })));
+
     let outcome = Ok(Verdict::NotNow(format!("two\nlines {}", "ä".repeat(2000))));
-    let arrived = over_the_wire(Message::Forwarded(Forwarded { id: RequestId(1), outcome }));
+    let arrived = round_trip(Message::Forwarded(Forwarded { id: RequestId(1), outcome }));
     let Ok(Message::Forwarded(Forwarded { outcome: Ok(Verdict::NotNow(reason)), .. })) = arrived
     else {
         panic!("a failure, made presentable");
@@ -517,45 +563,50 @@ fn does_not_send_what_another_member_would_refuse() {
     assert!(reason.starts_with("two lines ä") && reason.len() <= MAX_REASON_BYTES);
 }
 
-/// A share request for raw bytes on the wire, changed by the test.
-fn bad_raw_order(change: impl FnOnce(&mut pb::RawShareRequest)) -> WireError {
-    let order = Message::RawShareRequest(raw_share_request(celestia(3, 4)));
-    let Some(Body::RawShareRequest(mut order)) = encode(order).unwrap().0.body else {
+/// Applies `change` to an encoded share request for raw bytes, and returns the decoding error.
+fn bad_raw_request(change: impl FnOnce(&mut pb::RawShareRequest)) -> WireError {
+    let request = Message::RawShareRequest(raw_share_request(celestia(3, 4)));
+    let Some(Body::RawShareRequest(mut request)) = encode(request).unwrap().0.body else {
         panic!("an order for raw bytes");
     };
-    change(&mut order);
-    bad(Body::RawShareRequest(order))
+    change(&mut request);
+    bad(Body::RawShareRequest(request))
 }
 
 #[test]
-fn refuses_orders_for_raw_bytes_that_no_member_sends() {
-    assert_eq!(bad_raw_order(|order| order.session.truncate(15)), length("session", 16, 15));
-    assert_eq!(bad_raw_order(|order| order.key.push(0)), length("key", 32, 33));
-    assert_eq!(bad_raw_order(|order| order.setup.clear()), length("setup hash", 32, 0));
-    assert!(matches!(bad_raw_order(|order| order.chain.clear()), WireError::Chain(_)));
-    assert_eq!(bad_raw_order(|order| order.message = None), WireError::Missing("raw bytes"));
+fn refuses_invalid_raw_share_requests() {
+    assert_eq!(bad_raw_request(|request| request.session.truncate(15)), length("session", 16, 15));
+    assert_eq!(bad_raw_request(|request| request.key.push(0)), length("key", 32, 33));
+    assert_eq!(bad_raw_request(|request| request.setup.clear()), length("setup hash", 32, 0));
+    assert!(matches!(bad_raw_request(|request| request.chain.clear()), WireError::Chain(_)));
+    assert_eq!(bad_raw_request(|request| request.message = None), WireError::Missing("raw bytes"));
+
     let too_many = |field, found| WireError::TooMany { field, limit: MAX_RAW_BYTES, found };
     let found = MAX_RAW_BYTES + 1;
     let plain = Some(pb::raw_share_request::Message::Plain(vec![0; found]));
-    assert_eq!(bad_raw_order(|order| order.message = plain), too_many("raw bytes", found));
+    assert_eq!(bad_raw_request(|request| request.message = plain), too_many("raw bytes", found));
     let long = pb::CelestiaRaw { raw_bytes: vec![], unique_id: "x".repeat(found) };
     let long = Some(pb::raw_share_request::Message::Celestia(long));
-    assert_eq!(bad_raw_order(|order| order.message = long), too_many("unique id", found));
-    let twin = bad_raw_order(|order| order.sets[1].id = order.sets[0].id);
+    assert_eq!(bad_raw_request(|request| request.message = long), too_many("unique id", found));
+
+    let twin = bad_raw_request(|request| request.sets[1].id = request.sets[0].id);
     assert_eq!(twin, WireError::Duplicate { field: "sets", id: 0 });
+
     let long =
         encode(Message::RawShareRequest(raw_share_request(RawMessage::Plain(vec![0; found]))));
     assert_eq!(long.unwrap_err(), too_many("raw bytes", found), "nor is it sent");
 }
 
 #[test]
-fn refuses_answers_about_raw_bytes_that_no_member_sends() {
+fn refuses_invalid_raw_answers() {
     let answer = |sets, body| Body::RawAnswer(pb::RawAnswer { session: vec![0; 16], sets, body });
     assert_eq!(bad(answer(vec![], None)), WireError::Missing("body of an answer"));
+
     let failed = answer(vec![], Some(pb::raw_answer::Body::Failed(10)));
     assert_eq!(bad(failed), WireError::UnknownValue { field: "failure", value: 10 });
     let garbling = answer(vec![], Some(pb::raw_answer::Body::Refused("a\nb".into())));
     assert_eq!(bad(garbling), WireError::ControlCharacter("reason"));
+
     let share = pb::SetShare { set: 1, share: vec![0; 32] };
     let shares = pb::RawShares { shares: vec![share.clone(), share] };
     let twins = answer(vec![], Some(pb::raw_answer::Body::Shares(shares)));
@@ -563,13 +614,14 @@ fn refuses_answers_about_raw_bytes_that_no_member_sends() {
     let shares = pb::RawShares { shares: vec![pb::SetShare { set: 1, share: vec![0; 31] }] };
     let short = answer(vec![], Some(pb::raw_answer::Body::Shares(shares)));
     assert_eq!(bad(short), length("share", 32, 31));
+
     let too_many = WireError::TooMany { field: "answered sets", limit: 16, found: 17 };
     assert_eq!(bad(answer(vec![0; 17], None)), too_many);
 }
 
 proptest! {
     #[test]
-    fn damaged_bytes_are_refused_or_mean_something_that_can_be_sent(
+    fn corrupted_message_is_refused_or_round_trips(
         which in any::<prop::sample::Index>(),
         place in any::<prop::sample::Index>(),
         byte in any::<u8>(),
@@ -580,16 +632,17 @@ proptest! {
         let mut bytes = encode(message).unwrap().0.encode_to_vec();
         let place = place.index(bytes.len());
         if cut { bytes.truncate(place) } else { bytes[place] = byte }
+
         if let Ok(mut message) = Envelope::decode(bytes.as_slice()).map_err(drop).and_then(|envelope| {
             decode(envelope).map_err(drop)
         }) {
-            // What the reader has found out about certificates is not sent on.
+            // The decoder derives `replaced` from the certificates, and it is never encoded.
             if let Message::RecoveryAnswer(answer) = &mut message
                 && let RecoveryBody::Given { replaced, .. } = &mut answer.body
             {
                 replaced.clear();
             }
-            prop_assert_eq!(over_the_wire(message.clone()), Ok(message));
+            prop_assert_eq!(round_trip(message.clone()), Ok(message));
         }
     }
 }

@@ -1,3 +1,5 @@
+//! Tests of reading and writing length-delimited messages.
+
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -11,7 +13,7 @@ fn reader(bytes: &[u8]) -> MessageReader<&[u8]> {
     MessageReader::new(bytes, MAX_REQUEST_BYTES)
 }
 
-/// Lets a read begin, then drops it.
+/// Starts a read and then cancels it.
 async fn cancelled_read(reader: &mut MessageReader<DuplexStream>) {
     tokio::select! {
         biased;
@@ -31,7 +33,7 @@ async fn reads_messages_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn a_length_may_be_spread_over_reads() {
+async fn length_prefix_may_span_several_reads() {
     let (mut near, far) = duplex(1);
     let message = vec![3; 20_000];
     let sent = delimited(&message);
@@ -42,20 +44,22 @@ async fn a_length_may_be_spread_over_reads() {
 }
 
 #[tokio::test]
-async fn a_dropped_read_loses_nothing() {
+async fn cancelled_message_read_loses_no_data() {
     let (mut near, far) = duplex(4096);
     let mut reader = MessageReader::new(far, MAX_REQUEST_BYTES);
     let sent = delimited(&[5; 200]);
+
     for part in sent[..150].chunks(1) {
         near.write_all(part).await.unwrap();
         cancelled_read(&mut reader).await;
     }
+
     near.write_all(&sent[150..]).await.unwrap();
     assert_eq!(reader.read().await.unwrap().unwrap(), [5; 200]);
 }
 
 #[tokio::test]
-async fn memory_grows_with_what_came_not_with_what_was_announced() {
+async fn buffer_grows_with_received_bytes_not_the_announced_length() {
     let (mut near, far) = duplex(4096);
     let mut reader = MessageReader::new(far, MAX_REQUEST_BYTES);
     let announced = delimited(&vec![0; MAX_REQUEST_BYTES]);
@@ -66,13 +70,15 @@ async fn memory_grows_with_what_came_not_with_what_was_announced() {
 }
 
 #[tokio::test]
-async fn a_long_message_does_not_keep_its_room() {
+async fn buffer_shrinks_after_a_long_message() {
     let (mut near, far) = duplex(4096);
     let mut reader = MessageReader::new(far, MAX_REQUEST_BYTES);
     let long = delimited(&vec![1; MAX_REQUEST_BYTES]);
+
     let (sent, read) = tokio::join!(near.write_all(&long), reader.read());
     sent.unwrap();
     assert_eq!(read.unwrap().unwrap().len(), MAX_REQUEST_BYTES);
+
     cancelled_read(&mut reader).await;
     assert!(reader.buffer.capacity() < 8192, "{}", reader.buffer.capacity());
     near.write_all(&delimited(b"next")).await.unwrap();
@@ -80,18 +86,21 @@ async fn a_long_message_does_not_keep_its_room() {
 }
 
 #[tokio::test]
-async fn knows_that_a_message_has_begun_before_it_is_there() {
+async fn begun_detects_a_partial_message_without_consuming_it() {
     let (mut near, far) = duplex(4096);
     let mut reader = MessageReader::new(far, MAX_REQUEST_BYTES);
     let sent = [delimited(b"one"), delimited(b"two")].concat();
+
     near.write_all(&sent[..6]).await.unwrap();
     assert!(reader.begun().await.unwrap());
     assert_eq!(reader.read().await.unwrap().unwrap(), b"one");
-    // Asking takes nothing away.
+
+    // `begun` consumes nothing.
     for _ in 0..2 {
         assert!(reader.begun().await.unwrap());
         cancelled_read(&mut reader).await;
     }
+
     near.write_all(&sent[6..]).await.unwrap();
     assert_eq!(reader.read().await.unwrap().unwrap(), b"two");
     drop(near);
@@ -99,13 +108,15 @@ async fn knows_that_a_message_has_begun_before_it_is_there() {
 }
 
 #[tokio::test]
-async fn refuses_what_is_longer_than_the_limit_at_its_announcement() {
+async fn oversized_message_is_refused_from_its_length_prefix() {
     let longest = vec![1; MAX_REQUEST_BYTES];
     assert_eq!(reader(&delimited(&longest)).read().await.unwrap().unwrap(), longest);
+
     let mut announcement = Vec::new();
     prost::encoding::encode_varint(MAX_REQUEST_BYTES as u64 + 1, &mut announcement);
     let refused = reader(&announcement).read().await;
     assert!(matches!(refused, Err(FramingError::TooLong { announced: 2_162_689, .. })));
+
     let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
     let refused = reader(&huge).read().await;
     assert!(matches!(refused, Err(FramingError::TooLong { announced: u64::MAX, .. })));
@@ -155,7 +166,7 @@ impl AsyncWrite for Counter {
 }
 
 #[tokio::test]
-async fn a_message_leaves_in_one_write() {
+async fn message_is_sent_in_a_single_write() {
     let mut counter = Counter::default();
     write_message(&mut counter, &[1; 5000]).await.unwrap();
     assert_eq!((counter.writes, counter.flushes), (vec![5000], 1));

@@ -1,4 +1,5 @@
-//! The frames after the handshake, without I/O: two bytes of length, sealed data, 16 of tag.
+//! Noise frames after the handshake, without I/O. A frame has a 2-byte length, the encrypted data
+//! and a 16-byte tag.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,42 +8,45 @@ use snow::StatelessTransportState;
 
 use super::super::sealed::{FrameError, Open, Seal, take_nonce};
 
-/// Before each frame, big-endian.
+/// The size of the big-endian length prefix.
 const LENGTH_BYTES: usize = 2;
 const TAG_BYTES: usize = 16;
-/// Data in one frame, in bytes: with its tag as much as its length can say.
+/// The data capacity of a frame. Together with the tag, it is the largest length that the prefix
+/// can express.
 const CHUNK_BYTES: usize = u16::MAX as usize - TAG_BYTES;
 
-/// Seals what goes.
+/// Encrypts outgoing frames.
 pub struct Sealer {
     keys: Arc<StatelessTransportState>,
     nonce: u64,
 }
 
-/// Opens what comes. It cannot seal: it has the keys of both directions and would use a nonce again.
+/// Decrypts incoming frames. It holds the keys for both directions, but must never seal, because
+/// that would reuse a nonce.
 pub struct Opener {
     keys: Arc<StatelessTransportState>,
     nonce: u64,
 }
 
-/// Both directions of a finished handshake.
+/// Splits a finished handshake into its two directions.
 pub(super) fn pair(keys: StatelessTransportState) -> (Sealer, Opener) {
     let keys = Arc::new(keys);
     (Sealer { keys: Arc::clone(&keys), nonce: 0 }, Opener { keys, nonce: 0 })
 }
 
-/// Refuses a frame by its length alone.
+/// Rejects a frame that is too short to contain a tag.
 fn check_length(announced: u16) -> Result<(), FrameError> {
     if usize::from(announced) < TAG_BYTES { Err(FrameError::TooShort(announced)) } else { Ok(()) }
 }
 
 impl Opener {
-    /// Puts the data of a sealed frame, without its length, into `data`.
+    /// Decrypts `frame`, which excludes the length prefix, into `data`.
     fn open(&mut self, frame: &[u8], data: &mut Vec<u8>) -> Result<(), FrameError> {
         let nonce = take_nonce(&mut self.nonce)?;
         let length = frame.len().checked_sub(TAG_BYTES).ok_or(FrameError::Authentication)?;
         data.clear();
         data.resize(length, 0);
+
         let opened = self.keys.read_message(nonce, frame, data);
         match opened {
             Ok(opened) if opened == length => Ok(()),
@@ -61,8 +65,9 @@ impl Seal for Sealer {
         for chunk in data.chunks(CHUNK_BYTES) {
             let nonce = take_nonce(&mut self.nonce)?;
             let length = chunk.len() + TAG_BYTES;
-            // At most 65535, so nothing is cut off here.
+            // The length is at most 65535, so the cast cannot truncate.
             out.extend_from_slice(&(length as u16).to_be_bytes());
+
             let start = out.len();
             out.resize(start + length, 0);
             let (_, frame) = out.split_at_mut_checked(start).ok_or(FrameError::Authentication)?;

@@ -1,4 +1,4 @@
-//! Our own identity towards validators, and its file: CometBFT's `node_key.json`.
+//! The identity that a signer presents to nodes, and its file format (CometBFT's `node_key.json`).
 
 use std::fmt;
 
@@ -13,46 +13,47 @@ use crate::types::{base64_bytes, plain_json, text_of};
 
 const ED25519: &str = "tendermint/PrivKeyEd25519";
 const SECP256K1: &str = "tendermint/PrivKeySecp256k1";
-/// Room for the whole file.
+/// Large enough for the whole file, because reallocation would leave unwiped copies of the key.
 const FILE_CAPACITY: usize = 512;
 
-/// The key that a validator knows its signer by. It signs handshakes, never a block.
+/// The key by which a node recognizes its signer. It signs only handshakes, never blocks.
 pub struct Identity {
     secret: Secret,
     peer_id: PeerId,
 }
 
-/// Both wipe themselves when they are dropped.
+/// Both key types are zeroized on drop.
 enum Secret {
     Ed25519(ed25519_dalek::SigningKey),
     Secp256k1(k256::ecdsa::SigningKey),
 }
 
-/// Why an identity file was refused. Nothing in here is secret.
+/// The reason why an identity could not be read or generated. It contains no secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    /// Not the file that CometBFT writes. Without serde's words, which quote what they found.
+    /// The file is not in CometBFT's format. serde's message is omitted, because it quotes the
+    /// input.
     #[error(
         "not a valid identity file (line {line}, column {column}). Expected the format of \
          CometBFT's node_key.json: \
          {{\"priv_key\":{{\"type\":\"tendermint/PrivKeyEd25519\",\"value\":\"…\"}}}}"
     )]
     Json {
-        /// From 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// From 1.
+        /// The column number, starting at 1.
         column: usize,
     },
-    /// A key of another kind.
+    /// The key type is not supported.
     #[error("the key type {0:?} is not supported. Use {ED25519:?} or {SECP256K1:?}")]
     Type(String),
-    /// Not base64, cut, or no key.
+    /// The value is not base64, has the wrong length, or is not a valid key.
     #[error("the file is damaged: priv_key is not a base64-encoded key of {0} bytes")]
     Encoding(usize),
     /// The second half of the private key is not the public key of the first.
     #[error("the file is damaged: the private and public halves of priv_key do not match")]
     Halves,
-    /// The system gives no random bytes.
+    /// The system's random number generator failed.
     #[error("cannot get random bytes for an identity: {0}")]
     Random(getrandom::Error),
 }
@@ -63,7 +64,7 @@ struct File<'f> {
     priv_key: Typed<'f>,
 }
 
-/// Borrowed, so that the secret stays in the one buffer that is wiped.
+/// The fields are borrowed, so that the secret stays in the one buffer that is wiped.
 #[derive(Deserialize)]
 struct Typed<'f> {
     #[serde(rename = "type")]
@@ -72,7 +73,7 @@ struct Typed<'f> {
 }
 
 impl Identity {
-    /// A new one, Ed25519.
+    /// Generates a new Ed25519 identity.
     ///
     /// # Errors
     /// [`IdentityError::Random`].
@@ -85,7 +86,7 @@ impl Identity {
     /// The Ed25519 identity of an RFC 8032 seed.
     ///
     /// # Errors
-    /// None that any seed could cause.
+    /// Never fails in practice, because every seed gives a valid key.
     pub fn from_seed(seed: &[u8; 32]) -> Result<Self, IdentityError> {
         let key = ed25519_dalek::SigningKey::from_bytes(seed);
         let peer_id = PeerId::ed25519(key.verifying_key().to_bytes());
@@ -94,32 +95,35 @@ impl Identity {
     }
 
     pub(super) fn secp256k1(bytes: &[u8; 32]) -> Result<Self, IdentityError> {
-        let refused = || IdentityError::Encoding(32);
-        let key = k256::ecdsa::SigningKey::from_slice(bytes).map_err(|_| refused())?;
+        let invalid_key = || IdentityError::Encoding(32);
+        let key = k256::ecdsa::SigningKey::from_slice(bytes).map_err(|_| invalid_key())?;
         let public = key.verifying_key().to_sec1_point(true);
-        let public = public.as_bytes().try_into().map_err(|_| refused())?;
-        let peer_id = PeerId::secp256k1(public).map_err(|_| refused())?;
+        let public = public.as_bytes().try_into().map_err(|_| invalid_key())?;
+        let peer_id = PeerId::secp256k1(public).map_err(|_| invalid_key())?;
         Ok(Self { secret: Secret::Secp256k1(key), peer_id })
     }
 
-    /// Reads the text of an identity file, ours or that of cosmos/kms.
+    /// Parses an identity file written by `cosigner` or by cosmos/kms.
     ///
     /// # Errors
-    /// [`IdentityError`]; nothing in it is secret.
+    /// [`IdentityError`], which contains no secrets.
     pub fn parse(text: &[u8]) -> Result<Self, IdentityError> {
         let text = text_of(text).map_err(|_| IdentityError::Json { line: 1, column: 1 })?;
         let text = plain_json(text);
         let File { priv_key: Typed { tag, value } } = serde_json::from_str(&text)
             .map_err(|error| IdentityError::Json { line: error.line(), column: error.column() })?;
+
         match tag {
             ED25519 => {
                 let private = decode::<64>(value)?;
-                let (seed, half) = private.split_at(32);
+                let (seed, public_half) = private.split_at(32);
                 let mut bytes = Zeroizing::new([0; 32]);
                 bytes.copy_from_slice(seed);
                 let identity = Self::from_seed(&bytes)?;
                 match &identity.secret {
-                    Secret::Ed25519(key) if key.verifying_key().as_bytes() == half => Ok(identity),
+                    Secret::Ed25519(key) if key.verifying_key().as_bytes() == public_half => {
+                        Ok(identity)
+                    }
                     _ => Err(IdentityError::Halves),
                 }
             }
@@ -128,12 +132,13 @@ impl Identity {
         }
     }
 
-    /// The text of its file.
+    /// Returns the content of the identity file.
     pub fn render(&self) -> Zeroizing<String> {
         let (tag, private) = match &self.secret {
             Secret::Ed25519(key) => (ED25519, Zeroizing::new(key.to_keypair_bytes().to_vec())),
             Secret::Secp256k1(key) => (SECP256K1, Zeroizing::new(key.to_bytes().to_vec())),
         };
+
         let mut text = Zeroizing::new(String::with_capacity(FILE_CAPACITY));
         text.push_str("{\"priv_key\":{\"type\":\"");
         text.push_str(tag);
@@ -143,12 +148,12 @@ impl Identity {
         text
     }
 
-    /// Who we are: what a validator pins in its `priv_validator_laddr`.
+    /// The ID that a node pins in its `priv_validator_laddr`.
     pub const fn peer_id(&self) -> &PeerId {
         &self.peer_id
     }
 
-    /// The same key for a SecretConnection, which knows only Ed25519.
+    /// Returns the key for use in a SecretConnection, which supports only Ed25519.
     pub const fn ed25519(&self) -> Option<&ed25519_dalek::SigningKey> {
         match &self.secret {
             Secret::Ed25519(key) => Some(key),

@@ -1,36 +1,38 @@
-//! Peer ids: who somebody is on `noise://`. An id contains the whole public key.
+//! libp2p peer IDs, which identify nodes and signers on `noise://`. An ID contains the whole public
+//! key.
 
 use std::fmt;
 use std::str::FromStr;
 
 use k256::ecdsa::signature::Verifier as _;
 
-/// A libp2p public key of these types, up to its bytes: type, length.
+/// The protobuf bytes before a libp2p public key, which give its type and length.
 const ED25519_PREFIX: [u8; 4] = [0x08, 0x01, 0x12, 0x20];
 const SECP256K1_PREFIX: [u8; 4] = [0x08, 0x02, 0x12, 0x21];
-/// Multihash code of "not hashed".
+/// The multihash code for content that is not hashed.
 const IDENTITY: u8 = 0x00;
 /// Multihash code and length of SHA-256.
 const SHA256: [u8; 2] = [0x12, 0x20];
 /// Version and codec of a CID that names a libp2p key.
 const CID_PREFIX: [u8; 2] = [0x01, 0x72];
-/// No form of an id is longer, in characters.
-const LONGEST_TEXT: usize = 128;
+/// No encoding of a peer ID has more characters than this.
+const MAX_TEXT_LENGTH: usize = 128;
 
-/// The name of a validator or signer: a public key that can be one, in the form of libp2p.
+/// The identity of a node or signer: a validated public key in libp2p's format.
 ///
-/// Read in any form (`12D3KooW…`, `16Uiu2…`, CIDv1 in base32 or base58), written in the first.
+/// It is parsed from plain base58 (`12D3KooW…`, `16Uiu2…`) or from a CIDv1 in base32 or base58, and
+/// is displayed in plain base58.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerId(Key);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Key {
     Ed25519([u8; 32]),
-    /// Compressed.
+    /// A compressed point.
     Secp256k1([u8; 33]),
 }
 
-/// Why something is no peer id.
+/// The reason why a peer ID is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerIdError {
     /// Neither base58 nor a CID in base32 or base58.
@@ -38,22 +40,22 @@ pub enum PeerIdError {
         "it is neither base58 (12D3KooW… or 16Uiu2…) nor a CIDv1 in base32 or base58 (b… or z…)"
     )]
     Encoding,
-    /// A CID of something else.
+    /// The CID does not name a libp2p key.
     #[error("it is a CID, but not for a libp2p key")]
     Codec,
-    /// The hash of a key, from which no key can be learnt.
+    /// The ID is only a hash, from which the key cannot be recovered.
     #[error("it is a hashed key (Qm…), as used for RSA, but {KINDS}")]
     Hashed,
-    /// The length of the multihash is not that of its content.
+    /// The multihash declares a length that does not match its content.
     #[error("it is truncated or too long")]
     Length,
-    /// A key of another kind.
+    /// The key type is not supported.
     #[error("its key is {}, but {KINDS}", kind(*.0))]
     KeyType(u8),
-    /// Not a key in the one form that libp2p writes.
+    /// The key is not in libp2p's canonical encoding.
     #[error("its key is not in libp2p's encoding")]
     KeyForm,
-    /// A key for which anybody can sign, or which can be written in two ways.
+    /// Anyone can sign for the key, or it is not the canonical encoding of a point.
     #[error("its key is not a canonical point of large order")]
     Key,
 }
@@ -69,7 +71,7 @@ fn kind(number: u8) -> String {
 }
 
 impl PeerId {
-    /// The id of an Ed25519 key.
+    /// Returns the ID of an Ed25519 key.
     ///
     /// # Errors
     /// [`PeerIdError::Key`].
@@ -81,21 +83,21 @@ impl PeerId {
         Ok(Self(Key::Ed25519(key)))
     }
 
-    /// The id of a secp256k1 key, compressed.
+    /// Returns the ID of a compressed secp256k1 key.
     ///
     /// # Errors
     /// [`PeerIdError::Key`].
     pub fn secp256k1(key: [u8; 33]) -> Result<Self, PeerIdError> {
         let point =
             k256::ecdsa::VerifyingKey::from_sec1_bytes(&key).map_err(|_| PeerIdError::Key)?;
-        // Of several encodings of one point this one alone.
+        // Accept only the canonical encoding of the point.
         if point.to_sec1_point(true).as_bytes() != key {
             return Err(PeerIdError::Key);
         }
         Ok(Self(Key::Secp256k1(key)))
     }
 
-    /// The id of the key in libp2p's protobuf, as handshakes carry it.
+    /// Parses a key in libp2p's protobuf encoding, as handshakes carry it.
     pub(super) fn from_encoded_key(encoded: &[u8]) -> Result<Self, PeerIdError> {
         if let Some(key) = encoded.strip_prefix(&ED25519_PREFIX) {
             return Self::ed25519(key.try_into().map_err(|_| PeerIdError::KeyForm)?);
@@ -103,6 +105,7 @@ impl PeerId {
         if let Some(key) = encoded.strip_prefix(&SECP256K1_PREFIX) {
             return Self::secp256k1(key.try_into().map_err(|_| PeerIdError::KeyForm)?);
         }
+
         match encoded {
             [0x08, 1 | 2, ..] => Err(PeerIdError::KeyForm),
             [0x08, kind, 0x12, ..] => Err(PeerIdError::KeyType(*kind)),
@@ -110,7 +113,7 @@ impl PeerId {
         }
     }
 
-    /// The key in libp2p's protobuf.
+    /// Returns the key in libp2p's protobuf encoding.
     pub(super) fn encoded_key(&self) -> Vec<u8> {
         match &self.0 {
             Key::Ed25519(key) => [ED25519_PREFIX.as_slice(), key].concat(),
@@ -118,7 +121,7 @@ impl PeerId {
         }
     }
 
-    /// Whether the holder of this id's key has signed the message.
+    /// Whether `signature` is a valid signature of `message` by this ID's key.
     pub(super) fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
         match &self.0 {
             Key::Ed25519(key) => {
@@ -152,47 +155,54 @@ impl FromStr for PeerId {
     type Err = PeerIdError;
 
     fn from_str(text: &str) -> Result<Self, PeerIdError> {
-        if text.len() > LONGEST_TEXT {
+        if text.len() > MAX_TEXT_LENGTH {
             return Err(PeerIdError::Encoding);
         }
+
         let base58 = |text: &str| bs58::decode(text).into_vec().map_err(|_| PeerIdError::Encoding);
-        // An id in base58 begins with 1 or Qm, so these letters say which other form it is.
+        // A plain base58 ID starts with 1 or Qm, so a leading `b` or `z` must be a multibase
+        // prefix.
         let cid = match (text.strip_prefix('b'), text.strip_prefix('z')) {
-            (Some(rest), _) => base32(rest).ok_or(PeerIdError::Encoding)?,
+            (Some(rest), _) => decode_base32(rest).ok_or(PeerIdError::Encoding)?,
             (None, Some(rest)) => base58(rest)?,
             (None, None) => return Self::from_multihash(&base58(text)?),
         };
+
         let multihash = cid.strip_prefix(&CID_PREFIX).ok_or(PeerIdError::Codec)?;
         Self::from_multihash(multihash)
     }
 }
 
-/// RFC 4648 in small letters, without padding, as multibase's `b` has it.
-fn base32(text: &str) -> Option<Vec<u8>> {
+/// Decodes lowercase, unpadded RFC 4648 base32 (multibase prefix `b`).
+fn decode_base32(text: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    let (mut held, mut bits) = (0_u32, 0_u32);
+    let mut pending = 0_u32;
+    let mut pending_bits = 0_u32;
     for letter in text.bytes() {
-        let five = match letter {
+        let digit = match letter {
             b'a'..=b'z' => letter - b'a',
             b'2'..=b'7' => letter - b'2' + 26,
             _ => return None,
         };
-        held = (held << 5) | u32::from(five);
-        bits += 5;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((held >> bits) as u8);
-            held &= (1 << bits) - 1;
+
+        pending = (pending << 5) | u32::from(digit);
+        pending_bits += 5;
+        if pending_bits >= 8 {
+            pending_bits -= 8;
+            bytes.push((pending >> pending_bits) as u8);
+            pending &= (1 << pending_bits) - 1;
         }
     }
-    // What is left over fills the last letter, and is zero: each id has one spelling.
-    (bits < 5 && held == 0).then_some(bytes)
+
+    // Leftover bits may only pad the last character and must be zero, so that each ID has exactly
+    // one encoding.
+    (pending_bits < 5 && pending == 0).then_some(bytes)
 }
 
 impl fmt::Display for PeerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = self.encoded_key();
-        // 36 or 37.
+        // The length is 36 or 37, so the cast cannot truncate.
         let length = key.len() as u8;
         f.write_str(&bs58::encode([&[IDENTITY, length], key.as_slice()].concat()).into_string())
     }

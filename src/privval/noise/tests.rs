@@ -1,3 +1,5 @@
+//! Tests of Noise connections, and fixtures for the other Noise tests.
+
 mod hostile;
 
 use tokio::io::{AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
@@ -12,7 +14,7 @@ type Ends<S> = (NoiseReader<ReadHalf<S>>, NoiseWriter<WriteHalf<S>>);
 
 const SEED: [u8; 32] = [7; 32];
 
-fn ours() -> Identity {
+fn signer_identity() -> Identity {
     Identity::from_seed(&SEED).unwrap()
 }
 
@@ -31,12 +33,15 @@ pub(super) fn transports() -> (snow::StatelessTransportState, snow::StatelessTra
     let keys = [1_u8, 2].map(|byte| [byte; 32]);
     let mut near = builder().local_private_key(&keys[0]).unwrap().build_initiator().unwrap();
     let mut far = builder().local_private_key(&keys[1]).unwrap().build_responder().unwrap();
-    let (mut message, mut payload) = ([0; 512], [0; 512]);
+
+    let mut message = [0; 512];
+    let mut payload = [0; 512];
     for round in 0..3 {
         let (from, to) = if round == 1 { (&mut far, &mut near) } else { (&mut near, &mut far) };
         let length = from.write_message(&[], &mut message).unwrap();
         to.read_message(&message[..length], &mut payload).unwrap();
     }
+
     (near.into_stateless_transport_mode().unwrap(), far.into_stateless_transport_mode().unwrap())
 }
 
@@ -45,10 +50,10 @@ where
     S: AsyncRead + AsyncWrite,
 {
     let (reader, writer) = split(stream);
-    greet(reader, writer).await?.authenticate(&ours(), pinned).await
+    greet(reader, writer).await?.authenticate(&signer_identity(), pinned).await
 }
 
-/// The validator's side: who has dialled it, and the stream.
+/// Runs the node's side of the handshake, and returns the signer's ID and the streams.
 async fn answer<S>(
     stream: S,
     identity: &Identity,
@@ -94,48 +99,57 @@ async fn receive(mut reader: impl AsyncRead + Unpin, data: &[u8]) {
 }
 
 #[tokio::test]
-async fn carries_two_mebibytes_both_ways_in_odd_pieces() {
-    for theirs in [ed25519(1), secp256k1(2)] {
+async fn transfers_two_mebibytes_both_ways_in_uneven_chunks() {
+    for node_identity in [ed25519(1), secp256k1(2)] {
         let (dialled, accepted) = tcp().await;
-        let shaken = tokio::join!(dial(dialled, theirs.peer_id()), answer(accepted, &theirs));
-        let (reader, writer) = shaken.0.unwrap();
-        let (found, far_reader, far_writer) = shaken.1.unwrap();
-        assert_eq!(found, *ours().peer_id());
-        let there: Vec<u8> = (0..2_u32 << 20).map(|number| (number % 251) as u8).collect();
-        let back: Vec<u8> = there.iter().rev().copied().collect();
+        let handshakes =
+            tokio::join!(dial(dialled, node_identity.peer_id()), answer(accepted, &node_identity));
+        let (reader, writer) = handshakes.0.unwrap();
+        let (found, far_reader, far_writer) = handshakes.1.unwrap();
+        assert_eq!(found, *signer_identity().peer_id());
+
+        let outbound: Vec<u8> = (0..2_u32 << 20).map(|number| (number % 251) as u8).collect();
+        let inbound: Vec<u8> = outbound.iter().rev().copied().collect();
         tokio::join!(
-            send(writer, &there),
-            receive(far_reader, &there),
-            send(far_writer, &back),
-            receive(reader, &back),
+            send(writer, &outbound),
+            receive(far_reader, &outbound),
+            send(far_writer, &inbound),
+            receive(reader, &inbound),
         );
     }
 }
 
 #[tokio::test]
-async fn another_peer_than_the_pinned_one_is_refused_before_it_learns_who_we_are() {
-    let (theirs, expected) = (ed25519(1), *ed25519(2).peer_id());
+async fn unexpected_peer_is_refused_before_the_signer_identity_is_sent() {
+    let node_identity = ed25519(1);
+    let expected = *ed25519(2).peer_id();
     let (near, far) = duplex(4096);
-    let (refused, accepted) = tokio::join!(dial(near, &expected), answer(far, &theirs));
+    let (refused, accepted) = tokio::join!(dial(near, &expected), answer(far, &node_identity));
+
     let refused = refused.map(|_| ()).unwrap_err();
     let text = refused.to_string();
     assert!(
         matches!(refused, NoiseError::OtherPeer { pinned, found }
-            if pinned == expected && found == *theirs.peer_id()),
+            if pinned == expected && found == *node_identity.peer_id()),
         "{text}"
     );
-    assert!(text.contains(&expected.to_string()) && text.contains(&theirs.peer_id().to_string()));
-    // It has seen the end of the stream where our identity would stand.
+    assert!(
+        text.contains(&expected.to_string()) && text.contains(&node_identity.peer_id().to_string())
+    );
+
+    // The node sees the end of the stream instead of the signer's identity.
     let Err(NoiseError::Io(ended)) = accepted.map(|_| ()) else { panic!("accepted") };
     assert_eq!(ended.kind(), io::ErrorKind::UnexpectedEof);
 }
 
 #[tokio::test]
 async fn works_over_a_transport_that_takes_one_byte_at_a_time() {
-    let theirs = ed25519(1);
+    let node_identity = ed25519(1);
     let (near, far) = duplex(1);
-    let (near, far) = tokio::join!(dial(near, theirs.peer_id()), answer(far, &theirs));
+    let (near, far) =
+        tokio::join!(dial(near, node_identity.peer_id()), answer(far, &node_identity));
     let ((_, mut writer), (_, far, _)) = (near.unwrap(), far.unwrap());
+
     let body: Vec<u8> = (0..3000_u32).map(|number| number as u8).collect();
     let mut reader = MessageReader::new(far, MAX_REQUEST_BYTES);
     let message = delimited(&body);
@@ -145,22 +159,25 @@ async fn works_over_a_transport_that_takes_one_byte_at_a_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn our_key_is_sent_at_once_and_the_wait_for_an_answer_has_no_end() {
+async fn noise_handshake_sends_its_key_first_and_waits_indefinitely() {
     let (near, mut far) = duplex(4096);
     let (reader, writer) = split(near);
     let waiting = tokio::spawn(greet(reader, writer));
     let mut first = [0; 34];
     far.read_exact(&mut first).await.unwrap();
     assert_eq!(first[..2], [0, 32]);
+
     tokio::time::advance(std::time::Duration::from_secs(100_000)).await;
     assert!(!waiting.is_finished());
+
     drop(far);
     let ended = waiting.await.unwrap().map(|_| ());
     assert!(matches!(ended, Err(NoiseError::Io(error))
         if error.kind() == io::ErrorKind::UnexpectedEof));
 }
 
-/// A finished connection whose far end is ours to misuse.
+/// Returns a reader on an established connection, with the far end's keys and stream so that a test
+/// can forge frames.
 async fn connected()
 -> (NoiseReader<ReadHalf<DuplexStream>>, snow::StatelessTransportState, DuplexStream) {
     let (near, far) = duplex(1 << 20);
@@ -170,13 +187,13 @@ async fn connected()
     (NoiseReader::new(BufReader::new(reader), opener), far_keys, far)
 }
 
-async fn read_on(reader: &mut NoiseReader<ReadHalf<DuplexStream>>) -> io::Result<Vec<u8>> {
+async fn read_remaining(reader: &mut NoiseReader<ReadHalf<DuplexStream>>) -> io::Result<Vec<u8>> {
     let mut read = Vec::new();
     reader.read_to_end(&mut read).await.map(|_| read)
 }
 
 #[tokio::test]
-async fn an_empty_frame_means_nothing_and_an_end_between_frames_is_clean() {
+async fn empty_frames_are_skipped_and_eof_between_frames_is_clean() {
     let (mut reader, keys, mut far) = connected().await;
     for (nonce, data) in (0..).zip([&b"one"[..], b"", b"", b" two"]) {
         let mut sealed = vec![0; data.len() + 16];
@@ -184,21 +201,23 @@ async fn an_empty_frame_means_nothing_and_an_end_between_frames_is_clean() {
         far.write_all(&[&[0, sealed.len() as u8], sealed.as_slice()].concat()).await.unwrap();
     }
     far.shutdown().await.unwrap();
-    assert_eq!(read_on(&mut reader).await.unwrap(), b"one two");
+    assert_eq!(read_remaining(&mut reader).await.unwrap(), b"one two");
 }
 
 #[tokio::test]
-async fn a_frame_that_is_cut_short_or_changed_ends_the_stream_by_name() {
+async fn truncated_or_tampered_frame_fails_the_stream_with_a_specific_error() {
     let mut sealed = Vec::new();
     frames::pair(connected().await.1).0.seal(b"data", &mut sealed).unwrap();
+
     for length in 1..sealed.len() {
         let (mut reader, _, mut far) = connected().await;
         far.write_all(&sealed[..length]).await.unwrap();
         far.shutdown().await.unwrap();
-        let ended = read_on(&mut reader).await.unwrap_err();
+        let ended = read_remaining(&mut reader).await.unwrap_err();
         assert_eq!(ended.kind(), io::ErrorKind::UnexpectedEof, "{length}");
     }
-    let name = |error: &io::Error| {
+
+    let frame_error = |error: &io::Error| {
         error.get_ref().and_then(|inner| inner.downcast_ref::<FrameError>()).copied()
     };
     let changed = [&sealed[..sealed.len() - 1], &[sealed[sealed.len() - 1] ^ 1]].concat();
@@ -208,14 +227,19 @@ async fn a_frame_that_is_cut_short_or_changed_ends_the_stream_by_name() {
         (vec![0, 15], FrameError::TooShort(15)),
         (vec![0xff; 2 + 65535], FrameError::Authentication),
     ];
+
     for (bytes, expected) in cases {
         let (mut reader, keys, mut far) = connected().await;
         far.write_all(&bytes).await.unwrap();
-        assert_eq!(name(&read_on(&mut reader).await.unwrap_err()), Some(expected));
-        // What comes after it is not looked at, even if it is right.
+        assert_eq!(frame_error(&read_remaining(&mut reader).await.unwrap_err()), Some(expected));
+
+        // The reader rejects all later frames, even valid ones.
         let mut next = Vec::new();
         frames::pair(keys).0.seal(b"next", &mut next).unwrap();
         far.write_all(&next).await.unwrap();
-        assert_eq!(name(&read_on(&mut reader).await.unwrap_err()), Some(FrameError::GivenUp));
+        assert_eq!(
+            frame_error(&read_remaining(&mut reader).await.unwrap_err()),
+            Some(FrameError::GivenUp)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The frames of a SecretConnection, without I/O: four bytes of length, 1024 of data, 16 of tag.
+//! SecretConnection frames, without I/O. A frame has a 4-byte length, 1024 bytes of data and a
+//! 16-byte tag.
 
 use std::fmt;
 
@@ -8,11 +9,11 @@ use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
 use super::super::sealed::{FrameError, Open, Seal, take_nonce};
 use super::keys::FrameKey;
 
-/// Data in one frame, in bytes; less is padded with zeros.
+/// The data capacity of a frame. Shorter data is padded with zeros.
 const CHUNK_BYTES: usize = 1024;
 const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;
-/// A frame as it travels, in bytes.
+/// The size of a frame on the wire.
 const FRAME_BYTES: usize = LENGTH_BYTES + CHUNK_BYTES + TAG_BYTES;
 
 /// Seals or opens the frames of one direction.
@@ -31,7 +32,8 @@ impl FrameCipher {
         Ok(Nonce::from([0, 0, 0, 0, a, b, c, d, e, f, g, h]))
     }
 
-    /// Appends one frame. `data` has at most 1024 bytes, and `length` says how many.
+    /// Appends one sealed frame to `out`. `data` has at most 1024 bytes, and `length` is the length
+    /// that the frame declares.
     pub(super) fn seal_frame(
         &mut self,
         length: u32,
@@ -43,6 +45,7 @@ impl FrameCipher {
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(data);
         out.resize(start + LENGTH_BYTES + CHUNK_BYTES, 0);
+
         let (_, frame) = out.split_at_mut_checked(start).ok_or(FrameError::Authentication)?;
         let tag = self
             .cipher
@@ -52,18 +55,21 @@ impl FrameCipher {
         Ok(())
     }
 
-    /// Turns a sealed frame into the data in it, perhaps none.
+    /// Replaces a sealed frame with its data, which may be empty.
     fn open(&mut self, frame: &mut Vec<u8>) -> Result<(), FrameError> {
         if frame.len() != FRAME_BYTES {
             return Err(FrameError::Authentication);
         }
+
         let nonce = self.take_nonce()?;
         self.cipher.decrypt_in_place(&nonce, &[], frame).map_err(|_| FrameError::Authentication)?;
+
         let length = frame.first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
         let length = length.ok_or(FrameError::Authentication)?;
         if length as usize > CHUNK_BYTES {
             return Err(FrameError::ChunkLength(length));
         }
+
         frame.truncate(LENGTH_BYTES + length as usize);
         frame.drain(..LENGTH_BYTES);
         Ok(())
@@ -71,13 +77,13 @@ impl FrameCipher {
 }
 
 impl Seal for FrameCipher {
-    /// Every reply, and most requests.
+    /// Large enough for every reply and most requests.
     const MOST_BYTES: usize = 64 * 1024;
 
     fn seal(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<(), FrameError> {
         out.reserve(data.len().div_ceil(CHUNK_BYTES).saturating_mul(FRAME_BYTES));
         for chunk in data.chunks(CHUNK_BYTES) {
-            // At most 1024, so nothing is cut off here.
+            // A chunk has at most 1024 bytes, so the cast cannot truncate.
             self.seal_frame(chunk.len() as u32, chunk, out)?;
         }
         Ok(())
@@ -116,19 +122,21 @@ mod tests {
     }
 
     #[test]
-    fn opens_what_was_sealed_in_the_same_order_only() {
+    fn secret_connection_frames_decrypt_only_in_order() {
         let (mut sealer, mut opener) = pair();
         let data: Vec<u8> = (0..2500_u32).map(|number| number as u8).collect();
         let mut sealed = Vec::new();
         sealer.seal(&data, &mut sealed).unwrap();
         assert_eq!(sealed.len(), 3 * 1044);
+
         let mut opened = Vec::new();
         for mut frame in frames(&sealed) {
             opener.open(&mut frame).unwrap();
             opened.extend(frame);
         }
         assert_eq!(opened, data);
-        // The same frames a second time, and in another order.
+
+        // Replayed and reordered frames are rejected.
         assert_eq!(opener.open(&mut frames(&sealed)[0]), Err(FrameError::Authentication));
         let (_, mut fresh) = pair();
         assert_eq!(fresh.open(&mut frames(&sealed)[1]), Err(FrameError::Authentication));
@@ -147,8 +155,8 @@ mod tests {
         assert_eq!(pair().1.open(&mut short), Err(FrameError::Authentication));
     }
 
-    /// Seals a frame with any length in it, as a hostile peer that holds the key can.
-    fn hostile(length: u32) -> Vec<u8> {
+    /// Seals a frame that declares an arbitrary length, as a malicious peer with the key could.
+    fn frame_with_length(length: u32) -> Vec<u8> {
         let mut frame = Vec::new();
         pair().0.seal_frame(length, &[9; CHUNK_BYTES], &mut frame).unwrap();
         frame
@@ -157,11 +165,11 @@ mod tests {
     #[test]
     fn refuses_a_chunk_longer_than_its_frame() {
         for length in [1025, 1028, u32::MAX] {
-            let refused = pair().1.open(&mut hostile(length));
+            let refused = pair().1.open(&mut frame_with_length(length));
             assert_eq!(refused, Err(FrameError::ChunkLength(length)));
         }
         for length in [0, 1, 1024] {
-            let mut frame = hostile(length);
+            let mut frame = frame_with_length(length);
             pair().1.open(&mut frame).unwrap();
             assert_eq!(frame, vec![9; length as usize]);
         }

@@ -12,26 +12,26 @@ use super::SecretConnectionError;
 
 const HKDF_INFO: &[u8] = b"TENDERMINT_SECRET_CONNECTION_KEY_AND_CHALLENGE_GEN";
 
-/// A key of one direction.
+/// The key for one direction.
 pub(super) type FrameKey = Zeroizing<[u8; 32]>;
 
 /// Our half of the key exchange, used once.
-pub(super) struct Ephemeral {
+pub(super) struct EphemeralKeyPair {
     secret: StaticSecret,
     pub(super) public: [u8; 32],
 }
 
-/// What both sides know after it.
-pub(super) struct Agreed {
-    /// Opens what comes.
+/// The result of the key exchange.
+pub(super) struct SessionKeys {
+    /// The key for incoming frames.
     pub(super) receive: FrameKey,
-    /// Seals what goes.
+    /// The key for outgoing frames.
     pub(super) send: FrameKey,
-    /// What both identities sign.
+    /// The value that both sides sign with their identity keys.
     pub(super) challenge: [u8; 32],
 }
 
-impl Ephemeral {
+impl EphemeralKeyPair {
     pub(super) fn generate() -> Result<Self, SecretConnectionError> {
         let mut secret = Zeroizing::new([0; 32]);
         getrandom::fill(secret.as_mut_slice()).map_err(SecretConnectionError::Random)?;
@@ -44,27 +44,33 @@ impl Ephemeral {
         Self { secret, public }
     }
 
-    /// Completes the exchange. A low-order key of the peer, which would make the secret zero, is refused.
-    pub(super) fn agree(self, theirs: [u8; 32]) -> Result<Agreed, SecretConnectionError> {
-        let shared = self.secret.diffie_hellman(&x25519_dalek::PublicKey::from(theirs));
+    /// Completes the exchange. Rejects a low-order peer key, which would make the shared secret
+    /// zero.
+    pub(super) fn agree(self, peer_key: [u8; 32]) -> Result<SessionKeys, SecretConnectionError> {
+        let shared = self.secret.diffie_hellman(&x25519_dalek::PublicKey::from(peer_key));
         if !shared.was_contributory() {
             return Err(SecretConnectionError::LowOrderKey);
         }
-        let lower = self.public < theirs;
-        let (low, high) = if lower { (&self.public, &theirs) } else { (&theirs, &self.public) };
+
+        let is_lower = self.public < peer_key;
+        let (low, high) =
+            if is_lower { (&self.public, &peer_key) } else { (&peer_key, &self.public) };
         let [first, second] = frame_keys(shared.as_bytes())?;
-        let (receive, send) = if lower { (first, second) } else { (second, first) };
-        Ok(Agreed { receive, send, challenge: challenge(low, high, shared.as_bytes()) })
+        let (receive, send) = if is_lower { (first, second) } else { (second, first) };
+        Ok(SessionKeys { receive, send, challenge: challenge(low, high, shared.as_bytes()) })
     }
 }
 
-/// The keys of both directions: the side with the lower public key receives with the first.
+/// Derives the keys for both directions. The side with the lower public key receives with the
+/// first.
 fn frame_keys(shared: &[u8; 32]) -> Result<[FrameKey; 2], SecretConnectionError> {
-    // 32 bytes more once were the challenge; HKDF's output does not depend on how much is taken.
+    // Older protocol versions took 32 more bytes as the challenge. Omitting them does not change
+    // the first 64 bytes of HKDF's output.
     let mut output = Zeroizing::new([0; 64]);
     Hkdf::<Sha256>::new(None, shared)
         .expand(HKDF_INFO, output.as_mut_slice())
         .map_err(|_| SecretConnectionError::KeyDerivation)?;
+
     let mut keys = [FrameKey::default(), FrameKey::default()];
     for (key, bytes) in keys.iter_mut().zip(output.chunks_exact(32)) {
         key.copy_from_slice(bytes);
@@ -82,9 +88,9 @@ fn challenge(low: &[u8; 32], high: &[u8; 32], shared: &[u8; 32]) -> [u8; 32] {
     challenge
 }
 
-impl fmt::Debug for Agreed {
+impl fmt::Debug for SessionKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Agreed").finish_non_exhaustive()
+        f.debug_struct("SessionKeys").finish_non_exhaustive()
     }
 }
 
@@ -97,23 +103,26 @@ mod tests {
     }
 
     #[test]
-    fn agrees_on_the_keys_and_challenge_of_cometbft() {
+    fn derived_keys_and_challenge_match_cometbft() {
         let low_public = bytes("a4e09292b651c278b9772c569f5fa9bb13d906b46ab68c9df9dc2b4409f8a209");
         let high_public = bytes("ce8d3ad1ccb633ec7b70c17814a5c76ecd029685050d344745ba05870e587d59");
-        let low = Ephemeral::from_secret([1; 32]);
-        let high = Ephemeral::from_secret([2; 32]);
+        let low = EphemeralKeyPair::from_secret([1; 32]);
+        let high = EphemeralKeyPair::from_secret([2; 32]);
         assert_eq!((low.public, high.public), (low_public, high_public));
+
         let shared = low.secret.diffie_hellman(&high_public.into());
         assert_eq!(
             shared.to_bytes(),
             bytes("2ed76ab549b1e73c031eb49c9448f0798aea81b698279a0c3dc3e49fbfc4b953")
         );
+
         let low = low.agree(high_public).unwrap();
         let high = high.agree(low_public).unwrap();
         let first = bytes("e57986db437b44e0f07279abf95e2c818b2ad8ab9e36f079d54b6a29be14d097");
         let second = bytes("ce20ea7cf36f4d507a1cd6313cde6cf7a38c1148e49277aa79cf8390fc2a3ba9");
         assert_eq!((*low.receive, *low.send), (first, second));
         assert_eq!((*high.receive, *high.send), (second, first));
+
         let challenge = bytes("4206c8c11bdca5a661d2a4939fd3566e52fbf4ea7501df0d089bcd055291f25d");
         assert_eq!((low.challenge, high.challenge), (challenge, challenge));
     }
@@ -131,7 +140,7 @@ mod tests {
             "eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
             "0000000000000000000000000000000000000000000000000000000000000080",
         ] {
-            let refused = Ephemeral::generate().unwrap().agree(bytes(key));
+            let refused = EphemeralKeyPair::generate().unwrap().agree(bytes(key));
             assert!(matches!(refused, Err(SecretConnectionError::LowOrderKey)), "{key}");
         }
     }

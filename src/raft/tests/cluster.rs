@@ -1,4 +1,4 @@
-//! Three members in one process, each with its own disk.
+//! A test cluster of three members in one process, each with its own disk, and its basic tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -16,9 +16,9 @@ use crate::store::Store;
 use crate::types::MemberId;
 
 /// Longer than any step should take, so that a test that hangs fails.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Slower clocks than the default: the machines that run tests are busy.
+/// Longer timeouts than the default, because test machines are often busy.
 pub(super) const TIMING: Timing = Timing {
     heartbeat: Duration::from_millis(100),
     election_min: Duration::from_millis(400),
@@ -32,34 +32,35 @@ pub(super) fn id(number: u64) -> MemberId {
 }
 
 #[derive(Default)]
-struct Wires {
+struct TestNetwork {
     members: Mutex<BTreeMap<MemberId, Raft>>,
     /// Members that refuse to stand for election.
-    unwilling: Mutex<BTreeSet<MemberId>>,
+    refusing_to_stand: Mutex<BTreeSet<MemberId>>,
 }
 
-/// Gives payloads to the other member's `handle`.
+/// An in-memory transport that passes payloads to the receiver's `handle`.
 #[derive(Clone)]
-pub(super) struct Wire {
-    wires: Arc<Wires>,
+pub(super) struct TestTransport {
+    wires: Arc<TestNetwork>,
     from: MemberId,
 }
 
-impl Transport for Wire {
+impl Transport for TestTransport {
     async fn call(
         &self,
         to: MemberId,
         payload: Vec<u8>,
         _deadline: Duration,
     ) -> Result<Vec<u8>, TransportError> {
-        let ends = {
+        let receiver = {
             let members = self.wires.members.lock().unwrap();
             members.get(&to).cloned().filter(|_| members.contains_key(&self.from))
         };
-        let is_unwilling = self.wires.unwilling.lock().unwrap().contains(&to);
-        match ends {
+        let refuses_to_stand = self.wires.refusing_to_stand.lock().unwrap().contains(&to);
+
+        match receiver {
             Some(raft)
-                if is_unwilling && String::from_utf8_lossy(&payload).contains("\"Stand\"") =>
+                if refuses_to_stand && String::from_utf8_lossy(&payload).contains("\"Stand\"") =>
             {
                 Ok(raft.handle(self.from, b"{}".to_vec()).await)
             }
@@ -69,10 +70,10 @@ impl Transport for Wire {
     }
 }
 
-/// The cluster's disks, and the members that are plugged in.
+/// The cluster's disks and its connected members.
 pub(super) struct Cluster {
     temp: tempfile::TempDir,
-    wires: Arc<Wires>,
+    wires: Arc<TestNetwork>,
     timing: Timing,
 }
 
@@ -90,14 +91,14 @@ impl Cluster {
         self.temp.path().join(number.to_string())
     }
 
-    pub(super) fn wire(&self, number: u64) -> Wire {
-        Wire { wires: self.wires.clone(), from: id(number) }
+    pub(super) fn transport(&self, number: u64) -> TestTransport {
+        TestTransport { wires: self.wires.clone(), from: id(number) }
     }
 
     pub(super) async fn start_with(&self, number: u64, store: Store) -> Raft {
         let members: BTreeSet<MemberId> = (1..=3).map(id).collect();
-        let wire = self.wire(number);
-        let raft = Raft::start(id(number), &members, store, wire, self.timing).await.unwrap();
+        let transport = self.transport(number);
+        let raft = Raft::start(id(number), &members, store, transport, self.timing).await.unwrap();
         self.plug(number, &raft);
         raft
     }
@@ -107,12 +108,14 @@ impl Cluster {
         self.start_with(number, store).await
     }
 
-    /// A copy of a stopped member's disk, or the copy put back.
-    pub(super) async fn copy_disk(&self, number: u64, back: bool) {
-        // When it opens, nobody else holds on to its files any more.
+    /// Backs up a stopped member's disk, or restores that backup if `restore` is set.
+    pub(super) async fn copy_disk(&self, number: u64, restore: bool) {
+        // Opening the store waits until the stopped member has released its files.
         drop(self.store(number).await);
+
         let copy = self.temp.path().join(format!("copy-{number}"));
-        let (from, to) = if back { (copy, self.path(number)) } else { (self.path(number), copy) };
+        let (from, to) =
+            if restore { (copy, self.path(number)) } else { (self.path(number), copy) };
         if to.exists() {
             fs::remove_dir_all(&to).unwrap();
         }
@@ -121,7 +124,7 @@ impl Cluster {
 
     pub(super) async fn store(&self, number: u64) -> Store {
         let path = self.path(number);
-        // The tasks of a member that was stopped let go of its files a little later.
+        // A stopped member's tasks release its files after a short delay.
         let open = move || Store::open(&path).unwrap();
         tokio::task::spawn_blocking(open).await.unwrap()
     }
@@ -142,9 +145,9 @@ impl Cluster {
         self.wires.members.lock().unwrap().remove(&id(number));
     }
 
-    /// Has a member refuse to stand for election.
-    pub(super) fn make_unwilling(&self, member: MemberId) {
-        self.wires.unwilling.lock().unwrap().insert(member);
+    /// Makes a member refuse requests to stand for election.
+    pub(super) fn refuse_to_stand(&self, member: MemberId) {
+        self.wires.refusing_to_stand.lock().unwrap().insert(member);
     }
 
     pub(super) async fn stop(&self, number: u64, raft: Raft) {
@@ -154,7 +157,7 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Members and wires hold on to each other.
+    /// Breaks the reference cycle between the members and the network.
     fn drop(&mut self) {
         if let Ok(mut members) = self.wires.members.lock() {
             members.clear();
@@ -166,7 +169,8 @@ fn copy_all(from: &Path, to: &Path) {
     DirBuilder::new().mode(0o700).create(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy_all(&from, &to);
         } else {
@@ -175,26 +179,27 @@ fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-/// Waits until this member sees a leader other than `not`.
-pub(super) async fn leader(raft: &Raft, not: Option<MemberId>) -> MemberId {
+/// Waits until `raft` sees a leader other than `excluded`.
+pub(super) async fn wait_for_leader(raft: &Raft, excluded: Option<MemberId>) -> MemberId {
     let mut leadership = raft.leadership();
-    let seen = leadership.wait_for(|now| now.leader.is_some() && now.leader != not);
-    timeout(PATIENCE, seen).await.expect("no leader").unwrap().leader.unwrap()
+    let seen = leadership.wait_for(|state| state.leader.is_some() && state.leader != excluded);
+    timeout(TEST_TIMEOUT, seen).await.expect("no leader").unwrap().leader.unwrap()
 }
 
-/// Replicates through whoever leads, as a member would.
-pub(super) async fn replicate(rafts: &[Raft], entry: &Settled) -> MemberId {
+/// Replicates an entry through the current leader, retrying on failure, and returns that leader.
+pub(super) async fn replicate(rafts: &[Raft], entry: &SettledSignature) -> MemberId {
     let attempts = async {
         loop {
             let leading = rafts.iter().map(|raft| {
                 Box::pin(async move {
                     if raft.leadership().wait_for(|now| now.is_leader()).await.is_err() {
-                        // Stopped: it will never lead.
+                        // A stopped member never becomes the leader.
                         pending::<()>().await;
                     }
                     raft
                 })
             });
+
             let (raft, ..) = select_all(leading).await;
             if raft.replicate(vec![entry.clone()]).await.is_ok() {
                 return raft.id();
@@ -202,41 +207,45 @@ pub(super) async fn replicate(rafts: &[Raft], entry: &Settled) -> MemberId {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, attempts).await.expect("not replicated")
+
+    timeout(TEST_TIMEOUT, attempts).await.expect("not replicated")
 }
 
 /// Waits until a member's metrics satisfy `reached`.
-async fn status(raft: &Raft, reached: impl Fn(RaftStatus) -> bool) -> RaftStatus {
+async fn wait_for_status(raft: &Raft, reached: impl Fn(RaftStatus) -> bool) -> RaftStatus {
     let mut metrics = raft.metrics_for_test();
-    let seen = metrics.wait_for(|metrics| reached(RaftStatus::of(metrics)));
-    RaftStatus::of(&timeout(PATIENCE, seen).await.expect("not reached").unwrap())
+    let seen = metrics.wait_for(|metrics| reached(RaftStatus::from_metrics(metrics)));
+    RaftStatus::from_metrics(&timeout(TEST_TIMEOUT, seen).await.expect("not reached").unwrap())
 }
 
-pub(super) async fn has(raft: &Raft, entry: &Settled) {
-    status(raft, |_| raft.settled(&entry.chain, &entry.key, None).as_ref() == Some(entry)).await;
+pub(super) async fn wait_for_entry(raft: &Raft, entry: &SettledSignature) {
+    wait_for_status(raft, |_| raft.settled(&entry.chain, &entry.key, None).as_ref() == Some(entry))
+        .await;
 }
 
 #[tokio::test]
-async fn a_successor_has_what_the_dead_leader_replicated() {
+async fn replicated_entries_survive_a_leader_failure() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
     let entry = settled("chain-1", 7, 1);
     let first = replicate(&rafts, &entry).await;
+
     cluster.unplug(first.get().into());
     let alive: Vec<Raft> = (1..)
         .zip(&rafts)
         .filter(|(number, _)| id(*number) != first)
-        .map(|(_, r)| r.clone())
+        .map(|(_, raft)| raft.clone())
         .collect();
-    let second = leader(&alive[0], Some(first)).await;
+    let second = wait_for_leader(&alive[0], Some(first)).await;
     assert_ne!(second, first);
     for raft in &alive {
-        has(raft, &entry).await;
+        wait_for_entry(raft, &entry).await;
     }
+
     let next = settled("chain-1", 8, 1);
     assert_ne!(replicate(&alive, &next).await, first);
-    has(&alive[0], &next).await;
-    has(&alive[1], &next).await;
+    wait_for_entry(&alive[0], &next).await;
+    wait_for_entry(&alive[1], &next).await;
 }
 
 #[tokio::test]
@@ -245,10 +254,12 @@ async fn a_follower_refuses_entries_and_names_the_leader() {
     let rafts = cluster.start_all().await;
     let chosen = replicate(&rafts, &settled("chain-1", 1, 1)).await;
     let follower = rafts.iter().find(|raft| !raft.leadership().borrow().is_leader()).unwrap();
-    leader(follower, None).await;
+    wait_for_leader(follower, None).await;
+
     let refused = follower.replicate(vec![settled("chain-1", 2, 1)]).await;
     assert!(matches!(refused, Err(RaftError::NotLeader { leader }) if leader == Some(chosen)));
-    let garbage = Settled { sign_bytes: vec![1], ..settled("chain-1", 2, 1) };
+
+    let garbage = SettledSignature { sign_bytes: vec![1], ..settled("chain-1", 2, 1) };
     assert!(matches!(rafts[0].replicate(vec![garbage]).await, Err(RaftError::Entry(_))));
 }
 
@@ -256,74 +267,83 @@ async fn a_follower_refuses_entries_and_names_the_leader() {
 async fn a_restart_keeps_vote_log_and_signatures() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
-    let entries: Vec<Settled> = (1..=5).map(|height| settled("chain-1", height, 1)).collect();
+    let entries: Vec<SettledSignature> =
+        (1..=5).map(|height| settled("chain-1", height, 1)).collect();
     for entry in &entries {
         replicate(&rafts, entry).await;
     }
+
     let mut before = Vec::new();
     for raft in &rafts {
-        has(raft, &entries[4]).await;
+        wait_for_entry(raft, &entries[4]).await;
         before.push(raft.status());
     }
+
     for (number, raft) in (1..).zip(rafts) {
         cluster.stop(number, raft).await;
     }
-    // Alone, so that nothing can come from the others.
+
+    // Restart only one member, so that its state cannot come from a peer.
     let raft = cluster.start(1).await;
     let after = raft.status();
     assert_eq!(raft.settled(&entries[4].chain, &key(), None), Some(entries[4].clone()));
     assert!(after.term >= before[0].term, "{after:?} after {before:?}");
     assert!(after.last_log >= before[0].last_log, "{after:?} after {before:?}");
-    let again = vec![raft, cluster.start(2).await, cluster.start(3).await];
-    replicate(&again, &settled("chain-1", 6, 1)).await;
+
+    let restarted = vec![raft, cluster.start(2).await, cluster.start(3).await];
+    replicate(&restarted, &settled("chain-1", 6, 1)).await;
 }
 
 #[tokio::test]
-async fn a_follower_that_was_away_catches_up_by_snapshot() {
+async fn lagging_follower_catches_up_from_a_snapshot() {
     let cluster = Cluster::new(Timing { snapshot_after: 20, keep_entries: 3, ..TIMING });
     let mut rafts = cluster.start_all().await;
     replicate(&rafts, &settled("chain-1", 1, 1)).await;
     let late = rafts.pop().unwrap();
     cluster.stop(3, late).await;
-    let elsewhere = settled("chain-2", 1, 9);
-    replicate(&rafts, &elsewhere).await;
+
+    let other_chain = settled("chain-2", 1, 9);
+    replicate(&rafts, &other_chain).await;
     for height in 2..=60 {
         replicate(&rafts, &settled("chain-1", height, 1)).await;
     }
     for raft in &rafts {
-        let status = status(raft, |status| status.purged >= Some(30)).await;
+        let status = wait_for_status(raft, |status| status.purged >= Some(30)).await;
         assert!(status.snapshot >= Some(40), "{status:?}");
     }
+
     let late = cluster.start(3).await;
-    has(&late, &settled("chain-1", 60, 1)).await;
-    has(&late, &elsewhere).await;
+    wait_for_entry(&late, &settled("chain-1", 60, 1)).await;
+    wait_for_entry(&late, &other_chain).await;
     let status = late.status();
     assert!(status.snapshot >= Some(40), "not by snapshot: {status:?}");
-    // And the snapshot is on its disk.
+
+    // The snapshot must also be on the follower's disk.
     cluster.stop(3, late).await;
     for number in [1, 2] {
         cluster.unplug(number);
     }
     let late = cluster.start(3).await;
-    assert_eq!(late.settled(&elsewhere.chain, &key(), None), Some(elsewhere));
+    assert_eq!(late.settled(&other_chain.chain, &key(), None), Some(other_chain));
 }
 
 #[tokio::test]
-async fn a_leader_that_steps_down_is_succeeded_and_may_lead_again() {
+async fn leadership_changes_each_time_the_leader_steps_down() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
-    let mut before = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    let mut previous_leader = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+
     for height in 2..=4 {
-        rafts[usize::from(before.get()) - 1].step_down();
+        rafts[usize::from(previous_leader.get()) - 1].step_down();
         for raft in &rafts {
-            assert_ne!(leader(raft, Some(before)).await, before);
+            assert_ne!(wait_for_leader(raft, Some(previous_leader)).await, previous_leader);
         }
-        before = replicate(&rafts, &settled("chain-1", height, 1)).await;
+        previous_leader = replicate(&rafts, &settled("chain-1", height, 1)).await;
     }
 }
 
 #[tokio::test]
-async fn a_member_that_lost_its_state_votes_again_under_a_new_id_only() {
+async fn member_that_lost_its_state_votes_again_only_under_a_new_raft_id() {
     let cluster = Cluster::new(TIMING);
     let mut rafts = cluster.start_all().await;
     let entry = settled("chain-1", 1, 1);
@@ -331,15 +351,19 @@ async fn a_member_that_lost_its_state_votes_again_under_a_new_id_only() {
     let lost = rafts.pop().unwrap();
     cluster.stop(3, lost).await;
     replicate(&rafts, &settled("chain-1", 2, 1)).await;
+
     let store = Store::create(&cluster.path(33)).unwrap();
     create_state(&store, 2).unwrap();
-    let reborn = cluster.start_with(3, store).await;
-    let (leading, following) = (&rafts[0], &rafts[1]);
+    let readded = cluster.start_with(3, store).await;
+
+    let leading = &rafts[0];
+    let following = &rafts[1];
     let (leading, following) = if leading.leadership().borrow().is_leader() {
         (leading, following)
     } else {
         (following, leading)
     };
+
     assert!(matches!(following.admit(id(3), 2).await, Err(RaftError::NotLeader { .. })));
     leading.admit(id(3), 2).await.unwrap();
     leading.admit(id(3), 2).await.unwrap();
@@ -347,12 +371,13 @@ async fn a_member_that_lost_its_state_votes_again_under_a_new_id_only() {
         leading.admit(id(3), 1).await,
         Err(RaftError::OldGeneration { known: 2, .. })
     ));
-    has(&reborn, &settled("chain-1", 2, 1)).await;
-    // Its vote and its log count: without the other follower there is a majority.
+    wait_for_entry(&readded, &settled("chain-1", 2, 1)).await;
+
+    // The re-added member's vote and log count: it forms a majority without the other follower.
     let number = if rafts[0].leadership().borrow().is_leader() { 2 } else { 1 };
     cluster.unplug(number);
     let last = settled("chain-1", 3, 1);
-    let pair = [rafts[usize::try_from(2 - number).unwrap()].clone(), reborn.clone()];
+    let pair = [rafts[usize::try_from(2 - number).unwrap()].clone(), readded.clone()];
     replicate(&pair, &last).await;
-    has(&reborn, &last).await;
+    wait_for_entry(&readded, &last).await;
 }

@@ -1,3 +1,5 @@
+//! Tests with forged or malformed messages, and with failing or rolled-back disks.
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -6,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::time::timeout;
 
-use super::cluster::{Cluster, PATIENCE, TIMING, has, id, leader, replicate};
+use super::cluster::{
+    Cluster, TEST_TIMEOUT, TIMING, id, replicate, wait_for_entry, wait_for_leader,
+};
 use super::*;
 use crate::raft::network::{Message, RaftReply};
 use crate::raft::request::Request;
@@ -14,90 +18,103 @@ use crate::raft::types::{SnapshotMeta, Vote};
 use crate::store::Store;
 use crate::types::MemberId;
 
-fn in_the_name_of(member: u64) -> [Request; 3] {
-    let node = RaftId::new(id(member), 1).unwrap().number();
-    let vote = Vote::new_committed(1_000, node);
+fn requests_from(member: u64) -> [Request; 3] {
+    let raft_id = RaftId::new(id(member), 1).unwrap().number();
+    let vote = Vote::new_committed(1_000, raft_id);
     let entries = Vec::new();
     let append = AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
     [
         Request::Append(append),
-        Request::Vote(VoteRequest::new(Vote::new(1_000, node), None)),
+        Request::Vote(VoteRequest::new(Vote::new(1_000, raft_id), None)),
         Request::Snapshot { vote, meta: SnapshotMeta::default(), contents: Vec::new() },
     ]
 }
 
-async fn ask(raft: &Raft, from: u64, to: u64, request: Request) -> RaftReply {
+async fn send_request(raft: &Raft, from: u64, to: u64, request: Request) -> RaftReply {
     let payload = serde_json::to_vec(&Message { to, request }).unwrap();
     serde_json::from_slice(&raft.handle(id(from), payload).await).unwrap()
 }
 
 #[tokio::test]
-async fn no_member_speaks_for_another() {
+async fn raft_request_with_a_forged_sender_is_refused() {
     let cluster = Cluster::new(TIMING);
     let raft = cluster.start(1).await;
-    for request in in_the_name_of(2) {
-        assert!(matches!(ask(&raft, 3, 0x101, request).await, RaftReply::Refused(_)));
+
+    for request in requests_from(2) {
+        assert!(matches!(send_request(&raft, 3, 0x101, request).await, RaftReply::Refused(_)));
         assert!(raft.status().term < 1_000, "a forged message was obeyed");
     }
+
     for payload in [Vec::new(), b"{}".to_vec(), vec![0xff; 100]] {
         let answer = raft.handle(id(3), payload).await;
         assert!(matches!(serde_json::from_slice(&answer).unwrap(), RaftReply::Refused(_)));
     }
-    // The same from the right member is heard.
-    let [append, ..] = in_the_name_of(2);
-    assert!(matches!(ask(&raft, 2, 0x101, append).await, RaftReply::Append(_)));
-    assert_eq!(leader(&raft, None).await, id(2));
+
+    // The same request is accepted from its real sender.
+    let [append, ..] = requests_from(2);
+    assert!(matches!(send_request(&raft, 2, 0x101, append).await, RaftReply::Append(_)));
+    assert_eq!(wait_for_leader(&raft, None).await, id(2));
 }
 
 #[tokio::test]
-async fn a_member_stands_only_at_the_word_of_the_leader_that_it_follows() {
-    // By itself it would stand much later.
-    let (election_min, election_max) = (PATIENCE / 2, PATIENCE);
+async fn only_the_current_leader_can_ask_a_follower_to_start_an_election() {
+    // Make sure that the member would start its own election only much later.
+    let election_min = TEST_TIMEOUT / 2;
+    let election_max = TEST_TIMEOUT;
     let cluster = Cluster::new(Timing { election_min, election_max, ..TIMING });
     let raft = cluster.start(1).await;
-    let [append, ..] = in_the_name_of(2);
+
+    let [append, ..] = requests_from(2);
     let vote = *append.vote();
-    assert!(matches!(ask(&raft, 2, 0x101, Request::Stand(vote)).await, RaftReply::Refused(_)));
-    assert!(matches!(ask(&raft, 2, 0x101, append).await, RaftReply::Append(_)));
-    assert_eq!(leader(&raft, None).await, id(2));
+    assert!(matches!(
+        send_request(&raft, 2, 0x101, Request::Stand(vote)).await,
+        RaftReply::Refused(_)
+    ));
+    assert!(matches!(send_request(&raft, 2, 0x101, append).await, RaftReply::Append(_)));
+    assert_eq!(wait_for_leader(&raft, None).await, id(2));
+
     let other = Vote::new_committed(vote.leader_id.term, RaftId::new(id(3), 1).unwrap().number());
     for (from, vote) in [(3, vote), (3, other), (2, Vote { committed: false, ..vote })] {
         assert!(matches!(
-            ask(&raft, from, 0x101, Request::Stand(vote)).await,
+            send_request(&raft, from, 0x101, Request::Stand(vote)).await,
             RaftReply::Refused(_)
         ));
     }
     assert_eq!(raft.status().term, vote.leader_id.term);
-    assert!(matches!(ask(&raft, 2, 0x101, Request::Stand(vote)).await, RaftReply::Stands));
+
+    assert!(matches!(send_request(&raft, 2, 0x101, Request::Stand(vote)).await, RaftReply::Stands));
     let mut leadership = raft.leadership();
     let stands = leadership.wait_for(|now| now.term > vote.leader_id.term);
-    assert_eq!(timeout(PATIENCE, stands).await.expect("does not stand").unwrap().leader, None);
+    assert_eq!(timeout(TEST_TIMEOUT, stands).await.expect("does not stand").unwrap().leader, None);
 }
 
 #[tokio::test]
-async fn no_member_answers_for_another_life() {
+async fn raft_request_for_another_member_or_generation_is_refused() {
     let cluster = Cluster::new(TIMING);
     let raft = cluster.start(1).await;
     for to in [0x201, 0x102, 1] {
-        for request in in_the_name_of(2) {
-            assert!(matches!(ask(&raft, 2, to, request).await, RaftReply::Refused(_)));
+        for request in requests_from(2) {
+            assert!(matches!(send_request(&raft, 2, to, request).await, RaftReply::Refused(_)));
         }
     }
     assert!(raft.status().term < 1_000, "a message for another life was obeyed");
 }
 
 #[tokio::test]
-async fn no_message_brings_the_term_to_its_end() {
+async fn vote_request_with_the_maximum_term_is_refused() {
     let cluster = Cluster::new(TIMING);
     let raft = cluster.start(1).await;
-    let node = RaftId::new(id(2), 1).unwrap().number();
-    let vote = VoteRequest::new(Vote::new(u64::MAX, node), None);
-    assert!(matches!(ask(&raft, 2, 0x101, Request::Vote(vote)).await, RaftReply::Refused(_)));
+    let raft_id = RaftId::new(id(2), 1).unwrap().number();
+    let vote = VoteRequest::new(Vote::new(u64::MAX, raft_id), None);
+    assert!(matches!(
+        send_request(&raft, 2, 0x101, Request::Vote(vote)).await,
+        RaftReply::Refused(_)
+    ));
     assert!(raft.status().term < 1_000);
 }
 
 #[tokio::test]
-async fn a_disk_that_fails_is_told_and_the_others_go_on() {
+async fn disk_failure_is_reported_and_the_other_cosigners_continue() {
     let cluster = Cluster::new(TIMING);
     let broken = Arc::new(AtomicBool::new(false));
     let fails = broken.clone();
@@ -113,123 +130,150 @@ async fn a_disk_that_fails_is_told_and_the_others_go_on() {
     )
     .unwrap();
     create_state(&store, 1).unwrap();
+
     let failing = cluster.start_with(1, store).await;
     let others = [cluster.start(2).await, cluster.start(3).await];
-    leader(&failing, None).await;
+    wait_for_leader(&failing, None).await;
     broken.store(true, Ordering::SeqCst);
-    // If it leads it has to store this, if it follows it will be sent it.
+
+    // The failing member has to store this entry, whether it is the leader or a follower.
     replicate(&[failing.clone(), others[0].clone(), others[1].clone()], &settled("chain-1", 1, 1))
         .await;
+
     let mut leadership = failing.leadership();
     let failed = leadership.wait_for(|now| now.failed.is_some());
-    let told = timeout(PATIENCE, failed).await.expect("nothing told").unwrap().clone();
-    assert_eq!(told.leader, None);
-    assert!(told.failed.unwrap().contains("the drive said no"));
+    let reported = timeout(TEST_TIMEOUT, failed).await.expect("nothing told").unwrap().clone();
+    assert_eq!(reported.leader, None);
+    assert!(reported.failed.unwrap().contains("the drive said no"));
+
     let refused = failing.replicate(vec![settled("chain-1", 2, 1)]).await;
     assert!(matches!(refused, Err(RaftError::Stopped(_))));
-    assert_ne!(leader(&others[0], Some(id(1))).await, id(1));
+    assert_ne!(wait_for_leader(&others[0], Some(id(1))).await, id(1));
 }
 
 #[tokio::test]
-async fn a_follower_whose_disk_went_back_catches_up_and_ends_no_leader() {
+async fn rolled_back_follower_catches_up_without_crashing_the_leader() {
     let cluster = Cluster::new(TIMING);
     let mut rafts = cluster.start_all().await;
-    let leading = replicate(&rafts, &settled("chain-1", 1, 1)).await;
-    let number = (1..=3).find(|number| id(*number) != leading).unwrap();
+    let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    let number = (1..=3).find(|number| id(*number) != leader_id).unwrap();
     let index = usize::try_from(number - 1).unwrap();
-    has(&rafts[index], &settled("chain-1", 1, 1)).await;
-    let instead = rafts[(index + 1) % 3].clone();
-    cluster.stop(number, std::mem::replace(&mut rafts[index], instead)).await;
+    wait_for_entry(&rafts[index], &settled("chain-1", 1, 1)).await;
+
+    let placeholder = rafts[(index + 1) % 3].clone();
+    cluster.stop(number, std::mem::replace(&mut rafts[index], placeholder)).await;
     cluster.copy_disk(number, false).await;
     rafts[index] = cluster.start(number).await;
+
     for height in 2..=9 {
         let entry = settled("chain-1", height, 1);
         replicate(&rafts, &entry).await;
-        has(&rafts[index], &entry).await;
+        wait_for_entry(&rafts[index], &entry).await;
     }
-    let instead = rafts[(index + 1) % 3].clone();
-    cluster.stop(number, std::mem::replace(&mut rafts[index], instead)).await;
+
+    let placeholder = rafts[(index + 1) % 3].clone();
+    cluster.stop(number, std::mem::replace(&mut rafts[index], placeholder)).await;
     cluster.copy_disk(number, true).await;
     rafts[index] = cluster.start(number).await;
+
     for height in 10..=12 {
         let entry = settled("chain-1", height, 1);
         replicate(&rafts, &entry).await;
         for raft in &rafts {
-            has(raft, &entry).await;
+            wait_for_entry(raft, &entry).await;
         }
     }
+
     for raft in &rafts {
         assert_eq!(raft.leadership().borrow().failed, None);
     }
 }
 
 #[tokio::test]
-async fn starts_only_on_a_prepared_store_and_as_a_member() {
+async fn raft_start_requires_a_prepared_store_and_membership() {
     let cluster = Cluster::new(TIMING);
     let temp = tempfile::tempdir().unwrap();
     let store = Store::create(&temp.path().join("state")).unwrap();
     let members: BTreeSet<MemberId> = (1..=3).map(id).collect();
-    let start = |me| Raft::start(me, &members, store.clone(), cluster.wire(1), TIMING);
+    let start = |me| Raft::start(me, &members, store.clone(), cluster.transport(1), TIMING);
+
     assert!(matches!(start(id(1)).await, Err(RaftError::NoState)));
     assert!(matches!(start(id(4)).await, Err(RaftError::NotAMember { .. })));
     create_state(&store, 2).unwrap();
     assert!(matches!(create_state(&store, 3), Err(RaftError::StateExists { raft_generation: 2 })));
-    // Of a later generation: it waits to be taken in, and founds nothing.
+
+    // A member of a later generation waits to be admitted, and does not create a cluster.
     let raft = start(id(1)).await.unwrap();
     raft.leadership().wait_for(|now| now.role == Role::Learner).await.unwrap();
     assert_eq!(raft.status().last_log, None);
 }
 
 #[tokio::test]
-async fn no_message_ends_this_process() {
+async fn invalid_raft_requests_are_refused_without_stopping_raft() {
     use crate::raft::types::{Entry, LogId};
     use openraft::{CommittedLeaderId, EntryPayload};
+
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
     let first = settled("chain-1", 1, 1);
     replicate(&rafts, &first).await;
-    // What contradicts an applied entry is refused: it must be applied here, too.
-    has(&rafts[0], &first).await;
-    let node = RaftId::new(id(2), 1).unwrap().number();
-    let vote = Vote::new_committed(1_000, node);
-    let at = |index| LogId::new(CommittedLeaderId::new(1_000, node), index);
-    let blank = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
-    let nobody = EntryPayload::Membership(openraft::Membership::default());
+    // The check for conflicting entries needs the entry to be applied on the receiver too.
+    wait_for_entry(&rafts[0], &first).await;
+
+    let raft_id = RaftId::new(id(2), 1).unwrap().number();
+    let vote = Vote::new_committed(1_000, raft_id);
+    let log_id_at = |index| LogId::new(CommittedLeaderId::new(1_000, raft_id), index);
+    let blank = |index| Entry { log_id: log_id_at(index), payload: EntryPayload::Blank };
+    let empty_membership = EntryPayload::Membership(openraft::Membership::default());
     let append = |prev_log_id, entries, leader_commit| {
         Request::Append(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
     };
-    let end = u64::MAX;
-    let meta = SnapshotMeta { last_log_id: Some(at(end)), ..SnapshotMeta::default() };
+
+    let max_index = u64::MAX;
+    let meta = SnapshotMeta { last_log_id: Some(log_id_at(max_index)), ..SnapshotMeta::default() };
     let requests = [
-        append(None, vec![blank(end)], None),
-        append(Some(at(end)), Vec::new(), None),
+        append(None, vec![blank(max_index)], None),
+        append(Some(log_id_at(max_index)), Vec::new(), None),
         append(None, vec![blank(7)], None),
         append(None, vec![blank(0)], None),
-        append(None, Vec::new(), Some(at(end))),
-        append(Some(at(40)), vec![Entry { log_id: at(41), payload: nobody }], None),
-        Request::Vote(VoteRequest::new(Vote::new(1_000, node), Some(at(end)))),
+        append(None, Vec::new(), Some(log_id_at(max_index))),
+        append(
+            Some(log_id_at(40)),
+            vec![Entry { log_id: log_id_at(41), payload: empty_membership }],
+            None,
+        ),
+        Request::Vote(VoteRequest::new(Vote::new(1_000, raft_id), Some(log_id_at(max_index)))),
         Request::Snapshot { vote, meta, contents: Vec::new() },
     ];
+
     for (number, request) in requests.into_iter().enumerate() {
-        let answer = ask(&rafts[0], 2, 0x101, request).await;
+        let answer = send_request(&rafts[0], 2, 0x101, request).await;
         assert!(matches!(answer, RaftReply::Refused(_)), "request {number} was heard");
     }
     assert!(rafts[0].leadership().borrow().failed.is_none());
 }
 
 #[test]
-fn no_answer_ends_this_process() {
+fn append_responses_are_validated_against_the_entries_sent() {
     use crate::raft::types::LogId;
-    use crate::raft::validate::is_answer_to;
+    use crate::raft::validate::is_valid_append_response;
     use openraft::CommittedLeaderId;
     use openraft::raft::AppendEntriesResponse::{Conflict, PartialSuccess, Success};
-    let at = |index| LogId::new(CommittedLeaderId::new(1, 0x101), index);
-    let ids = [at(4), at(5)];
-    assert!(is_answer_to(&Success, None, &[]));
-    assert!(is_answer_to(&Conflict, Some(at(3)), &ids));
-    assert!(!is_answer_to(&Conflict, None, &ids), "nothing before the first entry can conflict");
-    assert!(is_answer_to(&PartialSuccess(Some(at(4))), Some(at(3)), &ids));
-    for odd in [None, Some(at(2)), Some(at(6)), Some(at(u64::MAX))] {
-        assert!(!is_answer_to(&PartialSuccess(odd), Some(at(3)), &ids));
+    let log_id_at = |index| LogId::new(CommittedLeaderId::new(1, 0x101), index);
+    let ids = [log_id_at(4), log_id_at(5)];
+
+    assert!(is_valid_append_response(&Success, None, &[]));
+    assert!(is_valid_append_response(&Conflict, Some(log_id_at(3)), &ids));
+    assert!(
+        !is_valid_append_response(&Conflict, None, &ids),
+        "nothing before the first entry can conflict"
+    );
+    assert!(is_valid_append_response(
+        &PartialSuccess(Some(log_id_at(4))),
+        Some(log_id_at(3)),
+        &ids
+    ));
+    for invalid in [None, Some(log_id_at(2)), Some(log_id_at(6)), Some(log_id_at(u64::MAX))] {
+        assert!(!is_valid_append_response(&PartialSuccess(invalid), Some(log_id_at(3)), &ids));
     }
 }

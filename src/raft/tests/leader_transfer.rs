@@ -1,14 +1,14 @@
-//! Leadership that goes over on purpose.
+//! Tests of planned leadership transfers.
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, TIMING, has, id, leader, replicate};
+use super::cluster::{Cluster, TIMING, id, replicate, wait_for_entry, wait_for_leader};
 use super::*;
 use crate::types::MemberId;
 
-/// Nobody stands by itself for a whole second after the others' loyalty has run out: the one that is told
-/// to is elected also on a busy machine.
-const PATIENT: Timing = Timing {
+/// No follower starts its own election for a full second after the leader's lease expires, so the
+/// chosen successor is elected even on a busy machine.
+const SLOW_ELECTIONS: Timing = Timing {
     election_min: Duration::from_millis(1_000),
     election_max: Duration::from_millis(1_200),
     ..TIMING
@@ -18,88 +18,102 @@ fn member(rafts: &[Raft], id: MemberId) -> &Raft {
     rafts.iter().find(|raft| raft.id() == id).unwrap()
 }
 
-fn after(member: MemberId) -> MemberId {
+fn next_member(member: MemberId) -> MemberId {
     id(u64::from(member.get()) % 3 + 1)
 }
 
 #[tokio::test]
-async fn the_named_successor_leads_with_the_whole_log_and_can_hand_over_at_once() {
-    let cluster = Cluster::new(PATIENT);
+async fn named_successor_gets_the_full_log_and_can_transfer_leadership_again() {
+    let cluster = Cluster::new(SLOW_ELECTIONS);
     let rafts = cluster.start_all().await;
-    let mut leading = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    let mut leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+
     for height in 2..=4 {
-        let successor = after(leading);
-        let leads = member(&rafts, leading).hand_over(Some(successor)).await.unwrap();
-        assert_eq!(leads, successor);
+        let successor = next_member(leader_id);
+        let new_leader =
+            member(&rafts, leader_id).transfer_leadership(Some(successor)).await.unwrap();
+        assert_eq!(new_leader, successor);
         for raft in &rafts {
-            assert_eq!(leader(raft, Some(leading)).await, successor);
-            has(raft, &settled("chain-1", height - 1, 1)).await;
+            assert_eq!(wait_for_leader(raft, Some(leader_id)).await, successor);
+            wait_for_entry(raft, &settled("chain-1", height - 1, 1)).await;
         }
+
         let next = settled("chain-1", height, 1);
         assert_eq!(replicate(&rafts, &next).await, successor);
-        leading = successor;
+        leader_id = successor;
     }
 }
 
 #[tokio::test]
-async fn without_a_name_a_member_that_answers_takes_over() {
-    let cluster = Cluster::new(PATIENT);
+async fn transfer_without_a_target_picks_a_reachable_cosigner() {
+    let cluster = Cluster::new(SLOW_ELECTIONS);
     let rafts = cluster.start_all().await;
-    let leading = replicate(&rafts, &settled("chain-1", 1, 1)).await;
-    let away = after(leading);
-    cluster.unplug(away.get().into());
-    let leads = member(&rafts, leading).hand_over(None).await.unwrap();
-    assert_eq!(leads, after(away));
+    let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    let offline = next_member(leader_id);
+    cluster.unplug(offline.get().into());
+    let new_leader = member(&rafts, leader_id).transfer_leadership(None).await.unwrap();
+    assert_eq!(new_leader, next_member(offline));
 }
 
 #[tokio::test]
-async fn a_successor_that_is_away_or_unknown_is_refused_and_the_leader_leads_on() {
+async fn transfer_to_an_offline_or_unknown_cosigner_is_refused() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
-    let leading = replicate(&rafts, &settled("chain-1", 1, 1)).await;
-    let away = after(leading);
-    cluster.unplug(away.get().into());
-    let raft = member(&rafts, leading);
-    let refused = raft.hand_over(Some(away)).await.unwrap_err();
+    let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    let offline = next_member(leader_id);
+    cluster.unplug(offline.get().into());
+    let raft = member(&rafts, leader_id);
+
+    let refused = raft.transfer_leadership(Some(offline)).await.unwrap_err();
     assert!(matches!(refused, RaftError::NoSuccessor { .. }), "{refused}");
     assert!(refused.to_string().contains("unplugged"), "{refused}");
-    let refused = raft.hand_over(Some(id(9))).await.unwrap_err();
+
+    let refused = raft.transfer_leadership(Some(id(9))).await.unwrap_err();
     assert!(matches!(refused, RaftError::NotAVoter { .. }), "{refused}");
-    assert_eq!(raft.hand_over(Some(leading)).await.unwrap(), leading, "it leads already");
+
+    assert_eq!(
+        raft.transfer_leadership(Some(leader_id)).await.unwrap(),
+        leader_id,
+        "it leads already"
+    );
     raft.replicate(vec![settled("chain-1", 2, 1)]).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_follower_hands_nothing_over_and_names_the_leader() {
+async fn follower_refuses_a_leadership_transfer_and_names_the_leader() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
-    let leading = replicate(&rafts, &settled("chain-1", 1, 1)).await;
-    let follower = member(&rafts, after(leading));
-    leader(follower, None).await;
-    for to in [None, Some(after(leading)), Some(id(9))] {
-        let refused = follower.hand_over(to).await;
-        assert!(matches!(refused, Err(RaftError::NotLeader { leader }) if leader == Some(leading)));
+    let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    let follower = member(&rafts, next_member(leader_id));
+    wait_for_leader(follower, None).await;
+    for to in [None, Some(next_member(leader_id)), Some(id(9))] {
+        let refused = follower.transfer_leadership(to).await;
+        assert!(
+            matches!(refused, Err(RaftError::NotLeader { leader }) if leader == Some(leader_id))
+        );
     }
 }
 
 #[tokio::test]
-async fn where_the_successor_does_not_stand_somebody_takes_over_all_the_same() {
+async fn leadership_moves_even_if_the_successor_refuses_to_campaign() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
-    let leading = replicate(&rafts, &settled("chain-1", 1, 1)).await;
-    cluster.make_unwilling(after(leading));
-    let leads = member(&rafts, leading).hand_over(Some(after(leading))).await.unwrap();
-    assert_ne!(leads, leading);
+    let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    cluster.refuse_to_stand(next_member(leader_id));
+    let new_leader =
+        member(&rafts, leader_id).transfer_leadership(Some(next_member(leader_id))).await.unwrap();
+    assert_ne!(new_leader, leader_id);
     replicate(&rafts, &settled("chain-1", 2, 1)).await;
 }
 
 #[tokio::test]
-async fn a_leader_that_is_not_waited_for_replicates_again() {
+async fn leader_resumes_replication_after_a_cancelled_transfer() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
-    let leading = replicate(&rafts, &settled("chain-1", 1, 1)).await;
-    let raft = member(&rafts, leading);
-    let given_up = tokio::time::timeout(TIMING.election_max / 2, raft.hand_over(None)).await;
-    assert!(given_up.is_err(), "over before the others' loyalty has run out");
+    let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
+    let raft = member(&rafts, leader_id);
+    let timed_out =
+        tokio::time::timeout(TIMING.election_max / 2, raft.transfer_leadership(None)).await;
+    assert!(timed_out.is_err(), "over before the others' loyalty has run out");
     raft.replicate(vec![settled("chain-1", 2, 1)]).await.unwrap();
 }

@@ -1,3 +1,5 @@
+//! Tests of the RPC client against mock servers on loopback.
+
 use std::net::TcpListener;
 use std::sync::atomic::AtomicU32;
 
@@ -43,22 +45,25 @@ async fn a_result_without_an_envelope_is_read() {
 }
 
 #[tokio::test]
-async fn the_next_url_is_asked_and_then_preferred() {
+async fn client_fails_over_to_the_next_url_and_keeps_using_it() {
     let other_chain = Mock::serve(|_| Reply::result(&status("d")));
-    let (broken, good) = (Mock::serve(|_| Reply::new(502, "<html>")), healthy());
+    let broken = Mock::serve(|_| Reply::new(502, "<html>"));
+    let good = healthy();
     let reader = reader(&[CLOSED.to_owned(), other_chain.url(), broken.url(), good.url()]);
+
     for _ in 0..3 {
         reader.status().await.unwrap();
     }
+
     assert_eq!([&other_chain, &broken, &good].map(|mock| mock.paths().len()), [1, 1, 3]);
     assert_eq!(reader.client.url(), good.url());
 }
 
 #[tokio::test]
-async fn an_rpc_is_silent_only_if_no_url_accepts_a_connection() {
+async fn rpc_is_unreachable_only_if_no_url_accepts_a_connection() {
     let hanging = TcpListener::bind("127.0.0.1:0").unwrap();
     let urls = [CLOSED.to_owned(), format!("http://{}", hanging.local_addr().unwrap())];
-    assert!(matches!(reader(&urls[..1]).status().await, Err(RpcError::Silent(_))));
+    assert!(matches!(reader(&urls[..1]).status().await, Err(RpcError::Unreachable(_))));
     assert!(matches!(reader(&urls).status().await, Err(RpcError::Failed(_))));
 
     let broken = Mock::serve(|_| Reply::new(502, "<html>"));
@@ -67,25 +72,27 @@ async fn an_rpc_is_silent_only_if_no_url_accepts_a_connection() {
 }
 
 #[tokio::test]
-async fn a_rate_limit_and_a_lagging_backend_are_waited_for() {
+async fn client_retries_after_a_rate_limit_or_a_lagging_backend() {
     let count = AtomicU32::new(0);
     let mock = Mock::serve(move |_| match count.fetch_add(1, Ordering::Relaxed) {
         0 => Reply { headers: "Retry-After: 1\r\n".to_owned(), ..Reply::new(429, "") },
         1 => Reply::error("height 9 must be less than or equal to the current blockchain height 8"),
         _ => Reply::result(&status("c")),
     });
-    let began = Instant::now();
+
+    let started = Instant::now();
     mock.reader().status().await.unwrap();
-    assert!(began.elapsed() >= Duration::from_secs(1));
+    assert!(started.elapsed() >= Duration::from_secs(1));
     assert_eq!(mock.paths().len(), 3);
 }
 
 #[tokio::test]
-async fn a_url_that_limits_the_rate_is_left_alone_meanwhile() {
+async fn rate_limited_url_is_not_called_during_retry_after() {
     let mock =
         Mock::serve(|_| Reply { headers: "Retry-After: 30\r\n".to_owned(), ..Reply::new(429, "") });
     let urls = RpcUrls::from(mock.url().parse::<RpcUrl>().unwrap());
     let client = RpcClient::new(&urls, Duration::ZERO).unwrap();
+
     for _ in 0..3 {
         assert_eq!(client.status().await.unwrap_err(), RpcError::RateLimited);
     }
@@ -93,7 +100,7 @@ async fn a_url_that_limits_the_rate_is_left_alone_meanwhile() {
 }
 
 #[tokio::test]
-async fn an_invalid_answer_is_named_without_the_secrets_of_the_url() {
+async fn invalid_response_is_reported_without_url_secrets() {
     type Replier = fn(&str) -> Reply;
     let moved = "Location: https://rpc.example/s3cret/status\r\n";
     let replies: [(Replier, &str); 7] = [
@@ -105,6 +112,7 @@ async fn an_invalid_answer_is_named_without_the_secrets_of_the_url() {
         (|_| Reply::new(200, " ".repeat(9 << 20)), "has more than 8388608 bytes"),
         (|_| Reply::new(301, ""), "redirects to https://rpc.example/…"),
     ];
+
     for (reply, expected) in replies {
         let mock = Mock::serve(move |path| Reply { headers: moved.to_owned(), ..reply(path) });
         let error =

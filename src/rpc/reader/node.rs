@@ -1,7 +1,7 @@
-//! Asks each node of a chain on its own.
+//! Queries each node of a chain separately.
 //!
-//! "There is no vote" is true only of one node at one height. Such a conclusion must not be put together
-//! from the answers of several URLs, or drawn from a node that is behind another.
+//! "There is no vote" is true only of one node at one height. That conclusion must not be assembled
+//! from the responses of several URLs, or drawn from a node that is behind another.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use crate::types::Hrs;
 /// Nodes that follow the same chain differ by this many blocks at most.
 const MAX_LAG_BLOCKS: i64 = 2;
 
-/// How much longer than its status a node may take to show the open height.
+/// How long a node may take to report the open height after it has reported its status.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node that has shown that it serves the chain.
 pub struct Node {
-    /// Asks only this node.
+    /// A reader that queries only this node.
     pub reader: ChainReader,
     pub status: NodeStatus,
-    /// The validator's highest vote at the height that had no block just before `status`. Nothing can
-    /// verify it: a node shows only the first bytes of each signature.
+    /// The validator's highest vote at the height that was open just before `status` was read. It
+    /// cannot be verified, because a node shows only the first bytes of each signature.
     pub open_vote: Result<Option<Hrs>, RpcError>,
 }
 
@@ -34,15 +34,16 @@ impl Node {
         let read = |Answer { result, .. }| {
             Ok((answers::open_vote(&result, &reader.address)?, answers::open_height(&result)))
         };
-        let status_alone = async {
+        let status_after_timeout = async {
             let status = reader.status().await?;
             sleep(BUSY_TIMEOUT).await;
             Ok(status)
         };
+
         let (open, mut status) = tokio::select! {
             // If the open height is committed meanwhile, this later status includes its block.
             open = reader.client.call("/consensus_state", read) => (open, reader.status().await?),
-            status = status_alone => (Err(RpcError::Busy), status?),
+            status = status_after_timeout => (Err(RpcError::Busy), status?),
         };
 
         // Before its first block a chain reports height 0, whatever its initial height is.
@@ -50,6 +51,7 @@ impl Node {
             (status.earliest, status.latest) =
                 (initial.get(), initial.get().saturating_sub(1).max(0));
         }
+
         let open_vote = open.and_then(|(vote, _)| match vote {
             Some(vote) if vote.height.get() > status.latest.saturating_add(MAX_LAG_BLOCKS) => {
                 Err(RpcError::Failed(format!(
@@ -62,7 +64,7 @@ impl Node {
         Ok(Self { reader, status, open_vote })
     }
 
-    /// The same node as it is now.
+    /// Queries the same node again.
     pub async fn refreshed(self) -> Result<Self, RpcError> {
         Self::read(self.reader).await
     }
@@ -70,19 +72,20 @@ impl Node {
     /// Fails unless the node has synced, and has the block of this height.
     pub fn check_reached(&self, height: i64) -> Result<(), RpcError> {
         let latest = self.status.latest;
-        let why = if latest < height {
+        let reason = if latest < height {
             format!("the node is at height {latest}, but the chain has reached {height}")
         } else if self.status.is_catching_up {
             format!("the node is still catching up, at height {latest}")
         } else {
             return Ok(());
         };
-        Err(RpcError::Failed(why))
+        Err(RpcError::Failed(reason))
     }
 }
 
 impl ChainReader {
-    /// Asks all nodes at once. Returns a result for each that serves the chain, and fails if none does.
+    /// Queries all nodes concurrently. Returns a result for each node that serves the chain, and
+    /// fails if none does.
     pub async fn ask_nodes<F: Future>(
         &self,
         ask: impl Fn(Node) -> F,
@@ -93,18 +96,20 @@ impl ChainReader {
             Ok(ask(Node::read(reader).await?).await)
         });
 
-        let (mut results, mut errors) = (Vec::new(), Vec::new());
+        let mut results = Vec::new();
+        let mut errors = Vec::new();
         for result in join_all(asked).await {
             match result {
                 Ok(result) => results.push(result),
                 Err(error) => errors.push(error),
             }
         }
-        if results.is_empty() { Err(RpcError::of_all(errors)) } else { Ok(results) }
+        if results.is_empty() { Err(RpcError::most_significant(errors)) } else { Ok(results) }
     }
 }
 
-/// Of the results of the nodes that are furthest ahead, a good one if there is any.
+/// Picks a result from the nodes that are within [`MAX_LAG_BLOCKS`] of the highest one. It prefers
+/// a result that `is_good`, and then the greater height.
 pub fn most_current<T>(
     results: Vec<T>,
     height: impl Fn(&T) -> i64,
@@ -114,5 +119,5 @@ pub fn most_current<T>(
     let current = results.into_iter().filter(|result| height(result) >= lowest);
     current
         .max_by_key(|result| (is_good(result), height(result)))
-        .ok_or_else(|| RpcError::of_all([]))
+        .ok_or_else(|| RpcError::most_significant([]))
 }

@@ -1,4 +1,4 @@
-//! Searches a chain for a vote that is later than the state of a previous signer.
+//! Searches a chain for a vote that is later than the last sign state of a previous signer.
 
 use std::pin::pin;
 
@@ -11,49 +11,52 @@ use crate::watermark::is_floor;
 
 const MAX_SEARCHED_BLOCKS: i64 = 1000;
 
-/// What a node says about the votes after a state. Nothing here is verified.
+/// What a node reports about votes after a last sign state. Nothing here is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LaterVote {
     InBlock(Hrs),
     AtOpenHeight(Hrs),
-    /// The block at this height could have one: the node has pruned it, or too many have come since.
+    /// The block at this height could contain a later vote, but was not searched. The node has
+    /// pruned it, or it is more than [`MAX_SEARCHED_BLOCKS`] old.
     NotSearched(i64),
-    /// No block has one, and the node does not show the open height.
+    /// No block contains a later vote, and the node does not expose the open height.
     NoneInBlocks,
     None,
 }
 
-/// A search of one node.
+/// The result of searching one node.
 pub struct Search {
     pub status: NodeStatus,
     pub found: Result<LaterVote, RpcError>,
 }
 
 impl ChainReader {
-    /// Searches the open height, and the blocks above `searched`. A later vote on any node counts, but
-    /// its absence only on one that is not behind.
+    /// Searches the open height, and the blocks above `searched`. A later vote counts on any node,
+    /// but its absence counts only on a node that is not behind.
     pub async fn vote_after(&self, last: Hrs, searched: i64) -> Result<Search, RpcError> {
         let search = |node: Node| async move {
             Search { found: vote_after(&node, last, searched).await, status: node.status }
         };
         let mut searches = self.ask_nodes(search).await?;
 
-        let is_later = |it: &Search| {
-            matches!(it.found, Ok(LaterVote::InBlock(_) | LaterVote::AtOpenHeight(_)))
+        let is_later = |outcome: &Search| {
+            matches!(outcome.found, Ok(LaterVote::InBlock(_) | LaterVote::AtOpenHeight(_)))
         };
         if let Some(index) = searches.iter().position(is_later) {
             return Ok(searches.swap_remove(index));
         }
-        let is_clear =
-            |it: &Search| matches!(it.found, Ok(LaterVote::None | LaterVote::NoneInBlocks));
-        most_current(searches, |it| it.status.latest, is_clear)
+
+        let is_clear = |outcome: &Search| {
+            matches!(outcome.found, Ok(LaterVote::None | LaterVote::NoneInBlocks))
+        };
+        most_current(searches, |outcome| outcome.status.latest, is_clear)
     }
 }
 
 async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, RpcError> {
     let status = &node.status;
     let oldest = status.earliest.max(status.latest.saturating_sub(MAX_SEARCHED_BLOCKS));
-    // Nothing is later at the height of a floor.
+    // A floor covers every round of its height, so no vote at that height can be later.
     let first = last.height.get().saturating_add(is_floor(last).into());
     let first = first.max(searched.saturating_add(1)).max(1);
 
@@ -63,8 +66,9 @@ async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, 
         if commit.in_block.is_none() {
             continue;
         }
-        let place = Height::new(height).ok().zip(commit.round);
-        let (height, round) = place.ok_or_else(|| {
+
+        let position = Height::new(height).ok().zip(commit.round);
+        let (height, round) = position.ok_or_else(|| {
             RpcError::Failed("the node returned a commit without a round".to_owned())
         })?;
         let at = Hrs { height, round, step: Step::Precommit };
@@ -72,6 +76,7 @@ async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, 
             return Ok(LaterVote::InBlock(at));
         }
     }
+
     if first < oldest && first <= status.latest {
         return Ok(LaterVote::NotSearched(oldest - 1));
     }
@@ -82,7 +87,9 @@ async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, 
         Err(RpcError::Unsupported(_)) => Ok(LaterVote::NoneInBlocks),
         Err(error) => Err(error),
     };
-    // Only a floor is ahead of its chain. A vote follows the block before it.
+
+    // A vote at height h shows that block h - 1 exists, so the node must have reached it. A floor
+    // shows nothing, because it may be ahead of the chain.
     let reached = if is_floor(last) { 0 } else { last.height.get() - 1 };
     node.check_reached(reached.max(searched))?;
     found

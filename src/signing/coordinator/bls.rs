@@ -1,56 +1,62 @@
-//! Votes with a split BLS key: asks all members, and has their first shares added up beside the engine.
+//! Signs votes with a split BLS key. The coordinator asks all share holders, and aggregates the
+//! first t signature shares off the signing thread.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::approvals::{MOST_SESSIONS, OPEN_AGAIN};
-use super::first_shares::FirstShares;
-use super::{Action, Content, Coordinator, Present, find};
+use super::approvals::{MAX_SESSIONS, REOPEN_DELAY};
+use super::first_shares::BlsCollector;
+use super::{Action, Content, Coordinator, EventContext, find_session};
 use crate::bls::SignatureShare;
 use crate::protocol::SessionId;
 use crate::signing::engine::io::Effect;
-use crate::signing::task::{Sum, Summed, Task};
-use crate::signing::verified::Made;
+use crate::signing::task::{AggregationResult, BlsAggregation, Task};
+use crate::signing::verified::VerifiedSignatures;
 use crate::types::{ChainId, MemberId};
 
 impl Coordinator {
-    /// Asks all holders that can be reached and have not failed. Asks anew, in another session, only if too few are left or one more has come.
+    /// Asks all reachable share holders that are not excluded. An open session is replaced only if
+    /// it can no longer complete, or if another holder has become available.
     pub(super) fn ask_for_shares(&mut self, chain: &ChainId, previous: SessionId, now: Instant) {
-        let (id, mut asked) = (self.next_session(), self.member_table.reachable());
-        let Some(session) = find(&mut self.chain_queues, chain, previous) else { return };
+        let id = self.next_session();
+        let mut asked = self.member_table.reachable();
+        let Some(session) = find_session(&mut self.chain_queues, chain, previous) else { return };
         asked.retain(|member, _| {
             session.key.members.contains(member) && !session.excluded.contains(member)
         });
         let members: BTreeSet<MemberId> = asked.keys().copied().collect();
+
         session.hedge_at = None;
-        let will_do = |open: &FirstShares| {
-            open.is_adding() || (session.has_live_set() && open.asked.is_superset(&members))
+        let is_sufficient = |open: &BlsCollector| {
+            open.is_aggregating() || (session.has_live_set() && open.asked.is_superset(&members))
         };
         let is_enough = members.len() >= usize::from(session.key.threshold.t());
-        if session.first_shares.as_ref().is_some_and(will_do)
+        if session.bls_shares.as_ref().is_some_and(is_sufficient)
             || !is_enough
-            || session.trace.sets >= MOST_SESSIONS
+            || session.trace.sets >= MAX_SESSIONS
         {
             return;
         }
-        session.first_shares = Some(FirstShares::of(members));
+
+        session.bls_shares = Some(BlsCollector::new(members));
         self.ask_all(chain, previous, (id, asked), now);
     }
 
-    /// A member gives no share in this session.
-    pub(super) fn lost_share(
+    /// Records that a cosigner will not send a share, and schedules a new session if too few
+    /// remain.
+    pub(super) fn on_share_unavailable(
         &mut self,
         chain: &ChainId,
         id: SessionId,
         member: MemberId,
         now: Instant,
     ) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
-        session.first_shares.iter_mut().for_each(|open| open.lose(member));
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
+        session.bls_shares.iter_mut().for_each(|collector| collector.stop_waiting_for(member));
         if !session.has_live_set() {
             session.hedges = session.hedges.saturating_add(1);
-            session.hedge_at = Some(now + OPEN_AGAIN * 2_u32.pow(session.hedges.min(5)));
+            session.hedge_at = Some(now + REOPEN_DELAY * 2_u32.pow(session.hedges.min(5)));
         }
     }
 
@@ -61,38 +67,53 @@ impl Coordinator {
         member: MemberId,
         shares: Vec<SignatureShare>,
     ) {
-        let open = find(&mut self.chain_queues, chain, id).and_then(|it| it.first_shares.as_mut());
-        open.into_iter().for_each(|open| open.take(member, shares.clone()));
-        self.add_up(chain, id);
+        let collector = find_session(&mut self.chain_queues, chain, id)
+            .and_then(|session| session.bls_shares.as_mut());
+        collector.into_iter().for_each(|collector| collector.take(member, shares.clone()));
+        self.aggregate_bls(chain, id);
     }
 
-    fn add_up(&mut self, chain: &ChainId, id: SessionId) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+    fn aggregate_bls(&mut self, chain: &ChainId, id: SessionId) {
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         let needed = session.key.threshold.t();
-        let Some(shares) = session.first_shares.as_mut().and_then(|open| open.begin_sum(needed))
+        let Some(shares) =
+            session.bls_shares.as_mut().and_then(|collector| collector.start_aggregation(needed))
         else {
             return;
         };
-        let (fields, extension) = (session.fields.clone(), session.extension.clone());
+
+        let fields = session.fields.clone();
+        let extension = session.extension.clone();
         let content = Content { fields, extension, wants_vote: session.wants_vote() };
-        let sum = Sum { key: Arc::clone(&session.key), session: id, shares };
-        self.actions.push(Action::Effect(Effect::Compute(Box::new(Task::sum(sum, content)))));
+        let aggregation = BlsAggregation { key: Arc::clone(&session.key), session: id, shares };
+        self.actions
+            .push(Action::Effect(Effect::Compute(Box::new(Task::aggregate(aggregation, content)))));
     }
 
-    /// Takes the sum, which has verified (I5), or goes on without those whose shares were wrong.
-    pub(crate) fn summed(&mut self, chain: &ChainId, summed: Summed<Made>, present: Present<'_>) {
-        let Summed { session: id, signers, outcome } = summed;
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+    /// Accepts an aggregate that has been verified over the sign bytes (I5), or continues without
+    /// the cosigners whose signature shares were invalid.
+    pub(crate) fn on_aggregated(
+        &mut self,
+        chain: &ChainId,
+        result: AggregationResult<VerifiedSignatures>,
+        event: EventContext<'_>,
+    ) {
+        let AggregationResult { session: id, signers, outcome } = result;
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
+
         match outcome {
-            Ok(made) => {
+            Ok(signatures) => {
                 session.trace.signers = signers;
-                session.take_signatures(&made);
-                self.settle_if_complete(chain, id, present);
+                session.take_signatures(&signatures);
+                self.settle_if_complete(chain, id, event);
             }
             Err(culprits) => {
-                session.first_shares.iter_mut().for_each(|open| open.drop_shares(&culprits));
-                self.blame(chain, id, &culprits, present);
-                self.add_up(chain, id);
+                session
+                    .bls_shares
+                    .iter_mut()
+                    .for_each(|collector| collector.drop_shares(&culprits));
+                self.blame(chain, id, &culprits, event);
+                self.aggregate_bls(chain, id);
             }
         }
     }

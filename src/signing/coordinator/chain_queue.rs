@@ -1,5 +1,9 @@
 //! One chain at the coordinator: its open and waiting requests, its highest signature, and the
 //! watermarks that peers have reported.
+//!
+//! An *epoch* is the period between two leadership changes. In each epoch, new votes wait until
+//! enough peers have reported their watermarks, so that the coordinator learns what its predecessor
+//! has signed. This file calls that *recovery*. It is unrelated to state recovery after a reboot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,15 +12,15 @@ use std::time::Instant;
 use super::signing_session::{SigningRequest, SigningSession};
 use crate::privval::{Fields, FieldsDiff};
 use crate::protocol::Report;
-use crate::raft::Settled;
+use crate::raft::SettledSignature;
 use crate::signing::verified;
 use crate::types::MemberId;
 use cosigner_core::key::ChainKey;
 use cosigner_core::verified::Verified;
 
-/// Most requests of one chain that may wait at the coordinator, counted separately for its own
-/// validators and for each member that forwards. Further ones are refused as busy.
-pub(crate) const MOST_WAITING: usize = 64;
+/// The maximum number of waiting requests per chain. The local nodes and each forwarding peer are
+/// counted separately. Further requests are refused as busy.
+pub(crate) const MAX_WAITING_REQUESTS: usize = 64;
 
 pub(crate) struct ChainQueue {
     pub(crate) key: Arc<ChainKey>,
@@ -24,16 +28,17 @@ pub(crate) struct ChainQueue {
     /// always verified.
     pub(crate) settled: Option<Verified>,
     pub(crate) sessions: Vec<SigningSession>,
-    /// Requests that wait for another session to end or for the recovery.
+    /// Requests that are waiting for another session to end, or for the peers' watermark reports.
     pub(crate) waiting: Vec<SigningRequest>,
-    pub(crate) recovery: Recovery,
-    /// Members that said on their present link that they do not serve this chain. Signing sets
-    /// leave them out.
+    pub(crate) recovery: WatermarkRecovery,
+    /// Members that do not serve this chain or have another share generation, as reported on their
+    /// current link. Signing sets leave them out.
     pub(crate) absent: BTreeSet<MemberId>,
-    /// Those of them that have other shares of the key than this member.
-    pub(crate) have_other_shares: BTreeSet<MemberId>,
-    /// Since when members have told that they give none of the shares of this one. A change takes them a moment.
-    pub(crate) tell_other_shares: BTreeMap<MemberId, Instant>,
+    /// The absent members whose share generation differs from this cosigner's.
+    pub(crate) on_other_generation: BTreeSet<MemberId>,
+    /// Since when each peer has been reporting only other share generations. That is normal for a
+    /// moment during a reshare.
+    pub(crate) other_generation_since: BTreeMap<MemberId, Instant>,
     /// The fields that each member last agreed to sign. They are hints: they supply bytes to sign
     /// and never cause a denial.
     hints: BTreeMap<MemberId, Fields>,
@@ -43,9 +48,9 @@ pub(crate) struct ChainQueue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WrongSignature;
 
-/// Progress in asking the other members for their watermarks since the last change of leadership.
-pub(crate) struct Recovery {
-    /// The change of leadership that it belongs to.
+/// The progress of collecting the peers' watermarks since the last leadership change.
+pub(crate) struct WatermarkRecovery {
+    /// The epoch that these reports belong to.
     pub(crate) epoch: Option<u64>,
     pub(crate) answered: BTreeSet<MemberId>,
 }
@@ -55,11 +60,11 @@ pub(crate) enum NextStep {
     Repeat(SigningRequest, Verified),
     /// Sign only the extension, because the vote is already signed.
     Extend(SigningRequest, Verified),
-    /// Nothing: the request has joined an open session, or waits.
+    /// The request has joined an open session, or is waiting.
     Nothing,
-    /// Sign the request if this member's own rule agrees.
+    /// Sign the request if this cosigner's double-sign rule allows it.
     Sign(SigningRequest),
-    /// Refuse the request, because too many wait.
+    /// Refuse the request, because too many are waiting.
     Busy(SigningRequest),
 }
 
@@ -70,10 +75,10 @@ impl ChainQueue {
             settled: None,
             sessions: Vec::new(),
             waiting: Vec::new(),
-            recovery: Recovery { epoch: None, answered: BTreeSet::new() },
+            recovery: WatermarkRecovery { epoch: None, answered: BTreeSet::new() },
             absent: BTreeSet::new(),
-            have_other_shares: BTreeSet::new(),
-            tell_other_shares: BTreeMap::new(),
+            on_other_generation: BTreeSet::new(),
+            other_generation_since: BTreeMap::new(),
             hints: BTreeMap::new(),
         }
     }
@@ -81,13 +86,14 @@ impl ChainQueue {
     /// The highest signature, if it answers a request for these fields.
     pub(crate) fn repeat_of(&self, fields: &Fields) -> Option<&Verified> {
         let settled = self.settled.as_ref()?;
-        let is_same = settled.fields().hrs() == fields.hrs() && settled.answers(fields).is_some();
+        let is_same =
+            settled.fields().hrs() == fields.hrs() && settled.answer_for(fields).is_some();
         is_same.then_some(settled)
     }
 
-    /// Decides what to do with a request: repeat a signature, else join an open session, else begin
-    /// a new one.
-    pub(crate) fn sort(&mut self, request: SigningRequest, epoch: u64) -> NextStep {
+    /// Decides what to do with a request: repeat a signature, join an open session, wait, or start
+    /// a new session.
+    pub(crate) fn next_step(&mut self, request: SigningRequest, epoch: u64) -> NextStep {
         if let Some(settled) = self.repeat_of(&request.fields).cloned() {
             return match request.extension {
                 None => NextStep::Repeat(request, settled),
@@ -95,9 +101,11 @@ impl ChainQueue {
                 Some(_) => NextStep::Extend(request, settled),
             };
         }
+
         if !self.is_recovered(epoch) {
             return self.hold(request);
         }
+
         let hrs = request.fields.hrs();
         let same = self.sessions.iter_mut().find(|session| {
             session.fields.hrs() == hrs
@@ -127,25 +135,25 @@ impl ChainQueue {
         })
     }
 
-    /// Each forwarding member has its own limit, so that one that floods does not displace the
-    /// requests of others.
+    /// Queues a request. Each forwarding peer has its own limit, so that a flood from one peer does
+    /// not displace other requests.
     fn hold(&mut self, request: SigningRequest) -> NextStep {
-        let of_the_same = self.waiting.iter().filter(|waiting| waiting.from == request.from);
-        if of_the_same.count() >= MOST_WAITING {
+        let same_source = self.waiting.iter().filter(|waiting| waiting.from == request.from);
+        if same_source.count() >= MAX_WAITING_REQUESTS {
             return NextStep::Busy(request);
         }
         self.waiting.push(request);
         NextStep::Nothing
     }
 
-    /// Whether this member's shares are former ones: too few others have them, and some have others. Another member
-    /// must coordinate.
-    pub(crate) fn has_former_shares(&self) -> bool {
-        let alike = self.key.members.difference(&self.absent).count();
-        !self.have_other_shares.is_empty() && alike < usize::from(self.key.threshold.t())
+    /// Whether this cosigner's shares are stale: some peers have another generation, and too few
+    /// have the local one. A peer must then coordinate.
+    pub(crate) fn has_stale_shares(&self) -> bool {
+        let matching = self.key.members.difference(&self.absent).count();
+        !self.on_other_generation.is_empty() && matching < usize::from(self.key.threshold.t())
     }
 
-    /// Whether n − t + 1 members, this one included, have reported their watermarks.
+    /// Whether n − t + 1 cosigners, including the local one, have reported their watermarks.
     pub(crate) fn is_recovered(&self, epoch: u64) -> bool {
         let needed = usize::from(self.key.threshold.intersecting());
         self.recovery.epoch == Some(epoch) && self.recovery.answered.len() >= needed
@@ -157,23 +165,25 @@ impl ChainQueue {
         if self.recovery.epoch == Some(epoch) {
             return false;
         }
-        self.recovery = Recovery { epoch: Some(epoch), answered: BTreeSet::from([me]) };
+        self.recovery = WatermarkRecovery { epoch: Some(epoch), answered: BTreeSet::from([me]) };
         self.hints.clear();
         true
     }
 
-    /// Takes a reported watermark: its signature, and during a recovery also its fields as a hint.
-    /// Returns a signature that was not known yet.
-    /// Fails if the signature does not verify. The report then only counts as an answer.
+    /// Learns the signature in a watermark report, and during a recovery also keeps its fields as a
+    /// hint. Returns the signature if it was not known yet.
+    ///
+    /// Fails if the signature is invalid. The report then only counts as an answer.
     pub(crate) fn report(
         &mut self,
         member: MemberId,
         report: Report,
         is_recovering: bool,
-    ) -> Result<Option<Settled>, WrongSignature> {
+    ) -> Result<Option<SettledSignature>, WrongSignature> {
         if is_recovering {
             self.recovery.answered.insert(member);
         }
+
         let Some(fields) = report.fields else { return Ok(None) };
         let known = self.settled.as_ref().map(|settled| settled.fields().hrs());
         // Members report every second, so skip the verification of known signatures.
@@ -184,6 +194,7 @@ impl ChainQueue {
             learnt = Some(verified::settled(&self.key, &verified));
             self.learn(verified);
         }
+
         if is_recovering {
             self.hints.insert(member, fields);
         }
@@ -199,13 +210,15 @@ impl ChainQueue {
         }
     }
 
-    /// The fields to sign for a request. If this node or others have already agreed to the same
-    /// vote with another timestamp, their fields are used, as in the FilePV of CometBFT.
+    /// The fields to sign for a request. If any cosigner has already agreed to the same vote with
+    /// another timestamp, those fields are used, as in CometBFT's FilePV.
     pub(crate) fn fields_to_sign(&self, asked: &Fields, recorded: Option<&Fields>) -> Fields {
-        let mut begun = recorded.into_iter().chain(self.hints.values());
-        let same = begun.find(|begun| {
+        let mut agreed = recorded.into_iter().chain(self.hints.values());
+        let same = agreed.find(|agreed| {
             let is_vote = matches!(asked, Fields::Vote(_));
-            begun.hrs() == asked.hrs() && is_vote && begun.diff(asked) == FieldsDiff::TimestampOnly
+            agreed.hrs() == asked.hrs()
+                && is_vote
+                && agreed.diff(asked) == FieldsDiff::TimestampOnly
         });
         same.unwrap_or(asked).clone()
     }

@@ -1,52 +1,54 @@
-//! The commitments to other members' nonces.
+//! Stores the nonce commitments that cosigners have sent in advance, and detects replays.
 
 use std::collections::{HashSet, VecDeque};
 
 use crate::frost::{NonceCommitment, RawCommitment};
 use cosigner_core::participant::POOL_TARGET;
 
-/// Most commitments kept of one peer. Further ones are dropped.
-const MOST_COMMITMENTS: usize = 4 * POOL_TARGET;
+/// The maximum number of commitments kept per peer. Further ones are dropped.
+const MAX_COMMITMENTS: usize = 4 * POOL_TARGET;
 /// Commitments remembered to detect replays: the unused ones of the largest cluster, and many used
 /// ones.
-const MOST_SEEN: usize = 64 * POOL_TARGET;
+const MAX_SEEN_COMMITMENTS: usize = 64 * POOL_TARGET;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decoded {
+pub(crate) enum DecodeOutcome {
     Nothing,
     One,
     /// The bytes are not a valid commitment.
-    Bad,
+    Invalid,
 }
 
 /// What was wrong with the commitments that a peer sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pushed {
+pub(crate) struct PushOutcome {
     pub(crate) too_many: bool,
     pub(crate) replayed: bool,
 }
 
-/// Commitments received lately from all members, to detect replays.
-pub(crate) struct Seen {
+/// The commitments recently received from all peers, to detect replays.
+pub(crate) struct SeenCommitments {
     known: HashSet<RawCommitment>,
     oldest: VecDeque<RawCommitment>,
 }
 
-impl Default for Seen {
+impl Default for SeenCommitments {
     /// Allocates the full capacity at once, so that no signature waits for a reallocation.
     fn default() -> Self {
-        let most = MOST_SEEN.saturating_add(1);
-        Self { known: HashSet::with_capacity(most), oldest: VecDeque::with_capacity(most) }
+        let capacity = MAX_SEEN_COMMITMENTS.saturating_add(1);
+        Self { known: HashSet::with_capacity(capacity), oldest: VecDeque::with_capacity(capacity) }
     }
 }
 
-impl Seen {
-    fn is_new(&mut self, commitment: RawCommitment) -> bool {
+impl SeenCommitments {
+    /// Remembers a commitment. Returns `false` if it was already known.
+    fn insert(&mut self, commitment: RawCommitment) -> bool {
         if !self.known.insert(commitment) {
             return false;
         }
+
         self.oldest.push_back(commitment);
-        if self.oldest.len() > MOST_SEEN
+        if self.oldest.len() > MAX_SEEN_COMMITMENTS
             && let Some(oldest) = self.oldest.pop_front()
         {
             self.known.remove(&oldest);
@@ -55,7 +57,7 @@ impl Seen {
     }
 }
 
-/// Another member's commitments, oldest first. They are decoded in idle time.
+/// One cosigner's commitments, oldest first. They are decoded in idle time.
 #[derive(Default)]
 pub(crate) struct Commitments {
     decoded: VecDeque<NonceCommitment>,
@@ -72,13 +74,13 @@ impl Commitments {
     pub(crate) fn push_raw(
         &mut self,
         commitments: impl IntoIterator<Item = RawCommitment>,
-        seen: &mut Seen,
-    ) -> Pushed {
-        let mut pushed = Pushed::default();
+        seen: &mut SeenCommitments,
+    ) -> PushOutcome {
+        let mut pushed = PushOutcome::default();
         for commitment in commitments {
-            if self.len() >= MOST_COMMITMENTS {
+            if self.len() >= MAX_COMMITMENTS {
                 pushed.too_many = true;
-            } else if seen.is_new(commitment) {
+            } else if seen.insert(commitment) {
                 self.raw.push_back(commitment);
             } else {
                 pushed.replayed = true;
@@ -88,7 +90,7 @@ impl Commitments {
     }
 
     pub(crate) fn push(&mut self, commitment: NonceCommitment) {
-        if self.len() < MOST_COMMITMENTS {
+        if self.len() < MAX_COMMITMENTS {
             self.decoded.push_back(commitment);
         }
     }
@@ -100,27 +102,27 @@ impl Commitments {
         self.decoded.pop_front()
     }
 
-    /// Decodes one waiting commitment. If it is invalid, its sender is faulty or cheats, so its
-    /// other waiting commitments are dropped too.
-    pub(crate) fn decode_one(&mut self) -> Decoded {
-        let Some(raw) = self.raw.pop_front() else { return Decoded::Nothing };
+    /// Decodes one pending commitment. If it is invalid, its sender is faulty or malicious, so the
+    /// other pending commitments are dropped too.
+    pub(crate) fn decode_one(&mut self) -> DecodeOutcome {
+        let Some(raw) = self.raw.pop_front() else { return DecodeOutcome::Nothing };
         let Ok(decoded) = raw.decode() else {
             self.raw.clear();
-            return Decoded::Bad;
+            return DecodeOutcome::Invalid;
         };
         self.decoded.push_back(decoded);
-        Decoded::One
+        DecodeOutcome::One
     }
 
     /// Decodes until `count` commitments are ready or none is left to decode.
-    pub(crate) fn make_ready(&mut self, count: usize) -> Decoded {
+    pub(crate) fn make_ready(&mut self, count: usize) -> DecodeOutcome {
         while self.decoded.len() < count {
             let decoded = self.decode_one();
-            if decoded != Decoded::One {
+            if decoded != DecodeOutcome::One {
                 return decoded;
             }
         }
-        Decoded::One
+        DecodeOutcome::One
     }
 
     pub(crate) fn clear(&mut self) {
@@ -134,17 +136,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commitment_is_known_until_as_many_others_have_come_as_are_remembered() {
+    fn seen_commitments_are_evicted_only_at_capacity() {
         let commitment = |number: u32| {
             let mut bytes = [0; 64];
             bytes[..4].copy_from_slice(&number.to_le_bytes());
             RawCommitment(bytes)
         };
-        let most = u32::try_from(MOST_SEEN).unwrap();
-        let mut seen = Seen::default();
-        assert!((0..most).all(|number| seen.is_new(commitment(number))));
-        assert!(!seen.is_new(commitment(0)), "all of them are remembered");
-        assert!(seen.is_new(commitment(most)));
-        assert!(seen.is_new(commitment(0)), "and no more");
+
+        let capacity = u32::try_from(MAX_SEEN_COMMITMENTS).unwrap();
+        let mut seen = SeenCommitments::default();
+        assert!((0..capacity).all(|number| seen.insert(commitment(number))));
+        assert!(!seen.insert(commitment(0)), "all of them are remembered");
+        assert!(seen.insert(commitment(capacity)));
+        assert!(seen.insert(commitment(0)), "and no more");
     }
 }

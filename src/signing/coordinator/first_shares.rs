@@ -1,65 +1,76 @@
-//! The shares of a BLS signature: all members are asked at once, and the first t right ones are added up.
+//! Collects the shares of a BLS signature. All holders are asked at once, and the first t valid
+//! shares are aggregated.
 
 use std::collections::BTreeSet;
 
 use crate::bls::SignatureShare;
-use crate::signing::task::Given;
+use crate::signing::task::SharesByMember;
 use crate::types::MemberId;
 
-/// What those have answered that were asked in one session. Shares of different sessions would add up, but never do here: each member
-/// has checked the incarnations of all that were asked with it (I8).
-pub(crate) struct FirstShares {
+/// The answers of the cosigners that were asked in one session.
+///
+/// Signature shares from different sessions would form a valid signature, but are never mixed. Each
+/// cosigner has checked only the *incarnations* that its own request named: the numbers that
+/// distinguish a cosigner from older copies of it, whose disks may be rolled back (I8).
+pub(crate) struct BlsCollector {
     pub(crate) asked: BTreeSet<MemberId>,
-    /// Those that have refused, are gone, or have given a wrong share.
+    /// Cosigners that have refused, have disconnected, or have sent an invalid share.
     lost: BTreeSet<MemberId>,
-    given: Given,
-    /// A sum is being made beside the engine.
-    is_adding: bool,
+    received: SharesByMember,
+    /// An aggregation is running off the signing thread.
+    is_aggregating: bool,
 }
 
-impl FirstShares {
-    pub(crate) fn of(asked: BTreeSet<MemberId>) -> Self {
-        Self { asked, lost: BTreeSet::new(), given: Given::new(), is_adding: false }
-    }
-
-    /// Those that may still answer.
-    pub(crate) fn late(&self) -> BTreeSet<MemberId> {
-        let silent = self.asked.difference(&self.lost);
-        silent.filter(|member| !self.given.contains_key(member)).copied().collect()
-    }
-
-    pub(crate) fn is_live(&self, needed: u16) -> bool {
-        self.given.len().saturating_add(self.late().len()) >= usize::from(needed)
-    }
-
-    pub(crate) const fn is_adding(&self) -> bool {
-        self.is_adding
-    }
-
-    /// Only a member's first answer counts.
-    pub(crate) fn take(&mut self, member: MemberId, shares: Vec<SignatureShare>) {
-        if self.late().contains(&member) {
-            self.given.insert(member, shares);
+impl BlsCollector {
+    pub(crate) fn new(asked: BTreeSet<MemberId>) -> Self {
+        Self {
+            asked,
+            lost: BTreeSet::new(),
+            received: SharesByMember::new(),
+            is_aggregating: false,
         }
     }
 
-    /// A member will not answer any more. What it has given stays.
-    pub(crate) fn lose(&mut self, member: MemberId) {
+    /// Cosigners that may still answer.
+    pub(crate) fn late(&self) -> BTreeSet<MemberId> {
+        let silent = self.asked.difference(&self.lost);
+        silent.filter(|member| !self.received.contains_key(member)).copied().collect()
+    }
+
+    /// Whether `needed` shares have arrived or can still arrive.
+    pub(crate) fn is_live(&self, needed: u16) -> bool {
+        self.received.len().saturating_add(self.late().len()) >= usize::from(needed)
+    }
+
+    pub(crate) const fn is_aggregating(&self) -> bool {
+        self.is_aggregating
+    }
+
+    /// Stores a cosigner's shares. Only its first answer counts.
+    pub(crate) fn take(&mut self, member: MemberId, shares: Vec<SignatureShare>) {
+        if self.late().contains(&member) {
+            self.received.insert(member, shares);
+        }
+    }
+
+    /// Stops waiting for a cosigner. Shares that it has already sent are kept.
+    pub(crate) fn stop_waiting_for(&mut self, member: MemberId) {
         self.lost.insert(member);
     }
 
-    /// The shares to add up now, if there are enough.
-    pub(crate) fn begin_sum(&mut self, needed: u16) -> Option<Given> {
-        let first: Given = self.given.clone().into_iter().take(needed.into()).collect();
-        let is_due = !self.is_adding && first.len() == usize::from(needed);
-        self.is_adding |= is_due;
+    /// Returns the shares to aggregate, if there are enough and no aggregation is running.
+    pub(crate) fn start_aggregation(&mut self, needed: u16) -> Option<SharesByMember> {
+        let first: SharesByMember = self.received.clone().into_iter().take(needed.into()).collect();
+        let is_due = !self.is_aggregating && first.len() == usize::from(needed);
+        self.is_aggregating |= is_due;
         is_due.then_some(first)
     }
 
-    /// The sum was wrong because of these.
+    /// Discards the shares of these cosigners, stops waiting for them, and allows a new
+    /// aggregation.
     pub(crate) fn drop_shares(&mut self, culprits: &BTreeSet<MemberId>) {
-        self.given.retain(|member, _| !culprits.contains(member));
+        self.received.retain(|member, _| !culprits.contains(member));
         self.lost.extend(culprits);
-        self.is_adding = false;
+        self.is_aggregating = false;
     }
 }

@@ -1,70 +1,76 @@
-//! Which members can be asked for shares, how fast each one is, and which of their nonce
+//! Which members can be asked for signature shares, how fast each one is, and which of their nonce
 //! commitments are available.
+//!
+//! A member is asked only once its disk is *proven*, which means known not to be rolled back. Each
+//! state recovery raises a member's *incarnation* number, and a process with an earlier number is
+//! *superseded* and is not asked. A member that was recently late or has misbehaved is *suspect*,
+//! and ranks below the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::commitments::{Commitments, Decoded, Seen};
-use crate::backoff::{Backoff, Pauses};
+use super::commitments::{Commitments, DecodeOutcome, SeenCommitments};
+use crate::backoff::{Backoff, BackoffPolicy};
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::Misbehaviour;
 use crate::signing::latency_estimator::LatencyEstimator;
 use crate::types::{Incarnation, MemberId};
 
-/// A member becomes suspect if an answer takes longer than this and longer than nearly all its
-/// others.
-pub(crate) const SUSPICIOUS: Duration = Duration::from_millis(50);
-/// A leader's disk counts as slow if its own answers take at least this long while others are not
-/// suspect,
-const SLOW_DISK: Duration = Duration::from_millis(150);
-/// and so many in a row do. One short stall is not a reason to give up leadership.
-const SLOW_IN_A_ROW: u32 = 2;
-/// It also counts as slow if no answer comes for this long.
-const HANGS_AFTER: Duration = Duration::from_secs(1);
+/// A member becomes suspect if an answer takes at least this long, and longer than its answers
+/// usually do.
+pub(crate) const SUSPECT_LATENCY: Duration = Duration::from_millis(50);
+/// An answer from the leader's own participant that takes at least this long indicates a slow disk.
+const SLOW_DISK_LATENCY: Duration = Duration::from_millis(150);
+/// The number of consecutive slow answers at which a disk counts as slow. One short stall is no
+/// reason to give up leadership.
+const SLOW_ANSWER_THRESHOLD: u32 = 2;
+/// A disk also counts as slow if no answer comes for this long.
+const DISK_HANG_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a suspect member is avoided before it is tried again.
-const SUSPICION: Duration = Duration::from_secs(2);
-/// How long a member is asked last after it has cheated.
-const PENALTY: Pauses = Pauses {
-    first: Duration::from_secs(2),
-    longest: Duration::from_secs(1024),
-    forgiven_after: Duration::from_secs(3600),
+const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
+/// How long a member is ranked last after it has sent an invalid share or commitment.
+const PENALTY_BACKOFF: BackoffPolicy = BackoffPolicy {
+    initial_delay: Duration::from_secs(2),
+    max_delay: Duration::from_secs(1024),
+    reset_after: Duration::from_secs(3600),
 };
-/// The number of refusals in a row at which a member is asked last.
-const MOST_REFUSALS: u32 = 3;
+/// The number of consecutive refusals at which a member becomes suspect.
+const MAX_CONSECUTIVE_REFUSALS: u32 = 3;
 
-/// All members as the coordinator of this node sees them, itself included.
+/// The coordinator's view of all members, including the local cosigner.
 pub(crate) struct MemberTable {
     me: MemberId,
     entries: BTreeMap<MemberId, Entry>,
-    seen: Seen,
+    seen: SeenCommitments,
     faults: Vec<(MemberId, Misbehaviour)>,
 }
 
 struct Entry {
+    /// The incarnation of the connected process. `None` while the member is unreachable.
     incarnation: Option<Incarnation>,
-    /// Another process of this member has begun this incarnation. Earlier ones are not asked.
-    begun_elsewhere: Option<Incarnation>,
+    /// The latest incarnation that the member is known to have started. Earlier ones are not asked.
+    latest_incarnation: Option<Incarnation>,
     /// The member has not reported yet that its disk is proven.
     is_recovering: bool,
     commitments: Commitments,
     latency: LatencyEstimator,
-    /// The number of its latest answers in a row that took at least [`SLOW_DISK`], and when the
-    /// last of them arrived.
+    /// The number of consecutive answers that took at least [`SLOW_DISK_LATENCY`].
     slow_answers: u32,
+    /// When the last of the `slow_answers` arrived.
     slow_answer_at: Option<Instant>,
     suspect_until: Option<Instant>,
-    /// When it was late without any message since. The member is treated as gone even if its link
-    /// is up.
+    /// Since when the member has been late without sending any message. It stays suspect meanwhile,
+    /// even if its link is up.
     silent_since: Option<Instant>,
-    /// It has cheated. That outlives its link.
+    /// The penalty for invalid shares or commitments. It survives reconnects.
     penalty: Backoff,
-    /// How often in a row it has refused what others signed.
+    /// How many times in a row the member has refused what others signed.
     refusals: u32,
     shortage_reported: bool,
 }
 
 /// What a new signing set requires.
-pub(crate) struct Wanted<'a> {
+pub(crate) struct SetRequirements<'a> {
     pub(crate) signers: usize,
     /// Nonces that each signer spends.
     pub(crate) nonces: usize,
@@ -85,7 +91,7 @@ impl MemberTable {
         let entry =
             |&member: &MemberId| (member, Entry::new((member == me).then_some(incarnation)));
         let entries = members.iter().map(entry).collect();
-        Self { me, entries, seen: Seen::default(), faults: Vec::new() }
+        Self { me, entries, seen: SeenCommitments::default(), faults: Vec::new() }
     }
 
     pub(crate) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
@@ -130,8 +136,9 @@ impl MemberTable {
         }
     }
 
-    /// Takes what a reachable member, or this one, reports of itself.
-    pub(crate) fn present(
+    /// Records the incarnation and disk state that a reachable member, or the local cosigner,
+    /// reports.
+    pub(crate) fn record_standing(
         &mut self,
         member: MemberId,
         incarnation: Incarnation,
@@ -143,20 +150,20 @@ impl MemberTable {
             entry.incarnation = Some(incarnation);
             entry.is_recovering = !state_current;
         } else if incarnation > known {
-            // A proven process never begins another incarnation. So the process on this link is
-            // superseded by its own report, as long as the link lasts.
-            self.begun(member, incarnation);
+            // A process with a proven disk never starts another incarnation. The process on this
+            // link is therefore superseded by its own report, for as long as the link lasts.
+            self.record_new_incarnation(member, incarnation);
         }
     }
 
-    /// A member has begun an incarnation. A process that answers as an earlier one is left out.
-    pub(crate) fn begun(&mut self, member: MemberId, incarnation: Incarnation) {
+    /// Records a member's new incarnation. A process with an earlier one is no longer asked.
+    pub(crate) fn record_new_incarnation(&mut self, member: MemberId, incarnation: Incarnation) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            entry.begun_elsewhere = entry.begun_elsewhere.max(Some(incarnation));
+            entry.latest_incarnation = entry.latest_incarnation.max(Some(incarnation));
         }
     }
 
-    /// Whether the process that a reachable member runs is superseded.
+    /// Whether the member's connected process is superseded by a later incarnation.
     pub(crate) fn is_superseded(&self, member: MemberId) -> bool {
         self.entries.get(&member).is_some_and(Entry::is_superseded)
     }
@@ -165,9 +172,12 @@ impl MemberTable {
         self.entries.get(&member)?.incarnation
     }
 
-    /// All members that can be asked now, this one included.
+    /// All members that can be asked now, including the local cosigner.
     pub(crate) fn reachable(&self) -> BTreeMap<MemberId, Incarnation> {
-        let able = self.entries.iter().filter_map(|(&id, entry)| Some((id, entry.able()?)));
+        let able = self
+            .entries
+            .iter()
+            .filter_map(|(&id, entry)| Some((id, entry.available_incarnation()?)));
         able.collect()
     }
 
@@ -175,6 +185,7 @@ impl MemberTable {
         let Some(entry) = self.entries.get_mut(&member) else { return };
         let pushed = entry.commitments.push_raw(commitments, &mut self.seen);
         entry.shortage_reported = false;
+
         if pushed.replayed {
             self.faults.push((member, Misbehaviour::ReplayedCommitment));
         }
@@ -192,13 +203,13 @@ impl MemberTable {
         }
     }
 
-    /// Decodes one waiting commitment; `false` if there is none.
+    /// Decodes one pending commitment. Returns `false` if there is none.
     pub(crate) fn decode_one(&mut self, now: Instant) -> bool {
         for (&member, entry) in &mut self.entries {
             match entry.commitments.decode_one() {
-                Decoded::Nothing => {}
-                Decoded::One => return true,
-                Decoded::Bad => {
+                DecodeOutcome::Nothing => {}
+                DecodeOutcome::One => return true,
+                DecodeOutcome::Invalid => {
                     entry.penalise(now);
                     self.faults.push((member, Misbehaviour::BadCommitment));
                     return true;
@@ -213,11 +224,11 @@ impl MemberTable {
     fn make_ready(&mut self, member: MemberId, nonces: usize, now: Instant) -> bool {
         let Some(entry) = self.entries.get_mut(&member) else { return false };
         let decoded = entry.commitments.make_ready(nonces);
-        if decoded == Decoded::Bad {
+        if decoded == DecodeOutcome::Invalid {
             entry.penalise(now);
             self.faults.push((member, Misbehaviour::BadCommitment));
         }
-        decoded == Decoded::One
+        decoded == DecodeOutcome::One
     }
 
     pub(crate) fn take(&mut self, member: MemberId) -> Option<NonceCommitment> {
@@ -233,7 +244,8 @@ impl MemberTable {
     }
 
     pub(crate) fn fewest_commitments(&self) -> usize {
-        let reachable = self.entries.values().filter(|entry| entry.able().is_some());
+        let reachable =
+            self.entries.values().filter(|entry| entry.available_incarnation().is_some());
         reachable.map(|entry| entry.commitments.len()).min().unwrap_or(0)
     }
 
@@ -243,38 +255,38 @@ impl MemberTable {
             let usual = entry.latency.usually_within().unwrap_or_default();
             entry.latency.sample(took, now);
             entry.count_slow_answer(took, now);
-            let late = took >= SUSPICIOUS && took > usual;
-            entry.suspect_until = late.then(|| now + SUSPICION);
+            let late = took >= SUSPECT_LATENCY && took > usual;
+            entry.suspect_until = late.then(|| now + SUSPICION_PERIOD);
         }
     }
 
-    /// A member has not answered in time.
+    /// Marks a member that has not answered in time as suspect.
     pub(crate) fn suspect(&mut self, member: MemberId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            entry.suspect_until = Some(now + SUSPICION);
+            entry.suspect_until = Some(now + SUSPICION_PERIOD);
             entry.silent_since.get_or_insert(now);
         }
     }
 
-    /// A member has cheated. Honest members are asked before it, for longer each time.
+    /// Ranks a misbehaving member below the honest ones, for longer after each offence.
     pub(crate) fn penalise(&mut self, member: MemberId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.penalise(now);
         }
     }
 
-    /// A member has refused what others signed. One that does so every time is asked last for a
-    /// while, even if it is the fastest.
-    pub(crate) fn refused(&mut self, member: MemberId, now: Instant) {
+    /// Counts a refusal of something that others signed. A member that keeps refusing becomes
+    /// suspect for a while, even if it is the fastest.
+    pub(crate) fn record_refusal(&mut self, member: MemberId, now: Instant) {
         let Some(entry) = self.entries.get_mut(&member) else { return };
         entry.refusals = entry.refusals.saturating_add(1);
-        if entry.refusals >= MOST_REFUSALS {
-            entry.suspect_until = Some(now + SUSPICION);
+        if entry.refusals >= MAX_CONSECUTIVE_REFUSALS {
+            entry.suspect_until = Some(now + SUSPICION_PERIOD);
         }
     }
 
-    /// A member's share is part of a signature.
-    pub(crate) fn gave(&mut self, member: MemberId) {
+    /// Resets the refusal count of a member that has contributed to a signature.
+    pub(crate) fn record_contribution(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.refusals = 0;
         }
@@ -284,18 +296,20 @@ impl MemberTable {
         self.entries.get(&member).is_some_and(|entry| entry.is_suspect(now))
     }
 
-    /// Whether the disk of this node is slow: its answers stay slow while another available member
-    /// is fast.
+    /// Whether this cosigner's disk is slow: its own answers stay slow or are missing, while an
+    /// available peer is fast.
     pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
         let Some(own) = self.entries.get(&self.me) else { return false };
-        let mut others = self.entries.iter().filter(|&(&member, entry)| {
-            let is_slow = entry.is_suspect(now) || entry.latency.is_known_to_take(SUSPICIOUS, now);
-            member != self.me && entry.able().is_some() && !is_slow
+
+        let mut fast_peers = self.entries.iter().filter(|&(&member, entry)| {
+            let is_slow = entry.is_suspect(now) || entry.latency.is_at_least(SUSPECT_LATENCY, now);
+            member != self.me && entry.available_incarnation().is_some() && !is_slow
         });
-        let stays_slow =
-            own.slow_answers >= SLOW_IN_A_ROW && own.latency.is_known_to_take(SUSPICIOUS, now);
-        let hangs = own.silent_since.is_some_and(|since| now >= since + HANGS_AFTER);
-        (stays_slow || hangs) && others.next().is_some()
+
+        let stays_slow = own.slow_answers >= SLOW_ANSWER_THRESHOLD
+            && own.latency.is_at_least(SUSPECT_LATENCY, now);
+        let hangs = own.silent_since.is_some_and(|since| now >= since + DISK_HANG_TIMEOUT);
+        (stays_slow || hangs) && fast_peers.next().is_some()
     }
 
     /// How long a signing set of these members may take before another is opened.
@@ -305,25 +319,38 @@ impl MemberTable {
     }
 
     /// The members of the best signing set that can be opened now. Members rank in this order: not
-    /// late, not penalised, not suspect, this node unless its disk is slow, then the fastest.
-    pub(crate) fn choose(&self, wanted: &Wanted<'_>, now: Instant) -> Option<BTreeSet<MemberId>> {
+    /// late, not penalised, not suspect, the local cosigner unless its disk is slow, then the
+    /// fastest.
+    pub(crate) fn choose(
+        &self,
+        wanted: &SetRequirements<'_>,
+        now: Instant,
+    ) -> Option<BTreeSet<MemberId>> {
         let able = self.entries.iter().filter(|(member, entry)| {
-            entry.able().is_some()
+            entry.available_incarnation().is_some()
                 && wanted.holders.contains(member)
                 && !wanted.excluded.contains(member)
                 && entry.commitments.len() >= wanted.nonces
         });
+
         let mut ranked: Vec<_> = able
             .map(|(&member, entry)| {
                 let late = wanted.late.contains(&member);
-                let lost = entry.penalty.is_paused(now);
-                let slow = entry.latency.is_known_to_take(SUSPICIOUS, now);
-                let other = member != self.me || slow;
-                let rank = (late, lost, entry.is_suspect(now), other, entry.latency.expected(now));
+                let is_penalised = entry.penalty.is_paused(now);
+                let slow = entry.latency.is_at_least(SUSPECT_LATENCY, now);
+                let is_peer_or_slow = member != self.me || slow;
+                let rank = (
+                    late,
+                    is_penalised,
+                    entry.is_suspect(now),
+                    is_peer_or_slow,
+                    entry.latency.expected(now),
+                );
                 (rank, member)
             })
             .collect();
         ranked.sort_unstable();
+
         if ranked.len() < wanted.signers {
             return None;
         }
@@ -334,7 +361,7 @@ impl MemberTable {
     /// exactly these members is open, because another would wait as long.
     pub(crate) fn choose_ready(
         &mut self,
-        wanted: &Wanted<'_>,
+        wanted: &SetRequirements<'_>,
         spent: usize,
         is_open: impl Fn(&BTreeSet<MemberId>) -> bool,
         now: Instant,
@@ -344,8 +371,8 @@ impl MemberTable {
             if is_open(&members) {
                 return None;
             }
-            // A member with invalid commitments now has too few and is not chosen again. No
-            // commitments of others are spent on it.
+            // A member with invalid commitments now has too few, and is not chosen again. No other
+            // member's commitments are spent on the failed attempt.
             if members.iter().all(|&member| self.make_ready(member, spent, now)) {
                 return Some(members);
             }
@@ -353,9 +380,11 @@ impl MemberTable {
     }
 
     /// Reachable members with fewer than `nonces` commitments that were not asked for more yet.
-    pub(crate) fn short_of(&mut self, nonces: usize) -> Vec<MemberId> {
+    pub(crate) fn take_low_on_commitments(&mut self, nonces: usize) -> Vec<MemberId> {
         let short = self.entries.iter_mut().filter(|(_, entry)| {
-            entry.able().is_some() && entry.commitments.len() < nonces && !entry.shortage_reported
+            entry.available_incarnation().is_some()
+                && entry.commitments.len() < nonces
+                && !entry.shortage_reported
         });
         short
             .map(|(&member, entry)| {
@@ -370,7 +399,7 @@ impl Entry {
     fn new(incarnation: Option<Incarnation>) -> Self {
         Self {
             incarnation,
-            begun_elsewhere: None,
+            latest_incarnation: None,
             is_recovering: true,
             commitments: Commitments::default(),
             latency: LatencyEstimator::default(),
@@ -384,15 +413,15 @@ impl Entry {
         }
     }
 
-    /// Further cases during a penalty count as the same one.
+    /// Starts a penalty. Further offences during a penalty do not extend it.
     fn penalise(&mut self, now: Instant) {
         if !self.penalty.is_paused(now) {
-            self.penalty.pause(PENALTY, now);
+            self.penalty.record_failure(PENALTY_BACKOFF, now);
         }
     }
 
-    /// Its incarnation if it can be reached and may sign.
-    fn able(&self) -> Option<Incarnation> {
+    /// The member's incarnation, if it is reachable and may sign.
+    fn available_incarnation(&self) -> Option<Incarnation> {
         let incarnation = self.incarnation.filter(|_| !self.is_recovering)?;
         // A superseded process would spoil every signing set that names it.
         (!self.is_superseded()).then_some(incarnation)
@@ -400,7 +429,7 @@ impl Entry {
 
     /// Counts slow answers in a row. Answers that waited for the same stall count as one.
     fn count_slow_answer(&mut self, took: Duration, now: Instant) {
-        if took < SLOW_DISK {
+        if took < SLOW_DISK_LATENCY {
             (self.slow_answers, self.slow_answer_at) = (0, None);
         } else if self.slow_answer_at.is_none_or(|last| last + took <= now) {
             (self.slow_answers, self.slow_answer_at) =
@@ -409,11 +438,12 @@ impl Entry {
     }
 
     fn is_superseded(&self) -> bool {
-        let begun = self.begun_elsewhere;
-        self.incarnation.is_some_and(|incarnation| Some(incarnation) < begun)
+        let latest = self.latest_incarnation;
+        self.incarnation.is_some_and(|incarnation| Some(incarnation) < latest)
     }
 
-    /// Whether the member cannot be relied on alone: it has cheated, was late lately, or is silent.
+    /// Whether the member cannot be relied on alone: it is penalised, was recently late, or is
+    /// silent.
     fn is_suspect(&self, now: Instant) -> bool {
         self.suspect_until.is_some_and(|until| until > now)
             || self.silent_since.is_some()

@@ -1,12 +1,14 @@
-//! The signing sets of one session: which members were asked for which shares, and what has arrived.
+//! The FROST signing sets of one session, and the signature shares that have arrived for them.
 //!
-//! Votes and raw bytes collect their shares here in the same way.
+//! A *signing set* is a group of t cosigners that are asked to sign together. It runs one
+//! [`FrostInstance`] for each message (*part*), such as a vote and its extension. A set is *live*
+//! until it has failed. Votes and raw bytes collect their signature shares here in the same way.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use super::member_table::{MemberTable, Wanted};
+use super::member_table::{MemberTable, SetRequirements};
 use crate::frost::{FrostError, NonceCommitment, RawCommitment, RawShare, SigningPackage};
 use crate::protocol::{Part, Signer, SigningSet};
 use crate::types::MemberId;
@@ -15,22 +17,24 @@ use cosigner_core::key::ChainKey;
 #[derive(Default)]
 pub(crate) struct OpenSets {
     sets: Vec<OpenSet>,
-    next_round: u32,
+    next_instance_id: u32,
 }
 
 pub(crate) struct OpenSet {
     pub(crate) members: BTreeSet<MemberId>,
     answered: BTreeSet<MemberId>,
-    pub(crate) rounds: Vec<Round>,
-    /// A member refused, failed or cheated: this set cannot complete.
+    pub(crate) instances: Vec<FrostInstance>,
+    /// A member has refused, has failed or has sent an invalid share, so this set cannot complete.
     dead: bool,
 }
 
-/// One FROST signature: one message and one nonce commitment of each signer.
-pub(crate) struct Round {
+/// One run of FROST, which produces one signature. It has one message, and one nonce commitment of
+/// each signer. Messages between cosigners call its ID the `set`.
+pub(crate) struct FrostInstance {
     pub(crate) id: u32,
     pub(crate) part: Part,
-    /// The package is computed beside the engine and arrives through [`OpenSets::prepared`].
+    /// The package is computed off the signing thread, and arrives through
+    /// [`OpenSets::set_package`].
     pub(crate) awaits_package: bool,
     pub(crate) commitments: BTreeMap<MemberId, NonceCommitment>,
     package: Option<SigningPackage>,
@@ -38,25 +42,27 @@ pub(crate) struct Round {
 }
 
 impl OpenSets {
-    /// Opens the best possible set, with a round for each part, and returns its index. `None` if too
-    /// few members are able, or if a set of the same members is open.
+    /// Opens the best available set, with one instance per part, and returns its index. Returns
+    /// `None` if too few cosigners are available, or if a live set has the same members.
     pub(crate) fn open(
         &mut self,
         member_table: &mut MemberTable,
-        wanted: &Wanted<'_>,
+        wanted: &SetRequirements<'_>,
         parts: Vec<Part>,
         now: Instant,
     ) -> Option<usize> {
         let is_open = |members: &BTreeSet<MemberId>| self.live().any(|set| set.members == *members);
         let members = member_table.choose_ready(wanted, parts.len(), is_open, now)?;
-        let mut rounds = Vec::with_capacity(parts.len());
+
+        let mut per_part = Vec::with_capacity(parts.len());
         for part in parts {
             let mut commitments = BTreeMap::new();
             for &member in &members {
                 commitments.insert(member, member_table.take(member)?);
             }
-            let (id, shares) = (self.next_round, BTreeMap::new());
-            rounds.push(Round {
+            let id = self.next_instance_id;
+            let shares = BTreeMap::new();
+            per_part.push(FrostInstance {
                 id,
                 part,
                 awaits_package: false,
@@ -64,9 +70,15 @@ impl OpenSets {
                 package: None,
                 shares,
             });
-            self.next_round = self.next_round.wrapping_add(1);
+            self.next_instance_id = self.next_instance_id.wrapping_add(1);
         }
-        self.sets.push(OpenSet { members, answered: BTreeSet::new(), rounds, dead: false });
+
+        self.sets.push(OpenSet {
+            members,
+            answered: BTreeSet::new(),
+            instances: per_part,
+            dead: false,
+        });
         self.sets.len().checked_sub(1)
     }
 
@@ -99,26 +111,28 @@ impl OpenSets {
         self.sets.iter().any(|set| set.members.contains(&member))
     }
 
-    pub(crate) fn asked_in(&self, member: MemberId, round: u32) -> bool {
-        self.round(round).is_some_and(|round| round.commitments.contains_key(&member))
+    pub(crate) fn asked_in(&self, member: MemberId, instance: u32) -> bool {
+        self.instance(instance).is_some_and(|instance| instance.commitments.contains_key(&member))
     }
 
-    pub(crate) fn round(&self, id: u32) -> Option<&Round> {
-        self.sets.iter().flat_map(|set| &set.rounds).find(|round| round.id == id)
+    pub(crate) fn instance(&self, id: u32) -> Option<&FrostInstance> {
+        self.sets.iter().flat_map(|set| &set.instances).find(|instance| instance.id == id)
     }
 
-    pub(crate) fn known(&self, raw: &RawCommitment) -> Option<NonceCommitment> {
-        let rounds = self.sets.iter().flat_map(|set| &set.rounds);
-        let mut commitments = rounds.flat_map(|round| round.commitments.values());
+    pub(crate) fn decoded_commitment(&self, raw: &RawCommitment) -> Option<NonceCommitment> {
+        let instances = self.sets.iter().flat_map(|set| &set.instances);
+        let mut commitments = instances.flat_map(|instance| instance.commitments.values());
         commitments.find(|commitment| commitment.raw() == *raw).cloned()
     }
 
-    /// Ends the sets of the member with these rounds, or all its sets if no round is named. `false`
-    /// if there are none.
-    pub(crate) fn end(&mut self, member: MemberId, rounds: &[u32]) -> bool {
+    /// Ends the member's sets that contain these instances, or all of its sets if no instance is
+    /// named. Returns `false` if there is no such set.
+    pub(crate) fn end(&mut self, member: MemberId, instance_ids: &[u32]) -> bool {
         let mut was_asked = false;
         for set in self.sets.iter_mut().filter(|set| set.members.contains(&member)) {
-            if rounds.is_empty() || set.rounds.iter().any(|round| rounds.contains(&round.id)) {
+            if instance_ids.is_empty()
+                || set.instances.iter().any(|instance| instance_ids.contains(&instance.id))
+            {
                 set.answered.insert(member);
                 set.dead = true;
                 was_asked = true;
@@ -127,60 +141,74 @@ impl OpenSets {
         was_asked
     }
 
-    /// Takes one share that was asked for. This node's own share brings the round's package.
+    /// Stores one requested signature share. The local participant's share comes with the
+    /// instance's signing package.
     pub(crate) fn take_share(
         &mut self,
         member: MemberId,
-        round: u32,
+        instance: u32,
         share: RawShare,
         package: Option<SigningPackage>,
     ) {
-        let has_round = |set: &&mut OpenSet| set.rounds.iter().any(|it| it.id == round);
+        let has_round =
+            |set: &&mut OpenSet| set.instances.iter().any(|candidate| candidate.id == instance);
         let Some(set) = self.sets.iter_mut().find(has_round) else { return };
-        let Some(round) = set.rounds.iter_mut().find(|it| it.id == round) else { return };
-        if !round.commitments.contains_key(&member) {
+        let Some(instance) = set.instances.iter_mut().find(|candidate| candidate.id == instance)
+        else {
+            return;
+        };
+        if !instance.commitments.contains_key(&member) {
             return;
         }
-        round.shares.entry(member).or_insert(share);
+
+        instance.shares.entry(member).or_insert(share);
         if package.is_some() {
-            round.package = package;
+            instance.package = package;
         }
-        // A member has answered only when it has given a share in every round. One that gives the
-        // share of the vote and withholds that of the extension is late.
-        if set.rounds.iter().all(|round| round.shares.contains_key(&member)) {
+
+        // A member has answered only once it has sent a share for every instance. A member that
+        // sends the vote's share but withholds the extension's counts as late.
+        if set.instances.iter().all(|instance| instance.shares.contains_key(&member)) {
             set.answered.insert(member);
         }
     }
 
-    /// Takes a package that was computed beside the engine.
-    pub(crate) fn prepared(&mut self, round: u32, package: SigningPackage) {
-        let mut rounds = self.sets.iter_mut().flat_map(|set| &mut set.rounds);
-        if let Some(round) = rounds.find(|it| it.id == round) {
-            round.package = Some(package);
+    /// Stores a package that was computed off the signing thread.
+    pub(crate) fn set_package(&mut self, instance: u32, package: SigningPackage) {
+        let mut instances = self.sets.iter_mut().flat_map(|set| &mut set.instances);
+        if let Some(instance) = instances.find(|candidate| candidate.id == instance) {
+            instance.package = Some(package);
         }
     }
 
-    /// Aggregates a round if its shares and its package are complete. I5: `frost` returns the
-    /// aggregate only after it verified over the message. If it does not, the set has failed, and the
-    /// error names the members whose shares are invalid.
+    /// Aggregates an instance once its signature shares and its package are complete.
+    ///
+    /// `frost` returns the aggregate only if it verifies over the message (I5). Otherwise the set
+    /// has failed, and the error names the members whose shares are invalid.
     pub(crate) fn aggregate<'m, S>(
         &mut self,
-        round: u32,
+        instance: u32,
         key: &ChainKey,
         message: impl FnOnce() -> Option<Cow<'m, [u8]>>,
-        add_up: impl FnOnce(&SigningPackage, &BTreeMap<MemberId, RawShare>) -> Result<S, FrostError>,
+        combine: impl FnOnce(&SigningPackage, &BTreeMap<MemberId, RawShare>) -> Result<S, FrostError>,
     ) -> Result<Option<S>, FrostError> {
         for set in &mut self.sets {
-            let Some(round) = set.rounds.iter_mut().find(|it| it.id == round) else { continue };
-            if !round.is_ready() {
+            let Some(instance) =
+                set.instances.iter_mut().find(|candidate| candidate.id == instance)
+            else {
+                continue;
+            };
+            if !instance.is_ready() {
                 return Ok(None);
             }
-            let aggregate =
-                round.make_package(key, message).and_then(|it| add_up(&it, &round.shares));
+
+            let aggregate = instance
+                .make_package(key, message)
+                .and_then(|package| combine(&package, &instance.shares));
             if aggregate.is_err() {
                 set.dead = true;
                 // The same shares, sent again, must not cost another aggregation.
-                round.shares.clear();
+                instance.shares.clear();
             }
             return aggregate.map(Some);
         }
@@ -188,8 +216,8 @@ impl OpenSets {
     }
 }
 
-impl Round {
-    /// Whether all shares have arrived, and the package if it is computed beside the engine.
+impl FrostInstance {
+    /// Whether all shares have arrived, and also the package if a task is computing it.
     fn is_ready(&self) -> bool {
         self.shares.len() >= self.commitments.len()
             && (self.package.is_some() || !self.awaits_package)
@@ -208,9 +236,9 @@ impl Round {
     }
 }
 
-impl Round {
-    /// The signing set of a round for the request, with the present incarnation of each
-    /// member.
+impl FrostInstance {
+    /// The instance's signing set as it appears in a request, with each member's current
+    /// incarnation.
     pub(crate) fn signing_set(&self, table: &MemberTable) -> SigningSet {
         let signer = |(&member, commitment): (&MemberId, &NonceCommitment)| {
             let incarnation = table.incarnation(member)?;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::chain_queue::ChainQueue;
 use super::signing_session::{SigningRequest, SigningSession};
-use super::{Action, Coordinator, Origin, Present, find};
+use super::{Action, Coordinator, EventContext, Origin, find_session};
 use crate::protocol::{Misbehaviour, Outcome, SessionId, Signed, Verdict};
 use crate::signing::engine::io::Effect;
 use crate::signing::request_trace::RequestTrace;
@@ -13,48 +13,56 @@ use crate::types::{ChainId, MemberId, name_members};
 use cosigner_core::verified::Verified;
 
 impl Coordinator {
-    /// Denies the request if this member's own rule, or more than n − t cosigners, have denied it.
+    /// Denies the request if this cosigner's double-sign rule has denied it, or if more than n − t
+    /// cosigners have, so that t signers are impossible.
     pub(crate) fn deny_if_refused(
         &mut self,
         chain: &ChainId,
         id: SessionId,
         member: MemberId,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
         let me = self.member_table.me();
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
+
         let spare = session.key.threshold.n() - session.key.threshold.t();
         if member != me && session.refusals.len() <= usize::from(spare) {
             return;
         }
+
         let denial = session.refusals.get(&me).or_else(|| session.refusals.values().next());
         let Some(denial) = denial.cloned() else { return };
         if let Some(session) = self.remove(chain, id) {
             self.finish_all(session, &Ok(Verdict::Denied(denial)));
         }
-        self.resume_waiting(chain, present);
+
+        self.resume_waiting(chain, event);
     }
 
+    /// Ends a session that has all its signatures: answers its requests, and replicates a new vote
+    /// signature.
     pub(crate) fn settle_if_complete(
         &mut self,
         chain: &ChainId,
         id: SessionId,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
-        let complete =
-            find(&mut self.chain_queues, chain, id).is_some_and(|session| session.is_complete());
+        let complete = find_session(&mut self.chain_queues, chain, id)
+            .is_some_and(|session| session.is_complete());
         let Some(mut session) = complete.then(|| self.remove(chain, id)).flatten() else {
             return;
         };
         let Some(vote) = session.vote.take() else { return };
-        session.trace.settled = Some(present.now);
+
+        session.trace.settled = Some(event.now);
         let refused = session.refusers(self.member_table.me());
-        self.note_refusals(&refused, &session.trace.signers, present.now);
+        self.note_refusals(&refused, &session.trace.signers, event.now);
+
         for (index, request) in session.requests.iter().enumerate() {
             // Return all signatures of an extension or none.
             let extension_signature = session.extension_signature();
             let extension_signature = extension_signature.filter(|_| request.extension.is_some());
-            let Some((signature, timestamp)) = vote.answers(&request.fields) else { continue };
+            let Some((signature, timestamp)) = vote.answer_for(&request.fields) else { continue };
             let signed = Signed { signature, timestamp, extension_signature };
             let outcome = if index == 0 && !session.is_repeat {
                 Ok(Verdict::Signed(signed))
@@ -63,12 +71,13 @@ impl Coordinator {
             };
             self.finish(request.origin, outcome, session.trace.clone());
         }
+
         if !session.is_repeat {
             self.actions.push(Action::Settle(verified::settled(&session.key, &vote)));
         }
         self.count(session);
         self.learn(chain, vote);
-        self.resume_waiting(chain, present);
+        self.resume_waiting(chain, event);
     }
 
     /// Answers a request without extension with the known signature.
@@ -79,33 +88,36 @@ impl Coordinator {
         settled: &Verified,
         now: Instant,
     ) {
-        let Some((signature, timestamp)) = settled.answers(&request.fields) else { return };
-        let mut trace = RequestTrace::of(chain, &request.fields, request.received);
+        let Some((signature, timestamp)) = settled.answer_for(&request.fields) else { return };
+        let mut trace = RequestTrace::new(chain, &request.fields, request.received);
         trace.settled = Some(now);
         let signed = Signed { signature, timestamp, extension_signature: None };
         self.finish(request.origin, Ok(Verdict::Repeated(signed)), trace);
     }
 
-    pub(crate) fn resume_waiting(&mut self, chain: &ChainId, present: Present<'_>) {
+    pub(crate) fn resume_waiting(&mut self, chain: &ChainId, event: EventContext<'_>) {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
         if !queue.is_recovered(self.epoch) {
             return;
         }
         for request in std::mem::take(&mut queue.waiting) {
-            self.take_request(chain, request, present);
+            self.take_request(chain, request, event);
         }
     }
 
     pub(crate) fn expire(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         let expired: Vec<SigningRequest> =
             session.requests.extract_if(.., |request| request.deadline <= now).collect();
-        let (trace, why) = (session.trace.clone(), not_in_time(session));
+        let trace = session.trace.clone();
+        let reason = timeout_reason(session);
         let abandoned = session.requests.is_empty();
+
         for request in expired {
-            let outcome = Ok(Verdict::NotNow(why.clone()));
+            let outcome = Ok(Verdict::NotNow(reason.clone()));
             self.finish(request.origin, outcome, trace.clone());
         }
+
         if abandoned && let Some(session) = self.remove(chain, id) {
             self.count(session);
         }
@@ -116,7 +128,7 @@ impl Coordinator {
         let expired: Vec<SigningRequest> =
             queue.waiting.extract_if(.., |request| request.deadline <= now).collect();
         for request in expired {
-            let trace = RequestTrace::of(chain, &request.fields, request.received);
+            let trace = RequestTrace::new(chain, &request.fields, request.received);
             let outcome = Ok(Verdict::NotNow(
                 "no quorum: too few cosigners have reported their last sign state".to_owned(),
             ));
@@ -132,7 +144,7 @@ impl Coordinator {
         self.count(session);
     }
 
-    /// Counts a session that has ended, whoever made the request.
+    /// Counts a session that has ended, whether its request was local or forwarded.
     fn count(&mut self, session: SigningSession) {
         self.actions.push(Action::Effect(Effect::Count(Box::new(session.into_trace()))));
     }
@@ -143,24 +155,24 @@ impl Coordinator {
 
     /// Opens further signing sets where the open ones are late, and ends requests whose deadline
     /// has passed.
-    pub(crate) fn timer(&mut self, present: Present<'_>) {
-        let now = present.now;
+    pub(crate) fn timer(&mut self, event: EventContext<'_>) {
+        let now = event.now;
         for (chain, id) in self.sessions() {
             self.expire(&chain, id, now);
-            let Some(session) = find(&mut self.chain_queues, &chain, id) else { continue };
+            let Some(session) = find_session(&mut self.chain_queues, &chain, id) else { continue };
             if session.hedge_at.is_some_and(|at| at <= now) {
                 if session.key.is_whole() {
-                    self.session_is_late(&chain, id, now);
+                    self.on_session_timeout(&chain, id, now);
                     continue;
                 }
                 if session.key.is_split_bls() {
                     self.ask_for_shares(&chain, id, now);
                     continue;
                 }
+
                 session.hedges = session.hedges.saturating_add(1);
-                // Other members are late now, so those that were put off may be faster by this
-                // time.
-                session.put_off.clear();
+                // Other cosigners are late now, so the deferred ones may be the faster choice.
+                session.deferred.clear();
                 for late in session.late() {
                     self.member_table.suspect(late, now);
                     self.actions.push(Action::Blame { member: late, kind: Misbehaviour::Late });
@@ -168,13 +180,15 @@ impl Coordinator {
                 self.open_set(&chain, id, now);
             }
         }
+
         let chains: Vec<ChainId> = self.chain_queues.keys().cloned().collect();
         for chain in chains {
             self.expire_waiting(&chain, now);
-            // Requests that waited for a session that has ended without a signature may begin their
-            // own.
-            self.resume_waiting(&chain, present);
+            // Requests that were waiting for a session that ended without a signature can now start
+            // their own.
+            self.resume_waiting(&chain, event);
         }
+
         self.raw_timer(now);
     }
 
@@ -187,13 +201,14 @@ impl Coordinator {
     }
 }
 
-fn not_in_time(session: &SigningSession) -> String {
+fn timeout_reason(session: &SigningSession) -> String {
     if session.approvals.as_ref().is_some_and(|approvals| approvals.set.is_none()) {
         return "the key's backend did not answer in time".to_owned();
     }
     if session.trace.sets == 0 {
         return "no quorum: too few cosigners are reachable".to_owned();
     }
+
     let late = session.late();
     if late.is_empty() {
         return "no quorum: too few cosigners could sign".to_owned();

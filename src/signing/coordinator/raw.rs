@@ -1,4 +1,20 @@
-//! Raw bytes at the coordinator. They have their own signing sets, and votes never wait for them.
+//! Coordinates the signing of *raw bytes*: application data that a node wants signed with the
+//! consensus key, and that is neither a vote nor a proposal.
+//!
+//! No watermark covers raw bytes, so a vote disguised as raw bytes could be a double sign. Every
+//! cosigner that signs therefore builds the bytes itself, and refuses them if they could be a vote,
+//! a proposal or a vote extension. [`RawAllowed`] is the proof of that check, and nothing else is
+//! signed here. The check says nothing about what the bytes mean to the application.
+//!
+//! With FROST, a request opens its own *signing sets*: groups of t cosigners that each spend one
+//! nonce commitment. A set is *live* until one of its members refuses, fails or disconnects. A
+//! split BLS key asks all share holders at once, and a whole key needs no peers.
+//!
+//! Votes have priority: commitments are reserved for them, and they are computed first. A vote can
+//! still wait for a call to a whole key that is already running, or for an earlier raw-bytes
+//! request on the same node connection.
+//!
+//! [`RawAllowed`]: crate::privval::RawAllowed
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,73 +22,81 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::first_shares::FirstShares;
-use super::member_table::{MemberTable, Wanted};
+use super::first_shares::BlsCollector;
+use super::member_table::{MemberTable, SetRequirements};
 use super::open_sets::OpenSets;
 use super::raw_session::{
     RawReply, RawRequestTrace, RawSigningRequest, RawSigningSession, RawVerdict,
 };
-use super::{Action, Coordinator, NEED_COMMITMENTS, Present};
+use super::{Action, Coordinator, EventContext, NEED_COMMITMENTS};
 use crate::backend::KeyFault;
 use crate::protocol::{
     Failure, Message, Misbehaviour, Part, RawAnswer, RawAnswerBody, SessionId, SigningSet,
 };
 use crate::signing::engine::io::Effect;
-use crate::signing::task::{Sum, Summed, Task};
+use crate::signing::task::{AggregationResult, BlsAggregation, Task};
 use crate::types::{Line, LineLimit, MemberId, Signature, name_members};
 use cosigner_core::participant::POOL_TARGET;
 
-/// Most requests of one chain that are signed at a time. Further ones are answered "ask again".
-const MOST_AT_A_TIME: usize = 4;
+/// The maximum number of concurrent raw-bytes requests per chain. Further ones fail with a
+/// retryable error.
+const MAX_CONCURRENT_REQUESTS: usize = 4;
 
-const MOST_SETS: u32 = 4;
+/// The maximum number of signing sets that one request may open.
+const MAX_SETS: u32 = 4;
 
 /// A signing set for raw bytes is late after this, doubled each time. The limit is generous because
 /// raw bytes can be long and wait for votes.
 const SET_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A refusal or failure of a member is logged at most once in this time.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+/// At most one refusal or failure is logged per cosigner in this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The number of commitments of each member that are reserved for votes. Raw bytes use only the
 /// others.
-const KEPT_FOR_VOTES: usize = POOL_TARGET / 2;
+const COMMITMENTS_RESERVED_FOR_VOTES: usize = POOL_TARGET / 2;
 
 impl Coordinator {
-    /// Takes a request of a validator of this node. This member coordinates it, whether it leads or
-    /// not.
-    pub(crate) fn take_raw_request(&mut self, request: RawSigningRequest, present: Present<'_>) {
-        // Check this member's own settings first: raw bytes that it forbids need no other member.
+    /// Starts a local node's raw-bytes request. This cosigner coordinates it, even if it is not the
+    /// leader.
+    pub(crate) fn take_raw_request(&mut self, request: RawSigningRequest, event: EventContext<'_>) {
+        // Check the local settings first, so that no peer is asked for bytes that they forbid.
         let key = self.chain_queues.get(&request.chain).map(|queue| Arc::clone(&queue.key));
-        let own = present.own.allow_raw(&request.chain, &request.message);
-        let (Some(key), Some(own)) = (key, own) else {
-            let why = format!("no key for chain {}", request.chain);
-            return self.end_raw(&request, RawVerdict::Refused(why));
+        let permission = event.participant.allow_raw(&request.chain, &request.message);
+        let (Some(key), Some(permission)) = (key, permission) else {
+            let reason = format!("no key for chain {}", request.chain);
+            return self.reject_raw(&request, RawVerdict::Refused(reason));
         };
-        let allowed = match own {
+        let allowed = match permission {
             Ok(allowed) => allowed,
-            Err(why) => return self.end_raw(&request, RawVerdict::Refused(why.to_string())),
+            Err(error) => return self.reject_raw(&request, RawVerdict::Refused(error.to_string())),
         };
-        // I8: only a proven member gives shares of raw bytes, and the same holds for a whole key.
-        if key.is_whole() && !present.own.is_state_current() {
-            let why = "this cosigner's state recovery has not completed yet".to_owned();
-            return self.end_raw(&request, RawVerdict::NotNow(why));
+
+        // Nothing is signed until state recovery has ruled out a rolled-back disk (I8). That holds
+        // for a whole key just as for a split key.
+        if key.is_whole() && !event.participant.is_state_current() {
+            let reason = "this cosigner's state recovery has not completed yet".to_owned();
+            return self.reject_raw(&request, RawVerdict::NotNow(reason));
         }
+
         // Raw bytes must not crowd out votes, and a backend refuses messages that are too long.
         let running = self.raw.sessions.iter().filter(|session| session.key.chain == request.chain);
-        if running.count() >= MOST_AT_A_TIME {
-            let why = "too many concurrent requests for raw bytes".to_owned();
-            return self.end_raw(&request, RawVerdict::NotNow(why));
+        if running.count() >= MAX_CONCURRENT_REQUESTS {
+            let reason = "too many concurrent requests for raw bytes".to_owned();
+            return self.reject_raw(&request, RawVerdict::NotNow(reason));
         }
+
         let limit = key.message_limit().unwrap_or(usize::MAX);
         let length = allowed.as_bytes().len();
         if length > limit {
-            let why = KeyFault::TooLong { length, limit };
-            return self.end_raw(&request, RawVerdict::Refused(format!("the key's backend {why}")));
+            let fault = KeyFault::TooLong { length, limit };
+            return self
+                .reject_raw(&request, RawVerdict::Refused(format!("the key's backend {fault}")));
         }
-        // A whole key signs alone. A split key needs a signing set.
+
+        // A whole key needs no peers. A split key needs a signing set.
         let id = self.next_session();
-        let trace = RawRequestTrace::of(&request, Some(&allowed));
+        let trace = RawRequestTrace::new(&request, Some(&allowed));
         let RawSigningRequest { ticket, chain, message, deadline, .. } = request;
         let is_whole = key.is_whole();
         self.raw.sessions.push(RawSigningSession {
@@ -83,21 +107,24 @@ impl Coordinator {
             bytes: allowed.as_bytes().to_vec(),
             deadline,
             sets: OpenSets::default(),
-            first_shares: None,
+            bls_shares: None,
             excluded: BTreeSet::new(),
             refusals: BTreeMap::new(),
             hedge_at: None,
             trace,
         });
+
         if is_whole {
             self.actions.push(Action::SignRaw { chain, session: id, allowed });
         } else {
-            self.open_raw_set(id, present.now);
+            self.open_raw_set(id, event.now);
         }
     }
 
-    fn end_raw(&mut self, request: &RawSigningRequest, verdict: RawVerdict) {
-        let (ticket, trace) = (request.ticket, RawRequestTrace::of(request, None));
+    /// Answers a request for which no session was opened.
+    fn reject_raw(&mut self, request: &RawSigningRequest, verdict: RawVerdict) {
+        let ticket = request.ticket;
+        let trace = RawRequestTrace::new(request, None);
         self.actions.push(Action::Effect(Effect::RawReply(RawReply { ticket, verdict, trace })));
     }
 
@@ -113,24 +140,26 @@ impl Coordinator {
     }
 
     /// Opens the best signing set that leaves enough commitments for votes. If there is none and no
-    /// other set is open, the request ends, because the next vote of the validator waits behind it.
+    /// other set is live, the request ends at once instead of waiting for one. A node sends one
+    /// request at a time on its connection, so an open request would delay its next vote.
     fn open_raw_set(&mut self, id: SessionId, now: Instant) {
         let Self { raw, member_table, .. } = self;
         let session = raw.sessions.iter_mut().find(|session| session.id == id);
         let Some(session) = session else { return };
-        let asked = match session.key.has_nonces() {
-            true => {
-                let set = open(member_table, session, now);
-                let timeout = SET_TIMEOUT * 2_u32.pow(session.trace.sets.saturating_sub(1).min(5));
-                session.hedge_at = Some(now + timeout);
-                set.map(|set| (set.signers.keys().copied().collect(), vec![set]))
-            }
-            false => all_holders(member_table, session).map(|members| (members, Vec::new())),
+
+        let asked = if session.key.has_nonces() {
+            let set = open(member_table, session, now);
+            let timeout = SET_TIMEOUT * 2_u32.pow(session.trace.sets.saturating_sub(1).min(5));
+            session.hedge_at = Some(now + timeout);
+            set.map(|set| (set.signers.keys().copied().collect(), vec![set]))
+        } else {
+            all_holders(member_table, session).map(|members| (members, Vec::new()))
         };
+
         match asked {
             Some((members, sets)) => {
-                // Ask the others first: this member then computes its share while the messages
-                // travel.
+                // Ask the peers first, so that the messages travel while this cosigner computes its
+                // signature share.
                 let (mut members, request): (Vec<MemberId>, _) = (members, session.request(sets));
                 members.sort_by_key(|&member| member == member_table.me());
                 for to in members {
@@ -145,12 +174,13 @@ impl Coordinator {
         }
     }
 
-    /// No signing set is open and none can be opened.
+    /// Ends a request for which no signing set is live and none can be opened.
     fn end_raw_without_quorum(&mut self, id: SessionId) {
         let Some(session) = self.raw_signing_session(id) else { return };
+
         let spare = session.key.threshold.n() - session.key.threshold.t();
         let reasons =
-            session.refusals.iter().map(|(member, why)| format!("cosigner {member}: {why}"));
+            session.refusals.iter().map(|(member, reason)| format!("cosigner {member}: {reason}"));
         let verdict = if session.refusals.len() > usize::from(spare) {
             RawVerdict::Refused(reasons.collect::<Vec<_>>().join("; "))
         } else {
@@ -158,58 +188,79 @@ impl Coordinator {
                 "no quorum for raw bytes: too few cosigners or nonces are available".into(),
             )
         };
+
         let has_nonces = session.key.has_nonces();
-        for to in self.member_table.short_of(KEPT_FOR_VOTES + 1).into_iter().filter(|_| has_nonces)
+        for to in self
+            .member_table
+            .take_low_on_commitments(COMMITMENTS_RESERVED_FOR_VOTES + 1)
+            .into_iter()
+            .filter(|_| has_nonces)
         {
             self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
         }
+
         self.finish_raw(id, verdict);
     }
 
-    pub(crate) fn raw_answer(&mut self, member: MemberId, answer: RawAnswer, present: Present<'_>) {
+    /// Handles a cosigner's answer to a raw-bytes request: signature shares, a refusal or a
+    /// failure.
+    pub(crate) fn raw_answer(
+        &mut self,
+        member: MemberId,
+        answer: RawAnswer,
+        event: EventContext<'_>,
+    ) {
         let RawAnswer { session: id, sets, body } = answer;
         // Report answers to sessions that this coordinator never opened.
-        if !self.is_own(id) {
-            return self.unasked(member, id);
+        if !self.is_own_session(id) {
+            return self.on_unsolicited_answer(member, id);
         }
+
         match body {
             RawAnswerBody::Shares(shares) => {
                 for share in shares {
-                    self.raw_share(member, id, share, present.now);
+                    self.raw_share(member, id, share, event.now);
                 }
             }
             RawAnswerBody::BlsShare(share) => {
-                let open = self.raw_signing_session(id).and_then(|it| it.first_shares.as_mut());
-                open.into_iter().for_each(|open| open.take(member, vec![share]));
-                self.add_up_raw(id);
+                let collector =
+                    self.raw_signing_session(id).and_then(|session| session.bls_shares.as_mut());
+                collector.into_iter().for_each(|collector| collector.take(member, vec![share]));
+                self.aggregate_raw_bls(id);
             }
-            RawAnswerBody::Refused(why) => {
+            RawAnswerBody::Refused(reason) => {
                 let Some(session) = self.raw_signing_session(id) else { return };
-                if session.lose(member, &sets) {
+                if session.stop_waiting_for(member, &sets) {
                     session.excluded.insert(member);
-                    session.refusals.insert(member, why.clone());
-                    self.log_raw(member, &format!("refused to sign raw bytes: {why}"), present.now);
+                    session.refusals.insert(member, reason.clone());
+                    self.log_raw(
+                        member,
+                        &format!("refused to sign raw bytes: {reason}"),
+                        event.now,
+                    );
                 }
             }
             RawAnswerBody::Failed(failure) => {
                 let Some(session) = self.raw_signing_session(id) else { return };
-                if !session.lose(member, &sets) {
+                if !session.stop_waiting_for(member, &sets) {
                     return;
                 }
-                // Exclude also a member that does not know its own nonce: it would spoil every set.
+                // Exclude even a cosigner that only reports an unknown nonce: it would spoil every
+                // set.
                 session.excluded.insert(member);
                 match failure {
                     Failure::Busy => {}
                     Failure::UnknownNonce => self.member_table.forget_commitments(member),
                     _ => {
                         let what = format!("could not sign raw bytes: {failure:?}");
-                        self.log_raw(member, &what, present.now);
+                        self.log_raw(member, &what, event.now);
                     }
                 }
             }
         }
+
         // Replace the set if this answer has ended it.
-        self.open_raw_set_if_lost(id, present.now);
+        self.open_raw_set_if_none_live(id, event.now);
     }
 
     fn raw_share(
@@ -220,7 +271,7 @@ impl Coordinator {
         now: Instant,
     ) {
         let Some(session) = self.raw_signing_session(id) else { return };
-        match session.offer(member, share) {
+        match session.add_share(member, share) {
             Ok(None) => {}
             Ok(Some(signature)) => {
                 session.trace.settled = Some(now);
@@ -240,66 +291,72 @@ impl Coordinator {
         }
     }
 
-    fn add_up_raw(&mut self, id: SessionId) {
+    fn aggregate_raw_bls(&mut self, id: SessionId) {
         let Some(session) = self.raw_signing_session(id) else { return };
         let needed = session.key.threshold.t();
-        let Some(shares) = session.first_shares.as_mut().and_then(|open| open.begin_sum(needed))
+        let Some(shares) =
+            session.bls_shares.as_mut().and_then(|collector| collector.start_aggregation(needed))
         else {
             return;
         };
-        let task = Task::raw_sum(
-            Sum { key: Arc::clone(&session.key), session: id, shares },
+
+        let task = Task::aggregate_raw(
+            BlsAggregation { key: Arc::clone(&session.key), session: id, shares },
             session.bytes.clone(),
         );
         self.actions.push(Action::Effect(Effect::Compute(Box::new(task))));
     }
 
-    /// Takes the sum of BLS shares, which has verified (I5), or goes on without those whose shares were wrong.
-    pub(crate) fn raw_summed(&mut self, summed: Summed<Signature>, now: Instant) {
-        let Summed { session: id, signers, outcome } = summed;
+    /// Accepts a BLS aggregate that has been verified over the bytes (I5), or continues without the
+    /// cosigners whose signature shares were invalid.
+    pub(crate) fn on_raw_aggregated(&mut self, result: AggregationResult<Signature>, now: Instant) {
+        let AggregationResult { session: id, signers, outcome } = result;
         let Some(session) = self.raw_signing_session(id) else { return };
+
         match outcome {
             Ok(signature) => {
                 (session.trace.settled, session.trace.signers) = (Some(now), signers);
                 self.finish_raw(id, RawVerdict::Signed(signature));
             }
             Err(culprits) => {
-                session.first_shares.iter_mut().for_each(|open| open.drop_shares(&culprits));
+                session
+                    .bls_shares
+                    .iter_mut()
+                    .for_each(|collector| collector.drop_shares(&culprits));
                 self.blame_raw(id, &culprits, now);
-                self.add_up_raw(id);
-                self.open_raw_set_if_lost(id, now);
+                self.aggregate_raw_bls(id);
+                self.open_raw_set_if_none_live(id, now);
             }
         }
     }
 
-    fn open_raw_set_if_lost(&mut self, id: SessionId, now: Instant) {
+    fn open_raw_set_if_none_live(&mut self, id: SessionId, now: Instant) {
         if self.raw_signing_session(id).is_some_and(|session| !session.is_live()) {
             self.open_raw_set(id, now);
         }
     }
 
-    /// Logs a refusal or failure of a member at a limited rate, because the member controls the
-    /// text.
+    /// Logs a peer's refusal or failure at a limited rate, because the peer controls the text.
     fn log_raw(&mut self, member: MemberId, what: &str, now: Instant) {
-        let fresh = || LineLimit::new(1, LOG_EVERY);
+        let fresh = || LineLimit::new(1, LOG_INTERVAL);
         if self.raw.log_limits.entry(member).or_insert_with(fresh).line(now) == Line::Write {
             warn!(%member, "a cosigner {what}");
         }
     }
 
-    /// A member can no longer be reached.
+    /// Replaces the signing sets that are waiting for a peer whose link has closed.
     pub(super) fn raw_link_down(&mut self, member: MemberId, now: Instant) {
-        for id in self.raw_sessions() {
+        for id in self.split_key_raw_sessions() {
             if let Some(session) = self.raw_signing_session(id)
                 && session.late().contains(&member)
             {
-                session.lose(member, &[]);
-                self.open_raw_set_if_lost(id, now);
+                session.stop_waiting_for(member, &[]);
+                self.open_raw_set_if_none_live(id, now);
             }
         }
     }
 
-    fn raw_sessions(&self) -> Vec<SessionId> {
+    fn split_key_raw_sessions(&self) -> Vec<SessionId> {
         let split = self.raw.sessions.iter().filter(|session| !session.key.is_whole());
         split.map(|session| session.id).collect()
     }
@@ -312,12 +369,13 @@ impl Coordinator {
             .sessions
             .iter()
             .filter(|session| session.deadline <= now)
-            .map(|session| (session.id, no_answer(session)))
+            .map(|session| (session.id, timeout_reason(session)))
             .collect();
-        for (id, why) in due {
-            self.finish_raw(id, RawVerdict::NotNow(why));
+        for (id, reason) in due {
+            self.finish_raw(id, RawVerdict::NotNow(reason));
         }
-        for id in self.raw_sessions() {
+
+        for id in self.split_key_raw_sessions() {
             let is_late =
                 |session: &mut RawSigningSession| session.hedge_at.is_some_and(|at| at <= now);
             if self.raw_signing_session(id).is_some_and(is_late) {
@@ -336,8 +394,10 @@ impl Coordinator {
         self.raw.sessions.iter().any(|session| session.id == id)
     }
 
-    /// The whole key has signed. I5: the signature is used only after it verified over the bytes.
-    /// Fails with [`KeyFault::BadSignature`] if it does not verify. The request then waits for [`Self::raw_failed`].
+    /// Answers the request with the whole key's signature, after verifying it over the bytes (I5).
+    ///
+    /// Fails with [`KeyFault::BadSignature`] if it is invalid. The request then stays open until
+    /// [`Self::raw_failed`] is called.
     pub(crate) fn raw_signed(
         &mut self,
         id: SessionId,
@@ -349,6 +409,7 @@ impl Coordinator {
         if !session.key.verifier.accepts(&session.bytes, &signature) {
             return Err(KeyFault::BadSignature);
         }
+
         session.trace.settled = Some(now);
         session.trace.signers = vec![me];
         self.finish_raw(id, RawVerdict::Signed(signature));
@@ -356,53 +417,61 @@ impl Coordinator {
     }
 
     pub(crate) fn raw_failed(&mut self, id: SessionId, fault: &KeyFault) {
-        let why = format!("the key's backend {fault}");
-        let verdict = match fault.is_of_the_request() {
-            true => RawVerdict::Refused(why),
-            false => RawVerdict::NotNow(why),
+        let reason = format!("the key's backend {fault}");
+        let verdict = if fault.is_request_error() {
+            RawVerdict::Refused(reason)
+        } else {
+            RawVerdict::NotNow(reason)
         };
         self.finish_raw(id, verdict);
     }
 }
 
+/// Opens one more FROST signing set, and returns it in the form in which it is sent to its members.
 fn open(
     member_table: &mut MemberTable,
     session: &mut RawSigningSession,
     now: Instant,
 ) -> Option<SigningSet> {
-    if session.trace.sets >= MOST_SETS {
+    if session.trace.sets >= MAX_SETS {
         return None;
     }
+
     let late = session.sets.late();
-    let wanted = Wanted {
+    let wanted = SetRequirements {
         signers: usize::from(session.key.threshold.t()),
-        nonces: KEPT_FOR_VOTES + 1,
+        nonces: COMMITMENTS_RESERVED_FOR_VOTES + 1,
         holders: &session.key.members,
         excluded: &session.excluded,
         late: &late,
     };
+
+    // The wire format has no separate part for raw bytes. `Part::Vote` stands for a request's main
+    // message, which here is the raw bytes. It does not make them a vote.
     let index = session.sets.open(member_table, &wanted, vec![Part::Vote], now)?;
     session.trace.sets = session.trace.sets.saturating_add(1);
-    let round = session.sets.get(index)?.rounds.first()?;
-    Some(round.signing_set(member_table))
+    let instance = session.sets.get(index)?.instances.first()?;
+    Some(instance.signing_set(member_table))
 }
 
-/// All that can give a share of a BLS key are asked, once.
+/// Selects all available holders of a split BLS key. Returns `None` if they are too few, or if they
+/// were already asked.
 fn all_holders(
     member_table: &MemberTable,
     session: &mut RawSigningSession,
 ) -> Option<Vec<MemberId>> {
     let mut members: Vec<MemberId> = member_table.reachable().into_keys().collect();
     members.retain(|member| session.key.members.contains(member));
-    if session.first_shares.is_some() || members.len() < usize::from(session.key.threshold.t()) {
+    if session.bls_shares.is_some() || members.len() < usize::from(session.key.threshold.t()) {
         return None;
     }
-    session.first_shares = Some(FirstShares::of(members.iter().copied().collect()));
+
+    session.bls_shares = Some(BlsCollector::new(members.iter().copied().collect()));
     session.trace.sets = 1;
     Some(members)
 }
 
-fn no_answer(session: &RawSigningSession) -> String {
+fn timeout_reason(session: &RawSigningSession) -> String {
     if session.key.is_whole() {
         return "the key is busy, or its backend is slow".to_owned();
     }

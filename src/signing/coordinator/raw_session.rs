@@ -1,9 +1,10 @@
-//! Signing sessions for raw bytes. They need no watermark, no Raft and no leader.
+//! Signing sessions for *raw bytes*: application data that is neither a vote nor a proposal. They
+//! need no watermark, no Raft and no leader.
 //!
-//! The member that holds the connection of the validator coordinates. Each member that is asked for
-//! a share gets the request as the validator made it, builds the bytes itself and checks them
-//! against its own settings ([`RawAllowed`]). So each member refuses what could be a vote, whatever
-//! the coordinator claims. A whole key requires the same receipt.
+//! The cosigner that is connected to the node coordinates. Each signer receives the request as the
+//! node sent it, builds the bytes itself, and checks them against its own settings
+//! ([`RawAllowed`]). Every signer therefore refuses anything that could be a vote, whatever the
+//! coordinator claims. A whole key signs only after the same check.
 //!
 //! [`RawAllowed`]: crate::privval::RawAllowed
 
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::first_shares::FirstShares;
+use super::first_shares::BlsCollector;
 use super::open_sets::OpenSets;
 use crate::frost::FrostError;
 use crate::privval::{RawAllowed, RawBytes, RawMessage};
@@ -26,14 +27,14 @@ pub enum RawVerdict {
     Signed(Signature),
     /// `refused`: these bytes are never signed, and asking again does not help.
     Refused(String),
-    /// `failed`: the validator should ask again.
+    /// `failed`: the node should retry.
     NotNow(String),
 }
 
 /// The answer to a request for raw bytes.
 #[derive(Debug)]
 pub struct RawReply {
-    /// Name of the request.
+    /// The ticket of the request.
     pub ticket: u64,
     pub verdict: RawVerdict,
     /// For the log line.
@@ -82,10 +83,10 @@ pub(crate) struct RawSigningSession {
     /// The bytes over which the signature must verify (I5).
     pub(crate) bytes: Vec<u8>,
     pub(crate) deadline: Instant,
-    /// Each has one round.
+    /// The FROST signing sets. Each produces one signature.
     pub(crate) sets: OpenSets,
-    /// In their place, for a split BLS key.
-    pub(crate) first_shares: Option<FirstShares>,
+    /// Used instead of `sets` for a split BLS key.
+    pub(crate) bls_shares: Option<BlsCollector>,
     /// Members that can no longer take part.
     pub(crate) excluded: BTreeSet<MemberId>,
     pub(crate) refusals: BTreeMap<MemberId, String>,
@@ -104,7 +105,7 @@ impl RawVerdict {
 }
 
 impl RawRequestTrace {
-    pub(crate) fn of(request: &RawSigningRequest, allowed: Option<&RawAllowed>) -> Self {
+    pub(crate) fn new(request: &RawSigningRequest, allowed: Option<&RawAllowed>) -> Self {
         use sha2::{Digest as _, Sha256};
         let bytes = allowed.map(RawAllowed::as_bytes);
         Self {
@@ -125,23 +126,25 @@ impl RawRequestTrace {
 }
 
 impl RawSigningSession {
-    /// Those that may still answer.
+    /// Members that may still answer.
     pub(crate) fn late(&self) -> BTreeSet<MemberId> {
-        self.first_shares.as_ref().map_or_else(|| self.sets.late(), FirstShares::late)
+        self.bls_shares.as_ref().map_or_else(|| self.sets.late(), BlsCollector::late)
     }
 
     pub(crate) fn is_live(&self) -> bool {
-        self.first_shares
-            .as_ref()
-            .map_or_else(|| self.sets.has_live(), |open| open.is_live(self.key.threshold.t()))
+        self.bls_shares.as_ref().map_or_else(
+            || self.sets.has_live(),
+            |collector| collector.is_live(self.key.threshold.t()),
+        )
     }
 
-    /// A member gives no share in these sets, or in any. Returns whether it was asked for one.
-    pub(crate) fn lose(&mut self, member: MemberId, sets: &[u32]) -> bool {
+    /// Records that a member sends no signature share in these sets, or in any set if none is
+    /// named. Returns whether it was asked for one.
+    pub(crate) fn stop_waiting_for(&mut self, member: MemberId, sets: &[u32]) -> bool {
         let was_asked = self.late().contains(&member);
-        match &mut self.first_shares {
-            Some(open) => {
-                open.lose(member);
+        match &mut self.bls_shares {
+            Some(collector) => {
+                collector.stop_waiting_for(member);
                 was_asked
             }
             None => self.sets.end(member, sets),
@@ -149,13 +152,15 @@ impl RawSigningSession {
     }
 
     pub(crate) fn request(&self, sets: Vec<SigningSet>) -> RawShareRequest {
-        let (chain, key, setup) = (self.key.chain.clone(), self.key.id, self.key.setup);
+        let chain = self.key.chain.clone();
+        let key = self.key.id;
+        let setup = self.key.setup;
         RawShareRequest { session: self.id, chain, key, setup, message: self.message.clone(), sets }
     }
 
-    /// Takes one share. Returns the signature once it is complete and verified, or the members whose
-    /// shares are invalid.
-    pub(crate) fn offer(
+    /// Stores one share. Returns the signature once it is complete and verified. An error names the
+    /// members whose shares are invalid.
+    pub(crate) fn add_share(
         &mut self,
         member: MemberId,
         share: SetShare,
@@ -163,10 +168,11 @@ impl RawSigningSession {
         self.sets.take_share(member, share.set, share.share, None);
         let message = || Some(Cow::Borrowed(self.bytes.as_slice()));
         let key = &self.key;
-        let signature =
-            self.sets.aggregate(share.set, key, message, |it, shares| key.aggregate(it, shares))?;
-        if let Some(round) = signature.as_ref().and(self.sets.round(share.set)) {
-            self.trace.signers = round.commitments.keys().copied().collect();
+        let signature = self
+            .sets
+            .aggregate(share.set, key, message, |package, shares| key.aggregate(package, shares))?;
+        if let Some(instance) = signature.as_ref().and(self.sets.instance(share.set)) {
+            self.trace.signers = instance.commitments.keys().copied().collect();
         }
         Ok(signature)
     }

@@ -1,27 +1,29 @@
 //! Answers that do not contribute to a signature: denials, failures, and answers that were never
 //! asked for.
 //!
-//! A cheating member can spoil every signing set that includes it. Each of its answers may cost the
-//! present request one set. Later requests ask others first.
+//! A *denial* means that the request breaks a cosigner's double-sign rule. A *failure* is any other
+//! reason for not signing. A malicious peer can spoil every signing set (group of t signers) that
+//! includes it. Each of its answers may cost the current request one set. Later requests ask other
+//! cosigners first.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::{Action, Coordinator, FORMER, Present, find};
+use super::{Action, Coordinator, EventContext, STALE_SHARE_REASON, find_session};
 use crate::protocol::{AnswerBody, Failure, Misbehaviour, SessionId};
 use crate::types::{ChainId, Line, LineLimit, MemberId, SetupHash};
 
-/// How often a member is asked again after a failure that may pass. A cheating member must not use
-/// up the signing sets of a request.
-const MOST_TROUBLES: u32 = 3;
+/// How often a cosigner is asked again after a transient failure. A malicious peer must not be able
+/// to use up a request's signing sets.
+const MAX_TRANSIENT_FAILURES: u32 = 3;
 
-/// A failure of a member is logged at most once in this time.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+/// Each kind of failure is logged at most once per cosigner in this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long members may differ about which shares are in force, while these are renewed.
-const CHANGE: Duration = Duration::from_secs(2);
+/// How long cosigners may disagree about the active share generation during a reshare.
+const RESHARE_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 impl Coordinator {
     pub(super) fn was_asked(
@@ -31,7 +33,7 @@ impl Coordinator {
         member: MemberId,
         body: &AnswerBody,
     ) -> bool {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return false };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return false };
         match body {
             AnswerBody::Shares(shares) => {
                 shares.iter().all(|share| session.sets.asked_in(member, share.set))
@@ -45,88 +47,93 @@ impl Coordinator {
 
     /// Handles an answer that matches no request. An answer to a session that has ended is only
     /// late.
-    pub(super) fn unasked(&mut self, member: MemberId, id: SessionId) {
+    pub(super) fn on_unsolicited_answer(&mut self, member: MemberId, id: SessionId) {
         let mut open = self.chain_queues.values().flat_map(|queue| &queue.sessions);
-        if open.any(|session| session.id == id) || !self.is_own(id) {
+        if open.any(|session| session.id == id) || !self.is_own_session(id) {
             self.actions.push(Action::Blame { member, kind: Misbehaviour::UnaskedAnswer });
         }
     }
 
-    /// A member could not give the share or approval that it was asked for.
-    pub(super) fn failed(
+    /// Handles a cosigner's failure to provide the requested share or approval.
+    pub(super) fn on_failure(
         &mut self,
         chain: &ChainId,
         id: SessionId,
         member: MemberId,
         sets: &[u32],
         failure: Failure,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
-        // The shares were renewed since the session began: nobody else is at fault.
-        if failure == Failure::OtherSetup && self.has_begun_with_former_shares(chain, id) {
+        // A reshare has completed since the session started, so the peer is not at fault. Restart
+        // the requests with the new shares.
+        if failure == Failure::OtherSetup && self.started_before_reshare(chain, id) {
             let session = self.remove(chain, id);
             for request in session.into_iter().flat_map(|session| session.requests) {
-                self.take_request(chain, request, present);
+                self.take_request(chain, request, event);
             }
             return;
         }
-        if let Some(session) = find(&mut self.chain_queues, chain, id) {
+
+        if let Some(session) = find_session(&mut self.chain_queues, chain, id) {
             session.failed.insert(member);
         }
+
         // Decide whether the same member may succeed if it is asked again.
-        let again = match failure {
+        let may_retry = match failure {
             Failure::UnknownNonce | Failure::UnknownExtension => true,
-            // Another signer must be left out, not the member that reports it, if the report is
-            // proven.
+            // If the report is proven, the superseded signer must be left out, not the cosigner
+            // that reports it.
             Failure::SupersededSigner => self.end_superseded(chain, id),
             _ => false,
         };
+
         // Correct what caused the failure.
         match failure {
             Failure::UnknownNonce => self.member_table.forget_commitments(member),
             // Send the bytes again.
             Failure::UnknownExtension => {
-                if let Some(session) = find(&mut self.chain_queues, chain, id) {
-                    session.carried.remove(&member);
+                if let Some(session) = find_session(&mut self.chain_queues, chain, id) {
+                    session.peers_with_extension.remove(&member);
                 }
             }
-            Failure::UnknownKey => self.leave_out(chain, member, present.now),
-            Failure::OtherSetup if self.has_other_shares(chain, member, present.now) => {
-                return self.end_as_unavailable(chain, id, FORMER);
+            Failure::UnknownKey => self.mark_absent(chain, member, event.now),
+            Failure::OtherSetup if self.record_other_generation(chain, member, event.now) => {
+                return self.end_as_unavailable(chain, id, STALE_SHARE_REASON);
             }
-            Failure::Busy => return self.busy(chain, id, member, sets, present.now),
+            Failure::Busy => return self.on_busy(chain, id, member, sets, event.now),
             _ => {
-                if self.may_log(member, failure, present.now) {
+                if self.may_log(member, failure, event.now) {
                     warn!(%chain, %member, ?failure, "a cosigner could not sign");
                 }
             }
         }
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         // Open another approval session or signing set without the cause.
-        if again && !session.key.has_nonces() && failure == Failure::SupersededSigner {
-            self.open_set(chain, id, present.now);
-            return self.resume_waiting(chain, present);
+        if may_retry && !session.key.has_nonces() && failure == Failure::SupersededSigner {
+            self.open_set(chain, id, event.now);
+            return self.resume_waiting(chain, event);
         }
-        let again = again && session.trouble(member) <= MOST_TROUBLES;
-        if again {
-            session.put_off.insert(member);
+
+        let may_retry = may_retry && session.count_failure(member) <= MAX_TRANSIENT_FAILURES;
+        if may_retry {
+            session.deferred.insert(member);
         }
-        self.lost(chain, id, member, sets, !again, present);
+        self.on_signer_lost(chain, id, member, sets, !may_retry, event);
     }
 
-    /// If no signing set is possible without the members that were put off, they are asked again at
-    /// once.
+    /// Asks the deferred cosigners again at once, if no signing set is possible without them.
     pub(super) fn ask_again_if_needed(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         let stuck = session.key.has_nonces() && !session.is_complete() && !session.has_live_set();
-        if stuck && !session.put_off.is_empty() {
-            session.put_off.clear();
+        if stuck && !session.deferred.is_empty() {
+            session.deferred.clear();
             self.open_set(chain, id, now);
         }
     }
 
-    /// The request is signed. Members that keep refusing or failing are asked after the others from
-    /// now on.
+    /// Updates the refusal counts after a request was signed. Cosigners that keep refusing or
+    /// failing are ranked below the others.
     pub(super) fn note_refusals(
         &mut self,
         refused: &[MemberId],
@@ -134,43 +141,47 @@ impl Coordinator {
         now: Instant,
     ) {
         for &member in signers {
-            self.member_table.gave(member);
+            self.member_table.record_contribution(member);
         }
         for &member in refused {
             self.actions.push(Action::Blame { member, kind: Misbehaviour::Refusal });
-            self.member_table.refused(member, now);
+            self.member_table.record_refusal(member, now);
         }
     }
 
     fn may_log(&mut self, member: MemberId, failure: Failure, now: Instant) -> bool {
-        let fresh = || LineLimit::new(1, LOG_EVERY);
+        let fresh = || LineLimit::new(1, LOG_INTERVAL);
         self.log_limits.entry((member, failure)).or_insert_with(fresh).line(now) == Line::Write
     }
 
-    /// Ends the signing sets, or the approval session, that name a superseded incarnation: other
-    /// members that know of it would refuse them. `false` if there are none.
+    /// Ends the signing sets, or the approval or BLS session, that name a superseded incarnation.
+    /// Cosigners that know of the later incarnation would refuse them. Returns `false` if there are
+    /// none.
     fn end_superseded(&mut self, chain: &ChainId, id: SessionId) -> bool {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return false };
-        let over =
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return false };
+        let superseded =
             session.asked_members().filter(|&member| self.member_table.is_superseded(member));
-        let over: BTreeSet<MemberId> = over.collect();
-        for &member in &over {
+        let superseded: BTreeSet<MemberId> = superseded.collect();
+
+        for &member in &superseded {
             session.sets.end(member, &[]);
             // The member may return in its next incarnation, but only a limited number of times.
-            if session.trouble(member) > MOST_TROUBLES {
+            if session.count_failure(member) > MAX_TRANSIENT_FAILURES {
                 session.excluded.insert(member);
             }
         }
-        if let Some(approvals) = session.approvals.as_mut().filter(|_| !over.is_empty()) {
+
+        if let Some(approvals) = session.approvals.as_mut().filter(|_| !superseded.is_empty()) {
             approvals.refused.clone_from(&approvals.asked);
         }
-        if let Some(open) = session.first_shares.as_mut().filter(|_| !over.is_empty()) {
+        if let Some(open) = session.bls_shares.as_mut().filter(|_| !superseded.is_empty()) {
             open.drop_shares(&open.asked.clone());
         }
-        !over.is_empty()
+
+        !superseded.is_empty()
     }
 
-    fn has_begun_with_former_shares(&self, chain: &ChainId, id: SessionId) -> bool {
+    fn started_before_reshare(&self, chain: &ChainId, id: SessionId) -> bool {
         let queue = self.chain_queues.get(chain);
         queue.is_some_and(|queue| {
             let mut sessions = queue.sessions.iter();
@@ -178,12 +189,14 @@ impl Coordinator {
         })
     }
 
-    /// A member has other shares of the key. `true` if so few have those of this one that another member must coordinate.
-    fn has_other_shares(&mut self, chain: &ChainId, member: MemberId, now: Instant) -> bool {
+    /// Records that a peer has a different share generation. Returns `true` if so few cosigners
+    /// have the local generation that a peer must coordinate.
+    fn record_other_generation(&mut self, chain: &ChainId, member: MemberId, now: Instant) -> bool {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return false };
         queue.absent.insert(member);
-        let is_new = queue.have_other_shares.insert(member);
-        let is_former = queue.has_former_shares();
+        let is_new = queue.on_other_generation.insert(member);
+        let is_stale = queue.has_stale_shares();
+
         if is_new && self.may_log(member, Failure::OtherSetup, now) {
             warn!(
                 %chain,
@@ -192,11 +205,13 @@ impl Coordinator {
                  on a cosigner that is signing votes"
             );
         }
-        is_former
+
+        is_stale
     }
 
-    /// A member has told which generations of shares it gives, if it can tell.
-    pub(crate) fn member_gives(
+    /// Records the share generations that a peer reports signing with. An empty list says nothing,
+    /// and is ignored.
+    pub(crate) fn record_generations(
         &mut self,
         chain: &ChainId,
         member: MemberId,
@@ -206,27 +221,31 @@ impl Coordinator {
         let Some(queue) = self.chain_queues.get_mut(chain).filter(|_| !setups.is_empty()) else {
             return;
         };
+
         if setups.contains(&queue.key.setup) {
-            queue.tell_other_shares.remove(&member);
-            if queue.have_other_shares.remove(&member) {
+            queue.other_generation_since.remove(&member);
+            if queue.on_other_generation.remove(&member) {
                 queue.absent.remove(&member);
             }
             return;
         }
-        let since = *queue.tell_other_shares.entry(member).or_insert(now);
-        if now.saturating_duration_since(since) >= CHANGE {
-            self.has_other_shares(chain, member, now);
+
+        let since = *queue.other_generation_since.entry(member).or_insert(now);
+        if now.saturating_duration_since(since) >= RESHARE_GRACE_PERIOD {
+            self.record_other_generation(chain, member, now);
         }
     }
 
-    /// Whether a member has other shares of the key than this one.
-    pub(crate) fn is_apart(&self, chain: &ChainId, member: MemberId) -> bool {
-        self.chain_queues.get(chain).is_some_and(|it| it.have_other_shares.contains(&member))
+    /// Whether a peer's share generation differs from this cosigner's.
+    pub(crate) fn has_other_generation(&self, chain: &ChainId, member: MemberId) -> bool {
+        self.chain_queues
+            .get(chain)
+            .is_some_and(|queue| queue.on_other_generation.contains(&member))
     }
 
-    /// A member does not serve the chain. This can change only when it restarts, so it is not asked
-    /// until its link ends, and the log names it once.
-    fn leave_out(&mut self, chain: &ChainId, member: MemberId, now: Instant) {
+    /// Records that a peer does not serve the chain. That can change only when it restarts, so it
+    /// is not asked again until it reconnects, and it is logged once.
+    fn mark_absent(&mut self, chain: &ChainId, member: MemberId, now: Instant) {
         if let Some(queue) = self.chain_queues.get_mut(chain)
             && queue.absent.insert(member)
             && self.may_log(member, Failure::UnknownKey, now)

@@ -1,42 +1,48 @@
-//! How signing sets are opened, sent, ended and replaced.
+//! Opens, sends, ends and replaces signing sets.
+//!
+//! A *signing set* is a group of t cosigners that are asked for FROST signature shares. It is
+//! *live* until one of its members refuses, fails or disconnects. A *hedge* is a further set that
+//! is opened because a live one is late. A peer is *suspect* if it was recently late or has
+//! misbehaved. Whole keys and split BLS keys use no sets, and are passed on to their own modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::member_table::{MemberTable, SUSPICIOUS, Wanted};
-use super::signing_session::{SigningSession, allowance, measures_latency};
-use super::{Action, Coordinator, NEED_COMMITMENTS, Present, find};
+use super::member_table::{MemberTable, SUSPECT_LATENCY, SetRequirements};
+use super::signing_session::{SigningSession, measures_latency, transfer_allowance};
+use super::{Action, Coordinator, EventContext, NEED_COMMITMENTS, find_session};
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{Message, Misbehaviour, SessionId, ShareRequest};
 use crate::signing::engine::io::Effect;
-use crate::signing::latency_estimator::LONGEST_TIMEOUT;
-use crate::signing::task::{Packages, Task};
+use crate::signing::latency_estimator::MAX_HEDGE_TIMEOUT;
+use crate::signing::task::{PackageJob, Task};
 use crate::types::{ChainId, MemberId};
 
-/// Sessions whose send times are kept, to measure late answers too.
-const REMEMBERED_SESSIONS: usize = 128;
+/// The number of recent sessions whose send times are kept, so that late answers are measured too.
+const MAX_TIMED_SESSIONS: usize = 128;
 
-/// Most signing sets for one session, hedges included. Limits the CPU time and nonces that one
-/// request costs.
-const MOST_SETS: u32 = 12;
+/// The maximum number of signing sets per session, including hedges. It limits the CPU time and
+/// nonces that one request costs.
+const MAX_SETS: u32 = 12;
 
-/// If no further signing set can be opened, the coordinator tries again after this delay at first,
-const LOOK_AGAIN_FIRST: Duration = Duration::from_millis(10);
+/// The shortest delay before the coordinator tries again, if no further signing set can be opened.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// and after this one in the end.
-const LOOK_AGAIN_LAST: Duration = Duration::from_millis(100);
+/// The longest such delay while a signing set is still live.
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Coordinator {
-    /// Opens the best possible signing set. Opens a second one at once if the first needs a suspect
-    /// member, or if members are far away and a set was late already.
+    /// Opens the best available signing set. Opens a second one at once if the first needs a
+    /// suspect peer, or if its members are far away and an earlier set was late.
     pub(crate) fn open_set(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         if session.key.is_whole() {
             return self.open_session(chain, id, now);
         }
         if session.key.is_split_bls() {
             return self.ask_for_shares(chain, id, now);
         }
+
         let mut opened = Vec::with_capacity(2);
         if let Some(first) = open(&mut self.member_table, session, now) {
             opened.push(first);
@@ -47,42 +53,46 @@ impl Coordinator {
                 .iter()
                 .any(|&member| member != me && self.member_table.is_suspect(member, now));
             let timeout = self.member_table.timeout(&members);
-            // Distant members may fail together, and replacing them one after the other would take
-            // too long.
-            let far = session.hedges > 0 && timeout >= SUSPICIOUS;
+
+            // Distant cosigners may fail together, and replacing them one at a time would take too
+            // long.
+            let far = session.hedges > 0 && timeout >= SUSPECT_LATENCY;
             if (suspect || far)
                 && let Some(second) = open(&mut self.member_table, session, now)
             {
                 opened.push(second);
             }
-            let timeout = (timeout * 2_u32.pow(session.hedges.min(5))).min(LONGEST_TIMEOUT);
-            session.hedge_at = Some(now + timeout + allowance(session.extension.as_ref()));
+
+            let timeout = (timeout * 2_u32.pow(session.hedges.min(5))).min(MAX_HEDGE_TIMEOUT);
+            session.hedge_at = Some(now + timeout + transfer_allowance(session.extension.as_ref()));
         } else if session.has_live_set() {
-            // Members that answer until then can form a new set with others, so do not wait for the
-            // late ones alone.
+            // Cosigners that answer in the meantime can form a new set with others, so check again
+            // instead of only waiting for the late ones.
             let timeout = self.member_table.timeout(&session.late());
             let timeout = timeout * 2_u32.pow(session.hedges.min(5));
-            session.hedge_at = Some(now + timeout.clamp(LOOK_AGAIN_FIRST, LOOK_AGAIN_LAST));
+            session.hedge_at = Some(now + timeout.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY));
         } else {
             session.hedge_at = None;
         }
+
         // Ask for more commitments before the next request needs them.
-        for to in self.member_table.short_of(session.wanted().len()) {
+        for to in self.member_table.take_low_on_commitments(session.wanted().len()) {
             self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
         }
+
         if !opened.is_empty() {
             // Send the requests first, so that they travel while the packages are computed.
             session.trace.ordered.get_or_insert(now);
             let share_requests = share_requests(session, &opened, &self.member_table);
-            let packages = to_prepare(session, &opened, self.member_table.me());
+            let packages = package_job(session, &opened, self.member_table.me());
             self.send(id, share_requests, now);
-            let task = packages.map(|it| Effect::Compute(Box::new(Task::packages(it))));
+            let task = packages.map(|job| Effect::Compute(Box::new(Task::packages(job))));
             self.actions.extend(task.map(Action::Effect));
         }
     }
 
-    /// Sends the requests to other members first, so that they travel while this member computes
-    /// its share.
+    /// Sends the share requests, to the peers first, so that they travel while this cosigner
+    /// computes its own share.
     pub(crate) fn send(
         &mut self,
         id: SessionId,
@@ -104,18 +114,19 @@ impl Coordinator {
     pub(crate) fn note_sent(&mut self, id: SessionId, to: MemberId, now: Instant) {
         if self.sent.back().is_none_or(|(last, _)| *last != id) {
             self.sent.push_back((id, BTreeMap::new()));
-            if self.sent.len() > REMEMBERED_SESSIONS {
+            if self.sent.len() > MAX_TIMED_SESSIONS {
                 self.sent.pop_front();
             }
         }
+
         if let Some((_, times)) = self.sent.back_mut() {
             times.entry(to).or_insert(now);
         }
     }
 
-    /// A member is too busy for these signing sets. It may have time a moment later, so it is
-    /// neither excluded nor asked again at once.
-    pub(crate) fn busy(
+    /// Handles a cosigner that is too busy for these signing sets. It may be free a moment later,
+    /// so it is neither excluded nor asked again at once.
+    pub(crate) fn on_busy(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -123,56 +134,61 @@ impl Coordinator {
         sets: &[u32],
         now: Instant,
     ) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         if session.key.is_whole() {
-            return self.lost_approval(chain, id, member, now);
+            return self.on_approval_unavailable(chain, id, member, now);
         }
         if session.key.is_split_bls() {
-            return self.lost_share(chain, id, member, now);
+            return self.on_share_unavailable(chain, id, member, now);
         }
+
         session.sets.end(member, sets);
         if session.is_complete() || session.has_live_set() {
             return;
         }
-        // Do not wait for a member that is busy again if others can sign.
-        if session.trouble(member) > 1 {
-            session.put_off.insert(member);
+
+        // Do not wait for a repeatedly busy cosigner if others can sign.
+        if session.count_failure(member) > 1 {
+            session.deferred.insert(member);
             self.open_set(chain, id, now);
         }
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         if !session.has_live_set() {
-            session.put_off.clear();
-            session.hedge_at = Some(now + LOOK_AGAIN_FIRST * 2_u32.pow(session.hedges.min(5)));
+            session.deferred.clear();
+            session.hedge_at = Some(now + MIN_RETRY_DELAY * 2_u32.pow(session.hedges.min(5)));
         }
     }
 
-    /// These signing sets of the member, or all if none is named, cannot complete. Opens another
-    /// one.
-    pub(crate) fn lost(
+    /// Ends the named signing sets of a cosigner, or all of its sets if none is named. Opens
+    /// another set if no live one remains.
+    pub(crate) fn on_signer_lost(
         &mut self,
         chain: &ChainId,
         id: SessionId,
         member: MemberId,
         sets: &[u32],
         exclude: bool,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
-        let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
+        let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         if session.key.is_whole() {
-            self.lost_approval(chain, id, member, present.now);
-            return self.resume_waiting(chain, present);
+            self.on_approval_unavailable(chain, id, member, event.now);
+            return self.resume_waiting(chain, event);
         }
+
         session.sets.end(member, sets);
         if exclude {
             session.excluded.insert(member);
         }
         if session.key.is_split_bls() {
-            return self.lost_share(chain, id, member, present.now);
+            return self.on_share_unavailable(chain, id, member, event.now);
         }
+
         if !session.is_complete() && !session.has_live_set() {
-            self.open_set(chain, id, present.now);
+            self.open_set(chain, id, event.now);
         }
-        self.ask_again_if_needed(chain, id, present.now);
+        self.ask_again_if_needed(chain, id, event.now);
     }
 
     /// Opens signing sets for sessions that could not open one before.
@@ -185,6 +201,7 @@ impl Coordinator {
             .filter(stuck)
             .map(|session| (session.key.chain.clone(), session.id))
             .collect();
+
         for (chain, id) in stuck {
             self.open_set(&chain, id, now);
             self.ask_again_if_needed(&chain, id, now);
@@ -214,7 +231,8 @@ impl Coordinator {
         SessionId(id.to_be_bytes())
     }
 
-    pub(crate) fn is_own(&self, id: SessionId) -> bool {
+    /// Whether this coordinator has issued the session ID.
+    pub(crate) fn is_own_session(&self, id: SessionId) -> bool {
         let number = u64::try_from(u128::from_be_bytes(id.0) & u128::from(u64::MAX));
         number.is_ok_and(|number| {
             (1..=self.last_session).contains(&number) && self.session_id(number) == id
@@ -227,26 +245,28 @@ impl Coordinator {
         chain: &ChainId,
         id: SessionId,
         culprits: &BTreeSet<MemberId>,
-        present: Present<'_>,
+        event: EventContext<'_>,
     ) {
         for &culprit in culprits {
             self.actions.push(Action::Blame { member: culprit, kind: Misbehaviour::WrongShare });
-            self.member_table.penalise(culprit, present.now);
-            if let Some(session) = find(&mut self.chain_queues, chain, id) {
+            self.member_table.penalise(culprit, event.now);
+            if let Some(session) = find_session(&mut self.chain_queues, chain, id) {
                 session.trace.culprits.push(culprit);
             }
-            self.lost(chain, id, culprit, &[], true, present);
+            self.on_signer_lost(chain, id, culprit, &[], true, event);
         }
     }
 
-    pub(crate) fn known(
+    /// The decoded form of a commitment that this session uses, so that it need not be decoded
+    /// again.
+    pub(crate) fn decoded_commitment(
         &self,
         chain: &ChainId,
         id: SessionId,
         raw: &RawCommitment,
     ) -> Option<NonceCommitment> {
         let queue = self.chain_queues.get(chain)?;
-        queue.sessions.iter().find(|session| session.id == id)?.sets.known(raw)
+        queue.sessions.iter().find(|session| session.id == id)?.sets.decoded_commitment(raw)
     }
 }
 
@@ -255,19 +275,21 @@ fn open(
     session: &mut SigningSession,
     now: Instant,
 ) -> Option<usize> {
-    if session.trace.sets >= MOST_SETS {
+    if session.trace.sets >= MAX_SETS {
         return None;
     }
+
     let parts = session.wanted();
     let late = session.late();
-    let excluded = session.excluded.union(&session.put_off).copied().collect();
-    let wanted = Wanted {
+    let excluded = session.excluded.union(&session.deferred).copied().collect();
+    let wanted = SetRequirements {
         signers: usize::from(session.key.threshold.t()),
         nonces: parts.len(),
         holders: &session.key.members,
         excluded: &excluded,
         late: &late,
     };
+
     let opened = session.sets.open(member_table, &wanted, parts, now)?;
     session.trace.sets = session.trace.sets.saturating_add(1);
     Some(opened)
@@ -281,10 +303,12 @@ fn share_requests(
 ) -> BTreeMap<MemberId, ShareRequest> {
     let sets = opened.iter().filter_map(|&index| session.sets.get(index));
     let members: BTreeSet<MemberId> = sets.flat_map(|set| set.members.iter().copied()).collect();
+
     let request = |member| {
-        let extension = session.carry(member, member_table.me());
+        let extension = session.extension_to_send(member, member_table.me());
         let sets = opened.iter().filter_map(|&index| session.sets.get(index));
-        let rounds = sets.filter(|set| set.members.contains(&member)).flat_map(|set| &set.rounds);
+        let instances =
+            sets.filter(|set| set.members.contains(&member)).flat_map(|set| &set.instances);
         let request = ShareRequest {
             session: session.id,
             chain: session.key.chain.clone(),
@@ -292,28 +316,38 @@ fn share_requests(
             setup: session.key.setup,
             fields: session.fields.clone(),
             extension,
-            sets: rounds.map(|round| round.signing_set(member_table)).collect(),
+            sets: instances.map(|instance| instance.signing_set(member_table)).collect(),
         };
         (member, request)
     };
+
     members.into_iter().map(request).collect()
 }
 
-/// What must be computed to aggregate the opened sets without this member, if that takes long. For
-/// its other sets, this member gets the package with its own share.
-fn to_prepare(session: &mut SigningSession, opened: &[usize], me: MemberId) -> Option<Packages> {
+/// The input for the packages of the opened sets that do not include this cosigner. `None` unless
+/// the extension is long. For the other sets, the package comes with this cosigner's own share.
+fn package_job(session: &mut SigningSession, opened: &[usize], me: MemberId) -> Option<PackageJob> {
     if !session.is_long() {
         return None;
     }
-    let mut rounds = Vec::new();
+
+    let mut inputs = Vec::new();
     for &index in opened {
         let without = session.sets.get_mut(index).filter(|set| !set.members.contains(&me));
-        for round in without.into_iter().flat_map(|set| &mut set.rounds) {
-            round.awaits_package = true;
-            rounds.push((round.id, round.part, round.commitments.clone()));
+        for instance in without.into_iter().flat_map(|set| &mut set.instances) {
+            instance.awaits_package = true;
+            inputs.push((instance.id, instance.part, instance.commitments.clone()));
         }
     }
-    let (key, fields) = (session.key.clone(), session.fields.clone());
+
+    let key = session.key.clone();
+    let fields = session.fields.clone();
     let extension = session.extension.clone();
-    (!rounds.is_empty()).then_some(Packages { key, session: session.id, fields, extension, rounds })
+    (!inputs.is_empty()).then_some(PackageJob {
+        key,
+        session: session.id,
+        fields,
+        extension,
+        instances: inputs,
+    })
 }

@@ -1,18 +1,31 @@
-//! One signing session: one request, what is signed for it, and who cannot help.
+//! One signing session: its requests, the signatures collected so far, and the cosigners that
+//! cannot contribute.
+//!
+//! A session needs up to three signatures, one for each [`Part`]: the vote or proposal, the vote
+//! extension, and CometBFT v2's *non-replay-protected* extension (`non_rp`). The last one is signed
+//! as it is, without the height, round and chain ID.
+//!
+//! How the signatures are collected depends on the key:
+//!
+//! - A FROST key uses *signing sets* of t cosigners. Each set runs one FROST *instance* per part,
+//!   and is *live* while it can still complete. Opening a further set because one is late is called
+//!   *hedging*.
+//! - A split BLS key asks all share holders at once for their signature shares.
+//! - A whole key asks all cosigners at once for their approval, and then signs by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::first_shares::FirstShares;
+use super::first_shares::BlsCollector;
 use super::open_sets::OpenSets;
 use super::{Content, Origin};
 use crate::backend::ApprovalSet;
 use crate::frost::{RawShare, SigningPackage};
 use crate::privval::{Extension, ExtensionSignature, Fields};
-use crate::protocol::{Carried, Part, SessionId};
+use crate::protocol::{CarriedExtension, Part, SessionId};
 use crate::signing::request_trace::{RequestTrace, TracedAnswer};
-use crate::signing::verified::{Made, message_of};
+use crate::signing::verified::{VerifiedSignatures, message_of};
 use crate::types::{MemberId, Signature};
 use crate::watermark::Denial;
 use cosigner_core::key::ChainKey;
@@ -21,18 +34,18 @@ use cosigner_core::verified::Verified;
 /// Bytes of an extension for which the timeout grows by one millisecond: 160 Mbit/s.
 const BYTES_PER_MS: usize = 20_000;
 
-/// Most answers of a session that are recorded.
-const MOST_TRACED: usize = 32;
+/// The maximum number of answers that a session's trace records.
+const MAX_TRACED_ANSWERS: usize = 32;
 
 /// How much longer an answer may take because of the extension that must travel first.
-pub(crate) fn allowance(extension: Option<&Extension>) -> Duration {
+pub(crate) fn transfer_allowance(extension: Option<&Extension>) -> Duration {
     let bytes = extension.map_or(0, Extension::total_bytes);
     Duration::from_millis(u64::try_from(bytes / BYTES_PER_MS).unwrap_or(u64::MAX))
 }
 
 /// Whether the answer is a valid sample of the member's latency. A long extension would distort it.
-pub(crate) fn measures_latency(carried: &Carried) -> bool {
-    matches!(carried, Carried::Whole(extension) if !extension.is_long())
+pub(crate) fn measures_latency(sent: &CarriedExtension) -> bool {
+    matches!(sent, CarriedExtension::Whole(extension) if !extension.is_long())
 }
 
 #[derive(Clone, Debug)]
@@ -40,7 +53,7 @@ pub(crate) struct SigningRequest {
     pub(crate) origin: Origin,
     pub(crate) fields: Fields,
     pub(crate) extension: Option<Extension>,
-    /// The member that forwarded the request. It already has the bytes of the extension.
+    /// The peer that forwarded the request. It already has the bytes of the extension.
     pub(crate) from: Option<MemberId>,
     pub(crate) received: Instant,
     pub(crate) deadline: Instant,
@@ -52,28 +65,36 @@ pub(crate) struct SigningSession {
     pub(crate) key: Arc<ChainKey>,
     pub(crate) fields: Fields,
     pub(crate) extension: Option<Extension>,
-    /// Members that have the bytes of the extension. Further requests name it by its digest.
-    pub(crate) carried: BTreeSet<MemberId>,
+    /// Peers that already have the bytes of the extension. Further requests to them may send only
+    /// its digest.
+    pub(crate) peers_with_extension: BTreeSet<MemberId>,
     pub(crate) requests: Vec<SigningRequest>,
     pub(crate) sets: OpenSets,
     /// The approvals that are being collected, if the key is whole.
     pub(crate) approvals: Option<OpenApprovals>,
-    /// The shares that are being collected, if it is a split BLS key.
-    pub(crate) first_shares: Option<FirstShares>,
+    /// The signature shares that are being collected, if the key is a split BLS key.
+    pub(crate) bls_shares: Option<BlsCollector>,
     pub(crate) vote: Option<Verified>,
     /// The vote was already signed. Only the extension is signed now.
     pub(crate) is_repeat: bool,
     pub(crate) extension_signature: Option<Signature>,
+    /// The signature of the non-replay-protected extension.
     pub(crate) non_rp_signature: Option<Signature>,
+    /// Members that refused because the request breaks their double-sign rule, for example because
+    /// it conflicts with their watermark.
     pub(crate) refusals: BTreeMap<MemberId, Denial>,
-    /// Members that failed without a denial by the rule.
+    /// Members that could not sign for any other reason, such as an unknown nonce or a failed
+    /// write.
     pub(crate) failed: BTreeSet<MemberId>,
+    /// Members that this session does not ask again.
     pub(crate) excluded: BTreeSet<MemberId>,
     /// Members that are busy, or failed and may recover. They are not asked while others can sign.
-    pub(crate) put_off: BTreeSet<MemberId>,
-    /// How often each member was busy, failed in a way that may pass, or lost its link.
-    troubles: BTreeMap<MemberId, u32>,
+    pub(crate) deferred: BTreeSet<MemberId>,
+    /// How often each member was busy, had a transient failure, or lost its link.
+    failure_counts: BTreeMap<MemberId, u32>,
+    /// When to open a further signing set, or to replace the approval or BLS session.
     pub(crate) hedge_at: Option<Instant>,
+    /// The exponent of the backoff for `hedge_at`.
     pub(crate) hedges: u32,
     pub(crate) trace: RequestTrace,
     answers: Vec<TracedAnswer>,
@@ -83,7 +104,7 @@ pub(crate) struct OpenApprovals {
     pub(crate) asked: BTreeSet<MemberId>,
     /// Members that will not approve in this session.
     pub(crate) refused: BTreeSet<MemberId>,
-    /// `None` once the set was complete: the key is being used.
+    /// `None` once the set is complete and the key is signing.
     pub(crate) set: Option<ApprovalSet>,
 }
 
@@ -95,18 +116,18 @@ impl SigningSession {
         vote: Option<Verified>,
         request: SigningRequest,
     ) -> Self {
-        let trace = RequestTrace::of(&key.chain, &fields, request.received);
-        let carried = request.from.into_iter().collect();
+        let trace = RequestTrace::new(&key.chain, &fields, request.received);
+        let forwarder = request.from.into_iter().collect();
         Self {
             id,
             key,
             fields,
             extension: request.extension.clone(),
-            carried,
+            peers_with_extension: forwarder,
             requests: vec![request],
             sets: OpenSets::default(),
             approvals: None,
-            first_shares: None,
+            bls_shares: None,
             is_repeat: vote.is_some(),
             vote,
             extension_signature: None,
@@ -114,8 +135,8 @@ impl SigningSession {
             refusals: BTreeMap::new(),
             failed: BTreeSet::new(),
             excluded: BTreeSet::new(),
-            put_off: BTreeSet::new(),
-            troubles: BTreeMap::new(),
+            deferred: BTreeSet::new(),
+            failure_counts: BTreeMap::new(),
             hedge_at: None,
             hedges: 0,
             trace,
@@ -131,9 +152,11 @@ impl SigningSession {
         self.extension.is_some() && self.extension_signature.is_none()
     }
 
+    /// Whether there is a non-replay-protected extension that still needs its signature.
     fn wants_non_rp(&self) -> bool {
-        let has = self.extension.as_ref().is_some_and(|it| it.non_rp().is_some());
-        has && self.non_rp_signature.is_none()
+        let has_non_rp =
+            self.extension.as_ref().is_some_and(|extension| extension.non_rp().is_some());
+        has_non_rp && self.non_rp_signature.is_none()
     }
 
     pub(crate) fn wants(&self, part: Part) -> bool {
@@ -153,32 +176,37 @@ impl SigningSession {
         Part::ALL.into_iter().all(|part| !self.wants(part))
     }
 
-    /// Whether its extension is hashed beside the engine.
+    /// Whether the extension is long enough to be hashed off the signing thread.
     pub(crate) fn is_long(&self) -> bool {
         self.extension.as_ref().is_some_and(Extension::is_long)
     }
 
-    /// Whether another member has forwarded one of the requests.
+    /// Whether a peer has forwarded one of the requests.
     pub(crate) fn is_forwarded(&self) -> bool {
         self.requests.iter().any(|request| request.from.is_some())
     }
 
     /// Adds a request with the same content.
     pub(crate) fn join(&mut self, request: SigningRequest) {
-        self.carried.extend(request.from.filter(|_| request.extension.is_some()));
+        self.peers_with_extension.extend(request.from.filter(|_| request.extension.is_some()));
         self.requests.push(request);
     }
 
-    /// The extension for a member: its bytes at first, then its digest.
-    pub(crate) fn carry(&mut self, to: MemberId, me: MemberId) -> Option<Carried> {
+    /// The extension to send to a member. A peer that already has the bytes may get only the
+    /// digest. Returns `None` if no extension needs a signature.
+    pub(crate) fn extension_to_send(
+        &mut self,
+        to: MemberId,
+        me: MemberId,
+    ) -> Option<CarriedExtension> {
         if !self.wants_extension() && !self.wants_non_rp() {
             return None;
         }
         let extension = self.extension.as_ref()?;
-        if to != me && extension.is_worth_naming() && !self.carried.insert(to) {
-            return Some(Carried::Named(extension.digest()));
+        if to != me && extension.should_send_digest() && !self.peers_with_extension.insert(to) {
+            return Some(CarriedExtension::Named(extension.digest()));
         }
-        Some(Carried::Whole(extension.clone()))
+        Some(CarriedExtension::Whole(extension.clone()))
     }
 
     /// All signatures of the extension, or none if one is missing.
@@ -193,47 +221,49 @@ impl SigningSession {
         if let Some(approvals) = &self.approvals {
             return approvals.late();
         }
-        self.first_shares.as_ref().map_or_else(|| self.sets.late(), FirstShares::late)
+        self.bls_shares.as_ref().map_or_else(|| self.sets.late(), BlsCollector::late)
     }
 
     pub(crate) fn asked(&self, member: MemberId) -> bool {
-        self.asked_at_once()
+        self.asked_without_sets()
             .map_or_else(|| self.sets.asked(member), |asked| asked.contains(&member))
     }
 
-    /// Those that were asked, if the key has no signing sets.
-    fn asked_at_once(&self) -> Option<&BTreeSet<MemberId>> {
+    /// The members that were asked, for keys that use no signing sets (whole and split BLS keys).
+    fn asked_without_sets(&self) -> Option<&BTreeSet<MemberId>> {
         let approvals = self.approvals.as_ref().map(|approvals| &approvals.asked);
-        approvals.or(self.first_shares.as_ref().map(|open| &open.asked))
+        approvals.or(self.bls_shares.as_ref().map(|collector| &collector.asked))
     }
 
     /// Members that were asked in live signing sets, or all at once.
     pub(crate) fn asked_members(&self) -> impl Iterator<Item = MemberId> {
-        self.sets.asked_members().chain(self.asked_at_once().into_iter().flatten().copied())
+        self.sets.asked_members().chain(self.asked_without_sets().into_iter().flatten().copied())
     }
 
     /// Counts one more failure of a member, and returns how many there have been.
-    pub(crate) fn trouble(&mut self, member: MemberId) -> u32 {
-        let troubles = self.troubles.entry(member).or_default();
-        *troubles = troubles.saturating_add(1);
-        *troubles
+    pub(crate) fn count_failure(&mut self, member: MemberId) -> u32 {
+        let count = self.failure_counts.entry(member).or_default();
+        *count = count.saturating_add(1);
+        *count
     }
 
-    /// A member that was asked with all others is gone. Its return may make the quorum, so it
-    /// justifies a new session, but only once: a member that keeps reconnecting would end every
-    /// session before the others have approved.
+    /// Lets a disconnected member trigger a new approval or BLS session when it returns, because it
+    /// may complete the quorum. This happens only once: a member that keeps reconnecting would
+    /// otherwise end every session before the others have answered.
     pub(crate) fn ask_again_when_back(&mut self, member: MemberId) {
-        if self.asked_at_once().is_some() && self.trouble(member) == 1 {
+        if self.asked_without_sets().is_some() && self.count_failure(member) == 1 {
             let approvals = self.approvals.iter_mut().map(|approvals| &mut approvals.asked);
-            for asked in approvals.chain(self.first_shares.iter_mut().map(|open| &mut open.asked)) {
+            for asked in
+                approvals.chain(self.bls_shares.iter_mut().map(|collector| &mut collector.asked))
+            {
                 asked.remove(&member);
             }
         }
     }
 
-    /// Takes the signatures that were made for it at once.
-    pub(crate) fn take_signatures(&mut self, made: &Made) {
-        let (vote, extension) = made.parts();
+    /// Stores signatures that arrive all at once, from a whole key or a BLS aggregation.
+    pub(crate) fn take_signatures(&mut self, signatures: &VerifiedSignatures) {
+        let (vote, extension) = signatures.parts();
         if self.wants_vote() {
             self.vote = vote.cloned();
         }
@@ -243,9 +273,9 @@ impl SigningSession {
         }
     }
 
-    /// Records what a member has answered, for whoever asks later why a vote was late.
+    /// Records a member's answer, so that an operator can later find out why a vote was late.
     pub(crate) fn trace_answer(&mut self, member: MemberId, refused: &'static str, now: Instant) {
-        if self.answers.len() < MOST_TRACED {
+        if self.answers.len() < MAX_TRACED_ANSWERS {
             self.answers.push(TracedAnswer { member, at: Some(now), refused });
         }
     }
@@ -257,7 +287,7 @@ impl SigningSession {
         RequestTrace { answers: self.answers, ..self.trace }
     }
 
-    /// Other members that have refused or failed.
+    /// Peers that have refused or failed.
     pub(crate) fn refusers(&self, me: MemberId) -> Vec<MemberId> {
         let all: BTreeSet<MemberId> = self.refusals.keys().chain(&self.failed).copied().collect();
         all.into_iter().filter(|&member| member != me).collect()
@@ -268,9 +298,10 @@ impl SigningSession {
         if let Some(approvals) = &self.approvals {
             return approvals.is_live(needed);
         }
-        self.first_shares
-            .as_ref()
-            .map_or_else(|| self.sets.has_live(), |open| open.is_live(self.key.threshold.t()))
+        self.bls_shares.as_ref().map_or_else(
+            || self.sets.has_live(),
+            |collector| collector.is_live(self.key.threshold.t()),
+        )
     }
 
     /// Whether the whole key is being used for this session, with exactly this content.
@@ -282,48 +313,62 @@ impl SigningSession {
                 == content.extension.as_ref()
     }
 
-    /// Takes one share. Returns the members whose shares are invalid.
-    pub(crate) fn offer(
+    /// Stores one signature share for a FROST instance, and aggregates the instance if it is
+    /// complete. Returns the members whose signature shares are invalid.
+    pub(crate) fn add_share(
         &mut self,
         member: MemberId,
-        round: u32,
+        instance_id: u32,
         share: RawShare,
         package: Option<SigningPackage>,
     ) -> BTreeSet<MemberId> {
-        self.sets.take_share(member, round, share, package);
-        self.aggregate(round)
+        self.sets.take_share(member, instance_id, share, package);
+        self.aggregate(instance_id)
     }
 
-    /// Takes a package that was computed beside the engine. Returns the members whose shares are
-    /// invalid.
-    pub(crate) fn prepared(&mut self, round: u32, package: SigningPackage) -> BTreeSet<MemberId> {
-        self.sets.prepared(round, package);
-        self.aggregate(round)
+    /// Stores a FROST signing package that was computed off the signing thread. Returns the members
+    /// whose signature shares are invalid.
+    pub(crate) fn set_package(
+        &mut self,
+        instance_id: u32,
+        package: SigningPackage,
+    ) -> BTreeSet<MemberId> {
+        self.sets.set_package(instance_id, package);
+        self.aggregate(instance_id)
     }
 
-    /// Aggregates a round that is complete and still wanted.
+    /// Aggregates a FROST instance if it is complete and its part still needs a signature. Returns
+    /// the members whose signature shares are invalid.
     fn aggregate(&mut self, id: u32) -> BTreeSet<MemberId> {
-        let round = self.sets.round(id).filter(|round| self.wants(round.part));
-        let Some(round) = round else { return BTreeSet::new() };
-        let (part, signers) = (round.part, round.commitments.keys().copied().collect());
+        let instance = self.sets.instance(id).filter(|instance| self.wants(instance.part));
+        let Some(instance) = instance else { return BTreeSet::new() };
+        let part = instance.part;
+        let signers = instance.commitments.keys().copied().collect();
+
         let message = || message_of(part, &self.key, &self.fields, self.extension.as_ref());
-        let (key, fields, sets) = (&self.key, &self.fields, &mut self.sets);
+        let key = &self.key;
+        let fields = &self.fields;
+        let sets = &mut self.sets;
         let signature = |sets: &mut OpenSets| {
-            sets.aggregate(id, key, message, |it, shares| key.aggregate(it, shares))
+            sets.aggregate(id, key, message, |package, shares| key.aggregate(package, shares))
         };
-        let added = match part {
+
+        let result = match part {
             Part::Vote => sets
-                .aggregate(id, key, message, |it, shares| {
-                    Verified::aggregate(key, fields, it, shares)
+                .aggregate(id, key, message, |package, shares| {
+                    Verified::aggregate(key, fields, package, shares)
                 })
                 .map(|vote| self.vote = vote),
-            Part::Extension => signature(sets).map(|it| self.extension_signature = it),
-            Part::NonRp => signature(sets).map(|it| self.non_rp_signature = it),
+            Part::Extension => {
+                signature(sets).map(|aggregate| self.extension_signature = aggregate)
+            }
+            Part::NonRp => signature(sets).map(|aggregate| self.non_rp_signature = aggregate),
         };
+
         if !self.wants(part) {
             self.trace.signers = signers;
         }
-        added.err().map(|error| error.culprits().clone()).unwrap_or_default()
+        result.err().map(|error| error.culprits().clone()).unwrap_or_default()
     }
 }
 

@@ -1,30 +1,33 @@
-//! The state that all parts of the engine share: the participant and the coordinator of this node,
-//! its links, the time and the effects.
+//! The state that all parts of the engine share: this cosigner's participant and coordinator, its
+//! links, the time and the pending effects.
+//!
+//! A disk is *proven* once it is known not to be rolled back. Each state recovery raises a
+//! cosigner's *incarnation* number, which *supersedes* older copies of that cosigner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::faults::{Faults, of_answer, of_raw_answer};
-use super::hindrance::Hindrance;
-use super::reports::Misfits;
+use super::faults::{Faults, misbehaviour_from_answer, misbehaviour_from_raw_answer};
+use super::hindrance::QuorumShortfall;
+use super::reports::SettingsMismatches;
 use super::{Cause, Effect, PeerSnapshot, Replica};
 use crate::backend::KeyFault;
 use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
-use crate::signing::coordinator::{Coordinator, Present};
+use crate::signing::coordinator::{Coordinator, EventContext};
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::{Mark, Record, Transition};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyResponse};
 
-/// Why a member cannot sign whose shares were renewed without it, as after a restore of its `keys/`.
-const FORMER_SHARE: &str = "its share does not match the other cosigners' shares: run \
+/// Status text for a cosigner that missed a reshare, or whose `keys/` was restored from before one.
+const STALE_SHARE_REASON: &str = "its share does not match the other cosigners' shares: run \
     `cosigner reshare` on another cosigner";
 
-/// The same for one whose settings and member list are from before its key was split.
-const FORMER_KEY: &str = "it still uses the whole key, which has since been split: destroy the \
+/// Status text for a cosigner whose settings and member list predate the split of its key.
+const STALE_WHOLE_KEY_REASON: &str = "it still uses the whole key, which has since been split: destroy the \
     whole key's file. Then restore the cosigner.toml, cluster.toml and keys/ that contain the \
     share, or replace the cosigner (see docs/membership.md)";
 
@@ -36,7 +39,7 @@ const HANDED_OVER_ONLY_HERE: &str = "it has the chain marked as another signer's
 const SUSPENDED_ONLY_HERE: &str =
     "its key is suspended while other cosigners are active: run `cosigner resume`";
 
-/// One node as every part of its engine sees it.
+/// One cosigner's state, as every part of its engine sees it.
 pub(crate) struct Context {
     pub(crate) me: MemberId,
     pub(crate) members: BTreeSet<MemberId>,
@@ -46,12 +49,13 @@ pub(crate) struct Context {
     pub(crate) coordinator: Coordinator,
     pub(crate) peers: BTreeMap<MemberId, Peer>,
     pub(crate) leader: Option<MemberId>,
-    /// The present or last leader. It keeps coordinating until another one is known to lead.
+    /// The current or previous leader. It keeps coordinating until a new leader is known.
     pub(crate) last_leader: Option<MemberId>,
+    /// Since when there has been no leader.
     pub(crate) leader_lost: Option<Instant>,
     /// Why a whole key cannot be used here, and since when.
     pub(crate) key_faults: BTreeMap<ChainId, (KeyFault, Instant)>,
-    pub(super) misfits: Misfits,
+    pub(super) mismatches: SettingsMismatches,
     pub(super) faults: Faults,
     pub(super) replica: Replica,
     pub(crate) effects: Vec<Effect>,
@@ -61,8 +65,9 @@ pub(crate) struct Context {
 
 pub(crate) struct Peer {
     pub(crate) link: LinkId,
-    /// The number of its requests that this node coordinates.
+    /// The number of the peer's requests that this cosigner is coordinating.
     pub(super) forwarded: usize,
+    /// The number and send time of the unanswered ping, if there is one.
     pub(crate) ping: Option<(u64, Instant)>,
     pub(crate) seen: PeerSnapshot,
 }
@@ -74,10 +79,10 @@ impl Peer {
 }
 
 impl Context {
-    /// The coordinator, and what it knows of its surroundings during this event.
-    pub(crate) const fn coordinating(&mut self) -> (&mut Coordinator, Present<'_>) {
-        let present = Present { own: &self.participant, now: self.now, wall: self.wall };
-        (&mut self.coordinator, present)
+    /// Borrows the coordinator together with the context of the current event.
+    pub(crate) const fn coordinating(&mut self) -> (&mut Coordinator, EventContext<'_>) {
+        let event = EventContext { participant: &self.participant, now: self.now, wall: self.wall };
+        (&mut self.coordinator, event)
     }
 
     pub(crate) fn send(&mut self, to: MemberId, message: Message) {
@@ -90,30 +95,35 @@ impl Context {
         self.effects.push(Effect::Send { link, message });
     }
 
-    /// From now on this member gives nothing together with an earlier incarnation of that one (I8). `false` if that is not new.
+    /// Records a member's incarnation. This cosigner then refuses to sign with that member's
+    /// earlier incarnations (I8). Returns `false` if this or a later incarnation was already
+    /// recorded.
     pub(crate) fn record_incarnation(&mut self, signed: SignedIncarnation) -> bool {
-        let (member, incarnation) = (signed.member(), signed.incarnation());
+        let member = signed.member();
+        let incarnation = signed.incarnation();
         self.participant.record_incarnation(member, incarnation);
-        let is_new = self.incarnations.get(&member).is_none_or(|it| it.incarnation() < incarnation);
+        let is_new =
+            self.incarnations.get(&member).is_none_or(|known| known.incarnation() < incarnation);
         if is_new {
             self.incarnations.insert(member, signed);
         }
         is_new
     }
 
-    pub(crate) fn superseded(
+    /// The recorded incarnations that supersede any of the `named` ones.
+    pub(crate) fn later_incarnations(
         &self,
         named: impl Iterator<Item = (MemberId, Incarnation)>,
     ) -> Vec<SignedIncarnation> {
-        let over = named.filter_map(|(member, incarnation)| {
+        let later = named.filter_map(|(member, incarnation)| {
             self.incarnations.get(&member).filter(|signed| signed.incarnation() > incarnation)
         });
-        over.cloned().collect()
+        later.cloned().collect()
     }
 
     pub(crate) fn fault(&mut self, member: MemberId, kind: Misbehaviour) {
         if member != self.me {
-            self.faults.note(member, kind, self.now);
+            self.faults.record(member, kind, self.now);
         }
     }
 
@@ -127,46 +137,51 @@ impl Context {
 
     // ---- coordinating ---------------------------------------------------------------------------
 
-    /// Coordinates a request of a validator here or of another member.
+    /// Coordinates a request from a local node or from a peer.
     pub(crate) fn coordinate(&mut self, chain: &ChainId, request: SigningRequest) {
         let asked = request.fields.hrs();
         // Only a signature that could answer the request is worth its verification.
         self.learn_replicated(chain, Some(asked));
         self.observe_height(chain, asked.height);
-        let (coordinator, present) = self.coordinating();
-        coordinator.take_request(chain, request, present);
+        let (coordinator, event) = self.coordinating();
+        coordinator.take_request(chain, request, event);
     }
 
-    /// Tells the participant what others have signed, as far as that bears on a request.
-    pub(super) fn before_the_rule(&mut self, chain: &ChainId, asked: Hrs) {
+    /// Updates the participant with what peers have signed, before it applies the double-sign rule
+    /// to a request.
+    pub(super) fn catch_up_for_request(&mut self, chain: &ChainId, asked: Hrs) {
         self.catch_up(chain, Some(asked));
         self.observe_height(chain, asked.height);
     }
 
     /// Raises the watermark to the newest replicated signature, unless that is below `from`.
     ///
-    /// A member that was not asked lags behind. It may be the last one to know of the signature, if the disks of those that made it
-    /// have gone back (I8).
+    /// A cosigner that was not in the signing set lags behind. If the signers' disks are rolled
+    /// back, it may be the only one that still knows of the signature (I8).
     pub(crate) fn catch_up(&mut self, chain: &ChainId, from: Option<Hrs>) {
-        // A state recovery counts the writes of its own; and the record of a key that waits must stay what it is.
+        // Do not write during state recovery, which would mistake the write for one of its own. The
+        // record of an inactive key must not change either.
         let signs = |own: &&Record| self.participant.is_state_current() && own.state().is_active();
         let own = self.participant.record(chain).filter(signs);
         let Some((own, key)) = own.zip(self.keys.get(chain)) else { return };
+
         let is_ahead = |hrs| Some(hrs) > own.hrs() && Some(hrs) >= from;
-        let ahead = (self.replica)(chain, &key.id, from).filter(|it| it.hrs().is_ok_and(is_ahead));
+        let ahead =
+            (self.replica)(chain, &key.id, from).filter(|entry| entry.hrs().is_ok_and(is_ahead));
         if let Some(mark) = ahead.and_then(|entry| verified::replicated_mark(key, &entry)) {
             self.raise(chain.clone(), mark);
         }
     }
 
-    /// Merges a mark into the record of a chain, as if another holder had told it.
+    /// Merges a watermark into a chain's record, as if another share holder had reported it.
     pub(super) fn raise(&mut self, chain: ChainId, last: Mark) {
-        let (records, wall) = (vec![Record::at_mark(last, self.wall)], self.wall);
-        self.change_record(chain, |own, chain| own.take_over(chain, records, 0, wall));
+        let records = vec![Record::at_mark(last, self.wall)];
+        let wall = self.wall;
+        self.change_record(chain, |own, chain| own.adopt_holder_records(chain, records, 0, wall));
     }
 
-    /// If a height is far above the record of this member, the rule first needs to know what others
-    /// have signed.
+    /// If a height is far above this cosigner's watermark, shows the participant the latest known
+    /// signature, so that the rule can judge the height jump.
     fn observe_height(&mut self, chain: &ChainId, asked: Height) {
         if !self.participant.is_far_ahead(chain, asked) {
             return;
@@ -177,7 +192,8 @@ impl Context {
         }
     }
 
-    /// Learns the latest signature that Raft has replicated, if it is new here; with `only_at`, only one at that H/R/S.
+    /// Learns the latest signature that Raft has replicated, if it is new here. With `only_at`, it
+    /// accepts only a signature at that H/R/S.
     fn learn_replicated(&mut self, chain: &ChainId, only_at: Option<Hrs>) {
         let Some(key) = self.keys.get(chain) else { return };
         let Some(replicated) = (self.replica)(chain, &key.id, only_at) else { return };
@@ -190,7 +206,7 @@ impl Context {
     }
 
     pub(crate) fn cause_of_failure(&self, chain: &ChainId) -> Cause {
-        if self.hindrance().is_some() {
+        if self.quorum_shortfall().is_some() {
             Cause::NoQuorum
         } else if self.participant.has_stopped(chain) || self.coordinator.has_slow_disk(self.now) {
             Cause::Disk
@@ -215,13 +231,13 @@ impl Context {
         let (answer, evidence) = ready.into_parts();
         match caller {
             Caller::Link(link) => {
-                self.fault_on(link, of_answer(&answer.body));
+                self.fault_on(link, misbehaviour_from_answer(&answer.body));
                 self.send_on(link, Message::Answer(answer));
             }
             Caller::Own => {
                 let me = self.me;
-                let (coordinator, present) = self.coordinating();
-                coordinator.answer(me, answer, evidence, present);
+                let (coordinator, event) = self.coordinating();
+                coordinator.answer(me, answer, evidence, event);
             }
         }
     }
@@ -230,27 +246,34 @@ impl Context {
         let (caller, answer) = ready.into_parts();
         match caller {
             Caller::Link(link) => {
-                self.fault_on(link, of_raw_answer(&answer.body));
+                self.fault_on(link, misbehaviour_from_raw_answer(&answer.body));
                 self.send_on(link, Message::RawAnswer(answer));
             }
             Caller::Own => {
                 let me = self.me;
-                let (coordinator, present) = self.coordinating();
-                coordinator.raw_answer(me, answer, present);
+                let (coordinator, event) = self.coordinating();
+                coordinator.raw_answer(me, answer, event);
             }
         }
     }
 
-    pub(super) fn report_superseded(&mut self, caller: Caller, over: Vec<SignedIncarnation>) {
-        for later in over {
+    /// Informs a coordinator of incarnations that supersede the ones in its request.
+    pub(super) fn report_superseded(
+        &mut self,
+        caller: Caller,
+        later_incarnations: Vec<SignedIncarnation>,
+    ) {
+        for later in later_incarnations {
             match caller {
-                Caller::Own => self.coordinator.member_begun(later.member(), later.incarnation()),
+                Caller::Own => {
+                    self.coordinator.record_new_incarnation(later.member(), later.incarnation())
+                }
                 Caller::Link(link) => self.send_on(link, Message::Superseded(later)),
             }
         }
     }
 
-    /// Has the participant change the record of a chain, and writes what it returns.
+    /// Lets the participant change a chain's record, and requests the resulting write.
     pub(super) fn change_record(
         &mut self,
         chain: ChainId,
@@ -268,78 +291,96 @@ impl Context {
         let settled = self.coordinator.settled(&chain);
         let same = settled.filter(|settled| Some(settled.fields()) == fields.as_ref());
         let signature = same.map(|settled| settled.signature().clone());
+
         let key_ready = self.keys.contains_key(&chain) && self.is_key_ready(&chain);
-        let misfit = self.misfits.own(&chain, self.now).cloned();
-        let (setups, unable) = (self.participant.setups(&chain), self.own_inability(&chain));
-        let (unserved, now) = (!self.keys.contains_key(&chain), self.wall);
-        let has_begun = self.participant.record(&chain).is_some_and(|it| it.state().is_active());
+        let misfit = self.mismatches.current(&chain, self.now).cloned();
+        let setups = self.participant.setups(&chain);
+        let unable = self.own_inability(&chain);
+        let unserved = !self.keys.contains_key(&chain);
+        let now = self.wall;
+        let has_begun =
+            self.participant.record(&chain).is_some_and(|record| record.state().is_active());
+
         Report {
             chain,
             key,
             fields,
             signature,
             key_ready,
-            misfit,
+            mismatch: misfit,
             setups,
             unable,
             unserved,
-            has_begun,
+            is_activated: has_begun,
             now,
         }
     }
 
-    /// Whether this member counts a chain as another signer's, while a member with a proven disk does not. Where all do, nothing has failed.
+    /// Whether the key is inactive here, while it is active on a peer with a proven disk. A key
+    /// that is inactive on all cosigners is not a fault.
     fn is_handed_over_only_here(&self, chain: &ChainId) -> bool {
-        let is_elsewhere = self.participant.record(chain).is_some_and(|it| !it.state().is_active());
-        let goes_on = |peer: &Peer| peer.seen.state_current && peer.seen.begun.contains(chain);
-        is_elsewhere && self.peers.values().any(goes_on)
+        let is_inactive =
+            self.participant.record(chain).is_some_and(|record| !record.state().is_active());
+        let is_signing =
+            |peer: &Peer| peer.seen.state_current && peer.seen.active_chains.contains(chain);
+        is_inactive && self.peers.values().any(is_signing)
     }
 
-    /// Why this member takes part in no signature of a chain that it serves, whoever coordinates, and what to do.
+    /// Why this cosigner cannot sign for a chain that it serves, with any coordinator, and the
+    /// remedy.
     fn own_inability(&self, chain: &ChainId) -> Option<String> {
         if self.participant.has_stopped(chain) {
-            let why = "its watermark could not be written: repair its disk or free up space, then \
+            let reason = "its watermark could not be written: repair its disk or free up space, then \
                 restart the cosigner";
-            return Some(why.to_owned());
+            return Some(reason.to_owned());
         }
-        let is_over = self.participant.is_over(chain);
-        let why = if is_over && self.is_whole(chain) { FORMER_KEY } else { FORMER_SHARE };
-        let former = (is_over || self.coordinator.has_former_shares(chain)).then_some(why);
+
+        let is_outdated = self.participant.is_key_retired(chain);
+        let reason = if is_outdated && self.is_whole(chain) {
+            STALE_WHOLE_KEY_REASON
+        } else {
+            STALE_SHARE_REASON
+        };
+        let stale = (is_outdated || self.coordinator.has_stale_shares(chain)).then_some(reason);
+
         let is_suspended = self.participant.record(chain).and_then(Record::suspended_at).is_some();
         let inactive = if is_suspended { SUSPENDED_ONLY_HERE } else { HANDED_OVER_ONLY_HERE };
-        former.or(self.is_handed_over_only_here(chain).then_some(inactive)).map(str::to_owned)
+        stale.or(self.is_handed_over_only_here(chain).then_some(inactive)).map(str::to_owned)
     }
 
-    /// The same for any member that is up, as far as is known here.
+    /// Why a cosigner cannot sign for a chain, as far as is known here. `None` if it is not
+    /// connected.
     pub(super) fn inability(&self, chain: &ChainId, member: MemberId) -> Option<String> {
         if member == self.me {
             return self.own_inability(chain);
         }
-        let said = self.peers.get(&member)?.seen.unable.get(chain).cloned();
-        // Whoever has former shares finds that all others have other ones.
-        let is_apart =
-            self.coordinator.is_apart(chain, member) && !self.coordinator.has_former_shares(chain);
-        said.or_else(|| is_apart.then(|| FORMER_SHARE.to_owned()))
+        let reported = self.peers.get(&member)?.seen.unable.get(chain).cloned();
+        // If this cosigner's own shares are stale, every peer appears to have different ones.
+        let is_stale = self.coordinator.has_other_generation(chain, member)
+            && !self.coordinator.has_stale_shares(chain);
+        reported.or_else(|| is_stale.then(|| STALE_SHARE_REASON.to_owned()))
     }
 
     pub(crate) fn is_whole(&self, chain: &ChainId) -> bool {
         self.keys.get(chain).is_some_and(|key| key.is_whole())
     }
 
-    /// Whether this member could sign with its whole key, as far as it knows: both its access to
-    /// the key and its watermark work. If the key is split: whether its shares fit those of the others.
+    /// Whether this cosigner's key is usable, as far as it knows. Its shares must not be stale, and
+    /// the key must not be inactive only here. For a whole key, the backend and the watermark file
+    /// must also work.
     pub(crate) fn is_key_ready(&self, chain: &ChainId) -> bool {
-        let is_former =
-            self.participant.is_over(chain) || self.coordinator.has_former_shares(chain);
-        if is_former || self.is_handed_over_only_here(chain) {
+        let is_stale =
+            self.participant.is_key_retired(chain) || self.coordinator.has_stale_shares(chain);
+        if is_stale || self.is_handed_over_only_here(chain) {
             return false;
         }
-        let is_hindered =
+
+        let has_fault =
             || self.key_faults.contains_key(chain) || self.participant.has_stopped(chain);
-        !(self.is_whole(chain) && is_hindered())
+        !(self.is_whole(chain) && has_fault())
     }
 
-    /// Reachable members that can sign with this key, as far as they have reported.
+    /// Connected peers that have not reported their key as unusable.
     pub(crate) fn others_ready<'p>(
         &'p self,
         chain: &'p ChainId,
@@ -351,41 +392,46 @@ impl Context {
         ready.map(|(&member, _)| member)
     }
 
-    /// Why a chain cannot be signed for, if one cannot: that with the highest threshold.
-    pub(crate) fn hindrance(&self) -> Option<Hindrance> {
+    /// Why too few cosigners can sign, if that is so for any chain. Of several such chains, it
+    /// describes the one with the highest threshold.
+    pub(crate) fn quorum_shortfall(&self) -> Option<QuorumShortfall> {
         if self.keys.is_empty() {
-            return self.hindrance_of(None);
+            return self.quorum_shortfall_for(None);
         }
-        let hindered = self.keys.values().filter_map(|key| {
-            self.hindrance_of(Some(key)).map(|hindrance| (key.threshold.t(), hindrance))
+        let shortfalls = self.keys.values().filter_map(|key| {
+            self.quorum_shortfall_for(Some(key)).map(|shortfall| (key.threshold.t(), shortfall))
         });
-        hindered.max_by_key(|(threshold, _)| *threshold).map(|(_, hindrance)| hindrance)
+        shortfalls.max_by_key(|(threshold, _)| *threshold).map(|(_, shortfall)| shortfall)
     }
 
-    fn hindrance_of(&self, key: Option<&Arc<ChainKey>>) -> Option<Hindrance> {
+    fn quorum_shortfall_for(&self, key: Option<&Arc<ChainKey>>) -> Option<QuorumShortfall> {
         let (members, threshold) =
             key.map_or((&self.members, 1), |key| (&key.members, key.threshold.t()));
         let is_absent = |member: &MemberId| *member != self.me && !self.peers.contains_key(member);
         let absent: BTreeSet<MemberId> = members.iter().copied().filter(is_absent).collect();
+
         let unproven = self.peers.iter().filter(|(_, peer)| !peer.seen.state_current);
         let unproven = unproven.map(|(&member, _)| member);
         let me = (!self.participant.is_state_current()).then_some(self.me);
         let unproven: BTreeSet<MemberId> =
             unproven.chain(me).filter(|member| members.contains(member)).collect();
+
         let unable = members.difference(&absent).filter(|member| !unproven.contains(member));
         let unable = key.into_iter().flat_map(|key| {
-            unable.clone().filter_map(|&it| Some((it, self.inability(&key.chain, it)?)))
+            unable.clone().filter_map(|&member| Some((member, self.inability(&key.chain, member)?)))
         });
         let unable: BTreeMap<MemberId, String> = unable.collect();
+
         let is_unserved = |member: &MemberId| {
             let peer = self.peers.get(member).zip(key);
             peer.is_some_and(|(peer, key)| peer.seen.unserved.contains(&key.chain))
         };
-        // The chain is being added, or taken out: nothing has failed.
+        // The chain is being added or removed, which is not a fault.
         if absent.is_empty() && unproven.is_empty() && unable.keys().all(is_unserved) {
             return None;
         }
+
         let answers = Threshold::in_every_set(self.members.len());
-        Hindrance::of(members, absent, unproven, unable, threshold.into(), answers)
+        QuorumShortfall::new(members, absent, unproven, unable, threshold.into(), answers)
     }
 }

@@ -1,5 +1,4 @@
-//! Misbehaviour of other members. It is counted, and logged at a rate that those members do not
-//! control.
+//! Counts the misbehaviour of peers, and logs it at a rate that those peers cannot control.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,14 +9,14 @@ use crate::protocol::{AnswerBody, Failure, Misbehaviour, RawAnswerBody};
 use crate::types::{Line, LineLimit, MemberId};
 use crate::watermark::Denial;
 
-/// One line for each member and kind is logged in this time. The others are counted.
-const LOG_EVERY: Duration = Duration::from_secs(10);
+/// At most one line is logged per peer and kind in this interval. Further lines are only counted.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Counts by member and kind. The map stays small: members come from the member list, and there are
 /// few kinds.
 #[derive(Default)]
 pub(super) struct Faults {
-    of: BTreeMap<(MemberId, Misbehaviour), Fault>,
+    by_peer_and_kind: BTreeMap<(MemberId, Misbehaviour), Fault>,
 }
 
 struct Fault {
@@ -26,44 +25,44 @@ struct Fault {
 }
 
 impl Faults {
-    pub(super) fn note(&mut self, member: MemberId, kind: Misbehaviour, now: Instant) {
-        let fresh = || Fault { count: 0, lines: LineLimit::new(1, LOG_EVERY) };
-        let fault = self.of.entry((member, kind)).or_insert_with(fresh);
+    pub(super) fn record(&mut self, member: MemberId, kind: Misbehaviour, now: Instant) {
+        let fresh = || Fault { count: 0, lines: LineLimit::new(1, LOG_INTERVAL) };
+        let fault = self.by_peer_and_kind.entry((member, kind)).or_insert_with(fresh);
         fault.count = fault.count.saturating_add(1);
-        let left_out = fault.lines.told(now).unwrap_or(0);
+        let suppressed = fault.lines.take_suppressed(now).unwrap_or(0);
         if fault.lines.line(now) == Line::Write {
-            log(member, kind, left_out);
+            log(member, kind, suppressed);
         }
     }
 
-    /// Logs how many lines were left out, if no further line of the kind reports it.
-    pub(super) fn log_left_out(&mut self, now: Instant) {
-        for (&(member, kind), fault) in &mut self.of {
-            if let Some(left_out) = fault.lines.told(now) {
-                log(member, kind, left_out);
+    /// Logs the number of suppressed lines for each peer and kind whose interval has ended.
+    pub(super) fn log_suppressed(&mut self, now: Instant) {
+        for (&(member, kind), fault) in &mut self.by_peer_and_kind {
+            if let Some(suppressed) = fault.lines.take_suppressed(now) {
+                log(member, kind, suppressed);
             }
         }
     }
 
     pub(super) fn counts(&self) -> BTreeMap<(MemberId, Misbehaviour), u64> {
-        self.of.iter().map(|(&of, fault)| (of, fault.count)).collect()
+        self.by_peer_and_kind.iter().map(|(&key, fault)| (key, fault.count)).collect()
     }
 }
 
-fn log(member: MemberId, kind: Misbehaviour, left_out: u64) {
-    let left_out = (left_out > 0).then_some(left_out);
+fn log(member: MemberId, kind: Misbehaviour, suppressed: u64) {
+    let suppressed = (suppressed > 0).then_some(suppressed);
     let name = kind.name();
     if kind.is_common() {
-        info!(%member, kind = name, left_out, "cosigner {member}: {kind}");
+        info!(%member, kind = name, left_out = suppressed, "cosigner {member}: {kind}");
     } else {
-        warn!(%member, kind = name, left_out, "cosigner {member} misbehaves: {kind}");
+        warn!(%member, kind = name, left_out = suppressed, "cosigner {member} misbehaves: {kind}");
     }
 }
 
 /// The misbehaviour of a coordinator that this answer to its request reveals.
-pub(super) const fn of_answer(answer: &AnswerBody) -> Option<Misbehaviour> {
+pub(super) const fn misbehaviour_from_answer(answer: &AnswerBody) -> Option<Misbehaviour> {
     match answer {
-        AnswerBody::Failed(failure) => of_failure(*failure),
+        AnswerBody::Failed(failure) => misbehaviour_from_failure(*failure),
         AnswerBody::Denied(Denial::HeightJump { .. }) => Some(Misbehaviour::HeightJump),
         AnswerBody::Denied(_)
         | AnswerBody::Shares { .. }
@@ -72,24 +71,24 @@ pub(super) const fn of_answer(answer: &AnswerBody) -> Option<Misbehaviour> {
     }
 }
 
-/// The same for an answer about raw bytes.
-pub(super) const fn of_raw_answer(answer: &RawAnswerBody) -> Option<Misbehaviour> {
+/// The misbehaviour of a coordinator that this answer to its raw-bytes request reveals.
+pub(super) const fn misbehaviour_from_raw_answer(answer: &RawAnswerBody) -> Option<Misbehaviour> {
     match answer {
-        RawAnswerBody::Failed(failure) => of_failure(*failure),
+        RawAnswerBody::Failed(failure) => misbehaviour_from_failure(*failure),
         RawAnswerBody::Refused(_) => Some(Misbehaviour::ForbiddenBytes),
         RawAnswerBody::Shares(_) | RawAnswerBody::BlsShare(_) => None,
     }
 }
 
-/// Failures that an honest coordinator never causes count as misbehaviour. The others have honest
-/// reasons: a chain that is added member by member, a restart that the coordinator has not heard of
-/// yet, or the disk of this member.
-const fn of_failure(failure: Failure) -> Option<Misbehaviour> {
+/// Failures that an honest coordinator never causes count as misbehaviour. The others have innocent
+/// causes: a chain that is being added to one cosigner at a time, a restart that the coordinator
+/// has not heard of yet, or this cosigner's own disk.
+const fn misbehaviour_from_failure(failure: Failure) -> Option<Misbehaviour> {
     match failure {
         Failure::UnknownNonce => Some(Misbehaviour::UnknownNonce),
-        Failure::Malformed => Some(Misbehaviour::WrongOrder),
+        Failure::Malformed => Some(Misbehaviour::InvalidRequest),
         Failure::RefusedExtension => Some(Misbehaviour::ForbiddenBytes),
-        Failure::Busy => Some(Misbehaviour::TooMuch),
+        Failure::Busy => Some(Misbehaviour::TooManyRequests),
         Failure::OtherIncarnation
         | Failure::SupersededSigner
         | Failure::UnknownKey
@@ -122,26 +121,29 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_misbehaves_ten_thousand_times_writes_a_line_in_ten_seconds() {
+    fn repeated_misbehaviour_is_logged_once_every_ten_seconds() {
         let lines = Lines::default();
         let writer = lines.clone();
         let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone());
-        let (mut faults, begin) = (Faults::default(), Instant::now());
+        let mut faults = Faults::default();
+        let begin = Instant::now();
         let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
+
         tracing::subscriber::with_default(subscriber.with_ansi(false).finish(), || {
             for number in 0..10_000 {
                 let now = begin + Duration::from_millis(number);
-                faults.note(two, Misbehaviour::WrongShare, now);
+                faults.record(two, Misbehaviour::WrongShare, now);
             }
-            faults.note(one, Misbehaviour::WrongShare, begin);
-            faults.note(two, Misbehaviour::MalformedMessage, begin);
-            faults.log_left_out(begin + LOG_EVERY);
-            faults.log_left_out(begin + LOG_EVERY);
+            faults.record(one, Misbehaviour::WrongShare, begin);
+            faults.record(two, Misbehaviour::MalformedMessage, begin);
+            faults.log_suppressed(begin + LOG_INTERVAL);
+            faults.log_suppressed(begin + LOG_INTERVAL);
         });
+
         let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
         let of_two: Vec<&str> = text
             .lines()
-            .filter(|it| it.contains("cosigner 2") && it.contains("wrong_share"))
+            .filter(|line| line.contains("cosigner 2") && line.contains("wrong_share"))
             .collect();
         assert_eq!(of_two.len(), 2, "{text}");
         assert!(of_two[0].contains("WARN") && !of_two[0].contains("left_out"), "{text}");

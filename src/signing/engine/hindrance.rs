@@ -1,25 +1,26 @@
-//! Why too few members can sign: which are unproven, which are missing, and what to do.
+//! Explains a missing quorum to the operator: which cosigners cannot sign, why, and what to do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::types::{MemberId, name_members};
 
+/// The cosigners that cannot sign, when too few remain for the threshold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hindrance {
-    /// Members that are up but whose disks are not proven yet (I8).
+pub struct QuorumShortfall {
+    /// Cosigners that are running, but whose disks are not proven to be current yet (I8).
     pub unproven: BTreeSet<MemberId>,
     pub absent: BTreeSet<MemberId>,
-    /// The others that take part in no signature of the chain, with the reason and what to do.
+    /// Other cosigners that cannot sign for the chain, each with the reason and the remedy.
     pub unable: BTreeMap<MemberId, String>,
-    /// How many of the absent members must still answer each unproven one.
+    /// How many of the absent cosigners must still answer each unproven one.
     pub answers: usize,
 }
 
-impl Hindrance {
-    /// `None` if at least `threshold` members are present, proven and able. `answers` is the number of
-    /// peers that must answer a start without proof.
-    pub(crate) fn of(
+impl QuorumShortfall {
+    /// Returns `None` if at least `threshold` cosigners are connected, proven and able to sign.
+    /// `answers` is the number of answers that a state recovery requires.
+    pub(crate) fn new(
         members: &BTreeSet<MemberId>,
         absent: BTreeSet<MemberId>,
         unproven: BTreeSet<MemberId>,
@@ -34,16 +35,18 @@ impl Hindrance {
     }
 }
 
-impl fmt::Display for Hindrance {
+impl fmt::Display for QuorumShortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { unproven, absent, unable, answers } = self;
         let them = it_or_them(absent);
         let start = || {
-            let (missing, are_down) = (name_members(absent), is_or_are(absent));
+            let missing = name_members(absent);
+            let are_down = is_or_are(absent);
             format!("{missing} {are_down} down or cannot be reached: start {them}")
         };
+
         let mut parts = Vec::new();
-        // What the unproven ones wait for.
+        // Say whose answers the unproven cosigners are waiting for.
         if !unproven.is_empty() {
             let missing = name_members(absent);
             let whose = match (*answers, absent.len()) {
@@ -52,22 +55,27 @@ impl fmt::Display for Hindrance {
                 (all, absent) if all >= absent => format!("{missing} answer"),
                 (some, _) => format!("{some} of {missing} answer"),
             };
-            let (names, are) = (name_members(unproven), is_or_are(unproven));
+            let names = name_members(unproven);
+            let are = is_or_are(unproven);
             parts.push(format!("{names} {are} up but may not sign until {whose}"));
         }
-        let each =
-            unable.iter().map(|(member, why)| format!("cosigner {member} cannot sign: {why}"));
-        parts.extend(each);
+
+        let reasons = unable
+            .iter()
+            .map(|(member, reason)| format!("cosigner {member} cannot sign: {reason}"));
+        parts.extend(reasons);
         if !absent.is_empty() {
             parts.push(start());
         }
+
         f.write_str(&parts.join("; "))?;
-        match unproven.is_empty() || absent.is_empty() {
-            true => Ok(()),
-            false => f.write_str(
+        if unproven.is_empty() || absent.is_empty() {
+            Ok(())
+        } else {
+            f.write_str(
                 ". If a cosigner is permanently offline and the waiting cosigner's disk was never \
                  restored, see `cosigner state trust-disk --help`",
-            ),
+            )
         }
     }
 }
@@ -91,14 +99,15 @@ mod tests {
     fn text(n: u64, t: usize, absent: &[u64], unproven: &[u64]) -> Option<String> {
         let members = set(&(1..=n).collect::<Vec<_>>());
         let answers = members.len() - t + 1;
-        Hindrance::of(&members, set(absent), set(unproven), BTreeMap::new(), t, answers)
-            .map(|it| it.to_string())
+        QuorumShortfall::new(&members, set(absent), set(unproven), BTreeMap::new(), t, answers)
+            .map(|shortfall| shortfall.to_string())
     }
 
     #[test]
-    fn says_who_may_not_sign_who_is_missing_and_what_to_do() {
+    fn quorum_shortfall_names_unproven_and_offline_cosigners() {
         assert_eq!(text(3, 2, &[3], &[]), None);
         assert_eq!(text(5, 3, &[5], &[4]), None);
+
         let says = |absent: &[u64], unproven: &[u64], expected: &str| {
             let text = text(if absent.len() > 2 { 5 } else { 3 }, 2, absent, unproven).unwrap();
             assert!(text.starts_with(expected), "{text}");
@@ -114,6 +123,7 @@ mod tests {
             &[2, 3],
             "cosigners 2 and 3 are up but may not sign until the others have answered",
         );
+
         let some = text(5, 3, &[4, 5], &[1]).unwrap();
         assert!(
             some.contains("cosigner 1 is up but may not sign until 1 of cosigners 4 and 5 answer")

@@ -1,39 +1,44 @@
 //! The inputs and effects of an engine.
+//!
+//! The *composition root* is the code that owns the engine, and its sockets, disks and clocks. A
+//! disk is *proven* once it is known not to be rolled back, and a cosigner signs nothing before
+//! that (I8). Each state recovery raises a cosigner's *incarnation* number, so that peers can
+//! refuse older copies of it. *Raw bytes* are application data that cannot be a vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::hindrance::Hindrance;
+use super::hindrance::QuorumShortfall;
 use crate::backend::{Approved, KeyFault, Signatures};
 use crate::frost::HedgeSecret;
 use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
 use crate::protocol::{LinkId, Message, Misbehaviour, SignedIncarnation, Verdict};
-use crate::raft::Settled;
+use crate::raft::SettledSignature;
 use crate::signing::coordinator::raw_session::RawReply;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{
     ChainId, Height, Hrs, Incarnation, KeyId, MemberId, SetupHash, Signature, Threshold,
 };
-use crate::watermark::{Mark, Record, Told, Transition, Watermarked};
+use crate::watermark::{Mark, PeerReport, Record, Transition, Watermarked};
 use cosigner_core::key::ChainKey;
+use cosigner_core::participant::InitialChainState;
 use cosigner_core::participant::KeyCommand;
-use cosigner_core::participant::Starting;
 use cosigner_core::provenance::ForeignVote;
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 use cosigner_core::state_current::Start;
 
 pub struct EngineOptions {
     pub me: MemberId,
-    /// Its incarnation, signed (I8).
+    /// This cosigner's incarnation, signed (I8).
     pub signed_incarnation: SignedIncarnation,
     /// Whether its disk is proven to be current, or how it is to be proven (I8).
     pub start: Start,
-    /// Whether to announce this incarnation to each member that connects. A member that did not
-    /// take part in the state recovery may not know it.
-    pub tells_all: bool,
-    /// How long a request that fails is tried again before its validator is told.
+    /// Whether to announce this incarnation to each peer that connects. A peer that missed the
+    /// state recovery may not know it.
+    pub announces_incarnation: bool,
+    /// How long a failing request is retried before the node receives the failure.
     pub keep_open: Duration,
     pub raft_generation: u64,
     /// Watermark files of chains that are not among `chains`.
@@ -41,32 +46,33 @@ pub struct EngineOptions {
     /// The keys of the member list whose chains are not among `chains`.
     pub unserved_keys: Vec<UnservedKey>,
     pub members: BTreeSet<MemberId>,
-    /// Incarnations of others that state recoveries have recorded (I8).
+    /// The peers' incarnations, as recorded during state recoveries (I8).
     pub incarnations: BTreeMap<MemberId, SignedIncarnation>,
     /// Mixed into nonce generation.
     pub hedge: HedgeSecret,
     /// The chains, each with its record and its `give_up_after`.
-    pub chains: Vec<(Starting, Option<Duration>)>,
+    pub chains: Vec<(InitialChainState, Option<Duration>)>,
     /// Random number that makes session ids unique.
     pub session_base: u64,
     /// What Raft has replicated for a chain and key.
     pub replica: Replica,
 }
 
-/// Reads what Raft has replicated for a chain and key. It is a hint and is verified before use. A signature below the given H/R/S
-/// is not needed, and may be left out.
-pub type Replica = Box<dyn Fn(&ChainId, &KeyId, Option<Hrs>) -> Option<Settled> + Send>;
+/// Reads what Raft has replicated for a chain and key. The result is a hint, and is verified before
+/// use. A signature below the given H/R/S is not needed, and may be omitted.
+pub type Replica = Box<dyn Fn(&ChainId, &KeyId, Option<Hrs>) -> Option<SettledSignature> + Send>;
 
+/// An event that the composition root passes to the engine.
 pub enum Input {
-    /// A validator of this node requests a signature. `ticket` identifies the request in the reply.
+    /// A local node requests a signature.
     Ask {
-        /// Name of the request.
+        /// Identifies the request in the reply.
         ticket: u64,
         chain: ChainId,
         fields: Fields,
         extension: Option<Extension>,
     },
-    /// A validator of this node requests a signature over raw bytes.
+    /// A local node requests a signature over raw bytes.
     AskRaw {
         /// Number of the request, from the same sequence as in [`Self::Ask`].
         ticket: u64,
@@ -101,7 +107,7 @@ pub enum Input {
         member: MemberId,
         incarnation: Incarnation,
     },
-    /// [`Effect::StoreIncarnation`] has failed. The member gets no answer, and may ask again.
+    /// [`Effect::StoreIncarnation`] has failed. The peer gets no answer, and may ask again.
     IncarnationNotStored(MemberId),
     /// [`Effect::BeginIncarnation`] is done: the new incarnation is durable.
     IncarnationBegun(SignedIncarnation),
@@ -109,9 +115,9 @@ pub enum Input {
     Adopted,
     /// [`Effect::Adopt`], [`Effect::BeginIncarnation`] or [`Effect::Prove`] has failed.
     AdoptionFailed,
-    /// [`Effect::Prove`] is done: this member may give shares and approvals.
+    /// [`Effect::Prove`] is done: this cosigner may release shares and approvals.
     Proven,
-    /// The validator of this request does not wait any more.
+    /// The node has stopped waiting for the request with this ticket.
     Abandoned(u64),
     /// A whole key has signed or failed.
     KeyUsed {
@@ -129,48 +135,53 @@ pub enum Input {
         chain: ChainId,
         health: Result<(), KeyFault>,
     },
-    /// This member has other generations of shares of a split key than before.
+    /// This cosigner's share generations for a split key have changed.
     Generations {
         /// The key in the generation to coordinate with.
         key: Arc<ChainKey>,
-        /// The other generations of which it gives shares.
+        /// The other generations that it still signs with.
         others: Vec<Arc<ChainKey>>,
-        /// Who had shares before a change of which this member does not know yet all that was signed.
+        /// The previous share holders, as long as this cosigner does not know everything that was
+        /// signed before the holders changed.
         unsettled: Option<BTreeSet<MemberId>>,
     },
-    /// Others have signed this, with shares of an earlier generation too: those are given no more.
+    /// Adopts what peers have signed, including with earlier share generations, and stops signing
+    /// with those generations.
     TakeOver {
         chain: ChainId,
-        /// The records of the others.
+        /// The peers' records.
         records: Vec<Record>,
-        /// The first generation of which this member still gives shares.
+        /// The oldest generation that this cosigner still signs with.
         lowest: u32,
     },
-    /// The old signer of a chain has stopped for good after this, as the operator of this member says. Others have begun, with these records.
-    Begin(ChainId, Mark, Vec<Told>),
-    /// The old signer has signed this, says the operator of this member after the chain has begun here.
+    /// Activates a key. The local operator states that the old signer has stopped permanently at
+    /// this watermark. The reports come from peers that have already activated the key.
+    Begin(ChainId, Mark, Vec<PeerReport>),
+    /// Raises the watermark of an active key to what the local operator says the old signer has
+    /// signed.
     Raise(ChainId, Mark),
-    /// Others sign for a chain that this member has left out, and have these records.
-    Follow(ChainId, Vec<Told>),
-    /// The chain has a vote that a threshold of cosigners deny.
+    /// Peers are signing for a chain that is inactive here, and have sent these reports.
+    Follow(ChainId, Vec<PeerReport>),
+    /// The chain contains a vote that a threshold of cosigners deny having signed.
     Suspend(ChainId, Box<ForeignVote>),
-    /// An operator says that the other signer has stopped, and has signed nothing above this height.
+    /// An operator states that the other signer has stopped, and has signed nothing above this
+    /// height.
     Resume(ChainId, Height),
-    /// A threshold of operators have approved this.
+    /// A threshold of operators have approved this command.
     Command(ChainId, KeyCommand),
-    /// This member holds this of a chain that the process does not serve, and its file has this record.
+    /// Updates the key and the watermark record that this cosigner holds for a chain it does not
+    /// serve.
     Unserved(UnservedKey, Option<Record>),
-    /// A validator of this node requests something that the settings rule out, or has stopped doing
-    /// so.
-    Misfit {
+    /// A local node requests something that the settings do not allow, or has stopped doing so.
+    SettingsMismatch {
         chain: ChainId,
-        /// What it requests, as text for the operator.
-        why: Option<String>,
+        /// What the node requests, as text for the operator. `None` if it has stopped.
+        reason: Option<String>,
     },
-    /// The member list has these members now, this one included. Those that have left have no share of any key.
+    /// The current members, including this cosigner. Removed members hold no share of any key.
     Members(BTreeSet<MemberId>),
     Leader(Option<MemberId>),
-    /// A member misbehaves at the level of its link.
+    /// A peer has violated the protocol at the link level.
     Fault {
         member: MemberId,
         kind: Misbehaviour,
@@ -186,22 +197,22 @@ pub enum Effect {
         chain: ChainId,
         transition: Transition,
     },
-    /// Store that a member has begun an incarnation: on disk, then in the boot record. Answered by
+    /// Store a peer's new incarnation: on disk, then in the boot record. Answered by
     /// [`Input::IncarnationStored`] or [`Input::IncarnationNotStored`].
     StoreIncarnation(SignedIncarnation),
-    /// Store a new incarnation of this member, with this number and a random id, signed. Answered by
-    /// [`Input::IncarnationBegun`].
+    /// Sign and store a new incarnation of this cosigner, with this number and a random ID.
+    /// Answered by [`Input::IncarnationBegun`].
     BeginIncarnation {
         number: u64,
     },
     /// Store what state recovery found. Answered by [`Input::Adopted`].
     Adopt {
-        /// The highest incarnation of each other member.
+        /// The highest incarnation of each peer.
         incarnations: Vec<SignedIncarnation>,
         /// Watermarks of chains that are not in the settings.
         unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },
-    /// Forget all that is stored of these numbers: their members have left, or are new.
+    /// Delete everything that is stored about these member IDs, whose members have left or are new.
     ForgetMembers(BTreeSet<MemberId>),
     /// Start a new boot record: everything that state recovery found is on disk. Answered by
     /// [`Input::Proven`].
@@ -210,7 +221,7 @@ pub enum Effect {
         member: MemberId,
         raft_generation: u64,
     },
-    /// Stop this process: another process of this member has begun a later incarnation (I8).
+    /// Stop this process: another process with this member ID has started a later incarnation (I8).
     Superseded {
         own: Incarnation,
         begun: Incarnation,
@@ -232,7 +243,7 @@ pub enum Effect {
     /// Run a task, on another thread if there is one, and return its result through
     /// [`Input::Computed`].
     Compute(Box<Task>),
-    /// Give up leadership: another member has a faster disk, or can use a whole key that this one
+    /// Give up leadership: a peer has a faster disk, or can use a whole key that this cosigner
     /// cannot.
     StepDown,
     Send {
@@ -240,36 +251,36 @@ pub enum Effect {
         message: Message,
     },
     Reply(Conclusion),
-    /// Count a request that this member has coordinated, for its own validators or for another
-    /// member.
+    /// Count a request that this cosigner has coordinated, for a local node or for a peer.
     Count(Box<RequestTrace>),
     /// Answer a request for a signature over raw bytes.
     RawReply(RawReply),
     /// Propose a new signature to Raft, after the replies have left.
-    Replicate(Settled),
-    /// Close once the validator connections that are past their handshake, and redial.
-    LetValidatorsGo,
-    /// The same for one chain, which others can sign.
-    LetValidatorsOfGo(ChainId),
+    Replicate(SettledSignature),
+    /// Close the node connections that have completed their handshake, once, and redial.
+    DisconnectNodes,
+    /// Like [`Self::DisconnectNodes`], but only for one chain that peers can sign for.
+    DisconnectChainNodes(ChainId),
 }
 
+/// The final answer to a node's request.
 pub struct Conclusion {
-    /// Name of the request.
+    /// The ticket from [`Input::Ask`].
     pub ticket: u64,
     pub verdict: Verdict,
     /// For the log line.
     pub trace: RequestTrace,
     pub coordinator: MemberId,
-    /// Whether the coordinator answered without leading. False for failed requests.
+    /// Whether the coordinator was not the leader. `false` for failed requests.
     pub deputy: bool,
-    /// Why it has failed. Means nothing for any other verdict.
+    /// Why the request failed. Meaningless if it was signed or denied.
     pub cause: Cause,
 }
 
-/// Why a request was not signed, by the part of the system that an operator would look at.
+/// Why a request was not signed, by the part of the system that an operator should check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Too few members can be reached or may sign.
+    /// Too few cosigners are reachable and allowed to sign.
     NoQuorum,
     /// The watermark cannot be written, or not in time.
     Disk,
@@ -285,7 +296,7 @@ impl Cause {
     /// All causes, for counters that begin at 0.
     pub const ALL: [Self; 5] = [Self::NoQuorum, Self::Disk, Self::Key, Self::Settings, Self::Late];
 
-    /// The word used in metrics and in the history.
+    /// The reason code in metrics and in the history.
     pub const fn word(self) -> &'static str {
         match self {
             Self::NoQuorum => "no_quorum",
@@ -300,67 +311,70 @@ impl Cause {
 /// What `/status` shows of the signing engine.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// Members with a live link.
+    /// Peers with a live link.
     pub reachable: BTreeMap<MemberId, PeerSnapshot>,
     pub incarnation: Incarnation,
-    /// The latest known incarnation of each other member.
+    /// The latest known incarnation of each peer.
     pub incarnations: BTreeMap<MemberId, Incarnation>,
-    /// The state recovery while the disk of this member is not proven to be current.
+    /// The progress of state recovery, until this cosigner's disk is proven to be current.
     pub recovery: Option<RecoverySnapshot>,
-    /// Why too few members can sign, if so.
-    pub hindrance: Option<Hindrance>,
-    /// The misbehaviour of other members since the start, with counts.
+    /// Why too few cosigners can sign. `None` if there is a quorum.
+    pub quorum_shortfall: Option<QuorumShortfall>,
+    /// How often each peer has misbehaved since this process started, by kind.
     pub faults: BTreeMap<(MemberId, Misbehaviour), u64>,
     pub chains: BTreeMap<ChainId, ChainSnapshot>,
-    /// Chains that this process does not serve, though this member has a share of their keys.
+    /// Chains that this cosigner holds a share for, but does not serve.
     pub unserved: Vec<ChainId>,
 }
 
+/// What this cosigner knows about a connected peer.
 #[derive(Clone, Debug, Default)]
 pub struct PeerSnapshot {
     pub incarnation: Option<Incarnation>,
     /// Whether its disk is proven to be current, as it reports.
     pub state_current: bool,
     pub rtt: Option<Duration>,
-    /// How far its clock is ahead of this node's, in milliseconds, but for the time that its last report took.
+    /// How far the peer's clock is ahead of the local one, in milliseconds. This is not corrected
+    /// for the transit time of its last report.
     pub clock_ahead_ms: Option<i64>,
     pub watermarks: BTreeMap<ChainId, Hrs>,
     /// The chains for which it could coordinate requests, as it last reported: it serves them and
     /// can use the key if that is whole.
     pub key_ready: BTreeMap<ChainId, bool>,
-    /// The chains for which it gives no shares or approvals, with the reason and what to do.
+    /// The chains for which it releases no shares or approvals, each with the reason and the
+    /// remedy.
     pub unable: BTreeMap<ChainId, String>,
-    /// Those of them that it does not serve.
+    /// The chains that it does not serve, a subset of `unable`.
     pub unserved: BTreeSet<ChainId>,
-    /// The chains that it neither has handed over nor waits for.
-    pub begun: BTreeSet<ChainId>,
-    /// What its validators request that its settings rule out, as it last reported.
-    pub misfits: BTreeMap<ChainId, String>,
+    /// The chains whose key is active on the peer.
+    pub active_chains: BTreeSet<ChainId>,
+    /// What its nodes request that its settings do not allow, as it last reported.
+    pub mismatches: BTreeMap<ChainId, String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ChainSnapshot {
-    /// How many shares or approvals a signature needs, with the present shares.
+    /// How many shares or approvals a signature needs in the current share generation.
     pub threshold: Option<Threshold>,
-    /// The members that give them.
+    /// The members that can provide those shares or approvals.
     pub holders: BTreeSet<MemberId>,
     /// The highest H/R/S agreed to.
     pub watermark: Option<Hrs>,
     /// Nothing above this height is signed.
     pub ceiling: Option<Height>,
-    /// The whole record, also if its write is in flight.
+    /// The full record, even if its write is still in flight.
     pub record: Option<Record>,
-    /// The hash of its shares, unless their holders are changing.
+    /// The hash of the current share generation. `None` while the share holders are changing.
     pub settled_setup: Option<SetupHash>,
-    /// The number of nonce commitments held of the member with the fewest.
+    /// The smallest number of nonce commitments that is held for any available cosigner.
     pub nonces_ready: usize,
-    /// What a validator requests that the settings of a member rule out.
-    pub misfit: Option<String>,
-    /// Why this member takes part in no signature of the chain, and what to do.
+    /// What a node requests that its cosigner's settings do not allow.
+    pub mismatch: Option<String>,
+    /// Why this cosigner cannot sign for the chain, and the remedy.
     pub unable: Option<String>,
     /// A watermark write has failed, so the chain signs nothing more.
     pub stopped: bool,
-    /// Why this node cannot use the chain's whole key now.
+    /// Why this cosigner currently cannot use the chain's whole key.
     pub key_fault: Option<KeyFault>,
 }
 
@@ -380,9 +394,11 @@ impl Input {
 /// What `/status` and `/readyz` show of an unfinished state recovery.
 #[derive(Clone, Debug, Default)]
 pub struct RecoverySnapshot {
+    /// The number of answers that are normally required.
     pub needed: usize,
+    /// Peers whose answers count.
     pub counted: BTreeSet<MemberId>,
-    /// Members whose answer is missing or does not count, with the reason.
+    /// Peers whose answer is missing or does not count, with the reason.
     pub missing: BTreeMap<MemberId, Option<String>>,
     /// A write has failed, so this process can never prove its disk.
     pub failed: bool,

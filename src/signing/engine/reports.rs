@@ -1,43 +1,44 @@
-//! What members report to each other each second: which chains a ping asks about, and validators that request what the settings
-//! rule out. Their node then stops, and the operator can ask any member for the reason.
+//! Supports the reports that cosigners exchange every second. This module chooses the chains that
+//! each ping asks about, and tracks node requests that the settings do not allow. Such a request
+//! stops the node, and the operator can then ask any cosigner for the reason.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::types::ChainId;
 
-/// With so many chains or fewer, each ping asks for the reports of all. With more it asks for a part of them: the reports
-/// of 20 chains would cost more than their votes.
-const ASKED_AT_ONCE: usize = 5;
-/// No report is older than so many pings.
-const MOST_PARTS: usize = 4;
+/// The minimum number of chains per group. Each ping asks about one group, because the reports of
+/// 20 chains would cost more than their votes.
+const MIN_CHAINS_PER_GROUP: usize = 5;
+/// The maximum number of groups, and so the maximum age of a report in pings.
+const MAX_GROUPS: usize = 4;
 
-/// Whether it is the turn of the chain with this number, of so many.
+/// Whether this ping asks about the chain with index `number`, out of `chains` in total.
 pub(super) fn is_due(number: usize, chains: usize, ping: u64) -> bool {
-    let parts = (chains / ASKED_AT_ONCE).clamp(1, MOST_PARTS);
-    number % parts == usize::try_from(ping).unwrap_or_default() % parts
+    let groups = (chains / MIN_CHAINS_PER_GROUP).clamp(1, MAX_GROUPS);
+    number % groups == usize::try_from(ping).unwrap_or_default() % groups
 }
 
-/// A request that is not repeated for this long no longer counts: the node was corrected, or uses
-/// another signer.
-const FORGOTTEN: Duration = Duration::from_secs(600);
+/// A mismatch expires if the request is not repeated for this long. The node has then been fixed,
+/// or uses another signer.
+const MISMATCH_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What the validators of this node request that the settings rule out, and when they last did.
+/// What the local nodes request that the settings do not allow, and when they last did so.
 #[derive(Default)]
-pub(super) struct Misfits(BTreeMap<ChainId, (String, Instant)>);
+pub(super) struct SettingsMismatches(BTreeMap<ChainId, (String, Instant)>);
 
-impl Misfits {
-    /// Records what a validator requests that the settings rule out. `None` if it has stopped.
-    pub(super) fn set(&mut self, chain: ChainId, why: Option<String>, now: Instant) {
-        match why {
-            Some(why) => self.0.insert(chain, (why, now)),
+impl SettingsMismatches {
+    /// Records a chain's mismatch, or clears it if `reason` is `None`.
+    pub(super) fn set(&mut self, chain: ChainId, reason: Option<String>, now: Instant) {
+        match reason {
+            Some(reason) => self.0.insert(chain, (reason, now)),
             None => self.0.remove(&chain),
         };
     }
 
-    pub(super) fn own(&self, chain: &ChainId, now: Instant) -> Option<&String> {
-        let (why, at) = self.0.get(chain)?;
-        (now < *at + FORGOTTEN).then_some(why)
+    pub(super) fn current(&self, chain: &ChainId, now: Instant) -> Option<&String> {
+        let (reason, at) = self.0.get(chain)?;
+        (now < *at + MISMATCH_TIMEOUT).then_some(reason)
     }
 }
 
@@ -46,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_chains_are_always_asked_about_and_many_in_turn() {
+    fn watermark_polling_rotates_only_when_there_are_many_chains() {
         for chains in 1..=100 {
             let due = |ping| (0..chains).filter(|&number| is_due(number, chains, ping)).count();
             let asked: usize = (7..11).map(due).sum();
@@ -55,7 +56,8 @@ mod tests {
             } else {
                 assert!(due(7) < chains && asked >= chains, "{chains}: {asked}");
             }
-            // Nobody is left out.
+
+            // No chain is skipped.
             let is_asked = |&number: &usize| (7..11).any(|ping| is_due(number, chains, ping));
             assert!((0..chains).all(|number| is_asked(&number)), "{chains}");
         }

@@ -1,68 +1,70 @@
-//! The record of a member as the coordinator of requests of this node.
+//! Tracks how well each peer coordinates this cosigner's requests, and chooses the coordinator.
 //!
-//! A dishonest leader cannot cause a double sign, but it could deny every request or stay silent.
+//! A malicious leader cannot cause a double sign, but it could deny every request or stay silent.
 //! Raft would keep it as leader, so requests must be able to avoid it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use crate::backoff::{Backoff, Pauses};
+use crate::backoff::{Backoff, BackoffPolicy};
 use crate::privval::Fields;
 use crate::protocol::RequestId;
 use crate::signing::latency_estimator::LatencyEstimator;
 use crate::types::{ChainId, Hrs, MemberId, Step};
 
-/// Failures in a row after which a member is avoided.
-const MOST_FAILURES: u32 = 3;
-const AVOIDED: Pauses = Pauses {
-    first: Duration::from_secs(10),
-    longest: Duration::from_secs(640),
-    forgiven_after: Duration::from_secs(3600),
+/// The number of consecutive failures after which a peer is avoided.
+const MAX_CONSECUTIVE_FAILURES: u32 = 3;
+/// How long a failing peer is avoided.
+const AVOIDANCE_BACKOFF: BackoffPolicy = BackoffPolicy {
+    initial_delay: Duration::from_secs(10),
+    max_delay: Duration::from_secs(640),
+    reset_after: Duration::from_secs(3600),
 };
-/// After a missed deadline, it is avoided for this long, or until it answers.
-const LATE_FOR: Duration = Duration::from_secs(2);
+/// After a missed deadline, a peer is avoided for this long, or until it answers.
+const LATE_AVOIDANCE_PERIOD: Duration = Duration::from_secs(2);
 
 /// A forwarded request that was not answered in time.
 #[derive(Debug)]
-pub(super) struct Outstanding {
+pub(super) struct OverdueRequest {
     /// When it was forwarded.
     pub(super) sent: Instant,
     pub(super) chain: ChainId,
     pub(super) fields: Fields,
 }
 
-/// The record of one member. It survives reconnects.
+/// One peer's track record as a coordinator. It survives reconnects.
 #[derive(Debug, Default)]
 pub(super) struct CoordinatorHealth {
-    /// Failures in a row by chain and step, so that a member that fails only some of them cannot
-    /// make up for it with the others. Also the H/R/S of the last failure: if contents conflict,
-    /// one step may fail repeatedly with any coordinator, and counts once.
+    /// Consecutive failures by chain and step, so that a peer cannot offset failures at one step
+    /// with successes at another. The H/R/S of the last failure is kept too: if contents conflict,
+    /// one H/R/S may fail repeatedly with any coordinator, so it counts once.
     failures: BTreeMap<(ChainId, Step), (u32, Hrs)>,
     avoided: Backoff,
     /// When it last failed to answer a request in time, unless it has answered anything since.
     pub(super) late_since: Option<Instant>,
-    pub(super) outstanding: BTreeMap<RequestId, Outstanding>,
-    speed: BTreeMap<ChainId, LatencyEstimator>,
+    pub(super) outstanding: BTreeMap<RequestId, OverdueRequest>,
+    latency: BTreeMap<ChainId, LatencyEstimator>,
 }
 
 impl CoordinatorHealth {
     pub(super) fn is_avoided(&self, now: Instant) -> bool {
-        self.avoided.is_paused(now) || self.late_since.is_some_and(|since| now < since + LATE_FOR)
+        self.avoided.is_paused(now)
+            || self.late_since.is_some_and(|since| now < since + LATE_AVOIDANCE_PERIOD)
     }
 
     pub(super) fn avoid(&mut self, now: Instant) {
         self.failures.clear();
-        self.avoided.pause(AVOIDED, now);
+        self.avoided.record_failure(AVOIDANCE_BACKOFF, now);
     }
 
-    /// The member has missed a deadline. No answer is expected any more to requests that are late for long.
-    pub(super) fn record_late(&mut self, id: RequestId, request: Outstanding, now: Instant) {
+    /// Records a missed deadline, and forgets requests that are too old to expect an answer.
+    pub(super) fn record_late(&mut self, id: RequestId, request: OverdueRequest, now: Instant) {
         self.late_since = Some(now);
-        self.outstanding.retain(|_, it| now < it.sent + LATE_FOR);
+        self.outstanding.retain(|_, overdue| now < overdue.sent + LATE_AVOIDANCE_PERIOD);
         self.outstanding.insert(id, request);
     }
 
-    /// The member has signed a request within this time.
+    /// Records that the peer has signed a request, and how long that took.
     pub(super) fn record_success(
         &mut self,
         chain: ChainId,
@@ -70,7 +72,7 @@ impl CoordinatorHealth {
         took: Duration,
         now: Instant,
     ) {
-        self.speed.entry(chain.clone()).or_default().sample(took, now);
+        self.latency.entry(chain.clone()).or_default().sample(took, now);
         self.failures.remove(&(chain, step));
     }
 
@@ -79,9 +81,10 @@ impl CoordinatorHealth {
         if *count > 0 && *last == hrs {
             return;
         }
+
         *last = hrs;
         *count = count.saturating_add(1);
-        if *count >= MOST_FAILURES {
+        if *count >= MAX_CONSECUTIVE_FAILURES {
             self.avoid(now);
         }
     }
@@ -89,29 +92,31 @@ impl CoordinatorHealth {
     /// About the 99th percentile of its answer times. `None` if it has not signed any forwarded
     /// request yet.
     pub(super) fn usually_answers_within(&self, chain: &ChainId) -> Option<Duration> {
-        self.speed.get(chain)?.usually_within()
+        self.latency.get(chain)?.usually_within()
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
-    /// This node coordinates it.
+    /// This cosigner coordinates the request.
     Here,
-    /// Another member does.
+    /// A peer coordinates the request.
     To {
         member: MemberId,
-        /// It is asked to coordinate although it does not lead.
+        /// The peer is asked to coordinate although it is not the leader.
         deputy: bool,
     },
 }
 
-/// Sends a request to the leader if it is able, else to a deputy. While there is no leader, that is
-/// the `last` leader if it is able, because it knows which requests were begun, else the able
-/// member with the lowest id. `able` are the reachable members, this one included, that have not
-/// failed this request. `None` if there is none.
+/// Chooses the coordinator from `able`, the reachable cosigners (including the local one) that have
+/// not failed this request. Returns `None` if that set is empty.
 ///
-/// Any member may coordinate, because safety depends only on the rule of each cosigner. All members
-/// choose the same deputy, which keeps requests in one order while no leader is known.
+/// The leader is preferred. While there is no leader, the `last` leader is preferred, because it
+/// knows which requests are in progress. Otherwise the cosigner with the lowest ID is the deputy.
+///
+/// Any cosigner may coordinate, because safety depends only on each cosigner's double-sign rule.
+/// All cosigners choose the same deputy, which keeps requests in one order while no leader is
+/// known.
 pub(super) fn route(
     me: MemberId,
     leader: Option<MemberId>,
@@ -139,14 +144,14 @@ mod tests {
     }
 
     #[test]
-    fn goes_to_the_leader_while_it_can_be_reached() {
+    fn requests_are_routed_to_a_reachable_leader() {
         assert_eq!(route(id(2), Some(id(2)), None, &ids(&[1, 2, 3])), Some(Route::Here));
         let to_leader = Route::To { member: id(3), deputy: false };
         assert_eq!(route(id(2), Some(id(3)), None, &ids(&[1, 2, 3])), Some(to_leader));
     }
 
     #[test]
-    fn all_members_name_the_same_deputy_while_there_is_no_leader() {
+    fn cosigners_choose_the_same_deputy_without_a_leader() {
         let deputy = Some(Route::To { member: id(1), deputy: true });
         assert_eq!(route(id(2), None, None, &ids(&[1, 2, 3])), deputy);
         assert_eq!(route(id(3), None, None, &ids(&[1, 2, 3])), deputy);
@@ -154,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn who_led_last_goes_on_until_another_one_leads() {
+    fn previous_leader_coordinates_until_another_is_elected() {
         let last = Some(id(3));
         let to_last = Some(Route::To { member: id(3), deputy: true });
         assert_eq!(route(id(2), None, last, &ids(&[1, 2, 3])), to_last);
@@ -165,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unable_leader_counts_as_none() {
+    fn leader_that_cannot_sign_is_replaced_by_a_deputy() {
         assert_eq!(route(id(2), Some(id(1)), None, &ids(&[2, 3])), Some(Route::Here));
         let deputy = Some(Route::To { member: id(2), deputy: true });
         assert_eq!(route(id(3), Some(id(1)), None, &ids(&[2, 3])), deputy);
@@ -173,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_not_able_itself_asks_a_deputy_and_nobody_if_there_is_none() {
+    fn leader_that_cannot_sign_routes_to_a_deputy_if_any() {
         let deputy = Some(Route::To { member: id(2), deputy: true });
         assert_eq!(route(id(1), Some(id(1)), None, &ids(&[2, 3])), deputy);
         assert_eq!(route(id(1), Some(id(1)), None, &ids(&[])), None);

@@ -1,11 +1,11 @@
-//! Decides when a failing chain stops asking its validator to wait.
+//! Decides when a failing chain stops asking its node to retry.
 
 use std::time::{Duration, Instant};
 
-/// Once the chain was given up on, requests are answered within this time, so that the validator
-/// goes on. The signing session continues, because the members may be too far apart to sign within
-/// this time.
-const GIVEN_UP_DEADLINE: Duration = Duration::from_millis(100);
+/// Once the chain was given up on, requests are answered within this time, so that the node can
+/// continue. The signing session stays open, because the cosigners may be too far apart to sign
+/// this quickly.
+const GIVEN_UP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Measures how long a chain has been failing.
 ///
@@ -16,46 +16,46 @@ const GIVEN_UP_DEADLINE: Duration = Duration::from_millis(100);
 pub(crate) struct FailureTimer {
     give_up_after: Option<Duration>,
     failing_since: Option<Instant>,
-    worked_at: Option<Instant>,
+    last_success: Option<Instant>,
     /// Why the last request failed. Requests that are answered early repeat it.
-    why: String,
+    last_reason: String,
 }
 
 impl FailureTimer {
     pub(crate) const fn new(give_up_after: Option<Duration>) -> Self {
-        Self { give_up_after, failing_since: None, worked_at: None, why: String::new() }
+        Self { give_up_after, failing_since: None, last_success: None, last_reason: String::new() }
     }
 
-    /// A request was signed or denied by the rule, so the cluster works.
+    /// A request was signed, or denied by the double-sign rule, so the cluster works.
     pub(crate) const fn succeeded(&mut self, now: Instant) {
         self.failing_since = None;
-        self.worked_at = Some(now);
+        self.last_success = Some(now);
     }
 
     /// A request has failed. `leader_lost` is the time since which there is no leader. Returns
     /// whether the chain is given up on.
     pub(crate) fn failed(&mut self, leader_lost: Option<Instant>, now: Instant) -> bool {
         let since = self.failing_since.get_or_insert(now);
-        // Members can sign without a leader, so its loss counts only if nothing was signed since.
+        // Cosigners can sign without a leader, so its loss counts only if nothing was signed since.
         if let Some(lost) = leader_lost
-            && self.worked_at.is_none_or(|worked| worked <= lost)
+            && self.last_success.is_none_or(|worked| worked <= lost)
         {
             *since = (*since).min(lost);
         }
         self.has_given_up(now)
     }
 
-    pub(crate) fn record_reason(&mut self, why: &str) {
-        why.clone_into(&mut self.why);
+    pub(crate) fn record_reason(&mut self, reason: &str) {
+        reason.clone_into(&mut self.last_reason);
     }
 
-    /// Whether requests have failed for so long, without a success in between.
+    /// Whether requests have been failing for `limit`, without a success in between.
     pub(crate) fn has_failed_for(&self, limit: Duration, now: Instant) -> bool {
         self.failing_since.is_some_and(|since| now.saturating_duration_since(since) >= limit)
     }
 
-    pub(crate) fn why(&self) -> &str {
-        &self.why
+    pub(crate) fn last_reason(&self) -> &str {
+        &self.last_reason
     }
 
     /// Whether the failure has lasted too long.
@@ -66,9 +66,9 @@ impl FailureTimer {
         }
     }
 
-    /// How long the validator waits for an answer.
+    /// How long the node waits for an answer.
     pub(crate) fn deadline(&self, normal: Duration, now: Instant) -> Duration {
-        if self.has_given_up(now) { GIVEN_UP_DEADLINE.min(normal) } else { normal }
+        if self.has_given_up(now) { GIVEN_UP_TIMEOUT.min(normal) } else { normal }
     }
 }
 
@@ -79,19 +79,19 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(3);
 
     #[test]
-    fn asks_to_wait_for_three_seconds_then_gives_up_until_a_success() {
+    fn failure_timer_gives_up_at_the_limit_and_resets_on_success() {
         let start = Instant::now();
         let mut timer = FailureTimer::new(Some(LIMIT));
         assert!(!timer.failed(None, start));
         assert!(!timer.failed(None, start + LIMIT - Duration::from_millis(1)));
         assert!(timer.failed(None, start + LIMIT));
-        assert_eq!(timer.deadline(Duration::from_secs(1), start + LIMIT), GIVEN_UP_DEADLINE);
+        assert_eq!(timer.deadline(Duration::from_secs(1), start + LIMIT), GIVEN_UP_TIMEOUT);
         timer.succeeded(start + LIMIT);
         assert!(!timer.failed(None, start + LIMIT * 2));
     }
 
     #[test]
-    fn counts_from_the_loss_of_the_leader_if_that_is_earlier() {
+    fn failure_timer_starts_at_an_earlier_loss_of_the_leader() {
         let start = Instant::now();
         let mut timer = FailureTimer::new(Some(LIMIT));
         assert!(!timer.failed(Some(start), start + Duration::from_secs(2)));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_lost_long_ago_counts_for_nothing_while_others_sign() {
+    fn failure_timer_ignores_a_leader_loss_before_the_last_success() {
         let start = Instant::now();
         let mut timer = FailureTimer::new(Some(LIMIT));
         timer.succeeded(start + LIMIT * 10);
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn never_gives_up_where_told_so() {
+    fn failure_timer_without_a_limit_never_gives_up() {
         let start = Instant::now();
         let mut timer = FailureTimer::new(None);
         assert!(!timer.failed(Some(start), start + Duration::from_secs(86_400)));

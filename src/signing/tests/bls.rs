@@ -1,9 +1,10 @@
-//! A split BLS key: all members are asked at once, and the first right shares win.
+//! Threshold BLS: the coordinator asks all cosigners at once, and aggregates the first t valid
+//! shares.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::cheats::{is_signed, known_for, say};
+use super::cheats::{assert_blamed_for, assert_is_signed, inject};
 use super::cluster::{Cluster, chain, id, incarnation, prevote};
 use crate::privval::{Dialect, RawBytes, RawMessage, Version, sign_bytes};
 use crate::protocol::{
@@ -19,12 +20,12 @@ fn cluster(t: u16, n: u16) -> Cluster {
     Cluster::bls(t, n, |_| dialect)
 }
 
-fn by_the_whole_key(message: &[u8]) -> [u8; 96] {
+fn whole_key_signature(message: &[u8]) -> [u8; 96] {
     BlsSecret::from_bytes(&[3; 32]).unwrap().sign(message)
 }
 
-/// Member 2 gives the opposite of each share: a point of the group, too.
-fn bend(message: &mut Message, from: MemberId, _: MemberId) {
+/// Negates the last share in each answer of cosigner 2. The result is still a point of the group.
+fn corrupt_share(message: &mut Message, from: MemberId, _: MemberId) {
     match message {
         _ if from != id(2) => {}
         Message::Answer(Answer { body: AnswerBody::BlsShares(shares), .. }) => {
@@ -37,99 +38,117 @@ fn bend(message: &mut Message, from: MemberId, _: MemberId) {
     }
 }
 
+/// Any t cosigners produce the whole key's signature, without waiting for the silent ones.
 #[test]
-fn whoever_is_silent_the_others_give_the_signature_of_the_whole_key_without_waiting() {
+fn bls_threshold_signs_without_waiting_for_silent_peers() {
     for (t, n, silent) in [(2, 3, &[2][..]), (2, 3, &[3]), (3, 5, &[2, 3]), (3, 5, &[3, 5])] {
         let mut cluster = cluster(t, n);
         cluster.deaf.extend(silent.iter().copied().map(id));
+
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
         let Verdict::Signed(signed) = reply.verdict else { panic!("{:?}", reply.verdict) };
         assert_eq!(
             signed.signature.as_bytes(),
-            by_the_whole_key(&sign_bytes(&chain(), &prevote(5, 1, 6)))
+            whole_key_signature(&sign_bytes(&chain(), &prevote(5, 1, 6)))
         );
         assert_eq!(reply.trace.sets, 1);
+
         let raw = cluster.answer_raw(id(1), RawMessage::Plain(vec![7; 32])).verdict;
         assert!(
-            matches!(raw, RawVerdict::Signed(it) if it.as_bytes() == by_the_whole_key(&[7; 32]))
+            matches!(raw, RawVerdict::Signed(signature) if signature.as_bytes() == whole_key_signature(&[7; 32]))
         );
     }
 }
 
+/// An invalid share is attributed to its sender, and the vote is signed without a second request.
 #[test]
-fn a_wrong_share_is_named_and_costs_no_vote_and_no_round() {
+fn invalid_bls_share_is_attributed_without_a_second_request() {
     for (t, n) in [(2, 3), (3, 4)] {
         let mut cluster = cluster(t, n);
-        cluster.tamper = Some(bend);
+        cluster.tamper = Some(corrupt_share);
+
         for height in 1..6 {
             let fields = super::cluster::precommit(height, 1, 6);
             let reply = cluster.answer(id(1), fields, (height % 2 == 0).then_some(b"extension"));
-            is_signed(&reply.verdict);
+            assert_is_signed(&reply.verdict);
             assert_eq!((reply.trace.culprits, reply.trace.sets), (vec![id(2)], 1));
         }
+
         let raw = cluster.answer_raw(id(1), RawMessage::Plain(vec![7; 32])).verdict;
         assert!(
-            matches!(raw, RawVerdict::Signed(it) if it.as_bytes() == by_the_whole_key(&[7; 32]))
+            matches!(raw, RawVerdict::Signed(signature) if signature.as_bytes() == whole_key_signature(&[7; 32]))
         );
-        assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::WrongShare), 6);
+        assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::WrongShare), 6);
     }
 }
 
 #[test]
-fn too_few_right_shares_give_no_signature() {
+fn too_few_valid_bls_shares_produce_no_signature() {
     let mut cluster = cluster(2, 3);
-    cluster.tamper = Some(bend);
+    cluster.tamper = Some(corrupt_share);
     cluster.kill(id(3));
+
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    cluster.pass(Duration::from_secs(4));
+    cluster.advance(Duration::from_secs(4));
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
     assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
 }
 
 #[test]
-fn no_bls_share_leaves_before_its_write() {
+fn bls_share_waits_for_the_watermark_write() {
     let mut cluster = cluster(2, 3);
     cluster.kill(id(3));
-    cluster.nodes.get_mut(&id(2)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_disk = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     assert!(cluster.reply(id(1), ticket).is_none());
+
     cluster.write_all(id(2));
     cluster.run();
-    is_signed(&cluster.reply(id(1), ticket).unwrap().verdict);
+    assert_is_signed(&cluster.reply(id(1), ticket).unwrap().verdict);
 }
 
 #[test]
-fn the_slow_disk_of_the_leader_delays_nothing() {
+fn slow_leader_disk_does_not_delay_bls_signing() {
     let mut cluster = cluster(2, 3);
-    cluster.nodes.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
     assert_eq!(cluster.answer(id(1), prevote(5, 1, 6), None).trace.signers, [id(2), id(3)]);
 }
 
+/// Signing and aggregation run in background tasks.
 #[test]
-fn shares_and_sums_are_computed_beside_the_engine() {
+fn bls_signing_and_aggregation_run_in_background_tasks() {
     let mut cluster = cluster(2, 3);
-    cluster.nodes.get_mut(&id(1)).unwrap().slow_arithmetic = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_arithmetic = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert_eq!(cluster.nodes[&id(1)].tasks.len(), 2, "its own share, and the sum of the others'");
+    assert_eq!(
+        cluster.cosigners[&id(1)].tasks.len(),
+        2,
+        "its own share, and the sum of the others'"
+    );
     cluster.compute_all(id(1));
-    is_signed(&cluster.reply(id(1), ticket).unwrap().verdict);
+    assert_is_signed(&cluster.reply(id(1), ticket).unwrap().verdict);
 }
 
-/// What member 2 answers to member 3, which asks these.
-fn asked_with(
+/// Sends cosigner 2 a request from cosigner 3 that names the incarnations `asked`, and returns the
+/// answer.
+fn answer_to_request(
     cluster: &mut Cluster,
     block: u8,
     asked: BTreeMap<MemberId, Incarnation>,
 ) -> AnswerBody {
-    let (key, setup) = (cluster.key.id, cluster.key.setup);
-    let (session, fields) = (SessionId([block; 16]), prevote(5, block, 6));
+    let key = cluster.key.id;
+    let setup = cluster.key.setup;
+    let session = SessionId([block; 16]);
+    let fields = prevote(5, block, 6);
     cluster.deaf.insert(id(3));
+
     let request =
         ApprovalRequest { session, chain: chain(), key, setup, fields, extension: None, asked };
-    say(cluster, 3, 2, Message::ApprovalRequest(request));
+    inject(cluster, 3, 2, Message::ApprovalRequest(request));
+
     let answer = cluster.held.drain(..).find_map(|(_, _, message)| match message {
         Message::Answer(answer) => Some(answer.body),
         _ => None,
@@ -137,17 +156,24 @@ fn asked_with(
     answer.unwrap()
 }
 
+/// A cosigner gives shares for only one content, and only if the request names the cosigner itself
+/// and no superseded incarnation.
 #[test]
-fn a_member_gives_bls_shares_of_one_content_and_only_beside_incarnations_that_go_on() {
+fn bls_shares_require_one_content_and_current_incarnations() {
     let mut cluster = cluster(2, 3);
-    let all: BTreeMap<_, _> = [1, 2, 3].map(|it| (id(it), incarnation(id(it)))).into();
-    assert!(matches!(asked_with(&mut cluster, 1, all.clone()), AnswerBody::BlsShares(_)));
-    assert!(matches!(asked_with(&mut cluster, 2, all.clone()), AnswerBody::Denied(_)));
+    let all: BTreeMap<_, _> = [1, 2, 3].map(|member| (id(member), incarnation(id(member)))).into();
+    assert!(matches!(answer_to_request(&mut cluster, 1, all.clone()), AnswerBody::BlsShares(_)));
+    assert!(matches!(answer_to_request(&mut cluster, 2, all.clone()), AnswerBody::Denied(_)));
+
     let mut others = all.clone();
     others.remove(&id(2));
-    assert_eq!(asked_with(&mut cluster, 1, others), AnswerBody::Failed(Failure::Malformed));
+    assert_eq!(answer_to_request(&mut cluster, 1, others), AnswerBody::Failed(Failure::Malformed));
+
     let next = Incarnation { number: incarnation(id(1)).number + 1, ..incarnation(id(1)) };
     cluster.ask_recovery(id(1), next, id(2));
     cluster.run();
-    assert_eq!(asked_with(&mut cluster, 1, all), AnswerBody::Failed(Failure::SupersededSigner));
+    assert_eq!(
+        answer_to_request(&mut cluster, 1, all),
+        AnswerBody::Failed(Failure::SupersededSigner)
+    );
 }

@@ -1,5 +1,5 @@
-//! Members that cheat: each kind of misbehaviour is named, is put down to who did it and to nobody else, and
-//! the others sign all the same.
+//! Malicious cosigners. Each kind of misbehaviour is detected and attributed only to its author,
+//! and the other cosigners still sign.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,38 +18,44 @@ use crate::types::{Algorithm, MemberId, Signature, Timestamp};
 
 type Faults = BTreeMap<Misbehaviour, u64>;
 
-/// What a member says that another one did wrong; how often an honest one is merely late is no matter here.
+/// The misbehaviour that cosigner `at` has recorded against cosigner `of`, counted by kind.
 pub(super) fn faults(cluster: &Cluster, at: u64, of: u64) -> Faults {
-    let faults = cluster.nodes[&id(at)].engine.snapshot().faults;
+    let faults = cluster.cosigners[&id(at)].engine.snapshot().faults;
     let of = faults.into_iter().filter(|((member, _), _)| *member == id(of));
     of.map(|((_, kind), count)| (kind, count)).collect()
 }
 
-/// The cheat is known for just this at `at`, and nobody else is known for anything anywhere.
+/// Asserts that `at` has recorded only `kind` against `culprit`, and that no honest cosigner blames
+/// anyone else. Returns the count.
 #[track_caller]
-pub(super) fn known_for(cluster: &Cluster, at: u64, cheat: u64, kind: Misbehaviour) -> u64 {
-    for (&seat, node) in cluster.nodes.iter().filter(|(seat, _)| **seat != id(cheat)) {
+pub(super) fn assert_blamed_for(
+    cluster: &Cluster,
+    at: u64,
+    culprit: u64,
+    kind: Misbehaviour,
+) -> u64 {
+    for (&seat, node) in cluster.cosigners.iter().filter(|(seat, _)| **seat != id(culprit)) {
         for ((member, kind), count) in node.engine.snapshot().faults {
-            assert!(member == id(cheat), "{seat} on {member}: {kind:?} {count}");
+            assert!(member == id(culprit), "{seat} on {member}: {kind:?} {count}");
         }
     }
-    let faults = faults(cluster, at, cheat);
+    let faults = faults(cluster, at, culprit);
     assert_eq!(faults.keys().copied().collect::<Vec<_>>(), [kind]);
     faults[&kind]
 }
 
 #[track_caller]
-pub(super) fn is_signed(verdict: &Verdict) {
+pub(super) fn assert_is_signed(verdict: &Verdict) {
     assert!(matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_)), "{verdict:?}");
 }
 
-/// A message of the cheat arrives, and all that follows from it.
-pub(super) fn say(cluster: &mut Cluster, from: u64, to: u64, message: Message) {
+/// Delivers a message, and runs until the cluster is idle.
+pub(super) fn inject(cluster: &mut Cluster, from: u64, to: u64, message: Message) {
     cluster.deliver(id(from), id(to), message);
     cluster.run();
 }
 
-/// Share requests of member 1 that no member has received.
+/// Requests a signature at cosigner 1, and intercepts the share requests that it sends.
 pub(super) fn requests(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, ShareRequest)> {
     cluster.ask(id(1), fields, None);
     let requests = cluster.wire.drain(..).filter_map(|(_, to, message)| match message {
@@ -59,8 +65,8 @@ pub(super) fn requests(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, 
     requests.collect()
 }
 
-/// Bends every share that member 2 gives.
-pub(super) fn bend(message: &mut Message, from: MemberId, _: MemberId) {
+/// Corrupts every share that cosigner 2 sends.
+pub(super) fn corrupt_shares(message: &mut Message, from: MemberId, _: MemberId) {
     match message {
         Message::Answer(Answer { body: AnswerBody::Shares(shares), .. })
         | Message::RawAnswer(RawAnswer { body: RawAnswerBody::Shares(shares), .. })
@@ -72,24 +78,27 @@ pub(super) fn bend(message: &mut Message, from: MemberId, _: MemberId) {
     }
 }
 
+/// A cosigner that sends invalid shares is blamed, and is avoided for a longer period each time.
 #[test]
-fn who_sends_wrong_shares_is_named_and_asked_last_for_longer_each_time() {
+fn invalid_share_sender_is_blamed_and_avoided_with_backoff() {
     for (t, n) in [(2, 3), (3, 4), (3, 5)] {
         let mut cluster = Cluster::new(t, n);
-        cluster.tamper = Some(bend);
+        cluster.tamper = Some(corrupt_shares);
+
         let mut spoiled = Vec::new();
         for second in 1..120 {
             let reply = cluster.answer(id(1), prevote(second, 1, 6), None);
-            is_signed(&reply.verdict);
+            assert_is_signed(&reply.verdict);
             assert!(!reply.trace.signers.contains(&id(2)));
             if !reply.trace.culprits.is_empty() {
                 assert_eq!(reply.trace.culprits, [id(2)]);
                 spoiled.push(second);
             }
-            cluster.pass(Duration::from_secs(1));
+            cluster.advance(Duration::from_secs(1));
             cluster.fill_pools();
         }
-        let known = known_for(&cluster, 1, 2, Misbehaviour::WrongShare);
+
+        let known = assert_blamed_for(&cluster, 1, 2, Misbehaviour::WrongShare);
         assert_eq!(known, spoiled.len() as u64);
         let gaps: Vec<i64> = spoiled.windows(2).map(|pair| pair[1] - pair[0]).collect();
         assert!(gaps.windows(2).all(|pair| pair[0] < pair[1]), "{spoiled:?}");
@@ -97,33 +106,36 @@ fn who_sends_wrong_shares_is_named_and_asked_last_for_longer_each_time() {
     }
 }
 
+/// Reconnecting does not end the penalty for an invalid share.
 #[test]
-fn who_connects_again_is_asked_last_all_the_same() {
+fn reconnecting_does_not_clear_the_invalid_share_penalty() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.tamper = Some(bend);
+    cluster.tamper = Some(corrupt_shares);
     let reply = cluster.answer(id(1), prevote(1, 1, 6), None);
     assert_eq!(reply.trace.culprits, [id(2)]);
+
     cluster.cut(id(1), id(2));
     cluster.connect(id(1), id(2));
     cluster.run();
     cluster.fill_pools();
+
     let reply = cluster.answer(id(1), prevote(2, 1, 6), None);
     assert_eq!((reply.trace.culprits.len(), reply.trace.sets), (0, 1));
 }
 
 #[test]
-fn wrong_shares_of_raw_bytes_are_named_too() {
+fn invalid_raw_bytes_share_is_attributed_to_its_sender() {
     let dialect =
         Dialect { version: Version::V1, raw_bytes: RawBytes::SignBytes, ..Dialect::default() };
-    let mut cluster = Cluster::speaking(2, 3, |_| dialect);
-    cluster.tamper = Some(bend);
+    let mut cluster = Cluster::with_dialects(2, 3, |_| dialect);
+    cluster.tamper = Some(corrupt_shares);
     let reply = cluster.answer_raw(id(1), RawMessage::Plain(b"hello, world".to_vec()));
     assert!(matches!(reply.verdict, RawVerdict::Signed(_)), "{:?}", reply.verdict);
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::WrongShare), 1);
+    assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::WrongShare), 1);
 }
 
 #[test]
-fn answers_to_what_was_never_asked_change_nothing() {
+fn unsolicited_answers_do_not_affect_a_vote() {
     let mut cluster = Cluster::new(2, 3);
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     let in_flight: Vec<_> = cluster.wire.drain(..).collect();
@@ -134,23 +146,27 @@ fn answers_to_what_was_never_asked_change_nothing() {
             _ => None,
         })
         .unwrap();
-    let (asked, other) = (to.get().into(), if to == id(2) { 3 } else { 2 });
+    let asked = to.get().into();
+    let other = if to == id(2) { 3 } else { 2 };
+
     let shares = |session, set| {
         let shares = vec![SetShare { set, part: Part::Vote, share: RawShare([1; 32]) }];
         let body = AnswerBody::Shares(shares);
         Message::Answer(Answer { session, sets: vec![set], body })
     };
-    // The second has a number that this coordinator has used, too.
-    let (nobody, another) = (SessionId([9; 16]), SessionId(1_u128.to_be_bytes()));
+    // The second session ID contains a counter value that this coordinator has also used.
+    let unknown_session = SessionId([9; 16]);
+    let colliding_session = SessionId(1_u128.to_be_bytes());
     let raw = |session| {
         let body = RawAnswerBody::Shares(vec![]);
         Message::RawAnswer(RawAnswer { session, sets: vec![], body })
     };
     let forwarded = Forwarded { id: RequestId(77), outcome: Ok(Verdict::NotNow(String::new())) };
+
     for message in [
-        shares(nobody, 0),
+        shares(unknown_session, 0),
         shares(session, 0),
-        raw(another),
+        raw(colliding_session),
         Message::Forwarded(forwarded),
         Message::Answer(Answer {
             session,
@@ -160,102 +176,116 @@ fn answers_to_what_was_never_asked_change_nothing() {
             }),
         }),
     ] {
-        say(&mut cluster, other, 1, message);
+        inject(&mut cluster, other, 1, message);
     }
-    assert_eq!(known_for(&cluster, 1, other, Misbehaviour::UnaskedAnswer), 5);
-    // Nor a share for a set that it is not in, by one that was asked.
-    say(&mut cluster, asked, 1, shares(session, 7));
+    assert_eq!(assert_blamed_for(&cluster, 1, other, Misbehaviour::UnaskedAnswer), 5);
+
+    // A cosigner that was asked cannot contribute to a set that it is not in, either.
+    inject(&mut cluster, asked, 1, shares(session, 7));
     assert_eq!(faults(&cluster, 1, asked)[&Misbehaviour::UnaskedAnswer], 1);
+
     cluster.wire.extend(in_flight);
     cluster.run();
     let reply = cluster.reply(id(1), ticket).expect("no reply");
-    is_signed(&reply.verdict);
+    assert_is_signed(&reply.verdict);
     assert_eq!((reply.trace.sets, reply.trace.culprits.len()), (1, 0));
 }
 
+/// A failure aborts only the signing sets that contain its sender.
 #[test]
-fn a_member_that_fails_ends_no_set_that_it_is_not_in() {
+fn failure_aborts_only_the_sets_containing_its_sender() {
     for failure in [Failure::State, Failure::Busy] {
         let mut cluster = Cluster::new(3, 5);
         cluster.deaf = [2, 4].map(id).into();
         let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-        // Member 2 is late, so that there is a set with member 4, too.
-        cluster.pass(Duration::from_millis(15));
+        // Cosigner 2 is late, so the leader opens a second set with cosigner 4.
+        cluster.advance(Duration::from_millis(15));
+
         let session = cluster.held.iter().find_map(|(_, _, message)| match message {
             Message::ShareRequest(request) => Some(request.session),
             _ => None,
         });
-        let (session, body) = (session.unwrap(), AnswerBody::Failed(failure));
+        let session = session.unwrap();
+        let body = AnswerBody::Failed(failure);
         let answer = Message::Answer(Answer { session, sets: vec![0, 1], body });
-        say(&mut cluster, 2, 1, answer.clone());
-        say(&mut cluster, 2, 1, answer);
+        inject(&mut cluster, 2, 1, answer.clone());
+        inject(&mut cluster, 2, 1, answer);
+
         cluster.deaf = [id(2)].into();
         cluster.wire.extend(std::mem::take(&mut cluster.held));
         cluster.run();
         let reply = cluster.reply(id(1), ticket).expect("no reply");
-        is_signed(&reply.verdict);
+        assert_is_signed(&reply.verdict);
         assert_eq!((reply.trace.sets, reply.trace.signers), (2, [1, 3, 4].map(id).to_vec()));
     }
 }
 
+/// After `UnknownNonce`, the coordinator discards that cosigner's commitments and requests new
+/// ones.
 #[test]
-fn who_does_not_know_its_nonces_is_asked_for_new_ones() {
+fn unknown_nonce_failure_refreshes_the_peers_commitments() {
     let mut cluster = Cluster::new(2, 3);
-    let ready =
-        |cluster: &Cluster| cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].nonces_ready;
+    let ready = |cluster: &Cluster| {
+        cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].nonces_ready
+    };
     let (from, request) = requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     assert!(ready(&cluster) > 1);
+
     let body = AnswerBody::Failed(Failure::UnknownNonce);
     let answer = Answer { session: request.session, sets: vec![0], body };
     cluster.deliver(from, id(1), Message::Answer(answer));
     assert_eq!(ready(&cluster), 0, "those that wait are forgotten");
+
     cluster.run();
     assert!(ready(&cluster) > 1);
 }
 
 #[test]
-fn an_answer_to_another_members_forwarded_request_is_not_taken() {
+fn forwarded_answer_from_the_wrong_peer_is_rejected() {
     let mut cluster = Cluster::new(2, 3);
     let ticket = cluster.ask(id(2), prevote(5, 1, 6), None);
     let forward = cluster.wire.iter().find_map(|(_, _, message)| match message {
         Message::Forward(forward) => Some(forward.id),
         _ => None,
     });
+
     let outcome = Ok(Verdict::NotNow("made up".to_owned()));
     let lie = Message::Forwarded(Forwarded { id: forward.unwrap(), outcome });
-    say(&mut cluster, 3, 2, lie);
-    assert_eq!(known_for(&cluster, 2, 3, Misbehaviour::UnaskedAnswer), 1);
-    is_signed(&cluster.reply(id(2), ticket).expect("no reply").verdict);
+    inject(&mut cluster, 3, 2, lie);
+    assert_eq!(assert_blamed_for(&cluster, 2, 3, Misbehaviour::UnaskedAnswer), 1);
+    assert_is_signed(&cluster.reply(id(2), ticket).expect("no reply").verdict);
 }
 
+/// A late answer counts as late, and not as unsolicited.
 #[test]
-fn an_answer_that_comes_late_is_no_answer_to_nothing() {
+fn late_answer_is_not_counted_as_unsolicited() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.catch =
+    cluster.hold_filter =
         Some(Box::new(|from, _, message| from == id(2) && matches!(message, Message::Answer(_))));
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(100));
-    is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
-    cluster.catch = None;
+    cluster.advance(Duration::from_millis(100));
+    assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
+
+    cluster.hold_filter = None;
     let held: Vec<_> = cluster.held.drain(..).collect();
     assert!(!held.is_empty());
     cluster.wire.extend(held);
     cluster.run();
-    assert!(known_for(&cluster, 1, 2, Misbehaviour::Late) >= 1);
+    assert!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::Late) >= 1);
 }
 
-/// Commitments that member 2 sends to the leader, which has none of it.
-fn commitments_of_the_cheat(bad: Vec<RawCommitment>) -> Cluster {
+/// A cluster in which the leader has received only these commitments from cosigner 2.
+fn with_injected_commitments(bad: Vec<RawCommitment>) -> Cluster {
     let mut cluster = Cluster::new(2, 3);
     cluster.cut(id(1), id(2));
     cluster.lose = Some(|message| matches!(message, Message::Commitments(_)));
     cluster.connect(id(1), id(2));
     cluster.run();
-    say(&mut cluster, 2, 1, Message::Commitments(bad));
+    inject(&mut cluster, 2, 1, Message::Commitments(bad));
     cluster
 }
 
-pub(super) fn raw(
+pub(super) fn commitment_from_points(
     hiding: curve25519_dalek::EdwardsPoint,
     binding: curve25519_dalek::EdwardsPoint,
 ) -> RawCommitment {
@@ -263,52 +293,58 @@ pub(super) fn raw(
     RawCommitment(bytes.try_into().unwrap())
 }
 
+/// Invalid commitments are attributed to their sender, and the vote is signed without that
+/// cosigner.
 #[test]
-fn commitments_that_are_none_are_named_and_their_sender_done_without() {
+fn invalid_commitment_sender_is_blamed_and_excluded() {
     let good = ED25519_BASEPOINT_POINT;
     for bad in [
-        raw(EIGHT_TORSION[0], good),
-        raw(good, EIGHT_TORSION[0]),
-        raw(EIGHT_TORSION[1], good),
-        raw(good, EIGHT_TORSION[4]),
+        commitment_from_points(EIGHT_TORSION[0], good),
+        commitment_from_points(good, EIGHT_TORSION[0]),
+        commitment_from_points(EIGHT_TORSION[1], good),
+        commitment_from_points(good, EIGHT_TORSION[4]),
         RawCommitment([0xff; 64]),
     ] {
-        let mut cluster = commitments_of_the_cheat(vec![bad]);
+        let mut cluster = with_injected_commitments(vec![bad]);
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-        is_signed(&reply.verdict);
+        assert_is_signed(&reply.verdict);
         assert_eq!(reply.trace.signers, [id(1), id(3)]);
-        assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::BadCommitment), 1);
+        assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::BadCommitment), 1);
     }
 }
 
+/// The first invalid commitment discards the sender's whole queue, so the rest are never decoded.
 #[test]
-fn one_bad_commitment_costs_its_sender_all_that_wait_and_nobody_time() {
+fn invalid_commitment_discards_the_senders_whole_queue() {
     let bad = (0..=255).map(|byte| RawCommitment([byte; 64])).collect();
-    let mut cluster = commitments_of_the_cheat(bad);
+    let mut cluster = with_injected_commitments(bad);
     cluster.fill_pools();
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    is_signed(&reply.verdict);
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::BadCommitment), 1);
+    assert_is_signed(&reply.verdict);
+    assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::BadCommitment), 1);
 }
 
 #[test]
-fn commitments_that_have_come_before_are_not_taken_again() {
+fn replayed_commitments_are_rejected() {
     let mut cluster = Cluster::new(2, 3);
     let request = requests(&mut cluster, prevote(5, 1, 6)).remove(0).1;
     let used: Vec<RawCommitment> =
         request.sets[0].signers.values().map(|signer| signer.commitment).collect();
-    // Its own and the leader's, which it has learned from the share request.
-    say(&mut cluster, 2, 1, Message::Commitments(used[1..].to_vec()));
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::ReplayedCommitment), 1);
-    let fresh = raw(ED25519_BASEPOINT_POINT, ED25519_BASEPOINT_POINT);
-    say(&mut cluster, 2, 1, Message::Commitments(vec![fresh, fresh]));
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::ReplayedCommitment), 2);
-    say(&mut cluster, 3, 1, Message::Commitments(vec![fresh]));
+
+    // Cosigner 2 replays its own commitment from the share request.
+    inject(&mut cluster, 2, 1, Message::Commitments(used[1..].to_vec()));
+    assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::ReplayedCommitment), 1);
+
+    let fresh = commitment_from_points(ED25519_BASEPOINT_POINT, ED25519_BASEPOINT_POINT);
+    inject(&mut cluster, 2, 1, Message::Commitments(vec![fresh, fresh]));
+    assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::ReplayedCommitment), 2);
+
+    inject(&mut cluster, 3, 1, Message::Commitments(vec![fresh]));
     assert_eq!(faults(&cluster, 1, 3)[&Misbehaviour::ReplayedCommitment], 1);
 }
 
 #[test]
-fn commitments_beyond_what_is_kept_are_dropped() {
+fn commitments_beyond_the_pool_limit_are_dropped() {
     let mut cluster = Cluster::new(2, 3);
     for number in 0..40_u8 {
         let many = (0..=255_u8)
@@ -316,28 +352,32 @@ fn commitments_beyond_what_is_kept_are_dropped() {
         let many = many.collect();
         cluster.deliver(id(2), id(1), Message::Commitments(many));
     }
+
     assert_eq!(faults(&cluster, 1, 2)[&Misbehaviour::TooManyCommitments], 40);
-    assert!(cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].nonces_ready <= 256);
+    assert!(cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].nonces_ready <= 256);
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    is_signed(&reply.verdict);
+    assert_is_signed(&reply.verdict);
 }
 
+/// A peer that requests unlimited nonces gets them in small batches, up to a fixed total.
 #[test]
-fn who_asks_for_many_nonces_gets_a_few_at_a_time_and_no_more_than_two_pools_hold() {
+fn nonce_requests_are_served_in_batches_up_to_a_limit() {
     let mut cluster = Cluster::new(2, 3);
-    let mut made = Vec::new();
+    let mut batch_sizes = Vec::new();
+
     for _ in 0..20 {
         cluster.deliver(id(2), id(1), Message::NeedCommitments(u32::MAX));
-        made.extend(cluster.wire.drain(..).map(|(_, _, message)| match message {
+        batch_sizes.extend(cluster.wire.drain(..).map(|(_, _, message)| match message {
             Message::Commitments(list) => list.len(),
             other => panic!("{other:?}"),
         }));
     }
-    assert_eq!(made, [8; 9]);
+
+    assert_eq!(batch_sizes, [8; 9]);
 }
 
 #[test]
-fn an_approval_of_other_bytes_is_named_and_the_others_approvals_suffice() {
+fn approval_of_other_content_is_blamed_and_the_vote_is_signed() {
     let mut cluster = Cluster::whole(3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Answer(answer), true) = (message, from == id(2))
@@ -346,16 +386,18 @@ fn an_approval_of_other_bytes_is_named_and_the_others_approvals_suffice() {
             approval.content[0] ^= 1;
         }
     });
+
     for height in 1..5 {
         let reply = cluster.answer(id(1), prevote(height, 1, 6), None);
-        is_signed(&reply.verdict);
+        assert_is_signed(&reply.verdict);
         assert_eq!(reply.trace.signers, [id(1), id(3)]);
     }
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::WrongApproval), 4);
+    assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::WrongApproval), 4);
 }
 
+/// A leader that returns an invalid signature is avoided for a while, and then tried again.
 #[test]
-fn a_leader_that_passes_on_wrong_signatures_is_gone_around_for_a_while() {
+fn leader_returning_invalid_signatures_is_temporarily_bypassed() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
@@ -364,21 +406,24 @@ fn a_leader_that_passes_on_wrong_signatures_is_gone_around_for_a_while() {
             *timestamp = Timestamp::GO_ZERO;
         }
     });
+
     for height in 1..10 {
         let reply = cluster.answer(id(3), prevote(height, 1, 6), None);
-        is_signed(&reply.verdict);
+        assert_is_signed(&reply.verdict);
         assert_eq!(reply.coordinator, id(2), "the deputy");
     }
-    assert_eq!(known_for(&cluster, 3, 1, Misbehaviour::WrongSignature), 1, "asked once");
-    cluster.pass(Duration::from_secs(11));
+    assert_eq!(assert_blamed_for(&cluster, 3, 1, Misbehaviour::WrongSignature), 1, "asked once");
+
+    cluster.advance(Duration::from_secs(11));
     cluster.tamper = None;
     let reply = cluster.answer(id(3), prevote(50, 1, 6), None);
-    is_signed(&reply.verdict);
+    assert_is_signed(&reply.verdict);
     assert_eq!(reply.coordinator, id(1), "it is tried again");
 }
 
+/// Duplicates of an invalid answer cause only one retry at the deputy.
 #[test]
-fn a_wrong_signature_that_is_passed_on_again_and_again_sends_the_request_elsewhere_once() {
+fn duplicate_invalid_signatures_cause_only_one_retry() {
     let mut cluster = Cluster::new(2, 3);
     cluster.hold_back(|_, to, message| {
         (to == id(3) && matches!(message, Message::Forwarded(_)))
@@ -386,10 +431,12 @@ fn a_wrong_signature_that_is_passed_on_again_and_again_sends_the_request_elsewhe
     });
     cluster.ask(id(3), prevote(5, 1, 6), None);
     cluster.run();
+
     let (_, _, mut answer) = cluster.held.pop().unwrap();
     let Message::Forwarded(forwarded) = &mut answer else { panic!("{answer:?}") };
     let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome else { panic!("{forwarded:?}") };
     signed.timestamp = Timestamp::GO_ZERO;
+
     for _ in 0..5 {
         cluster.deliver(id(1), id(3), answer.clone());
         cluster.run();
@@ -398,24 +445,31 @@ fn a_wrong_signature_that_is_passed_on_again_and_again_sends_the_request_elsewhe
 }
 
 #[test]
-fn a_reported_signature_that_does_not_verify_is_named() {
+fn invalid_signature_in_a_report_is_attributed_to_its_sender() {
     let mut cluster = Cluster::new(2, 3);
     let signature = Some(Signature::new(Algorithm::Ed25519, [7; 64]));
-    let (chain, key, fields) = (chain(), cluster.key.id, Some(prevote(5, 1, 6)));
-    let report = Report { fields, signature, ..Report::of(chain, key) };
-    say(&mut cluster, 2, 1, Message::Watermark(report));
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::WrongSignature), 1);
+    let chain = chain();
+    let key = cluster.key.id;
+    let fields = Some(prevote(5, 1, 6));
+    let report = Report { fields, signature, ..Report::new(chain, key) };
+    inject(&mut cluster, 2, 1, Message::Watermark(report));
+    assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::WrongSignature), 1);
 }
 
+/// A peer's report of an unfinished request cannot replace the requested block, or a proposal's
+/// timestamp.
 #[test]
-fn nothing_that_a_member_says_it_has_begun_is_signed_in_the_place_of_what_was_asked() {
-    for (begun, asked) in
+fn peer_report_cannot_replace_the_requested_content() {
+    for (reported, asked) in
         [(prevote(5, 2, 6), prevote(5, 1, 6)), (proposal(5, 1, 9), proposal(5, 1, 6))]
     {
         let mut cluster = Cluster::new(2, 3);
-        let (key, fields, signature) = (cluster.key.id, Some(begun), None);
-        let report = Report { fields, signature, ..Report::of(chain(), key) };
-        say(&mut cluster, 2, 1, Message::Watermark(report));
+        let key = cluster.key.id;
+        let fields = Some(reported);
+        let signature = None;
+        let report = Report { fields, signature, ..Report::new(chain(), key) };
+        inject(&mut cluster, 2, 1, Message::Watermark(report));
+
         let verdict = cluster.answer(id(1), asked.clone(), None).verdict;
         let Verdict::Signed(signed) = verdict else { panic!("{verdict:?}") };
         assert_eq!(signed.timestamp, asked.timestamp());
@@ -424,50 +478,55 @@ fn nothing_that_a_member_says_it_has_begun_is_signed_in_the_place_of_what_was_as
     }
 }
 
+/// Share requests with used nonces or malformed sets are attributed to their coordinator.
 #[test]
-fn orders_with_used_nonces_and_orders_that_make_no_sense_are_put_down_to_their_coordinator() {
+fn coordinator_is_blamed_for_used_nonces_and_malformed_requests() {
     let mut cluster = Cluster::new(2, 3);
     let (to, request) = requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let at = to.get().into();
-    say(&mut cluster, 1, at, Message::ShareRequest(request.clone()));
-    say(&mut cluster, 1, at, Message::ShareRequest(request));
-    assert_eq!(known_for(&cluster, at, 1, Misbehaviour::UnknownNonce), 1);
+    inject(&mut cluster, 1, at, Message::ShareRequest(request.clone()));
+    inject(&mut cluster, 1, at, Message::ShareRequest(request));
+    assert_eq!(assert_blamed_for(&cluster, at, 1, Misbehaviour::UnknownNonce), 1);
 
     let mut cluster = Cluster::new(2, 3);
     let (to, mut request) = requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let at: u64 = to.get().into();
     request.sets[0].signers.remove(&id(1));
-    say(&mut cluster, 1, at, Message::ShareRequest(request));
-    assert_eq!(known_for(&cluster, at, 1, Misbehaviour::WrongOrder), 1);
+    inject(&mut cluster, 1, at, Message::ShareRequest(request));
+    assert_eq!(assert_blamed_for(&cluster, at, 1, Misbehaviour::InvalidRequest), 1);
 
-    // Points of others in a set that are none: seen when the share is computed.
+    // Another signer's invalid commitment is detected only when the share is computed.
     let mut cluster = Cluster::new(2, 3);
     let (to, mut request) = requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let at: u64 = to.get().into();
     let signer = request.sets[0].signers.get_mut(&id(1)).unwrap();
-    signer.commitment = raw(EIGHT_TORSION[1], ED25519_BASEPOINT_POINT);
-    say(&mut cluster, 1, at, Message::ShareRequest(request));
-    assert_eq!(known_for(&cluster, at, 1, Misbehaviour::WrongOrder), 1);
+    signer.commitment = commitment_from_points(EIGHT_TORSION[1], ED25519_BASEPOINT_POINT);
+    inject(&mut cluster, 1, at, Message::ShareRequest(request));
+    assert_eq!(assert_blamed_for(&cluster, at, 1, Misbehaviour::InvalidRequest), 1);
 }
 
+/// A share request far above the watermark is attributed to its coordinator, and does not raise the
+/// watermark.
 #[test]
-fn an_order_far_ahead_is_put_down_to_its_coordinator_and_burns_nothing() {
+fn share_request_height_jump_is_blamed_and_not_recorded() {
     let mut cluster = Cluster::new(2, 3);
-    is_signed(&cluster.answer(id(1), prevote(5, 1, 6), None).verdict);
+    assert_is_signed(&cluster.answer(id(1), prevote(5, 1, 6), None).verdict);
+
     let (to, mut request) = requests(&mut cluster, prevote(6, 1, 6)).remove(0);
     let at = to.get().into();
     request.fields = prevote(5 + 10_001, 1, 6);
-    say(&mut cluster, 1, at, Message::ShareRequest(request));
-    assert_eq!(known_for(&cluster, at, 1, Misbehaviour::HeightJump), 1);
-    let record = cluster.nodes[&to].file.record();
+    inject(&mut cluster, 1, at, Message::ShareRequest(request));
+
+    assert_eq!(assert_blamed_for(&cluster, at, 1, Misbehaviour::HeightJump), 1);
+    let record = cluster.cosigners[&to].file.record();
     assert_eq!(record.hrs(), Some(prevote(5, 1, 6).hrs()));
 }
 
 #[test]
-fn raw_bytes_that_are_forbidden_are_put_down_to_their_coordinator() {
+fn coordinator_is_blamed_for_forbidden_raw_bytes() {
     let on = Dialect { version: Version::V1, raw_bytes: RawBytes::SignBytes, ..Dialect::default() };
     let mut cluster =
-        Cluster::speaking(2, 3, |me| if me == id(1) { on } else { Dialect::default() });
+        Cluster::with_dialects(2, 3, |me| if me == id(1) { on } else { Dialect::default() });
     let reply = cluster.answer_raw(id(1), RawMessage::Plain(b"hello, world".to_vec()));
     assert!(matches!(reply.verdict, RawVerdict::Refused(_)), "{:?}", reply.verdict);
     for at in [2, 3] {
@@ -475,37 +534,48 @@ fn raw_bytes_that_are_forbidden_are_put_down_to_their_coordinator() {
     }
 }
 
+/// A peer that floods a cosigner with approval requests uses up only its own quota.
 #[test]
-fn a_member_that_floods_with_orders_takes_no_place_from_the_others() {
+fn approval_request_flood_uses_only_the_senders_quota() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(2)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_disk = true;
     let fields = prevote(5, 1, 6);
-    let asked: BTreeMap<_, _> =
-        cluster.members.iter().map(|&it| (it, super::cluster::incarnation(it))).collect();
-    let (key, setup) = (cluster.key.id, cluster.key.setup);
+    let asked: BTreeMap<_, _> = cluster
+        .members
+        .iter()
+        .map(|&member| (member, super::cluster::incarnation(member)))
+        .collect();
+    let key = cluster.key.id;
+    let setup = cluster.key.setup;
+
     for number in 0..300_u128 {
         let session = SessionId(number.to_be_bytes());
-        let (chain, fields, asked) = (chain(), fields.clone(), asked.clone());
+        let chain = chain();
+        let fields = fields.clone();
+        let asked = asked.clone();
         let ask = ApprovalRequest { session, chain, key, setup, fields, extension: None, asked };
         cluster.deliver(id(3), id(2), Message::ApprovalRequest(ask));
     }
-    assert_eq!(faults(&cluster, 2, 3)[&Misbehaviour::TooMuch], 300 - 256);
+    assert_eq!(faults(&cluster, 2, 3)[&Misbehaviour::TooManyRequests], 300 - 256);
     cluster.wire.clear();
-    // Member 3 does no more; the leader's request waits for the same write.
+
+    // Cosigner 3 falls silent. The leader's request waits for the same write as the flood.
     cluster.deaf.insert(id(3));
     let ticket = cluster.ask(id(1), fields, None);
     cluster.run();
     assert!(cluster.failures.is_empty(), "{:?}", cluster.failures);
     cluster.write_all(id(2));
     cluster.run();
-    is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
+    assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
 }
 
+/// Peers that flood the leader with forwarded requests do not crowd out the leader's own requests.
 #[test]
-fn a_member_that_floods_with_requests_takes_no_place_from_the_others() {
+fn forwarded_request_flood_does_not_block_local_requests() {
     let mut cluster = Cluster::new(2, 3);
-    // Nobody answers the leader: all requests wait. Two flood it, with more than one may.
+    // No peer answers the leader, so all requests stay pending. Both peers exceed their quota.
     cluster.deaf.extend([id(2), id(3)]);
+
     for number in 0..200 {
         for from in [2, 3] {
             let forward = Forward {
@@ -519,16 +589,18 @@ fn a_member_that_floods_with_requests_takes_no_place_from_the_others() {
             cluster.deliver(id(from), id(1), Message::Forward(forward));
         }
     }
+
     for from in [2, 3] {
-        assert!(faults(&cluster, 1, from)[&Misbehaviour::TooMuch] >= 200 - 64);
+        assert!(faults(&cluster, 1, from)[&Misbehaviour::TooManyRequests] >= 200 - 64);
     }
+
     let ticket = cluster.ask(id(1), precommit(5, 1, 6), Some(b"mine"));
     cluster.run();
     assert!(cluster.reply(id(1), ticket).is_none(), "it has a place");
 }
 
 #[test]
-fn a_member_that_refuses_what_the_others_sign_is_asked_last() {
+fn peer_that_denies_valid_requests_is_asked_last() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Answer(answer), true) = (message, from == id(2)) {
@@ -536,19 +608,21 @@ fn a_member_that_refuses_what_the_others_sign_is_asked_last() {
             answer.body = AnswerBody::Denied(crate::watermark::Denial::BytesUnknown { hrs });
         }
     });
+
     let sets: Vec<u32> = (1..20)
         .map(|height| {
             let reply = cluster.answer(id(1), prevote(height, 1, 6), None);
-            is_signed(&reply.verdict);
+            assert_is_signed(&reply.verdict);
             cluster.fill_pools();
             reply.trace.sets
         })
         .collect();
+
     assert_eq!(sets[3..], [1; 16], "{sets:?}");
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::Refusal), 3);
+    assert_eq!(assert_blamed_for(&cluster, 1, 2, Misbehaviour::Refusal), 3);
 }
 
-/// Members 2 to `last` say no to everything.
+/// Turns the answers of cosigners 2 to `last` into denials.
 fn deny(message: &mut Message, from: MemberId, last: u64) {
     if let (Message::Answer(answer), true) = (message, (id(2)..=id(last)).contains(&from)) {
         let hrs = prevote(5, 1, 6).hrs();
@@ -556,11 +630,12 @@ fn deny(message: &mut Message, from: MemberId, last: u64) {
     }
 }
 
+/// A request is denied only if more than n − t cosigners deny it.
 #[test]
-fn as_many_members_as_can_be_done_without_deny_nothing_and_one_more_do() {
+fn request_is_denied_only_by_more_than_n_minus_t_cosigners() {
     for mut cluster in [Cluster::new(3, 5), Cluster::whole(5)] {
         cluster.tamper = Some(|message, from, _| deny(message, from, 3));
-        is_signed(&cluster.answer(id(1), prevote(5, 1, 6), None).verdict);
+        assert_is_signed(&cluster.answer(id(1), prevote(5, 1, 6), None).verdict);
         cluster.tamper = Some(|message, from, _| deny(message, from, 4));
         let verdict = cluster.answer(id(1), prevote(6, 1, 6), None).verdict;
         assert!(matches!(verdict, Verdict::Denied(_)), "{verdict:?}");
@@ -568,21 +643,22 @@ fn as_many_members_as_can_be_done_without_deny_nothing_and_one_more_do() {
 }
 
 #[test]
-fn nobody_is_blamed_where_nobody_cheats() {
+fn honest_cosigners_are_never_blamed() {
     let blamed = |cluster: &Cluster| -> BTreeSet<(MemberId, Misbehaviour)> {
-        let all = cluster.nodes.values().flat_map(|node| node.engine.snapshot().faults);
+        let all = cluster.cosigners.values().flat_map(|node| node.engine.snapshot().faults);
         all.map(|(of, _)| of).collect()
     };
+
     for mut cluster in [Cluster::new(2, 3), Cluster::new(3, 5), Cluster::whole(3)] {
         for height in 1..20 {
             for at in [1, 2, 3] {
                 let reply = cluster.answer(id(at), precommit(height, 1, at as i64), Some(b"ext"));
-                is_signed(&reply.verdict);
+                assert_is_signed(&reply.verdict);
             }
             let reply = cluster.answer(id(2), prevote(height, 2, 6), None);
             assert!(matches!(reply.verdict, Verdict::Denied(_)));
-            cluster.lead(Some(id(1 + u64::try_from(height).unwrap() % 3)));
-            cluster.pass(Duration::from_millis(300));
+            cluster.set_leader(Some(id(1 + u64::try_from(height).unwrap() % 3)));
+            cluster.advance(Duration::from_millis(300));
         }
         assert_eq!(blamed(&cluster), BTreeSet::new());
     }

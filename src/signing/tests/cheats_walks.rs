@@ -1,13 +1,15 @@
-//! A member that says anything at all, to anybody, at any time: what it has heard again and changed, and what
-//! nobody has thought of. Nobody panics, no honest member agrees to two contents or goes back, nobody else is
-//! blamed for it, and when it has gone the others sign.
+//! Random walks with one malicious cosigner, which sends replayed, mutated and invented messages to
+//! any peer at any time.
+//!
+//! No engine may panic, and no honest cosigner may agree to two contents, lower its watermark or be
+//! blamed for cheating. Once the malicious cosigner is gone, the others must sign.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand_core::TryRng as _;
 
-use super::cheats::is_signed;
+use super::cheats::assert_is_signed;
 use super::cluster::{Cluster, TestRng, chain, id, incarnation, precommit, prevote, proposal};
 use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Fields, RawMessage};
@@ -20,20 +22,21 @@ use crate::protocol::{
 use crate::types::{Algorithm, Hrs, Incarnation, MemberId, Signature, Timestamp, UnixMillis};
 use crate::watermark::{Denial, Mark, Record};
 
-/// The member that cheats.
-const CHEAT: u64 = 2;
-/// What it remembers of what it has heard and said.
-const REMEMBERED: usize = 100;
+/// The member ID of the malicious cosigner.
+const MALICIOUS: u64 = 2;
+/// How many sent and received messages the malicious cosigner keeps for replay.
+const MAX_CAPTURED_MESSAGES: usize = 100;
 
 struct Walk {
     cluster: Cluster,
     rng: TestRng,
-    heard: Vec<Message>,
+    captured: Vec<Message>,
     height: i64,
-    /// What each honest member has agreed to.
+    /// The content that each honest cosigner has agreed to at each step.
     agreed: BTreeMap<(MemberId, Hrs), Fields>,
+    /// The latest watermark of each honest cosigner.
     last: BTreeMap<MemberId, Hrs>,
-    /// Signatures that honest members have made, by content.
+    /// The content that honest cosigners have produced a signature for at each step.
     signed: BTreeMap<Hrs, Fields>,
 }
 
@@ -46,13 +49,14 @@ impl Walk {
         id([1, 3, 4][self.below(3) as usize])
     }
 
-    fn anybody(&mut self) -> MemberId {
+    fn any_member(&mut self) -> MemberId {
         id(u64::from(self.below(4)) + 1)
     }
 
     fn fields(&mut self) -> Fields {
         let ahead = [0, 0, 0, 1, 2, 50, 20_000, -1][self.below(8) as usize];
-        let (height, block) = ((self.height + ahead).max(1), self.below(3) as u8);
+        let height = (self.height + ahead).max(1);
+        let block = self.below(3) as u8;
         match self.below(3) {
             0 => prevote(height, block, 1_700_000_000),
             1 => precommit(height, block, 1_700_000_000),
@@ -72,7 +76,7 @@ impl Walk {
     }
 
     fn session(&mut self) -> SessionId {
-        let known = self.heard.iter().filter_map(|message| match message {
+        let known = self.captured.iter().filter_map(|message| match message {
             Message::ShareRequest(request) => Some(request.session),
             Message::Answer(answer) => Some(answer.session),
             _ => None,
@@ -95,7 +99,9 @@ impl Walk {
                     share: RawShare([3; 32]),
                 });
                 AnswerBody::Shares(
-                    shares.flat_map(|it| [it, SetShare { part: Part::Extension, ..it }]).collect(),
+                    shares
+                        .flat_map(|share| [share, SetShare { part: Part::Extension, ..share }])
+                        .collect(),
                 )
             }
         }
@@ -105,7 +111,7 @@ impl Walk {
         match self.below(5) {
             0 => Ok(Verdict::NotNow("no".to_owned())),
             1 => Ok(Verdict::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() })),
-            2 => Err(Declined::NotLeader(Some(self.anybody()))),
+            2 => Err(Declined::NotLeader(Some(self.any_member()))),
             3 => Err(Declined::KeyUnavailable("no".to_owned())),
             _ => Ok(Verdict::Signed(Signed {
                 signature: Signature::new(Algorithm::Ed25519, [5; 64]),
@@ -115,10 +121,11 @@ impl Walk {
         }
     }
 
-    /// Something heard, changed.
-    fn bent(&mut self) -> Message {
-        let index = self.below(self.heard.len().max(1) as u32) as usize;
-        let Some(mut message) = self.heard.get(index).cloned() else { return Message::Ping(1) };
+    /// A captured message with random changes.
+    fn mutated_message(&mut self) -> Message {
+        let index = self.below(self.captured.len().max(1) as u32) as usize;
+        let Some(mut message) = self.captured.get(index).cloned() else { return Message::Ping(1) };
+
         match &mut message {
             Message::ShareRequest(request) => {
                 match self.below(4) {
@@ -135,7 +142,7 @@ impl Walk {
                     }
                 }
                 if self.below(4) == 0 {
-                    let who = self.anybody();
+                    let who = self.any_member();
                     for set in &mut request.sets {
                         set.signers.remove(&who);
                     }
@@ -147,12 +154,15 @@ impl Walk {
             Message::Commitments(list) => list.push(self.commitment()),
             _ => {}
         }
+
         message
     }
 
-    /// Something made up.
-    fn made_up(&mut self) -> Message {
-        let (chain, key, setup) = (chain(), self.cluster.key.id, self.cluster.key.setup);
+    /// An invented message.
+    fn invented_message(&mut self) -> Message {
+        let chain = chain();
+        let key = self.cluster.key.id;
+        let setup = self.cluster.key.setup;
         match self.below(15) {
             0 | 1 => Message::Forward(Forward {
                 id: RequestId(u64::from(self.below(1000))),
@@ -179,16 +189,17 @@ impl Walk {
             6 => {
                 let signature = Some(Signature::new(Algorithm::Ed25519, [5; 64]));
                 let signature = signature.filter(|_| self.below(2) == 0);
-                let (fields, key_ready) = (Some(self.fields()), self.below(2) == 0);
+                let fields = Some(self.fields());
+                let key_ready = self.below(2) == 0;
                 Message::Watermark(Report {
                     fields,
                     signature,
                     key_ready,
                     setups: (0..self.below(3)).map(|_| setup).collect(),
-                    ..Report::of(chain, key)
+                    ..Report::new(chain, key)
                 })
             }
-            7..=10 => self.about_lives(),
+            7..=10 => self.invented_recovery_message(),
             11 => Message::ApprovalRequest(ApprovalRequest {
                 session: self.session(),
                 chain,
@@ -196,15 +207,21 @@ impl Walk {
                 setup,
                 fields: self.fields(),
                 extension: None,
-                asked: self.cluster.members.iter().map(|&it| (it, incarnation(it))).collect(),
+                asked: self
+                    .cluster
+                    .members
+                    .iter()
+                    .map(|&member| (member, incarnation(member)))
+                    .collect(),
             }),
             12 => {
-                let sets = self.heard.iter().find_map(|message| match message {
+                let sets = self.captured.iter().find_map(|message| match message {
                     Message::ShareRequest(request) => Some(request.sets.clone()),
                     _ => None,
                 });
                 let message = RawMessage::Plain(vec![8; 40]);
-                let (session, sets) = (self.session(), sets.unwrap_or_default());
+                let session = self.session();
+                let sets = sets.unwrap_or_default();
                 Message::RawShareRequest(RawShareRequest {
                     session,
                     chain,
@@ -223,14 +240,17 @@ impl Walk {
         }
     }
 
-    /// Something made up about incarnations and state recovery.
-    fn about_lives(&mut self) -> Message {
-        let (chain, key) = (chain(), self.cluster.key.id);
+    /// An invented message about incarnations or state recovery.
+    fn invented_recovery_message(&mut self) -> Message {
+        let chain = chain();
+        let key = self.cluster.key.id;
         match self.below(4) {
-            0 => Message::AskRecovery(SignedIncarnation::unsigned(id(CHEAT), self.incarnation())),
+            0 => {
+                Message::AskRecovery(SignedIncarnation::unsigned(id(MALICIOUS), self.incarnation()))
+            }
             1 => {
                 let record = Record::at_mark(Mark::signed(self.fields()), UnixMillis(0));
-                let watermarks = vec![KnownWatermark::of(chain, key, &record, 0)];
+                let watermarks = vec![KnownWatermark::from_record(chain, key, &record, 0)];
                 let incarnation = self.incarnation();
                 let body = RecoveryBody::Given {
                     incarnation,
@@ -247,9 +267,10 @@ impl Walk {
                 raft_generation: u64::from(self.below(9)),
                 recorded: Vec::new(),
             }),
-            // All that it can show of another is what that one has signed.
+            // It cannot forge a peer's incarnation, so it can only present one that the peer
+            // signed.
             _ => {
-                let of = self.anybody();
+                let of = self.any_member();
                 Message::Superseded(SignedIncarnation::unsigned(of, incarnation(of)))
             }
         }
@@ -259,23 +280,24 @@ impl Walk {
         match self.below(100) {
             0..=9 => {
                 self.height += i64::from(self.below(2));
-                let (at, height) = (self.honest(), self.height);
+                let at = self.honest();
+                let height = self.height;
                 self.cluster.ask(at, prevote(height, 1, 1_700_000_000), None);
             }
             10..=34 => {
                 let to = self.honest();
                 let message = match self.below(3) {
-                    0 => self.made_up(),
-                    1 => self.bent(),
+                    0 => self.invented_message(),
+                    1 => self.mutated_message(),
                     _ => {
-                        let index = self.below(self.heard.len().max(1) as u32) as usize;
-                        self.heard.get(index).cloned().unwrap_or(Message::Ping(2))
+                        let index = self.below(self.captured.len().max(1) as u32) as usize;
+                        self.captured.get(index).cloned().unwrap_or(Message::Ping(2))
                     }
                 };
-                self.cluster.deliver(id(CHEAT), to, message);
+                self.cluster.deliver(id(MALICIOUS), to, message);
             }
             35..=36 => {
-                let leader = self.anybody();
+                let leader = self.any_member();
                 for me in [1, 2, 3, 4].map(id) {
                     self.cluster.input(me, crate::signing::Input::Leader(Some(leader)));
                 }
@@ -283,49 +305,54 @@ impl Walk {
             37..=40 => {
                 self.cluster.now += Duration::from_millis(20);
                 self.cluster.wall.0 += 20;
-                let at = self.anybody();
+                let at = self.any_member();
                 self.cluster.input(at, crate::signing::Input::Timer);
             }
             41..=45 => {
                 let at = self.honest();
-                self.cluster.nodes.get_mut(&at).unwrap().engine.idle(self.cluster.now);
+                self.cluster.cosigners.get_mut(&at).unwrap().engine.idle(self.cluster.now);
                 self.cluster.input(at, crate::signing::Input::Timer);
             }
             _ => self.deliver(),
         }
+
         for member in [1, 2, 3, 4].map(id) {
             self.cluster.write_all(member);
-            self.cluster.keep_all(member);
+            self.cluster.store_all(member);
         }
-        self.look();
+        self.check_invariants();
     }
 
     fn deliver(&mut self) {
         let Some((from, to, mut message)) = self.cluster.wire.pop_front() else { return };
-        if from == id(CHEAT) || to == id(CHEAT) {
-            if self.heard.len() < REMEMBERED {
-                self.heard.push(message.clone());
+        if from == id(MALICIOUS) || to == id(MALICIOUS) {
+            if self.captured.len() < MAX_CAPTURED_MESSAGES {
+                self.captured.push(message.clone());
             } else {
-                let index = self.below(REMEMBERED as u32) as usize;
-                self.heard[index] = message.clone();
+                let index = self.below(MAX_CAPTURED_MESSAGES as u32) as usize;
+                self.captured[index] = message.clone();
             }
         }
-        if from == id(CHEAT) && self.below(3) == 0 {
-            message = self.bent();
+
+        if from == id(MALICIOUS) && self.below(3) == 0 {
+            message = self.mutated_message();
         }
         self.cluster.deliver(from, to, message);
     }
 
-    fn look(&mut self) {
+    /// Checks that no honest watermark has gone down, and that no step has two contents.
+    fn check_invariants(&mut self) {
         for member in [1, 3, 4].map(id) {
-            let node = self.cluster.nodes.get_mut(&member).unwrap();
+            let node = self.cluster.cosigners.get_mut(&member).unwrap();
             let record = node.file.record();
             if let Some(mark) = record.mark() {
-                let (hrs, fields) = (mark.hrs(), mark.fields().unwrap().clone());
+                let hrs = mark.hrs();
+                let fields = mark.fields().unwrap().clone();
                 assert!(self.last.insert(member, hrs) <= Some(hrs), "{member} has gone back");
                 let known = self.agreed.entry((member, hrs)).or_insert_with(|| fields.clone());
                 assert_eq!(*known, fields, "{member} has agreed to two contents");
             }
+
             let replicated = std::mem::take(&mut node.replicated);
             for settled in replicated {
                 let (_, fields) = crate::privval::parse_sign_bytes(&settled.sign_bytes).unwrap();
@@ -337,52 +364,68 @@ impl Walk {
         }
     }
 
-    /// The cheat has gone: the others sign what is new, at each of them, and have only it to blame.
-    fn end(mut self) -> (usize, usize) {
+    /// Checks that honest cosigners were blamed only for faults that can occur without cheating.
+    /// Then stops the malicious cosigner, and checks that each of the others gets a new vote
+    /// signed. Returns the number of signed steps and of kinds of misbehaviour.
+    fn finish(mut self) -> (usize, usize) {
         let mut kinds = BTreeMap::<Misbehaviour, u64>::new();
         for at in [1, 3, 4].map(id) {
-            for ((member, kind), count) in self.cluster.nodes[&at].engine.snapshot().faults {
+            for ((member, kind), count) in self.cluster.cosigners[&at].engine.snapshot().faults {
                 let honest = kind.is_common() || kind == Misbehaviour::HeightJump;
-                assert!(member == id(CHEAT) || honest, "{at} on {member}: {kind:?}");
+                assert!(member == id(MALICIOUS) || honest, "{at} on {member}: {kind:?}");
                 *kinds.entry(kind).or_default() += count;
             }
-            assert_eq!(self.cluster.nodes[&at].superseded, None, "no other member is superseded");
+            assert_eq!(
+                self.cluster.cosigners[&at].superseded, None,
+                "no other member is superseded"
+            );
             assert!(self.cluster.is_state_current(at));
         }
-        self.cluster.kill(id(CHEAT));
-        self.cluster.lead(Some(id(1)));
+
+        self.cluster.kill(id(MALICIOUS));
+        self.cluster.set_leader(Some(id(1)));
         self.cluster.run();
-        self.cluster.pass(Duration::from_secs(12));
+        self.cluster.advance(Duration::from_secs(12));
         self.cluster.fill_pools();
-        self.look();
+        self.check_invariants();
+
         let highest = self.last.values().max().map_or(1, |hrs| hrs.height.get());
-        // Whom it has raised as far as the credit goes is waited for: the others believe so much after a while.
+        // A watermark may have been raised by the full credit for height jumps. The other cosigners
+        // accept that height once enough time has passed.
         self.cluster.wall.0 += 24 * 3_600_000;
         for (above, at) in [(1, 1), (2, 3), (3, 4)] {
             let ticket = self.cluster.ask(id(at), prevote(highest + above, 1, 1_700_000_060), None);
-            self.cluster.pass(Duration::from_secs(1));
-            is_signed(&self.cluster.reply(id(at), ticket).expect("no reply").verdict);
+            self.cluster.advance(Duration::from_secs(1));
+            assert_is_signed(&self.cluster.reply(id(at), ticket).expect("no reply").verdict);
             self.cluster.fill_pools();
         }
+
         (self.signed.len(), kinds.len())
     }
 }
 
 fn walk(seeds: std::ops::Range<u64>, steps: usize) {
-    let (mut signed, mut most_kinds) = (0, 0);
+    let mut signed = 0;
+    let mut most_kinds = 0;
     for seed in seeds {
         let mut cluster = Cluster::new(3, 4);
-        cluster.lead(Some(id(1)));
-        let (rng, heard) = (TestRng(seed, 0), Vec::new());
-        let (agreed, last, settled) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let mut walk = Walk { cluster, rng, heard, height: 1, agreed, last, signed: settled };
+        cluster.set_leader(Some(id(1)));
+        let rng = TestRng(seed, 0);
+        let heard = Vec::new();
+        let agreed = BTreeMap::new();
+        let last = BTreeMap::new();
+        let settled = BTreeMap::new();
+        let mut walk =
+            Walk { cluster, rng, captured: heard, height: 1, agreed, last, signed: settled };
+
         for _ in 0..steps {
             walk.step();
         }
-        let (count, kinds) = walk.end();
+        let (count, kinds) = walk.finish();
         signed += count;
         most_kinds = most_kinds.max(kinds);
     }
+
     println!(
         "{signed} heights signed meanwhile, up to {most_kinds} kinds of misbehaviour in one walk"
     );
@@ -390,12 +433,12 @@ fn walk(seeds: std::ops::Range<u64>, steps: usize) {
 }
 
 #[test]
-fn whatever_one_of_four_members_says_the_others_agree_to_one_content_and_sign_when_it_has_gone() {
+fn one_byzantine_cosigner_of_four_cannot_cause_a_double_sign() {
     walk(0..12, 600);
 }
 
 #[test]
 #[ignore = "many walks; step: slow-unit"]
-fn whatever_one_of_four_members_says_in_many_walks() {
+fn one_byzantine_cosigner_cannot_cause_a_double_sign_in_many_walks() {
     walk(1000..1500, 1500);
 }

@@ -1,4 +1,9 @@
-//! The simulated cluster.
+//! A simulated cluster: real engines, with an in-memory network, disks and clock.
+//!
+//! A test submits a request with [`Cluster::ask`]. The engines' effects go into queues, which
+//! [`Cluster::run`] drains without advancing the clock. Only [`Cluster::advance`] fires timers. To
+//! inject a fault, a test stalls a queue, or holds back, modifies or drops messages. Raft is not
+//! simulated: the test sets the leader and the replicated signature.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -19,9 +24,9 @@ use crate::privval::{
     VoteEncoding, VoteKind,
 };
 use crate::protocol::{Answer, AnswerBody, Failure, LinkId, Message, SignedIncarnation};
-use crate::raft::Settled;
+use crate::raft::SettledSignature;
 use crate::signing::{
-    ChainKey, Conclusion, Effect, Engine, EngineOptions, Input, RawReply, Starting, Task,
+    ChainKey, Conclusion, Effect, Engine, EngineOptions, InitialChainState, Input, RawReply, Task,
     WholeKeyInfo,
 };
 use crate::types::{
@@ -30,8 +35,8 @@ use crate::types::{
 };
 use crate::watermark::{JumpLimit, Record, SlotDisk, Transition, WatermarkFile};
 
-/// When every test begins.
-pub(super) const WALL: UnixMillis = UnixMillis(1_700_000_000_000);
+/// The wall-clock time at which every test starts.
+pub(super) const START_TIME: UnixMillis = UnixMillis(1_700_000_000_000);
 
 /// Deterministic bytes: SHA-256 of seed and counter.
 pub(crate) struct TestRng(pub(crate) u64, pub(crate) u64);
@@ -64,7 +69,8 @@ impl TryRng for TestRng {
 
 impl TryCryptoRng for TestRng {}
 
-/// A file in memory; whoever holds it can look at it, and outlives the process that writes it.
+/// An in-memory watermark file. Clones share the bytes, so a test can read them after the process
+/// that wrote them has crashed.
 #[derive(Clone)]
 pub(super) struct MemoryDisk(pub(super) Arc<Mutex<Vec<u8>>>);
 
@@ -83,8 +89,8 @@ impl SlotDisk for MemoryDisk {
     }
 }
 
-/// One process of a member.
-pub(super) struct Node {
+/// One cosigner process: its engine, its disk, and the effects that are still pending.
+pub(super) struct SimCosigner {
     pub(super) member: MemberId,
     pub(super) key: Arc<ChainKey>,
     pub(super) give_up_after: Option<Duration>,
@@ -96,31 +102,31 @@ pub(super) struct Node {
     /// Writes stay in the queue until [`Cluster::write_all`].
     pub(super) slow_disk: bool,
     pub(super) replies: Vec<Conclusion>,
-    pub(super) replicated: Vec<Settled>,
-    /// What Raft says.
-    pub(super) replica: Arc<Mutex<Option<Settled>>>,
+    pub(super) replicated: Vec<SettledSignature>,
+    /// The latest signature in this cosigner's Raft replica. The test sets it.
+    pub(super) replica: Arc<Mutex<Option<SettledSignature>>>,
     pub(super) disconnect_validators: usize,
     pub(super) stepped_down: usize,
     pub(super) raw_replies: Vec<RawReply>,
-    /// A whole key's receipts for raw bytes that it has not come to yet.
-    pub(super) raw_uses: VecDeque<RawAllowed>,
-    /// A whole key's receipts that it has not come to yet.
-    pub(super) uses: VecDeque<Approved>,
-    pub(super) key_is: KeyIs,
-    /// What is to be computed beside the engine.
+    /// Pending calls to the whole key for raw bytes.
+    pub(super) raw_key_calls: VecDeque<RawAllowed>,
+    /// Pending calls to the whole key for approved votes and proposals.
+    pub(super) key_calls: VecDeque<Approved>,
+    pub(super) key_behaviour: KeyBehaviour,
+    /// Pending computations that the engine has delegated to a background thread.
     pub(super) tasks: VecDeque<Task>,
     /// Tasks stay in the queue until [`Cluster::compute_all`].
     pub(super) slow_arithmetic: bool,
     pub(super) alive: bool,
-    /// What is to be stored about incarnations.
-    pub(super) incarnations: VecDeque<Keeps>,
-    /// Stays in the queue until [`Cluster::keep_all`].
-    pub(super) slow_lives: bool,
+    /// Pending writes of incarnations and of the results of state recovery.
+    pub(super) recovery_writes: VecDeque<RecoveryWrite>,
+    /// Recovery writes stay in the queue until [`Cluster::store_all`].
+    pub(super) slow_recovery_writes: bool,
     pub(super) superseded: Option<Incarnation>,
 }
 
-/// What a node stores about incarnations.
-pub(super) enum Keeps {
+/// A pending write of an incarnation, of the results of state recovery, or of the boot record.
+pub(super) enum RecoveryWrite {
     SignedIncarnation(SignedIncarnation),
     Begin(u64),
     Adopt {
@@ -130,48 +136,53 @@ pub(super) enum Keeps {
     Prove,
 }
 
-/// Decides about a message from one seat to another.
-pub(super) type Catch = Box<dyn Fn(MemberId, MemberId, &Message) -> bool>;
+/// Selects messages by the sender's seat, the receiver's seat and the content.
+pub(super) type MessageFilter = Box<dyn Fn(MemberId, MemberId, &Message) -> bool>;
 
-/// What a whole key does with a receipt.
+/// How a whole key responds to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum KeyIs {
-    Well,
-    /// Uses stay in the queue until [`Cluster::use_all`].
+pub(super) enum KeyBehaviour {
+    Healthy,
+    /// Calls stay in the queue until [`Cluster::run_key_calls`].
     Slow,
     /// Fails every time.
     Broken,
-    /// Signs other bytes.
-    Lying,
-    /// Leaves the raw bytes out.
-    Forgetful,
+    /// Returns a signature over other bytes.
+    SignsWrongBytes,
+    /// Omits the signature of the non-replay-protected extension.
+    OmitsNonRp,
 }
 
-/// n engines, links between all, and messages in flight. Each process has a seat: that of a member is its own
-/// number, so that a second process of a member can have another.
+/// The cosigner processes of a cluster, and the messages in flight between them.
+///
+/// Each process is addressed by its *seat*. The seat is normally the member ID. A second process of
+/// the same member gets another seat from `clone_of`.
 pub(super) struct Cluster {
-    pub(super) nodes: BTreeMap<MemberId, Node>,
+    pub(super) cosigners: BTreeMap<MemberId, SimCosigner>,
     pub(super) members: BTreeSet<MemberId>,
+    /// Messages in flight, as (sender, receiver, message).
     pub(super) wire: VecDeque<(MemberId, MemberId, Message)>,
-    /// Members whose incoming messages are held back.
+    /// Seats whose incoming messages are held back in `held`.
     pub(super) deaf: BTreeSet<MemberId>,
     pub(super) held: Vec<(MemberId, MemberId, Message)>,
-    /// Further messages that are held back.
-    pub(super) catch: Option<Catch>,
+    /// Selects further messages to hold back.
+    pub(super) hold_filter: Option<MessageFilter>,
     pub(super) key: Arc<ChainKey>,
     pub(super) now: Instant,
     pub(super) wall: UnixMillis,
+    /// Modifies each message before delivery. It is given the sender and the receiver.
     pub(super) tamper: Option<fn(&mut Message, MemberId, MemberId)>,
-    /// Messages that get lost, and those that have.
+    /// Selects messages to drop. They are collected in `lost`.
     pub(super) lose: Option<fn(&Message) -> bool>,
     pub(super) lost: Vec<(MemberId, MemberId, Message)>,
-    /// Failures that members have answered.
+    /// The failures that cosigners have answered with, except in answers for raw bytes.
     pub(super) failures: Vec<Failure>,
-    /// Bytes of extensions that were delivered, message by message; 0 where one was named.
+    /// The size of the extension in each delivered message that has one, as (sender, receiver,
+    /// bytes). The size is 0 if the message only names the extension by its digest.
     pub(super) carried: Vec<(MemberId, MemberId, usize)>,
     tickets: u64,
-    /// Processes that were begun, and incarnations: no two are the same.
-    pub(super) begun: u64,
+    /// The source of unique process seeds and incarnation IDs.
+    pub(super) id_counter: u64,
 }
 
 pub(super) fn id(number: u64) -> MemberId {
@@ -225,58 +236,60 @@ fn block_id(block: u8) -> Option<BlockId> {
     (block != 0).then_some(BlockId { hash, parts_total: 1, parts_hash: hash })
 }
 
-/// The number of a link as seen by the seat `at`: both ends of a pair use their own.
+/// The ID of the link to `peer`, as seen from the seat `at`. Each end has its own ID. The last two
+/// decimal digits are the peer's seat, which `apply_effects` uses to route messages.
 pub(super) fn link(at: MemberId, peer: MemberId) -> LinkId {
     LinkId(u64::from(at.get()) * 100 + u64::from(peer.get()))
 }
 
 impl Cluster {
-    /// That these are 64 bytes of an Ed25519 signature of the cluster's key.
+    /// Asserts that `signature` is a valid Ed25519 signature of `message` by the cluster's key.
     pub(super) fn assert_verifies(&self, message: &[u8], signature: &[u8; 64]) {
         let signature = Signature::new(Algorithm::Ed25519, *signature);
         assert!(self.key.verifier.accepts(message, &signature));
     }
 
-    /// A connected cluster with full pools and member 1 as leader.
+    /// A connected t-of-n cluster with full nonce pools and cosigner 1 as leader.
     pub(super) fn new(t: u16, n: u16) -> Self {
         let mut cluster = Self::unconnected(t, n, Some(Duration::from_secs(3)));
         cluster.connect_all();
-        cluster.lead(Some(id(1)));
+        cluster.set_leader(Some(id(1)));
         cluster
     }
 
-    /// The same; the settings of these members say that the chain is v2 with extensions without replay
-    /// protection.
+    /// Like [`Self::new`], but `members` are configured for a v2 chain with non-replay-protected
+    /// extensions.
     pub(super) fn v2(t: u16, n: u16, members: &[u64]) -> Self {
         let dialect = |me| dialect(me, members);
-        let mut cluster = Self::begun(t, n, Some(Duration::from_secs(3)), &[], dialect);
+        let mut cluster = Self::split_ed25519(t, n, Some(Duration::from_secs(3)), &[], dialect);
         cluster.connect_all();
-        cluster.lead(Some(id(1)));
+        cluster.set_leader(Some(id(1)));
         cluster
     }
 
-    /// The same, with a ceiling on some members.
+    /// Like [`Self::new`], with a ceiling on some cosigners.
     pub(super) fn with_ceilings(t: u16, n: u16, ceilings: &[(MemberId, i64)]) -> Self {
-        let silent = |_| Dialect::default();
-        let mut cluster = Self::begun(t, n, Some(Duration::from_secs(3)), ceilings, silent);
+        let default_dialect = |_| Dialect::default();
+        let mut cluster =
+            Self::split_ed25519(t, n, Some(Duration::from_secs(3)), ceilings, default_dialect);
         cluster.connect_all();
-        cluster.lead(Some(id(1)));
+        cluster.set_leader(Some(id(1)));
         cluster
     }
 
     pub(super) fn unconnected(t: u16, n: u16, give_up_after: Option<Duration>) -> Self {
-        Self::begun(t, n, give_up_after, &[], |_| Dialect::default())
+        Self::split_ed25519(t, n, give_up_after, &[], |_| Dialect::default())
     }
 
-    /// A connected cluster whose members speak as each one's own settings say.
-    pub(super) fn speaking(t: u16, n: u16, dialect: impl Fn(MemberId) -> Dialect) -> Self {
-        let mut cluster = Self::begun(t, n, Some(Duration::from_secs(3)), &[], dialect);
+    /// Like [`Self::new`], with a dialect for each cosigner.
+    pub(super) fn with_dialects(t: u16, n: u16, dialect: impl Fn(MemberId) -> Dialect) -> Self {
+        let mut cluster = Self::split_ed25519(t, n, Some(Duration::from_secs(3)), &[], dialect);
         cluster.connect_all();
-        cluster.lead(Some(id(1)));
+        cluster.set_leader(Some(id(1)));
         cluster
     }
 
-    fn begun(
+    fn split_ed25519(
         t: u16,
         n: u16,
         give_up_after: Option<Duration>,
@@ -286,16 +299,16 @@ impl Cluster {
         Self::split(Algorithm::Ed25519, (t, n), give_up_after, ceilings, dialect)
     }
 
-    /// A connected cluster with a BLS key, and member 1 as leader.
+    /// A connected cluster with a BLS key, and cosigner 1 as leader.
     pub(super) fn bls(t: u16, n: u16, dialect: impl Fn(MemberId) -> Dialect) -> Self {
         let mut cluster =
             Self::split(Algorithm::Bls12381, (t, n), Some(Duration::from_secs(3)), &[], dialect);
         cluster.connect_all();
-        cluster.lead(Some(id(1)));
+        cluster.set_leader(Some(id(1)));
         cluster
     }
 
-    /// A connected cluster of three, led by member 1, in which each member has its own vote
+    /// A connected cluster of three, led by cosigner 1, in which each cosigner has its own vote
     /// encoding. The key is split 2-of-3 for `Some(algorithm)`, and whole otherwise.
     pub(super) fn with_vote_encodings(
         split: Option<Algorithm>,
@@ -304,11 +317,12 @@ impl Cluster {
         let configure = |me: MemberId, key: ChainKey| {
             key.with_vote_encoding(encodings[usize::from(me.get()) - 1])
         };
-        let Some(algorithm) = split else { return Self::around_with(3, None, configure) };
+        let Some(algorithm) = split else { return Self::whole_with(3, None, configure) };
+
         let give_up_after = Some(Duration::from_secs(3));
         let mut cluster = Self::split_with(algorithm, (2, 3), give_up_after, &[], configure);
         cluster.connect_all();
-        cluster.lead(Some(id(1)));
+        cluster.set_leader(Some(id(1)));
         cluster
     }
 
@@ -330,8 +344,8 @@ impl Cluster {
         ceilings: &[(MemberId, i64)],
         configure: impl Fn(MemberId, ChainKey) -> ChainKey,
     ) -> Self {
-        let (threshold, members) =
-            (Threshold::new(t, n).unwrap(), (1..=n.into()).map(id).collect());
+        let threshold = Threshold::new(t, n).unwrap();
+        let members = (1..=n.into()).map(id).collect();
         let (public_key, mut shares) = crate::key_share::split(
             algorithm,
             &[3; 32],
@@ -350,44 +364,50 @@ impl Cluster {
                 .map(|(&member, share)| (member, share.public().clone()))
                 .collect(),
         };
-        Self::of(&members, give_up_after, ceilings, |me| {
+
+        Self::from_keys(&members, give_up_after, ceilings, |me| {
             let share = shares.remove(&me).unwrap();
             let key = ChainKey::new(me, &listed, SetupHash([1; 32]), share).unwrap();
             configure(me, key)
         })
     }
 
-    /// A connected cluster of n around one whole key, with member 1 as leader; n = 1 is a node alone.
+    /// A connected cluster that uses one whole key, with cosigner 1 as leader. With n = 1, it is a
+    /// standalone signer.
     pub(super) fn whole(n: u16) -> Self {
-        Self::whole_speaking(n, |_| Dialect::default())
+        Self::whole_with_dialects(n, |_| Dialect::default())
     }
 
-    /// The same, as in [`Self::v2`].
+    /// Like [`Self::whole`], but the cosigners in `v2` are configured as in [`Self::v2`].
     pub(super) fn whole_v2(n: u16, v2: &[u64]) -> Self {
-        Self::whole_speaking(n, |me| dialect(me, v2))
+        Self::whole_with_dialects(n, |me| dialect(me, v2))
     }
 
-    /// The same, whose members speak as each one's own settings say.
-    pub(super) fn whole_speaking(n: u16, dialect: impl Fn(MemberId) -> Dialect) -> Self {
-        Self::around(n, dialect, Some(4096))
+    /// Like [`Self::whole`], with a dialect for each cosigner.
+    pub(super) fn whole_with_dialects(n: u16, dialect: impl Fn(MemberId) -> Dialect) -> Self {
+        Self::whole_with_limit(n, dialect, Some(4096))
     }
 
-    /// The same with a key that signs messages of any length.
-    pub(super) fn of_whole_without_limit(n: u16, v2: &[u64]) -> Self {
-        Self::around(n, |me| dialect(me, v2), None)
+    /// Like [`Self::whole_v2`], with a key that signs messages of any length.
+    pub(super) fn whole_without_limit(n: u16, v2: &[u64]) -> Self {
+        Self::whole_with_limit(n, |me| dialect(me, v2), None)
     }
 
-    fn around(n: u16, dialect: impl Fn(MemberId) -> Dialect, message_limit: Option<usize>) -> Self {
-        Self::around_with(n, message_limit, |me, key| key.with_dialect(dialect(me)))
+    fn whole_with_limit(
+        n: u16,
+        dialect: impl Fn(MemberId) -> Dialect,
+        message_limit: Option<usize>,
+    ) -> Self {
+        Self::whole_with(n, message_limit, |me, key| key.with_dialect(dialect(me)))
     }
 
-    fn around_with(
+    fn whole_with(
         n: u16,
         message_limit: Option<usize>,
         configure: impl Fn(MemberId, ChainKey) -> ChainKey,
     ) -> Self {
         let members: BTreeSet<MemberId> = (1..=u64::from(n)).map(id).collect();
-        let mut cluster = Self::of(&members, Some(Duration::from_secs(3)), &[], |me| {
+        let mut cluster = Self::from_keys(&members, Some(Duration::from_secs(3)), &[], |me| {
             let info = WholeKeyInfo {
                 chain: chain(),
                 public_key: PublicKey::ed25519(whole_key().verifying_key().to_bytes()),
@@ -398,41 +418,46 @@ impl Cluster {
             };
             configure(me, ChainKey::whole(info).unwrap())
         });
+
         cluster.connect_all();
-        cluster.lead(Some(id(1)));
+        cluster.set_leader(Some(id(1)));
         cluster
     }
 
-    fn of(
+    fn from_keys(
         members: &BTreeSet<MemberId>,
         give_up_after: Option<Duration>,
         ceilings: &[(MemberId, i64)],
         mut key: impl FnMut(MemberId) -> ChainKey,
     ) -> Self {
         let now = Instant::now();
-        let wall = WALL;
+        let wall = START_TIME;
+
         let mut nodes = BTreeMap::new();
         let mut any_key = None;
         for &me in members {
             let key = Arc::new(key(me));
             any_key = Some(Arc::clone(&key));
+
             let ceiling = ceilings.iter().find(|(member, _)| *member == me);
             let ceiling = ceiling.map(|(_, height)| Height::new(*height).unwrap());
             let record = Record::never_signed(wall).with_ceiling(ceiling);
             let disk = Disk::new(&key, &record, incarnation(me));
+
             let signed_incarnation = SignedIncarnation::unsigned(me, incarnation(me));
             let start = super::starts::proven();
             let seed = u64::from(me.get()) + 100;
             let process = Process { signed_incarnation, start, key, disk, give_up_after, seed };
-            nodes.insert(me, process.node(members, now, wall));
+            nodes.insert(me, process.spawn(members, now, wall));
         }
+
         Self {
-            nodes,
+            cosigners: nodes,
             members: members.clone(),
             wire: VecDeque::new(),
             deaf: BTreeSet::new(),
             held: Vec::new(),
-            catch: None,
+            hold_filter: None,
             key: any_key.unwrap(),
             now,
             wall,
@@ -442,11 +467,11 @@ impl Cluster {
             failures: Vec::new(),
             carried: Vec::new(),
             tickets: 0,
-            begun: 1000,
+            id_counter: 1000,
         }
     }
 
-    /// The member serves a chain of its own, and not the one of all others. To be called before links are up.
+    /// Makes the cosigner serve a different chain from its peers. Call it before any link is up.
     pub(super) fn serve_another_chain(&mut self, member: MemberId) {
         let mut rng = TestRng(9, 0);
         let threshold = self.key.threshold;
@@ -461,69 +486,75 @@ impl Cluster {
                 .map(|(&member, share)| (member, share.to_bytes().to_vec()))
                 .collect(),
         };
+
         let share = dealt.shares.remove(&member).unwrap();
         let key = ChainKey::new(member, &listed, SetupHash([2; 32]), share).unwrap();
+
         let dir = tempfile::tempdir().unwrap();
         let record = Record::never_signed(self.wall);
         WatermarkFile::create(dir.path(), &listed.chain, &key.id, &record).unwrap();
         let (_file, record, receipt) =
             WatermarkFile::open(dir.path(), &listed.chain, &key.id).unwrap();
         let height_jump = JumpLimit::default();
-        let (record, receipt) = (Some(record), Some(receipt));
-        let starting = Starting { key: Arc::new(key), record, receipt, height_jump };
+        let record = Some(record);
+        let receipt = Some(receipt);
+        let starting = InitialChainState { key: Arc::new(key), record, receipt, height_jump };
+
         let options = EngineOptions {
             me: member,
             signed_incarnation: SignedIncarnation::unsigned(member, incarnation(member)),
             start: super::starts::proven(),
-            tells_all: false,
+            announces_incarnation: false,
             keep_open: Duration::ZERO,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),
             unserved_keys: Vec::new(),
-            members: self.nodes.keys().copied().collect(),
+            members: self.cosigners.keys().copied().collect(),
             incarnations: BTreeMap::new(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: vec![(starting, None)],
             session_base: u64::from(member.get()),
             replica: Box::new(|_, _, _| None),
         };
+
         let engine = Engine::new(options, rng, self.now, self.wall);
-        self.nodes.get_mut(&member).unwrap().engine = engine;
+        self.cosigners.get_mut(&member).unwrap().engine = engine;
     }
 
     pub(super) fn connect_all(&mut self) {
-        let all: Vec<MemberId> = self.nodes.keys().copied().collect();
+        let all: Vec<MemberId> = self.cosigners.keys().copied().collect();
         for &a in &all {
             for &b in all.iter().filter(|&&b| b != a) {
                 self.input(a, Input::Up { peer: b, link: link(a, b), incarnation: incarnation(b) });
             }
         }
+
         self.run();
         self.fill_pools();
     }
 
     pub(super) fn fill_pools(&mut self) {
-        let all: Vec<MemberId> = self.nodes.keys().copied().collect();
+        let all: Vec<MemberId> = self.cosigners.keys().copied().collect();
         for me in all {
-            while self.nodes.get_mut(&me).unwrap().engine.idle(self.now) {
-                self.carry_out(me);
+            while self.cosigners.get_mut(&me).unwrap().engine.idle(self.now) {
+                self.apply_effects(me);
             }
         }
         self.run();
     }
 
-    pub(super) fn lead(&mut self, leader: Option<MemberId>) {
-        let all: Vec<MemberId> = self.nodes.keys().copied().collect();
+    pub(super) fn set_leader(&mut self, leader: Option<MemberId>) {
+        let all: Vec<MemberId> = self.cosigners.keys().copied().collect();
         for me in all {
             self.input(me, Input::Leader(leader));
         }
         self.run();
     }
 
-    /// The member is gone: its links drop, its messages are lost.
+    /// Stops the cosigner and notifies its peers that the links are down. Messages to it are lost.
     pub(super) fn kill(&mut self, member: MemberId) {
-        self.nodes.get_mut(&member).unwrap().alive = false;
-        let all: Vec<MemberId> = self.nodes.keys().copied().collect();
+        self.cosigners.get_mut(&member).unwrap().alive = false;
+        let all: Vec<MemberId> = self.cosigners.keys().copied().collect();
         for me in all.into_iter().filter(|&me| me != member) {
             self.input(me, Input::Down { peer: member, link: link(me, member) });
         }
@@ -553,7 +584,7 @@ impl Cluster {
         ticket
     }
 
-    /// Asks for raw bytes and runs until nothing moves, then the answer.
+    /// Requests a signature of raw bytes, runs until the cluster is idle, and returns the reply.
     pub(super) fn answer_raw(&mut self, at: MemberId, message: RawMessage) -> RawReply {
         let ticket = self.ask_raw(at, message);
         self.run();
@@ -561,12 +592,12 @@ impl Cluster {
     }
 
     pub(super) fn raw_reply(&mut self, at: MemberId, ticket: u64) -> Option<RawReply> {
-        let replies = &mut self.nodes.get_mut(&at).unwrap().raw_replies;
+        let replies = &mut self.cosigners.get_mut(&at).unwrap().raw_replies;
         let index = replies.iter().position(|reply| reply.ticket == ticket)?;
         Some(replies.remove(index))
     }
 
-    /// Asks and runs until nothing moves, then the answer.
+    /// Requests a signature, runs until the cluster is idle, and returns the reply.
     pub(super) fn answer(
         &mut self,
         at: MemberId,
@@ -579,91 +610,111 @@ impl Cluster {
     }
 
     pub(super) fn reply(&mut self, at: MemberId, ticket: u64) -> Option<Conclusion> {
-        let replies = &mut self.nodes.get_mut(&at).unwrap().replies;
+        let replies = &mut self.cosigners.get_mut(&at).unwrap().replies;
         let index = replies.iter().position(|reply| reply.ticket == ticket)?;
         Some(replies.remove(index))
     }
 
     pub(super) fn input(&mut self, at: MemberId, input: Input) {
-        let node = self.nodes.get_mut(&at).unwrap();
-        if node.alive {
-            node.engine.handle(input, self.now, self.wall);
-            self.carry_out(at);
-            while self.nodes.get_mut(&at).unwrap().engine.work(self.now) {
-                self.carry_out(at);
+        let cosigner = self.cosigners.get_mut(&at).unwrap();
+        if cosigner.alive {
+            cosigner.engine.handle(input, self.now, self.wall);
+            self.apply_effects(at);
+            while self.cosigners.get_mut(&at).unwrap().engine.work(self.now) {
+                self.apply_effects(at);
             }
-            while self.nodes.get_mut(&at).unwrap().engine.work_raw(self.now) {
-                self.carry_out(at);
+            while self.cosigners.get_mut(&at).unwrap().engine.work_raw(self.now) {
+                self.apply_effects(at);
             }
         }
     }
 
-    /// Time goes by, in steps of the nearest timer.
-    pub(super) fn pass(&mut self, time: Duration) {
+    /// Advances the clock by `time`, and fires the timers in order.
+    pub(super) fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
             self.run();
-            let alive = self.nodes.iter().filter(|(_, node)| node.alive);
-            let next = alive.map(|(&me, node)| (node.engine.next_timer(), me)).min();
+
+            let alive = self.cosigners.iter().filter(|(_, cosigner)| cosigner.alive);
+            let next = alive.map(|(&me, cosigner)| (cosigner.engine.next_timer(), me)).min();
             let Some((at, me)) = next.filter(|&(at, _)| at <= end) else { break };
+
             let passed = at.saturating_duration_since(self.now);
             self.now = self.now.max(at);
             self.wall.0 += u64::try_from(passed.as_millis()).unwrap();
             self.input(me, Input::Timer);
         }
+
         self.now = end;
     }
 
-    /// Delivers messages and writes until nothing moves.
+    /// Delivers messages and drains every queue that is not stalled, until the cluster is idle.
     pub(super) fn run(&mut self) {
         loop {
-            let fast: Vec<MemberId> = self
-                .nodes
+            let writing: Vec<MemberId> = self
+                .cosigners
                 .iter()
-                .filter(|(_, node)| node.alive && !node.slow_disk && !node.writes.is_empty())
+                .filter(|(_, cosigner)| {
+                    cosigner.alive && !cosigner.slow_disk && !cosigner.writes.is_empty()
+                })
                 .map(|(&me, _)| me)
                 .collect();
-            for me in &fast {
+            for me in &writing {
                 self.write_all(*me);
             }
-            let willing: Vec<MemberId> = self
-                .nodes
+
+            let signing: Vec<MemberId> = self
+                .cosigners
                 .iter()
-                .filter(|(_, node)| node.alive && node.key_is != KeyIs::Slow)
-                .filter(|(_, node)| !node.uses.is_empty() || !node.raw_uses.is_empty())
+                .filter(|(_, cosigner)| {
+                    cosigner.alive && cosigner.key_behaviour != KeyBehaviour::Slow
+                })
+                .filter(|(_, cosigner)| {
+                    !cosigner.key_calls.is_empty() || !cosigner.raw_key_calls.is_empty()
+                })
                 .map(|(&me, _)| me)
                 .collect();
-            for me in &willing {
-                self.use_all(*me);
+            for me in &signing {
+                self.run_key_calls(*me);
             }
-            let counting: Vec<MemberId> = self
-                .nodes
+
+            let computing: Vec<MemberId> = self
+                .cosigners
                 .iter()
-                .filter(|(_, node)| node.alive && !node.slow_arithmetic && !node.tasks.is_empty())
+                .filter(|(_, cosigner)| {
+                    cosigner.alive && !cosigner.slow_arithmetic && !cosigner.tasks.is_empty()
+                })
                 .map(|(&me, _)| me)
                 .collect();
-            for me in &counting {
+            for me in &computing {
                 self.compute_all(*me);
             }
-            let keeping: Vec<MemberId> = self
-                .nodes
+
+            let storing: Vec<MemberId> = self
+                .cosigners
                 .iter()
-                .filter(|(_, node)| node.alive && !node.slow_lives && !node.incarnations.is_empty())
+                .filter(|(_, cosigner)| {
+                    cosigner.alive
+                        && !cosigner.slow_recovery_writes
+                        && !cosigner.recovery_writes.is_empty()
+                })
                 .map(|(&me, _)| me)
                 .collect();
-            for me in &keeping {
-                self.keep_all(*me);
+            for me in &storing {
+                self.store_all(*me);
             }
+
             let Some((from, to, mut message)) = self.wire.pop_front() else {
-                if fast.is_empty()
-                    && willing.is_empty()
-                    && counting.is_empty()
-                    && keeping.is_empty()
+                if writing.is_empty()
+                    && signing.is_empty()
+                    && computing.is_empty()
+                    && storing.is_empty()
                 {
                     return;
                 }
                 continue;
             };
+
             if self.is_held_back(from, to, &message) {
                 self.held.push((from, to, message));
                 continue;
@@ -675,6 +726,7 @@ impl Cluster {
                 self.lost.push((from, to, message));
                 continue;
             }
+
             if let Message::Answer(Answer { body: AnswerBody::Failed(failure), .. }) = &message {
                 self.failures.push(*failure);
             }
@@ -683,104 +735,112 @@ impl Cluster {
             } else if message.names_extension() {
                 self.carried.push((from, to, 0));
             }
+
             self.deliver(from, to, message);
         }
     }
 
     fn is_held_back(&self, from: MemberId, to: MemberId, message: &Message) -> bool {
-        let caught = || self.catch.as_ref().is_some_and(|catch| catch(from, to, message));
+        let caught = || self.hold_filter.as_ref().is_some_and(|catch| catch(from, to, message));
         self.deaf.contains(&to) || caught()
     }
 
-    /// One message arrives.
+    /// Delivers one message immediately, bypassing all filters.
     pub(super) fn deliver(&mut self, from: MemberId, to: MemberId, message: Message) {
-        let peer = self.nodes[&from].member;
+        let peer = self.cosigners[&from].member;
         self.input(to, Input::Message { peer, link: link(to, from), message });
     }
 
-    /// The disk of a member catches up.
+    /// Completes the cosigner's pending watermark writes.
     pub(super) fn write_all(&mut self, member: MemberId) {
-        while let Some(next) = self.nodes.get_mut(&member).unwrap().writes.pop_front() {
-            let receipt = self.nodes.get_mut(&member).unwrap().file.commit(&next).unwrap();
+        while let Some(next) = self.cosigners.get_mut(&member).unwrap().writes.pop_front() {
+            let receipt = self.cosigners.get_mut(&member).unwrap().file.commit(&next).unwrap();
             self.input(member, Input::Written { chain: chain(), receipt });
         }
     }
 
-    /// Somewhere a process of this member begins an incarnation, and asks another member.
+    /// Delivers a state recovery request to `asked`, as if another process of the member `of` had
+    /// started `incarnation`.
     pub(super) fn ask_recovery(&mut self, of: MemberId, incarnation: Incarnation, asked: MemberId) {
         let message = Message::AskRecovery(SignedIncarnation::unsigned(of, incarnation));
         self.input(asked, Input::Message { peer: of, link: link(asked, of), message });
         self.run();
     }
 
-    /// What a member stores about incarnations catches up.
-    pub(super) fn keep_all(&mut self, member: MemberId) {
-        while self.keep_one(member) {}
+    /// Completes the cosigner's pending recovery writes.
+    pub(super) fn store_all(&mut self, member: MemberId) {
+        while self.store_one(member) {}
     }
 
-    /// The same for the next thing; `false` if nothing waits.
-    pub(super) fn keep_one(&mut self, member: MemberId) -> bool {
-        let Some(keeps) = self.nodes.get_mut(&member).unwrap().incarnations.pop_front() else {
+    /// Completes the next recovery write. Returns `false` if none is pending.
+    pub(super) fn store_one(&mut self, member: MemberId) -> bool {
+        let Some(write) = self.cosigners.get_mut(&member).unwrap().recovery_writes.pop_front()
+        else {
             return false;
         };
+
         let id = self.new_id();
-        let node = self.nodes.get_mut(&member).unwrap();
-        let input = match keeps {
-            Keeps::SignedIncarnation(signed_incarnation) => {
-                let (member, incarnation) =
-                    (signed_incarnation.member(), signed_incarnation.incarnation());
-                node.disk.record(&[signed_incarnation]);
+        let cosigner = self.cosigners.get_mut(&member).unwrap();
+        let input = match write {
+            RecoveryWrite::SignedIncarnation(signed_incarnation) => {
+                let member = signed_incarnation.member();
+                let incarnation = signed_incarnation.incarnation();
+                cosigner.disk.record(&[signed_incarnation]);
                 Input::IncarnationStored { member, incarnation }
             }
-            Keeps::Begin(number) => {
-                node.disk.own = Incarnation { number, id };
-                Input::IncarnationBegun(SignedIncarnation::unsigned(node.member, node.disk.own))
+            RecoveryWrite::Begin(number) => {
+                cosigner.disk.own = Incarnation { number, id };
+                Input::IncarnationBegun(SignedIncarnation::unsigned(
+                    cosigner.member,
+                    cosigner.disk.own,
+                ))
             }
-            Keeps::Adopt { incarnations, unconfigured_chains } => {
-                node.disk.record(&incarnations);
+            RecoveryWrite::Adopt { incarnations, unconfigured_chains } => {
+                cosigner.disk.record(&incarnations);
                 let unconfigured_chains = unconfigured_chains
                     .into_iter()
                     .map(|(chain, key, next)| ((chain, key), next.record().clone()));
-                node.disk.unconfigured_chains.extend(unconfigured_chains);
+                cosigner.disk.unconfigured_chains.extend(unconfigured_chains);
                 Input::Adopted
             }
-            Keeps::Prove => Input::Proven,
+            RecoveryWrite::Prove => Input::Proven,
         };
+
         self.input(member, input);
         true
     }
 
-    /// The arithmetic of a member catches up.
+    /// Runs the cosigner's pending background computations.
     pub(super) fn compute_all(&mut self, member: MemberId) {
-        while let Some(task) = self.nodes.get_mut(&member).unwrap().tasks.pop_front() {
+        while let Some(task) = self.cosigners.get_mut(&member).unwrap().tasks.pop_front() {
             self.input(member, Input::Computed(Box::new(task.run())));
         }
     }
 
-    /// The whole key of a member does what waits for it.
-    pub(super) fn use_all(&mut self, member: MemberId) {
-        while self.use_one(member) {}
+    /// Completes the pending calls to the cosigner's whole key.
+    pub(super) fn run_key_calls(&mut self, member: MemberId) {
+        while self.run_key_call(member) {}
     }
 
-    /// The same for the next thing; `false` if nothing waits.
-    pub(super) fn use_one(&mut self, member: MemberId) -> bool {
-        if let Some(approved) = self.nodes.get_mut(&member).unwrap().uses.pop_front() {
+    /// Completes the next call to the whole key. Returns `false` if none is pending.
+    pub(super) fn run_key_call(&mut self, member: MemberId) -> bool {
+        if let Some(approved) = self.cosigners.get_mut(&member).unwrap().key_calls.pop_front() {
             let sign = |bytes: &[u8]| {
                 Signature::new(Algorithm::Ed25519, whole_key().sign(bytes).to_bytes())
             };
-            let result = match self.nodes[&member].key_is {
-                KeyIs::Broken => Err(KeyFault::Unreachable("gone".to_owned())),
-                KeyIs::Lying => Ok(Signatures {
+            let result = match self.cosigners[&member].key_behaviour {
+                KeyBehaviour::Broken => Err(KeyFault::Unreachable("gone".to_owned())),
+                KeyBehaviour::SignsWrongBytes => Ok(Signatures {
                     vote: approved.vote().map(|_| sign(b"other bytes")),
                     extension: approved.extension().map(sign),
                     non_rp: approved.non_rp().map(sign),
                 }),
-                KeyIs::Forgetful => Ok(Signatures {
+                KeyBehaviour::OmitsNonRp => Ok(Signatures {
                     vote: approved.vote().map(sign),
                     extension: approved.extension().map(sign),
                     non_rp: None,
                 }),
-                KeyIs::Well | KeyIs::Slow => Ok(Signatures {
+                KeyBehaviour::Healthy | KeyBehaviour::Slow => Ok(Signatures {
                     vote: approved.vote().map(sign),
                     extension: approved.extension().map(sign),
                     non_rp: approved.non_rp().map(sign),
@@ -789,53 +849,59 @@ impl Cluster {
             self.input(member, Input::KeyUsed { chain: chain(), result });
             return true;
         }
-        if let Some(allowed) = self.nodes.get_mut(&member).unwrap().raw_uses.pop_front() {
+
+        if let Some(allowed) = self.cosigners.get_mut(&member).unwrap().raw_key_calls.pop_front() {
             let sign = |bytes: &[u8]| {
                 Signature::new(Algorithm::Ed25519, whole_key().sign(bytes).to_bytes())
             };
-            let result = match self.nodes[&member].key_is {
-                KeyIs::Broken => Err(KeyFault::Unreachable("gone".to_owned())),
-                KeyIs::Lying => Ok(sign(b"other bytes")),
-                KeyIs::Well | KeyIs::Slow | KeyIs::Forgetful => Ok(sign(allowed.as_bytes())),
+            let result = match self.cosigners[&member].key_behaviour {
+                KeyBehaviour::Broken => Err(KeyFault::Unreachable("gone".to_owned())),
+                KeyBehaviour::SignsWrongBytes => Ok(sign(b"other bytes")),
+                KeyBehaviour::Healthy | KeyBehaviour::Slow | KeyBehaviour::OmitsNonRp => {
+                    Ok(sign(allowed.as_bytes()))
+                }
             };
             self.input(member, Input::KeyUsedRaw { chain: chain(), result });
             return true;
         }
+
         false
     }
 
-    fn carry_out(&mut self, me: MemberId) {
-        let node = self.nodes.get_mut(&me).unwrap();
-        for effect in node.engine.take_effects() {
+    fn apply_effects(&mut self, me: MemberId) {
+        let cosigner = self.cosigners.get_mut(&me).unwrap();
+        for effect in cosigner.engine.take_effects() {
             match effect {
-                Effect::Write { transition, .. } => node.writes.push_back(transition),
+                Effect::Write { transition, .. } => cosigner.writes.push_back(transition),
                 Effect::Send { link: LinkId(link), message } => {
                     let to = id(link % 100);
                     self.wire.push_back((me, to, message));
                 }
-                Effect::UseKey { approved, .. } => node.uses.push_back(approved),
-                Effect::SignRaw { allowed, .. } => node.raw_uses.push_back(allowed),
-                Effect::RawReply(reply) => node.raw_replies.push(reply),
-                Effect::Compute(task) => node.tasks.push_back(*task),
-                Effect::StepDown => node.stepped_down += 1,
-                Effect::Reply(reply) => node.replies.push(reply),
-                Effect::Replicate(settled) => node.replicated.push(settled),
-                Effect::LetValidatorsGo | Effect::LetValidatorsOfGo(_) => {
-                    node.disconnect_validators += 1;
+                Effect::UseKey { approved, .. } => cosigner.key_calls.push_back(approved),
+                Effect::SignRaw { allowed, .. } => cosigner.raw_key_calls.push_back(allowed),
+                Effect::RawReply(reply) => cosigner.raw_replies.push(reply),
+                Effect::Compute(task) => cosigner.tasks.push_back(*task),
+                Effect::StepDown => cosigner.stepped_down += 1,
+                Effect::Reply(reply) => cosigner.replies.push(reply),
+                Effect::Replicate(settled) => cosigner.replicated.push(settled),
+                Effect::DisconnectNodes | Effect::DisconnectChainNodes(_) => {
+                    cosigner.disconnect_validators += 1;
                 }
-                Effect::StoreIncarnation(signed_incarnation) => {
-                    node.incarnations.push_back(Keeps::SignedIncarnation(signed_incarnation))
-                }
+                Effect::StoreIncarnation(signed_incarnation) => cosigner
+                    .recovery_writes
+                    .push_back(RecoveryWrite::SignedIncarnation(signed_incarnation)),
                 Effect::BeginIncarnation { number } => {
-                    node.incarnations.push_back(Keeps::Begin(number))
+                    cosigner.recovery_writes.push_back(RecoveryWrite::Begin(number))
                 }
                 Effect::Adopt { incarnations, unconfigured_chains } => {
-                    node.incarnations.push_back(Keeps::Adopt { incarnations, unconfigured_chains });
+                    cosigner
+                        .recovery_writes
+                        .push_back(RecoveryWrite::Adopt { incarnations, unconfigured_chains });
                 }
-                Effect::Prove => node.incarnations.push_back(Keeps::Prove),
-                Effect::Superseded { begun, .. } => node.superseded = Some(begun),
+                Effect::Prove => cosigner.recovery_writes.push_back(RecoveryWrite::Prove),
+                Effect::Superseded { begun, .. } => cosigner.superseded = Some(begun),
                 Effect::ForgetMembers(members) => {
-                    node.disk.incarnations.retain(|member, _| !members.contains(member));
+                    cosigner.disk.incarnations.retain(|member, _| !members.contains(member));
                 }
                 Effect::RaftGeneration { .. } | Effect::Count(_) => {}
             }
@@ -843,10 +909,12 @@ impl Cluster {
     }
 }
 
-/// What a member's settings say of the chain.
+/// The dialect of cosigner `me`: v2 with non-replay-protected extensions if it is listed in `v2`,
+/// and the default otherwise.
 pub(super) fn dialect(me: MemberId, v2: &[u64]) -> Dialect {
-    match v2.contains(&u64::from(me.get())) {
-        true => Dialect { version: Version::V2, non_rp_extensions: true, ..Dialect::default() },
-        false => Dialect::default(),
+    if v2.contains(&u64::from(me.get())) {
+        Dialect { version: Version::V2, non_rp_extensions: true, ..Dialect::default() }
+    } else {
+        Dialect::default()
     }
 }

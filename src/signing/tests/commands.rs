@@ -23,7 +23,7 @@ fn unpause(above: i64) -> KeyCommand {
 }
 
 fn signed_up_to_five() -> Cluster {
-    let mut cluster = Cluster::of_leaders(2, 3);
+    let mut cluster = Cluster::all_leaders(2, 3);
     assert!(cluster.signs(id(1), precommit(5, 1, 6)));
     cluster
 }
@@ -38,17 +38,17 @@ fn a_pause_never_raises_a_ceiling() {
 }
 
 #[test]
-fn the_end_of_a_pause_raises_the_watermark_in_the_same_write_but_not_without_limit() {
+fn unpause_raises_the_watermark_within_a_limit() {
     let mut cluster = signed_up_to_five();
     let paused = after(&mut cluster, KeyCommand::Pause(height(6)));
     assert_eq!(after(&mut cluster, unpause(1 << 40)), paused);
 
     assert_eq!(after(&mut cluster, unpause(30)), KeyState::Active);
-    assert_eq!(cluster.nodes[&id(1)].file.record().hrs().unwrap().height, height(30));
+    assert_eq!(cluster.cosigners[&id(1)].file.record().hrs().unwrap().height, height(30));
 }
 
 #[test]
-fn the_end_of_a_pause_does_not_activate_a_key_that_was_handed_over() {
+fn unpause_does_not_activate_a_handed_over_key() {
     let mut cluster = signed_up_to_five();
     after(&mut cluster, KeyCommand::Pause(height(6)));
     assert_eq!(after(&mut cluster, KeyCommand::HandOver), KeyState::HandedOver);
@@ -63,11 +63,12 @@ fn a_running_cosigner_does_not_hand_over_a_suspended_key() {
 }
 
 #[test]
-fn a_cosigner_names_its_shares_only_while_their_holders_are_not_changing() {
+fn settled_setup_is_not_reported_while_holders_are_changing() {
     let mut cluster = signed_up_to_five();
-    let setup =
-        |cluster: &Cluster| cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].settled_setup;
-    let key = Arc::clone(&cluster.nodes[&id(1)].key);
+    let setup = |cluster: &Cluster| {
+        cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].settled_setup
+    };
+    let key = Arc::clone(&cluster.cosigners[&id(1)].key);
     assert_eq!(setup(&cluster), Some(key.setup));
 
     let unsettled = Some([id(1), id(4)].into());

@@ -1,91 +1,96 @@
-//! Requests go around a leader that is late, and while nobody leads to whoever led last.
+//! Deputies: a request bypasses a late leader, and goes to the previous leader during an election.
 
 use std::time::Duration;
 
-use super::cheats::is_signed;
+use super::cheats::assert_is_signed;
 use super::cluster::{Cluster, id, precommit, prevote};
 use crate::protocol::Message;
 use crate::signing::{Input, Verdict};
 use crate::types::{Hrs, MemberId};
 
-/// Requests of others do not reach member 1. It hears everything else.
+/// Holds back the requests forwarded to cosigner 1. All other messages reach it.
 fn ignore_requests(cluster: &mut Cluster) {
     cluster.hold_back(|_, to, message| to == id(1) && matches!(message, Message::Forward(_)));
 }
 
-/// After how many milliseconds a vote of member 3 is signed, and who coordinated it.
+/// Requests a vote at cosigner 3. Returns the milliseconds until it is signed, and its coordinator.
 fn signed_after(cluster: &mut Cluster, height: i64) -> (u64, MemberId) {
     let ticket = cluster.ask(id(3), prevote(height, 1, 6), None);
     cluster.run();
     for passed_ms in 0..1000 {
         if let Some(reply) = cluster.reply(id(3), ticket) {
-            is_signed(&reply.verdict);
+            assert_is_signed(&reply.verdict);
             return (passed_ms, reply.coordinator);
         }
-        cluster.pass(Duration::from_millis(1));
+        cluster.advance(Duration::from_millis(1));
     }
     panic!("no reply")
 }
 
-/// Who coordinates a vote of its own for each member, where no time passes.
+/// Requests a different vote at each cosigner without advancing the clock, and returns the
+/// coordinators.
 fn coordinators(cluster: &mut Cluster, height: i64) -> [MemberId; 3] {
     [1, 2, 3].map(|at| {
         let reply =
             cluster.answer(id(at), prevote(height + i64::try_from(at).unwrap(), 1, 6), None);
-        is_signed(&reply.verdict);
+        assert_is_signed(&reply.verdict);
         reply.coordinator
     })
 }
 
-/// What a member has last given to Raft.
+/// The step of the last signature that the cosigner has submitted to Raft.
 fn last_replicated(cluster: &Cluster, at: u64) -> Option<Hrs> {
-    cluster.nodes[&id(at)].replicated.last().map(|settled| settled.hrs().unwrap())
+    cluster.cosigners[&id(at)].replicated.last().map(|settled| settled.hrs().unwrap())
 }
 
 #[test]
-fn a_leader_is_waited_for_twice_as_long_as_it_usually_takes_within_bounds() {
-    // So many requests were answered before, each after so long.
+fn leader_timeout_is_twice_its_usual_latency_within_bounds() {
+    // The leader first answers `answered` requests, each after `after_ms`.
     for (answered, after_ms, waited_ms) in [(0, 0, 250), (1, 0, 50), (70, 100, 200)] {
         let mut cluster = Cluster::new(2, 3);
         for height in 1..=answered {
             ignore_requests(&mut cluster);
             let ticket = cluster.ask(id(3), prevote(height, 1, 6), None);
-            cluster.pass(Duration::from_millis(after_ms));
+            cluster.advance(Duration::from_millis(after_ms));
             cluster.deliver_held();
             assert_eq!(cluster.reply(id(3), ticket).expect("no reply").coordinator, id(1));
         }
+
         ignore_requests(&mut cluster);
         assert_eq!(signed_after(&mut cluster, 100), (waited_ms, id(2)));
     }
 }
 
+/// A late leader is bypassed until it answers a request or a ping, or reconnects.
 #[test]
-fn a_leader_that_was_late_is_not_waited_for_again_until_it_is_heard_of() {
+fn late_leader_is_bypassed_until_it_responds_or_reconnects() {
     type Happens = fn(&mut Cluster);
     let heard_of: [(&str, Happens); 3] = [
         ("it has answered, late", Cluster::deliver_held),
         ("it has answered a ping", |cluster| {
-            cluster.caught();
-            cluster.pass(Duration::from_secs(1));
+            cluster.take_held();
+            cluster.advance(Duration::from_secs(1));
         }),
         ("its link is new", |cluster| {
-            cluster.caught();
+            cluster.take_held();
             cluster.connect(id(1), id(3));
             cluster.run();
         }),
     ];
+
     for (how, is_heard_of) in heard_of {
         let mut cluster = Cluster::new(2, 3);
         ignore_requests(&mut cluster);
         assert_eq!(signed_after(&mut cluster, 1), (250, id(2)));
         assert_eq!(signed_after(&mut cluster, 2), (0, id(2)));
+
         is_heard_of(&mut cluster);
         assert_eq!(signed_after(&mut cluster, 3), (0, id(1)), "{how}");
     }
 }
 
 #[test]
-fn a_leader_of_which_nothing_is_heard_is_tried_again_after_two_seconds() {
+fn silent_leader_is_retried_after_two_seconds() {
     let mut cluster = Cluster::new(2, 3);
     cluster.hold_back(|from, to, message| match message {
         Message::Forward(_) => to == id(1),
@@ -93,14 +98,15 @@ fn a_leader_of_which_nothing_is_heard_is_tried_again_after_two_seconds() {
         _ => false,
     });
     assert_eq!(signed_after(&mut cluster, 1), (250, id(2)));
-    cluster.pass(Duration::from_millis(1999));
+    cluster.advance(Duration::from_millis(1999));
     assert_eq!(signed_after(&mut cluster, 2), (0, id(2)));
-    cluster.pass(Duration::from_millis(1));
+    cluster.advance(Duration::from_millis(1));
     assert_eq!(signed_after(&mut cluster, 3), (250, id(2)));
 }
 
+/// A signature that arrives late clears the failures counted against the leader.
 #[test]
-fn a_signature_that_comes_late_ends_what_was_held_against_the_leader() {
+fn late_signature_clears_the_leaders_failures() {
     for (is_answered, next) in [(true, 1), (false, 2)] {
         let mut cluster = Cluster::new(2, 3);
         for height in 1..=3 {
@@ -109,44 +115,48 @@ fn a_signature_that_comes_late_ends_what_was_held_against_the_leader() {
             if is_answered {
                 cluster.deliver_held();
             } else {
-                cluster.caught();
+                cluster.take_held();
             }
-            // It answers a ping in either case, so that it is asked again.
-            cluster.pass(Duration::from_secs(1));
+            // The leader answers a ping in either case, so it is asked again.
+            cluster.advance(Duration::from_secs(1));
         }
+
         assert_eq!(signed_after(&mut cluster, 4), (0, id(next)));
     }
 }
 
+/// During an election, the previous leader keeps coordinating without requesting the peers'
+/// watermarks.
 #[test]
-fn while_nobody_leads_the_last_leader_goes_on_and_asks_nobody_what_was_signed() {
+fn previous_leader_continues_during_an_election_without_watermark_requests() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.lead(Some(id(3)));
+    cluster.set_leader(Some(id(3)));
     cluster.hold_back(|_, _, message| matches!(message, Message::AskWatermark { .. }));
-    // It hears of it before those that send it requests.
+    // The leader learns of the election before the cosigners that forward requests to it.
     cluster.input(id(3), Input::Leader(None));
+
     assert_eq!(coordinators(&mut cluster, 1), [id(3); 3]);
-    cluster.lead(None);
+    cluster.set_leader(None);
     assert_eq!(coordinators(&mut cluster, 10), [id(3); 3]);
-    assert_eq!(cluster.caught(), []);
+    assert_eq!(cluster.take_held(), []);
 }
 
 #[test]
-fn where_the_last_leader_is_gone_the_lowest_member_coordinates() {
+fn lowest_id_coordinates_when_the_previous_leader_is_down() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.lead(Some(id(3)));
-    cluster.lead(None);
+    cluster.set_leader(Some(id(3)));
+    cluster.set_leader(None);
     cluster.kill(id(3));
     let reply = cluster.answer(id(2), prevote(1, 1, 6), None);
-    is_signed(&reply.verdict);
+    assert_is_signed(&reply.verdict);
     assert_eq!(reply.coordinator, id(1));
 }
 
 #[test]
-fn the_last_leader_refuses_requests_once_another_one_leads() {
+fn previous_leader_stops_coordinating_once_another_is_elected() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.lead(Some(id(3)));
-    // Member 2 has not heard of it.
+    cluster.set_leader(Some(id(3)));
+    // Cosigner 2 has not learned of the new leader.
     for at in [1, 3] {
         cluster.input(id(at), Input::Leader(Some(id(1))));
     }
@@ -154,20 +164,22 @@ fn the_last_leader_refuses_requests_once_another_one_leads() {
 }
 
 #[test]
-fn a_vote_gets_one_signature_though_two_members_have_coordinated_it() {
+fn vote_with_two_coordinators_gets_one_signature() {
     let mut cluster = Cluster::new(2, 3);
-    // What the deputy reports is on its way while the leader signs.
+    // The deputy's report of its signature has not reached the leader when the leader signs.
     cluster.lose = Some(|message| match message {
         Message::Watermark(report) => report.signature.is_some(),
         _ => false,
     });
+
     ignore_requests(&mut cluster);
     let ticket = cluster.ask(id(3), prevote(1, 1, 6), None);
     cluster.run();
-    cluster.pass(Duration::from_millis(250));
+    cluster.advance(Duration::from_millis(250));
     let first = cluster.reply(id(3), ticket).expect("no reply");
     assert_eq!(first.coordinator, id(2));
     let Verdict::Signed(first) = first.verdict else { panic!("{:?}", first.verdict) };
+
     cluster.deliver_held();
     // The leader answers requests again.
     cluster.connect(id(1), id(3));
@@ -178,12 +190,13 @@ fn a_vote_gets_one_signature_though_two_members_have_coordinated_it() {
 }
 
 #[test]
-fn what_a_deputy_has_signed_is_known_to_every_other_member() {
+fn deputy_signature_reaches_every_other_cosigner() {
     for (other, gone) in [(2, 3), (3, 2)] {
         let mut cluster = Cluster::new(2, 3);
-        cluster.lead(None);
+        cluster.set_leader(None);
         let first = cluster.answer(id(1), precommit(5, 1, 6), None).verdict;
         let Verdict::Signed(first) = first else { panic!("{first:?}") };
+
         cluster.kill(id(1));
         cluster.kill(id(gone));
         let again = cluster.answer(id(other), precommit(5, 1, 66), None).verdict;
@@ -192,7 +205,7 @@ fn what_a_deputy_has_signed_is_known_to_every_other_member() {
 }
 
 #[test]
-fn a_leader_replicates_what_it_hears_that_a_deputy_has_signed() {
+fn leader_replicates_a_signature_reported_by_a_deputy() {
     let mut cluster = Cluster::new(2, 3);
     ignore_requests(&mut cluster);
     assert_eq!(signed_after(&mut cluster, 1), (250, id(2)));
@@ -200,30 +213,33 @@ fn a_leader_replicates_what_it_hears_that_a_deputy_has_signed() {
 }
 
 #[test]
-fn a_new_leader_replicates_what_a_deputy_has_signed_before() {
+fn new_leader_replicates_an_earlier_deputy_signature() {
     for has_heard_of_it in [false, true] {
         let mut cluster = Cluster::new(2, 3);
-        cluster.lead(None);
+        cluster.set_leader(None);
         if !has_heard_of_it {
             cluster.lose = Some(|message| matches!(message, Message::Watermark(_)));
         }
-        is_signed(&cluster.answer(id(1), prevote(1, 1, 6), None).verdict);
+        assert_is_signed(&cluster.answer(id(1), prevote(1, 1, 6), None).verdict);
+
         cluster.lose = None;
-        cluster.lead(Some(id(3)));
+        cluster.set_leader(Some(id(3)));
         let replicated = last_replicated(&cluster, 3);
         assert_eq!(replicated, Some(prevote(1, 1, 6).hrs()), "heard: {has_heard_of_it}");
     }
 }
 
+/// A cosigner caches signatures from its peers' reports only while there is no leader.
 #[test]
-fn who_follows_a_leader_takes_no_signatures_from_what_others_report() {
+fn reported_signatures_are_cached_only_without_a_leader() {
     for (leader, is_taken) in [(Some(id(1)), false), (None, true)] {
         let mut cluster = Cluster::new(2, 3);
-        cluster.lead(leader);
+        cluster.set_leader(leader);
         let reply = cluster.answer(id(1), precommit(5, 1, 6), None);
         assert_eq!(reply.trace.signers, [id(1), id(2)]);
-        // All members say each second what they have signed.
-        cluster.pass(Duration::from_secs(1));
+        // Every second, each cosigner reports what it has signed.
+        cluster.advance(Duration::from_secs(1));
+
         cluster.kill(id(1));
         cluster.kill(id(2));
         assert_eq!(cluster.signs(id(3), precommit(5, 1, 6)), is_taken);
@@ -231,26 +247,30 @@ fn who_follows_a_leader_takes_no_signatures_from_what_others_report() {
 }
 
 #[test]
-fn a_reply_says_whether_its_coordinator_did_not_lead() {
+fn reply_reports_whether_the_coordinator_was_a_deputy() {
     let mut cluster = Cluster::new(2, 3);
     let mut height = 0;
     let mut coordinated = |cluster: &mut Cluster, at| {
         height += 1;
         let reply = cluster.answer(id(at), prevote(height, 1, 6), None);
-        is_signed(&reply.verdict);
+        assert_is_signed(&reply.verdict);
         (reply.coordinator, reply.deputy)
     };
+
     for at in [1, 3] {
         assert_eq!(coordinated(&mut cluster, at), (id(1), false));
     }
-    cluster.lead(None);
+
+    cluster.set_leader(None);
     for at in [1, 3] {
         assert_eq!(coordinated(&mut cluster, at), (id(1), true));
     }
-    cluster.lead(Some(id(2)));
+
+    cluster.set_leader(Some(id(2)));
     for at in [1, 3] {
         assert_eq!(coordinated(&mut cluster, at), (id(2), false));
     }
+
     cluster.kill(id(2));
     for at in [1, 3] {
         assert_eq!(coordinated(&mut cluster, at), (id(1), true));

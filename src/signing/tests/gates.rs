@@ -1,11 +1,12 @@
-//! What must hold before anything leaves: I3, I4, I5, I8, one test for each gate.
+//! The checks that must pass before a share or signature is released (I3, I4, I5, I8), with one
+//! test for each. In test names, an "order" is a share request.
 
 use std::time::Duration;
 
 use super::cluster::{Cluster, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, ExtensionSignature, Fields, extension_sign_bytes, sign_bytes};
-use crate::protocol::{AnswerBody, Carried, Failure, Message, Part, ShareRequest, Signed};
-use crate::raft::Settled;
+use crate::protocol::{AnswerBody, CarriedExtension, Failure, Message, Part, ShareRequest, Signed};
+use crate::raft::SettledSignature;
 use crate::signing::coordinator::chain_queue::ChainQueue;
 use crate::signing::{Input, Verdict};
 use crate::types::{Algorithm, Height, MemberId, Signature};
@@ -17,15 +18,18 @@ fn forged() -> Signature {
     Signature::new(Algorithm::Ed25519, [7; 64])
 }
 
-/// Signed now, not repeated, with a signature that verifies.
-fn assert_signed_anew(cluster: &Cluster, verdict: &Verdict, fields: &Fields) {
+/// Asserts that the verdict is a new, valid signature, and not a repeated one.
+fn assert_newly_signed(cluster: &Cluster, verdict: &Verdict, fields: &Fields) {
     let Verdict::Signed(Signed { signature, .. }) = verdict else { panic!("{verdict:?}") };
     let signature = signature.as_bytes().try_into().unwrap();
     cluster.assert_verifies(&sign_bytes(&chain(), fields), signature);
 }
 
-/// Share requests that the leader has sent for these fields and that no member has received yet.
-fn orders_in_flight(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, ShareRequest)> {
+/// Requests a signature at the leader, and intercepts the share requests that it sends.
+fn intercept_share_requests(
+    cluster: &mut Cluster,
+    fields: Fields,
+) -> Vec<(MemberId, ShareRequest)> {
     cluster.ask(id(1), fields, None);
     let requests = cluster.wire.drain(..).filter_map(|(_, to, message)| match message {
         Message::ShareRequest(request) => Some((to, request)),
@@ -39,7 +43,7 @@ fn deliver(cluster: &mut Cluster, to: MemberId, request: ShareRequest) {
     cluster.run();
 }
 
-/// Runs one share request at a member and returns what it answers, if it answers.
+/// Delivers one share request to a cosigner, and returns its answer, if there is one.
 fn answer_to(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> Option<AnswerBody> {
     cluster.deaf.insert(id(1));
     cluster.held.clear();
@@ -52,11 +56,12 @@ fn answer_to(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> Opti
 }
 
 #[test]
-fn no_share_leaves_before_its_watermark_is_on_disk() {
+fn share_is_sent_only_after_the_watermark_is_durable() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
-    cluster.nodes.get_mut(&to).unwrap().slow_disk = true;
+    let (to, request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
+
     cluster.deaf.insert(id(1));
     cluster.write_all(to);
     cluster.run();
@@ -69,12 +74,13 @@ fn no_share_leaves_before_its_watermark_is_on_disk() {
 }
 
 #[test]
-fn no_share_of_the_leader_enters_an_aggregate_before_its_watermark_is_on_disk() {
+fn leader_share_is_aggregated_only_after_its_watermark_is_durable() {
     let mut cluster = Cluster::new(2, 2);
-    cluster.nodes.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     assert!(cluster.reply(id(1), ticket).is_none(), "the other member's share alone is not enough");
+
     cluster.write_all(id(1));
     cluster.run();
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
@@ -82,17 +88,19 @@ fn no_share_of_the_leader_enters_an_aggregate_before_its_watermark_is_on_disk() 
 }
 
 #[test]
-fn after_a_failed_write_a_member_gives_nothing_any_more() {
+fn cosigner_gives_no_shares_after_a_failed_write() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, mut request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, mut request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     request.sets[0].id = 7;
-    cluster.nodes.get_mut(&to).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
-    cluster.nodes.get_mut(&to).unwrap().writes.clear();
+
+    cluster.cosigners.get_mut(&to).unwrap().writes.clear();
     cluster.deaf.insert(id(1));
     cluster.input(to, Input::WriteFailed { chain: chain() });
     cluster.run();
     cluster.deaf.clear();
+
     let mut answers = cluster.held.drain(..).filter_map(|(from, _, message)| match message {
         Message::Answer(answer) if from == to => Some((answer.sets, answer.body)),
         _ => None,
@@ -100,8 +108,9 @@ fn after_a_failed_write_a_member_gives_nothing_any_more() {
     let failed = AnswerBody::Failed(Failure::State);
     assert_eq!(answers.next(), Some((vec![7], failed)), "of what was waiting");
     drop(answers);
+
     let later = (6..20).find_map(|height| {
-        let requests = orders_in_flight(&mut cluster, prevote(height, 1, 6));
+        let requests = intercept_share_requests(&mut cluster, prevote(height, 1, 6));
         requests.into_iter().find(|(member, _)| *member == to)
     });
     let answer = answer_to(&mut cluster, to, later.unwrap().1);
@@ -109,29 +118,31 @@ fn after_a_failed_write_a_member_gives_nothing_any_more() {
 }
 
 #[test]
-fn a_second_order_waits_for_the_write_that_the_first_one_started() {
+fn share_request_stays_pending_on_a_single_watermark_write() {
     let mut cluster = Cluster::new(2, 3);
-    let first = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let first = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let to = first.0;
-    cluster.nodes.get_mut(&to).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
     assert_eq!(answer_to(&mut cluster, to, first.1), None);
-    cluster.pass(Duration::from_millis(60));
+
+    cluster.advance(Duration::from_millis(60));
     let mut second = None;
     for (_, receiver, message) in cluster.wire.drain(..).collect::<Vec<_>>() {
         if let (true, Message::ShareRequest(request)) = (receiver == to, message) {
             second = Some(request);
         }
     }
+
     if let Some(request) = second {
         assert_eq!(answer_to(&mut cluster, to, request), None);
     }
-    assert_eq!(cluster.nodes[&to].writes.len(), 1, "one write covers both");
+    assert_eq!(cluster.cosigners[&to].writes.len(), 1, "one write covers both");
 }
 
 #[test]
-fn a_replayed_order_finds_its_nonce_gone() {
+fn replayed_share_request_fails_with_unknown_nonce() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let first = answer_to(&mut cluster, to, request.clone()).unwrap();
     assert!(matches!(first, AnswerBody::Shares(_)));
     let again = answer_to(&mut cluster, to, request).unwrap();
@@ -139,20 +150,21 @@ fn a_replayed_order_finds_its_nonce_gone() {
 }
 
 #[test]
-fn a_refused_order_has_spent_its_nonce_all_the_same() {
+fn refused_share_request_consumes_its_nonce() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let mut foreign = request.clone();
     foreign.setup = crate::types::SetupHash([9; 32]);
     let refused = answer_to(&mut cluster, to, foreign).unwrap();
+
     assert_eq!(refused, AnswerBody::Failed(Failure::OtherSetup));
     let again = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(again, AnswerBody::Failed(Failure::UnknownNonce));
 }
 
 #[test]
-fn no_two_processes_open_the_same_session() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn different_processes_use_different_session_ids() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let sessions = [1, 2].map(|at| {
         cluster.ask(id(at), prevote(5, 1, 6), None);
         cluster.wire.drain(..).find_map(|(_, _, message)| match message {
@@ -164,55 +176,60 @@ fn no_two_processes_open_the_same_session() {
 }
 
 #[test]
-fn a_nonce_dies_with_the_link_it_was_made_for() {
+fn nonces_are_discarded_when_their_link_closes() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     cluster.kill(id(1));
-    cluster.nodes.get_mut(&id(1)).unwrap().alive = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().alive = true;
     cluster.connect_all();
     let answer = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::UnknownNonce));
 }
 
+/// Closing a link discards only that link's shares among those that are waiting for a write.
 #[test]
-fn what_waits_for_a_disk_goes_with_the_link_that_has_asked_for_it_and_with_no_other() {
-    let mut cluster = Cluster::of_leaders(3, 3);
-    cluster.nodes.get_mut(&id(3)).unwrap().slow_disk = true;
+fn closing_a_link_discards_only_its_own_pending_shares() {
+    let mut cluster = Cluster::all_leaders(3, 3);
+    cluster.cosigners.get_mut(&id(3)).unwrap().slow_disk = true;
     for at in [1, 2] {
         cluster.ask(id(at), prevote(5, 1, 6), None);
     }
     cluster.run();
+
     cluster.cut(id(1), id(3));
     cluster.write_all(id(3));
-    let answers = cluster.wire.iter().filter(|(_, _, it)| matches!(it, Message::Answer(_)));
+    let answers =
+        cluster.wire.iter().filter(|(_, _, message)| matches!(message, Message::Answer(_)));
     let answered: Vec<MemberId> = answers.map(|(_, to, _)| *to).collect();
     assert_eq!(answered, [id(2)]);
 }
 
 #[test]
-fn an_order_for_another_incarnation_of_this_member_gets_nothing() {
+fn share_request_for_another_incarnation_is_refused() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, mut request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, mut request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     request.sets[0].signers.get_mut(&to).unwrap().incarnation.number = 2;
     let answer = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::OtherIncarnation));
-    assert!(cluster.nodes[&to].file.record().mark().is_none(), "nothing was recorded");
+    assert!(cluster.cosigners[&to].file.record().mark().is_none(), "nothing was recorded");
 }
 
 #[test]
-fn a_set_with_a_superseded_signer_gets_nothing() {
+fn set_with_a_superseded_signer_is_refused() {
     let mut cluster = Cluster::new(2, 3);
-    // Its coordinator does not hear of it.
+    // The coordinator does not learn that it is superseded.
     cluster.lose = Some(|message| matches!(message, Message::Superseded(_)));
     let mut later = incarnation(id(1));
     later.number = 7;
     for me in [2, 3] {
         cluster.ask_recovery(id(1), later, id(me));
     }
-    let (to, mut request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+
+    let (to, mut request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let answer = answer_to(&mut cluster, to, request.clone()).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::SupersededSigner));
-    let (_, other) = orders_in_flight(&mut cluster, prevote(6, 1, 6)).remove(0);
+
+    let (_, other) = intercept_share_requests(&mut cluster, prevote(6, 1, 6)).remove(0);
     request = other;
     request.sets[0].signers.get_mut(&id(1)).unwrap().incarnation = later;
     let answer = answer_to(&mut cluster, to, request).unwrap();
@@ -220,9 +237,9 @@ fn a_set_with_a_superseded_signer_gets_nothing() {
 }
 
 #[test]
-fn a_recorded_incarnation_never_goes_down() {
+fn recorded_incarnation_never_decreases() {
     let mut cluster = Cluster::new(2, 3);
-    // Its coordinator does not hear of it.
+    // The coordinator does not learn that it is superseded.
     cluster.lose = Some(|message| matches!(message, Message::Superseded(_)));
     let mut later = incarnation(id(1));
     later.number = 7;
@@ -230,19 +247,21 @@ fn a_recorded_incarnation_never_goes_down() {
         cluster.ask_recovery(id(1), later, id(me));
         cluster.ask_recovery(id(1), incarnation(id(1)), id(me));
     }
-    let (to, request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+
+    let (to, request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let answer = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::SupersededSigner));
 }
 
 #[test]
-fn a_set_of_another_size_or_without_this_member_gets_nothing() {
+fn set_of_the_wrong_size_or_without_the_recipient_is_malformed() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let mut alone = request.clone();
     alone.sets[0].signers.retain(|&member, _| member == to);
     let answer = answer_to(&mut cluster, to, alone).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::Malformed));
+
     let mut without = request;
     without.sets[0].signers.remove(&to);
     let answer = answer_to(&mut cluster, to, without).unwrap();
@@ -250,27 +269,27 @@ fn a_set_of_another_size_or_without_this_member_gets_nothing() {
 }
 
 #[test]
-fn an_extension_without_its_precommit_gets_nothing() {
+fn extension_share_request_for_a_prevote_is_malformed() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, mut request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
-    request.extension = Some(Carried::Whole(Extension::new("x")));
+    let (to, mut request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+    request.extension = Some(CarriedExtension::Whole(Extension::new("x")));
     request.sets.iter_mut().for_each(|set| set.part = Part::Extension);
     let answer = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::Malformed));
 }
 
 #[test]
-fn sets_over_an_extension_without_any_get_nothing() {
+fn extension_sets_without_an_extension_are_malformed() {
     let mut cluster = Cluster::new(2, 3);
-    let (to, mut request) = orders_in_flight(&mut cluster, precommit(5, 1, 6)).remove(0);
+    let (to, mut request) = intercept_share_requests(&mut cluster, precommit(5, 1, 6)).remove(0);
     request.sets.iter_mut().for_each(|set| set.part = Part::Extension);
     let answer = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::Malformed));
-    assert!(cluster.nodes[&to].file.record().mark().is_none(), "nothing was recorded");
+    assert!(cluster.cosigners[&to].file.record().mark().is_none(), "nothing was recorded");
 }
 
 #[test]
-fn a_bad_share_is_named_and_the_vote_signed_without_its_sender() {
+fn vote_is_signed_without_the_sender_of_an_invalid_share() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Answer(answer), true) = (message, from == id(2))
@@ -281,6 +300,7 @@ fn a_bad_share_is_named_and_the_vote_signed_without_its_sender() {
             }
         }
     });
+
     let mut blamed = 0;
     for height in 1..10 {
         let reply = cluster.answer(id(1), precommit(height, 1, 6), None);
@@ -292,7 +312,7 @@ fn a_bad_share_is_named_and_the_vote_signed_without_its_sender() {
 }
 
 #[test]
-fn a_signature_that_does_not_verify_is_not_passed_on() {
+fn invalid_signature_from_the_leader_is_not_relayed() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
@@ -301,6 +321,7 @@ fn a_signature_that_does_not_verify_is_not_passed_on() {
             signed.timestamp = crate::types::Timestamp::GO_ZERO;
         }
     });
+
     let reply = cluster.answer(id(2), prevote(5, 1, 6), None);
     match reply.verdict {
         Verdict::Signed(signed) | Verdict::Repeated(signed) => {
@@ -311,29 +332,32 @@ fn a_signature_that_does_not_verify_is_not_passed_on() {
     }
 }
 
+/// Watermark reports for unknown chains are not stored.
 #[test]
-fn a_report_about_chains_of_nobody_is_not_remembered() {
+fn watermark_reports_for_unknown_chains_are_not_stored() {
     let mut cluster = Cluster::new(2, 3);
     let key = cluster.key.id;
     for number in 0..100 {
         let chain = crate::types::ChainId::new(format!("nobodys-{number}")).unwrap();
         let fields = Some(prevote(5, 1, 6));
-        let report = crate::protocol::Report { fields, ..crate::protocol::Report::of(chain, key) };
+        let report = crate::protocol::Report { fields, ..crate::protocol::Report::new(chain, key) };
         cluster.wire.push_back((id(2), id(1), Message::Watermark(report)));
     }
+
     cluster.run();
-    let snapshot = cluster.nodes[&id(1)].engine.snapshot();
+    let snapshot = cluster.cosigners[&id(1)].engine.snapshot();
     assert!(snapshot.reachable[&id(2)].watermarks.len() <= 1);
 }
 
 #[test]
-fn what_waits_for_a_hung_disk_is_bounded() {
+fn shares_queued_behind_a_hung_disk_are_bounded() {
     let mut cluster = Cluster::new(2, 2);
-    cluster.nodes.get_mut(&id(2)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_disk = true;
     for height in 1..400 {
         cluster.ask(id(1), prevote(height, 1, 6), None);
         cluster.run();
     }
+
     cluster.deaf.insert(id(1));
     cluster.write_all(id(2));
     cluster.run();
@@ -346,13 +370,14 @@ fn what_waits_for_a_hung_disk_is_bounded() {
 }
 
 #[test]
-fn an_extension_signature_that_does_not_verify_or_is_missing_is_not_passed_on() {
+fn missing_or_invalid_extension_signature_is_not_relayed() {
     for tamper in [
         (|message, from, _| {
             if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
                 && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
             {
-                let (replay_protected, non_rp) = (forged(), None);
+                let replay_protected = forged();
+                let non_rp = None;
                 signed.extension_signature = Some(ExtensionSignature { replay_protected, non_rp });
             }
         }) as fn(&mut Message, MemberId, MemberId),
@@ -372,7 +397,9 @@ fn an_extension_signature_that_does_not_verify_or_is_missing_is_not_passed_on() 
         let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = reply.verdict else {
             panic!("{:?}", reply.verdict)
         };
-        let (hrs, signature) = (fields.hrs(), signed.extension_signature.unwrap());
+
+        let hrs = fields.hrs();
+        let signature = signed.extension_signature.unwrap();
         let message = extension_sign_bytes(&chain(), hrs.height, hrs.round, b"x");
         let signature = signature.replay_protected.as_bytes().try_into().unwrap();
         cluster.assert_verifies(&message, signature);
@@ -384,53 +411,61 @@ fn height(number: i64) -> Height {
 }
 
 #[test]
-fn above_a_ceiling_that_all_have_the_cluster_denies_with_the_reason() {
+fn cluster_denies_requests_above_a_shared_ceiling() {
     let mut cluster = Cluster::with_ceilings(2, 3, &[(id(1), 5), (id(2), 5), (id(3), 5)]);
     let fields = precommit(5, 1, 6);
     let reply = cluster.answer(id(1), fields.clone(), None);
-    assert_signed_anew(&cluster, &reply.verdict, &fields);
+    assert_newly_signed(&cluster, &reply.verdict, &fields);
+
     for at in 1..=3 {
         let reply = cluster.answer(id(at), prevote(6, 1, 7), None);
         let denial = Denial::CeilingReached { asked: height(6), ceiling: height(5) };
         assert_eq!(reply.verdict, Verdict::Denied(denial), "asked at member {at}");
     }
-    for node in cluster.nodes.values() {
+
+    for node in cluster.cosigners.values() {
         assert!(node.file.record().hrs() <= Some(fields.hrs()), "nothing above was recorded");
         let shown = node.engine.snapshot().chains[&chain()].clone();
         assert_eq!(shown.ceiling, Some(height(5)));
     }
 }
 
+/// A cosigner does not repeat even a replicated signature if it is above the ceiling.
 #[test]
-fn above_a_ceiling_an_older_signature_is_not_sent_again_either() {
+fn replicated_signature_above_the_ceiling_is_not_repeated() {
     let fields = precommit(6, 1, 6);
     let mut before = Cluster::new(2, 3);
     before.answer(id(1), fields.clone(), None);
-    let settled = before.nodes[&id(1)].replicated[0].clone();
+    let settled = before.cosigners[&id(1)].replicated[0].clone();
+
     let mut cluster = Cluster::with_ceilings(2, 3, &[(id(1), 5), (id(2), 5), (id(3), 5)]);
-    for node in cluster.nodes.values() {
+    for node in cluster.cosigners.values() {
         *node.replica.lock().unwrap() = Some(settled.clone());
     }
+
     let verdict = cluster.answer(id(1), fields, None).verdict;
     let denial = Denial::CeilingReached { asked: height(6), ceiling: height(5) };
     assert_eq!(verdict, Verdict::Denied(denial));
 }
 
 #[test]
-fn one_members_ceiling_does_not_stop_the_others_and_it_takes_no_part() {
+fn one_cosigners_ceiling_excludes_only_that_cosigner() {
     let mut cluster = Cluster::with_ceilings(2, 3, &[(id(2), 5)]);
     for number in 4..20 {
         let fields = prevote(number, 1, 6);
         let reply = cluster.answer(id(1), fields.clone(), None);
-        assert_signed_anew(&cluster, &reply.verdict, &fields);
+        assert_newly_signed(&cluster, &reply.verdict, &fields);
     }
-    let recorded = |member| cluster.nodes[&id(member)].file.record().hrs().map(|hrs| hrs.height);
+
+    let recorded =
+        |member| cluster.cosigners[&id(member)].file.record().hrs().map(|hrs| hrs.height);
     assert!(recorded(2) <= Some(height(5)), "{:?}", recorded(2));
     assert_eq!((recorded(1), recorded(3)), (Some(height(19)), Some(height(19))));
-    // With one of the two others gone there are too few left that may.
+
+    // With cosigner 3 down, too few cosigners may sign at this height.
     cluster.kill(id(3));
     let ticket = cluster.ask(id(1), prevote(20, 1, 6), None);
-    cluster.pass(Duration::from_secs(2));
+    cluster.advance(Duration::from_secs(2));
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
     assert!(!matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_)), "{verdict:?}");
 }
@@ -439,15 +474,16 @@ fn one_members_ceiling_does_not_stop_the_others_and_it_takes_no_part() {
 fn a_replicated_signature_that_does_not_verify_is_not_repeated() {
     let mut cluster = Cluster::new(2, 3);
     let fields = prevote(5, 1, 6);
-    let settled = Settled {
+    let settled = SettledSignature {
         chain: chain(),
         key: cluster.key.id,
         sign_bytes: sign_bytes(&chain(), &fields),
         signature: forged(),
     };
-    *cluster.nodes[&id(1)].replica.lock().unwrap() = Some(settled);
+
+    *cluster.cosigners[&id(1)].replica.lock().unwrap() = Some(settled);
     let reply = cluster.answer(id(1), fields.clone(), None);
-    assert_signed_anew(&cluster, &reply.verdict, &fields);
+    assert_newly_signed(&cluster, &reply.verdict, &fields);
 }
 
 #[test]
@@ -459,25 +495,28 @@ fn a_signature_in_a_report_that_does_not_verify_is_not_repeated() {
             report.signature = Some(forged());
         }
     });
-    cluster.lead(Some(id(3)));
+
+    cluster.set_leader(Some(id(3)));
     let fields = prevote(5, 1, 6);
     let reply = cluster.answer(id(3), fields.clone(), None);
-    assert_signed_anew(&cluster, &reply.verdict, &fields);
+    assert_newly_signed(&cluster, &reply.verdict, &fields);
 }
 
 #[test]
 fn a_replicated_signature_is_repeated_after_it_was_verified() {
     let mut first = Cluster::new(2, 3);
     first.answer(id(1), prevote(5, 1, 6), None);
-    let settled = first.nodes[&id(1)].replicated[0].clone();
-    // The same key and members; these have not signed it and know nothing of it but what Raft says.
+    let settled = first.cosigners[&id(1)].replicated[0].clone();
+
+    // A second cluster with the same key and members knows of the signature only through Raft.
     for has_signed_before in [false, true] {
         let mut second = Cluster::new(2, 3);
-        second.lead(Some(id(2)));
+        second.set_leader(Some(id(2)));
         if has_signed_before {
             second.answer(id(2), prevote(4, 1, 6), None);
         }
-        *second.nodes[&id(2)].replica.lock().unwrap() = Some(settled.clone());
+        *second.cosigners[&id(2)].replica.lock().unwrap() = Some(settled.clone());
+
         let reply = second.answer(id(2), prevote(5, 1, 60), None);
         let Verdict::Repeated(signed) = reply.verdict else { panic!("{:?}", reply.verdict) };
         assert_eq!(signed.signature, settled.signature);
@@ -485,7 +524,7 @@ fn a_replicated_signature_is_repeated_after_it_was_verified() {
     }
 }
 
-/// Signed with the whole of the key that clusters here have shares of.
+/// Signs `fields` with the whole key from which the test clusters' shares were dealt.
 fn verified(key: &ChainKey, fields: &Fields) -> Verified {
     use ed25519_dalek::{Signer as _, SigningKey};
     let signature = SigningKey::from_bytes(&[3; 32]).sign(&sign_bytes(&key.chain, fields));
@@ -493,19 +532,19 @@ fn verified(key: &ChainKey, fields: &Fields) -> Verified {
 }
 
 #[test]
-fn a_signature_answers_a_request_only_if_nothing_but_the_time_differs() {
+fn signature_is_reused_only_if_at_most_the_timestamp_differs() {
     let signed = verified(&Cluster::new(2, 3).key, &precommit(5, 1, 6));
-    let time = |asked: &Fields| signed.answers(asked).map(|(_, timestamp)| timestamp);
-    let told = Some(precommit(5, 1, 6).timestamp());
-    assert_eq!(time(&precommit(5, 1, 6)), told);
-    assert_eq!(time(&precommit(5, 1, 9)), told, "with the time that was signed");
+    let time = |asked: &Fields| signed.answer_for(asked).map(|(_, timestamp)| timestamp);
+    let signed_time = Some(precommit(5, 1, 6).timestamp());
+    assert_eq!(time(&precommit(5, 1, 6)), signed_time);
+    assert_eq!(time(&precommit(5, 1, 9)), signed_time, "with the time that was signed");
     for other in [precommit(5, 2, 6), precommit(6, 1, 6), prevote(5, 1, 6), proposal(5, 1, 6)] {
-        assert_eq!(signed.answers(&other), None, "{other:?}");
+        assert_eq!(signed.answer_for(&other), None, "{other:?}");
     }
 }
 
 #[test]
-fn of_two_signatures_at_one_step_the_first_is_kept_for_repeats() {
+fn first_signature_at_a_step_is_kept_for_repeats() {
     let mut chain_queue = ChainQueue::new(Cluster::new(2, 3).key);
     for fields in [prevote(5, 1, 6), prevote(5, 1, 9), prevote(4, 1, 6)] {
         chain_queue.learn(verified(&chain_queue.key, &fields));

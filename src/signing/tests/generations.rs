@@ -1,4 +1,4 @@
-//! Members that hold several generations of shares of one key.
+//! Resharing: cosigners that hold several generations of shares of one key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use crate::types::{ClusterKey, Incarnation, MemberId, SetupHash, Threshold};
 
 type Keys = BTreeMap<MemberId, Arc<ChainKey>>;
 
-/// The cluster's key, dealt anew.
-fn dealt(seed: [u8; 32], t: u16, n: u16, generation: u8) -> Keys {
+/// Deals one generation of shares of the key `seed`. The cluster's own key has the seed `[3; 32]`.
+fn deal_generation(seed: [u8; 32], t: u16, n: u16, generation: u8) -> Keys {
     let threshold = Threshold::new(t, n).unwrap();
     let dealt = deal(&seed, threshold, &mut TestRng(generation.into(), 0)).unwrap();
     let shares = dealt.verifying_shares.iter();
@@ -28,18 +28,21 @@ fn dealt(seed: [u8; 32], t: u16, n: u16, generation: u8) -> Keys {
             .map(|(&member, share)| (member, share.to_bytes().to_vec()))
             .collect(),
     };
+
     let key = |(me, share)| {
         (me, Arc::new(ChainKey::new(me, &listed, SetupHash([generation; 32]), share).unwrap()))
     };
     dealt.shares.into_iter().map(key).collect()
 }
 
-fn first(cluster: &Cluster) -> Keys {
-    cluster.nodes.iter().map(|(&me, node)| (me, Arc::clone(&node.key))).collect()
+fn initial_keys(cluster: &Cluster) -> Keys {
+    cluster.cosigners.iter().map(|(&me, node)| (me, Arc::clone(&node.key))).collect()
 }
 
 impl Cluster {
-    fn hold(&mut self, member: MemberId, key: &Keys, others: &[&Keys]) {
+    /// Makes the cosigner coordinate with its share from `key`, and also hold its shares from
+    /// `others`.
+    fn set_generations(&mut self, member: MemberId, key: &Keys, others: &[&Keys]) {
         let others = others.iter().map(|keys| Arc::clone(&keys[&member])).collect();
         self.input(
             member,
@@ -49,11 +52,13 @@ impl Cluster {
 }
 
 #[test]
-fn members_change_to_new_shares_and_another_threshold_one_after_the_other_while_they_sign() {
+fn signing_continues_during_a_rolling_reshare() {
     for (t, n, next) in [(2, 3, 2), (2, 3, 3), (3, 5, 4), (5, 5, 3)] {
         let mut cluster = Cluster::new(t, n);
-        let (old, new) = (first(&cluster), dealt([3; 32], next, n, 2));
+        let old = initial_keys(&cluster);
+        let new = deal_generation([3; 32], next, n, 2);
         let members: Vec<MemberId> = old.keys().copied().collect();
+
         let mut height = 0;
         let mut sign = |cluster: &mut Cluster| {
             for at in &members {
@@ -64,11 +69,13 @@ fn members_change_to_new_shares_and_another_threshold_one_after_the_other_while_
                 );
             }
         };
-        // All have the new shares before one uses them, and use them before one forgets the old ones.
+
+        // Every cosigner has the new shares before any uses them, and uses them before any discards
+        // the old ones.
         let steps: [(&Keys, &[&Keys]); 3] = [(&old, &[&new]), (&new, &[&old]), (&new, &[])];
         for (key, others) in steps {
             for member in &members {
-                cluster.hold(*member, key, others);
+                cluster.set_generations(*member, key, others);
                 sign(&mut cluster);
             }
         }
@@ -77,9 +84,11 @@ fn members_change_to_new_shares_and_another_threshold_one_after_the_other_while_
 }
 
 #[test]
-fn generations_have_one_watermark_so_that_no_two_of_them_sign_two_contents() {
+fn share_generations_use_one_watermark_and_cannot_double_sign() {
     let mut cluster = Cluster::new(2, 3);
-    let (old, new) = (first(&cluster), dealt([3; 32], 2, 3, 2));
+    let old = initial_keys(&cluster);
+    let new = deal_generation([3; 32], 2, 3, 2);
+
     let mut rng = TestRng(5, 0);
     for height in 1..200 {
         for member in 1..=3 {
@@ -88,10 +97,11 @@ fn generations_have_one_watermark_so_that_no_two_of_them_sign_two_contents() {
             } else {
                 (&new, &old)
             };
-            cluster.hold(id(member), key, &[other]);
+            cluster.set_generations(id(member), key, &[other]);
         }
-        // No leader orders them: each member coordinates a content of its own.
-        cluster.lead(None);
+
+        // There is no leader, and each cosigner is asked for a different block.
+        cluster.set_leader(None);
         let asked: Vec<_> = (1..=3)
             .map(|member| {
                 let block = u8::try_from(member).unwrap();
@@ -99,62 +109,72 @@ fn generations_have_one_watermark_so_that_no_two_of_them_sign_two_contents() {
             })
             .collect();
         cluster.run();
+
         let replies = asked.into_iter().filter_map(|(at, ticket)| cluster.reply(at, ticket));
         let signed = replies.filter(|reply| matches!(reply.verdict, Verdict::Signed(_))).count();
         assert!(signed <= 1, "{signed} contents at height {height}");
-        cluster.pass(Duration::from_secs(2));
+        cluster.advance(Duration::from_secs(2));
     }
 }
 
 #[test]
-fn shares_that_a_member_has_forgotten_are_refused_and_never_mixed() {
+fn request_for_a_discarded_share_generation_is_refused() {
     let mut cluster = Cluster::new(2, 3);
-    let (old, new) = (first(&cluster), dealt([3; 32], 2, 3, 2));
-    cluster.hold(id(2), &new, &[]);
+    let old = initial_keys(&cluster);
+    let new = deal_generation([3; 32], 2, 3, 2);
+    cluster.set_generations(id(2), &new, &[]);
     assert!(cluster.signs(id(1), prevote(1, 1, 6)), "two members have the old shares");
-    cluster.hold(id(3), &new, &[]);
+
+    cluster.set_generations(id(3), &new, &[]);
     cluster.ask(id(1), prevote(2, 1, 6), None);
     cluster.run();
     assert!(cluster.failures.contains(&Failure::OtherSetup));
-    cluster.hold(id(1), &new, &[&old]);
+
+    cluster.set_generations(id(1), &new, &[&old]);
     assert!(cluster.signs(id(1), prevote(3, 1, 6)));
 }
 
+/// A request that was in flight during a reshare is retried with the new shares.
 #[test]
-fn a_vote_that_was_asked_for_with_shares_that_are_gone_since_is_signed_with_the_present_ones() {
+fn request_in_flight_during_a_reshare_is_retried_with_new_shares() {
     let mut cluster = Cluster::new(2, 3);
-    let new = dealt([3; 32], 2, 3, 2);
+    let new = deal_generation([3; 32], 2, 3, 2);
     let asked = cluster.ask(id(1), prevote(1, 1, 6), None);
     for member in 1..=3 {
-        cluster.hold(id(member), &new, &[]);
+        cluster.set_generations(id(member), &new, &[]);
     }
     cluster.run();
+
     assert!(cluster.failures.contains(&Failure::OtherSetup), "it was asked for with the old ones");
     let reply = cluster.reply(id(1), asked).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.coordinator, id(1), "it has not given the vote to another member");
-    cluster.pass(Duration::from_secs(2));
-    let seen = &cluster.nodes[&id(3)].engine.snapshot().reachable[&id(1)];
+
+    cluster.advance(Duration::from_secs(2));
+    let seen = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
     assert_eq!(seen.key_ready.get(&chain()), Some(&true), "its shares are those of the others");
 }
 
+/// A cosigner rejects a generation of another key, or one whose signing sets might not overlap with
+/// the current ones.
 #[test]
-fn shares_of_another_key_or_that_could_sign_beside_the_present_ones_are_not_taken() {
+fn generation_with_another_key_or_disjoint_quorums_is_rejected() {
     let mut cluster = Cluster::new(2, 3);
-    let old = first(&cluster);
-    // Of 3 and 5 members two signing sets need have no member in common.
-    for other in [dealt([4; 32], 2, 3, 2), dealt([3; 32], 3, 5, 2)] {
+    let old = initial_keys(&cluster);
+    // A 2-of-3 signing set and a 3-of-5 signing set can be disjoint.
+    for other in [deal_generation([4; 32], 2, 3, 2), deal_generation([3; 32], 3, 5, 2)] {
         for member in 1..=3 {
-            cluster.hold(id(member), &old, &[&other]);
-            cluster.hold(id(member), &other, &[&old]);
+            cluster.set_generations(id(member), &old, &[&other]);
+            cluster.set_generations(id(member), &other, &[&old]);
         }
+
         for at in 1..=3 {
             let height = i64::from(other[&id(1)].threshold.n()) * 10 + i64::try_from(at).unwrap();
             assert!(
                 cluster.signs(id(at), prevote(height, 1, 6)),
                 "the shares from before are in force"
             );
-            let snapshot = cluster.nodes[&id(at)].engine.snapshot();
+            let snapshot = cluster.cosigners[&id(at)].engine.snapshot();
             assert_eq!(snapshot.chains[&chain()].threshold.map(Threshold::n), Some(3));
         }
         assert!(cluster.failures.is_empty());
@@ -162,13 +182,15 @@ fn shares_of_another_key_or_that_could_sign_beside_the_present_ones_are_not_take
 }
 
 #[test]
-fn a_member_with_former_shares_lets_another_one_coordinate() {
+fn leader_with_a_stale_share_lets_a_peer_coordinate() {
     let mut cluster = Cluster::new(2, 3);
-    let (old, new) = (first(&cluster), dealt([3; 32], 2, 3, 2));
+    let old = initial_keys(&cluster);
+    let new = deal_generation([3; 32], 2, 3, 2);
     for member in [2, 3] {
-        cluster.hold(id(member), &new, &[]);
+        cluster.set_generations(id(member), &new, &[]);
     }
-    // Member 1 leads, and its disk was put back to before the renewal.
+
+    // Cosigner 1 is the leader, and its disk was rolled back to before the reshare.
     for (height, at) in [(1, 1), (2, 2), (3, 1), (4, 3)] {
         let reply = cluster.answer(id(at), prevote(height, 1, 6), None);
         assert!(
@@ -177,100 +199,118 @@ fn a_member_with_former_shares_lets_another_one_coordinate() {
             reply.verdict
         );
     }
-    // What it knows to be signed it repeats without a share.
+
+    // It needs no share to repeat a signature that it knows.
     let repeated = cluster.answer(id(1), prevote(4, 1, 6), None).verdict;
     assert!(matches!(repeated, Verdict::Repeated(_)), "{repeated:?}");
-    cluster.pass(Duration::from_secs(2));
-    let seen = &cluster.nodes[&id(3)].engine.snapshot().reachable[&id(1)];
+
+    cluster.advance(Duration::from_secs(2));
+    let seen = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
     assert_eq!(seen.key_ready.get(&chain()), Some(&false), "nobody relies on it");
-    // It gets new shares with the others.
+
+    // The next reshare gives it a usable share.
     for member in [1, 2, 3] {
-        cluster.hold(id(member), &dealt([3; 32], 2, 3, 3), &[]);
+        cluster.set_generations(id(member), &deal_generation([3; 32], 2, 3, 3), &[]);
     }
     assert!(cluster.signs(id(1), prevote(5, 1, 6)));
     assert_ne!(old[&id(1)].setup, new[&id(1)].setup);
 }
 
+/// The status of every cosigner shows a peer's stale share before any vote needs that peer.
 #[test]
-fn who_cannot_sign_is_known_before_a_vote_needs_it() {
+fn status_reports_a_stale_share_before_a_vote_needs_it() {
     let mut cluster = Cluster::new(2, 3);
-    let new = dealt([3; 32], 2, 3, 2);
+    let new = deal_generation([3; 32], 2, 3, 2);
     for member in [1, 3] {
-        cluster.hold(id(member), &new, &[]);
+        cluster.set_generations(id(member), &new, &[]);
     }
-    cluster.pass(Duration::from_secs(5));
-    let seen = |cluster: &Cluster, by| cluster.nodes[&id(by)].engine.snapshot();
-    let why = seen(&cluster, 2).chains[&chain()].unable.clone().unwrap();
-    assert!(why.contains("`cosigner reshare` on another cosigner"), "{why}");
+    cluster.advance(Duration::from_secs(5));
+
+    let seen = |cluster: &Cluster, by| cluster.cosigners[&id(by)].engine.snapshot();
+    let reason = seen(&cluster, 2).chains[&chain()].unable.clone().unwrap();
+    assert!(reason.contains("`cosigner reshare` on another cosigner"), "{reason}");
     for by in [1, 3] {
         let snapshot = seen(&cluster, by);
-        assert_eq!(snapshot.reachable[&id(2)].unable.get(&chain()), Some(&why));
+        assert_eq!(snapshot.reachable[&id(2)].unable.get(&chain()), Some(&reason));
         assert_eq!(snapshot.reachable[&id(4 - by)].unable, BTreeMap::new());
-        assert_eq!((&snapshot.chains[&chain()].unable, &snapshot.hindrance), (&None, &None));
+        assert_eq!((&snapshot.chains[&chain()].unable, &snapshot.quorum_shortfall), (&None, &None));
     }
+
     cluster.kill(id(3));
-    cluster.pass(Duration::from_secs(1));
-    let hindrance = seen(&cluster, 1).hindrance.unwrap().to_string();
-    let expected = format!("cosigner 2 cannot sign: {why}; cosigner 3 is down");
-    assert!(hindrance.starts_with(&expected), "{hindrance}");
-    // It gets a share that fits.
-    cluster.hold(id(2), &new, &[]);
-    cluster.pass(Duration::from_secs(3));
-    assert_eq!(seen(&cluster, 1).hindrance, None);
+    cluster.advance(Duration::from_secs(1));
+    let shortfall = seen(&cluster, 1).quorum_shortfall.unwrap().to_string();
+    let expected = format!("cosigner 2 cannot sign: {reason}; cosigner 3 is down");
+    assert!(shortfall.starts_with(&expected), "{shortfall}");
+
+    // Cosigner 2 gets a share of the current generation.
+    cluster.set_generations(id(2), &new, &[]);
+    cluster.advance(Duration::from_secs(3));
+    assert_eq!(seen(&cluster, 1).quorum_shortfall, None);
     assert!(cluster.signs(id(2), prevote(1, 1, 6)));
 }
 
-/// A disk that goes back meanwhile has to hear what they signed, though everybody has wiped their shares.
+/// Recovery answers list the previous holders until a change of holders is settled. A cosigner that
+/// is rolled back meanwhile must learn what they signed, even though the old shares have been
+/// wiped.
 #[test]
-fn until_a_change_is_settled_those_that_had_shares_before_it_are_named() {
+fn recovery_answers_list_previous_holders_until_the_change_settles() {
     let mut cluster = Cluster::new(2, 3);
-    let key = Arc::clone(&first(&cluster)[&id(2)]);
+    let key = Arc::clone(&initial_keys(&cluster)[&id(2)]);
     let signers = |cluster: &mut Cluster, number, unsettled| {
         let input = Input::Generations { key: Arc::clone(&key), others: Vec::new(), unsettled };
         cluster.input(id(2), input);
-        cluster.asks(id(1), id(2), Incarnation { number, id: [0; 16] });
+        cluster.queue_recovery_request(id(1), id(2), Incarnation { number, id: [0; 16] });
         let RecoveryBody::Given { signers, .. } = cluster.recovery_answers_of(id(2)).remove(0).body
         else {
             panic!("refused")
         };
         signers
     };
+
     let known = |members: &[u64], is_changing| KnownSigners {
         members: members.iter().map(|member| id(*member)).collect(),
         is_changing,
         present: [1, 2, 3].map(id).into(),
     };
-    let former = Some([2, 3, 4].map(id).into());
-    assert_eq!(signers(&mut cluster, 2, former), known(&[1, 2, 3, 4], true));
+
+    let previous_holders = Some([2, 3, 4].map(id).into());
+    assert_eq!(signers(&mut cluster, 2, previous_holders), known(&[1, 2, 3, 4], true));
     assert_eq!(signers(&mut cluster, 3, None), known(&[1, 2, 3], false));
 }
 
+/// After a change of holders, a cosigner adopts its peers' watermark and refuses the previous
+/// generation.
 #[test]
-fn a_member_takes_over_what_others_have_signed_and_gives_former_shares_no_more() {
+fn holder_change_adopts_peer_watermarks_and_retires_old_shares() {
     let mut cluster = Cluster::new(2, 3);
-    let (old, new) = (first(&cluster), dealt([3; 32], 2, 3, 2));
-    // Members 1 and 2 sign; 3 has taken part in nothing.
+    let old = initial_keys(&cluster);
+    let new = deal_generation([3; 32], 2, 3, 2);
+
+    // Cosigners 1 and 2 sign without cosigner 3.
     cluster.deaf.insert(id(3));
     assert!(cluster.signs(id(1), precommit(7, 1, 6)));
     cluster.deaf.clear();
     cluster.held.clear();
-    let record = |cluster: &Cluster, member| cluster.nodes[&id(member)].file.record().clone();
+    let record = |cluster: &Cluster, member| cluster.cosigners[&id(member)].file.record().clone();
     assert_eq!(record(&cluster, 3).hrs(), None);
+
     for member in [1, 2, 3] {
-        cluster.hold(id(member), &new, &[&old]);
+        cluster.set_generations(id(member), &new, &[&old]);
     }
     let records = vec![record(&cluster, 1)];
     cluster.input(id(3), Input::TakeOver { chain: chain(), records, lowest: 2 });
     cluster.run();
     assert_eq!(record(&cluster, 3).hrs(), Some(precommit(7, 1, 6).hrs()));
-    assert_eq!(record(&cluster, 3).lowest(), 2);
-    // It gives for the same content there, and for no other one.
+    assert_eq!(record(&cluster, 3).min_generation(), 2);
+
+    // At the adopted watermark, cosigner 3 signs only the same content.
     assert!(cluster.signs(id(3), precommit(7, 1, 6)));
     let other = cluster.answer(id(3), precommit(7, 2, 6), None);
     assert!(!matches!(other.verdict, Verdict::Signed(_)), "{:?}", other.verdict);
-    // Nor does it give a share of the first generation, if somebody still coordinates with it.
+
+    // It also refuses a coordinator that still uses the first generation.
     cluster.failures.clear();
-    cluster.hold(id(1), &old, &[&new]);
+    cluster.set_generations(id(1), &old, &[&new]);
     cluster.kill(id(2));
     cluster.ask(id(1), precommit(8, 1, 6), None);
     cluster.run();
@@ -279,20 +319,22 @@ fn a_member_takes_over_what_others_have_signed_and_gives_former_shares_no_more()
 }
 
 #[test]
-fn a_whole_key_signs_no_more_after_the_holders_of_its_shares_have_changed() {
+fn clustered_whole_key_stops_signing_after_a_holder_change() {
     for (members, signs) in [(3, false), (1, true)] {
         let mut cluster = Cluster::whole(members);
         assert!(cluster.signs(id(1), precommit(7, 1, 6)));
+
         for member in 1..=u64::from(members.min(2)) {
             let records = Vec::new();
             cluster.input(id(member), Input::TakeOver { chain: chain(), records, lowest: 2 });
         }
         cluster.run();
+
         let asked = cluster.ask(id(1), precommit(8, 1, 6), None);
-        cluster.pass(Duration::from_secs(2));
+        cluster.advance(Duration::from_secs(2));
         let verdict = cluster.reply(id(1), asked).map(|reply| reply.verdict);
         assert_eq!(matches!(verdict, Some(Verdict::Signed(_))), signs, "{verdict:?}");
-        let unable = cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].unable.clone();
-        assert_eq!(unable.is_some_and(|why| why.contains("has since been split")), !signs);
+        let unable = cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].unable.clone();
+        assert_eq!(unable.is_some_and(|reason| reason.contains("has since been split")), !signs);
     }
 }

@@ -1,21 +1,22 @@
-//! Processes of the simulated cluster: their disks, and how they begin, die, and are copied.
+//! The lifecycle of a simulated cosigner process: its disk, and how it starts, crashes and is
+//! cloned.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use super::cluster::{Cluster, KeyIs, MemoryDisk, Node, TestRng, chain, id, link};
+use super::cluster::{Cluster, KeyBehaviour, MemoryDisk, SimCosigner, TestRng, chain, id, link};
 use crate::frost::HedgeSecret;
 use crate::privval::Fields;
 use crate::protocol::{Message, RecoveryAnswer, SignedIncarnation};
 use crate::signing::{
-    ChainKey, Engine, EngineOptions, Input, Start, Starting, UnconfiguredChain, Verdict,
+    ChainKey, Engine, EngineOptions, InitialChainState, Input, Start, UnconfiguredChain, Verdict,
 };
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Record, WatermarkFile};
 
-/// Everything that a process leaves behind.
+/// The persistent state of a process.
 #[derive(Clone)]
 pub(super) struct Disk {
     watermark: Vec<u8>,
@@ -29,10 +30,10 @@ pub(super) struct Disk {
 /// What is wrong with a watermark file.
 #[derive(Clone)]
 pub(super) enum Damage {
-    /// Nothing can be read.
-    Unread,
-    /// One slot can be read, and the other one may have been higher.
-    Half(Box<Record>),
+    /// Neither slot is readable.
+    Unreadable,
+    /// One slot is readable, and the other may have held a higher watermark.
+    OneSlotReadable(Box<Record>),
 }
 
 impl Disk {
@@ -41,11 +42,12 @@ impl Disk {
         WatermarkFile::create(dir.path(), &chain(), &key.id, record).unwrap();
         let entry = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
         let watermark = std::fs::read(entry.path()).unwrap();
-        let (incarnations, unconfigured_chains) = (BTreeMap::new(), BTreeMap::new());
+        let incarnations = BTreeMap::new();
+        let unconfigured_chains = BTreeMap::new();
         Self { watermark, damage: None, own, incarnations, unconfigured_chains }
     }
 
-    /// The highest of each member stays.
+    /// Stores these incarnations, keeping the highest for each member.
     pub(super) fn record(&mut self, incarnations: &[SignedIncarnation]) {
         for signed_incarnation in incarnations {
             let known = self
@@ -59,7 +61,7 @@ impl Disk {
     }
 }
 
-/// What a process is begun with.
+/// The parameters with which a process starts.
 pub(super) struct Process {
     pub(super) signed_incarnation: SignedIncarnation,
     pub(super) start: Start,
@@ -70,10 +72,16 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn node(self, members: &BTreeSet<MemberId>, now: Instant, wall: UnixMillis) -> Node {
+    pub(super) fn spawn(
+        self,
+        members: &BTreeSet<MemberId>,
+        now: Instant,
+        wall: UnixMillis,
+    ) -> SimCosigner {
         let Self { signed_incarnation, start, key, disk, give_up_after, seed } = self;
         let member = signed_incarnation.member();
-        // The next write makes a damaged file whole.
+        // A damaged file starts as a blank one, which the next write fills. The engine is given
+        // only what the damage leaves readable.
         let content = match disk.damage {
             None => disk.watermark.clone(),
             Some(_) => Disk::new(&key, &Record::never_signed(wall), disk.own).watermark,
@@ -83,23 +91,24 @@ impl Process {
             WatermarkFile::open_on(bytes.clone(), Path::new("memory"), &chain(), &key.id).unwrap();
         let (record, receipt) = match &disk.damage {
             None => (Some(record), Some(receipt)),
-            Some(Damage::Unread) => (None, None),
-            Some(Damage::Half(best)) => (Some(*best.clone()), None),
+            Some(Damage::Unreadable) => (None, None),
+            Some(Damage::OneSlotReadable(best)) => (Some(*best.clone()), None),
         };
         let height_jump = JumpLimit::default();
-        let starting = Starting { key: Arc::clone(&key), record, receipt, height_jump };
+        let starting = InitialChainState { key: Arc::clone(&key), record, receipt, height_jump };
+
         let mut rng = TestRng(seed, 0);
         let replica = Arc::new(Mutex::new(None));
         let read = Arc::clone(&replica);
         let unconfigured_chains = disk.unconfigured_chains.iter().map(|((chain, key), record)| {
             UnconfiguredChain { chain: chain.clone(), key: *key, record: record.clone() }
         });
-        let tells_all = matches!(start, Start::StateRecovery(it) if it.is_operator_trusted());
+        let tells_all = matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());
         let options = EngineOptions {
             me: member,
             signed_incarnation,
             start,
-            tells_all,
+            announces_incarnation: tells_all,
             keep_open: Duration::ZERO,
             raft_generation: 1,
             unconfigured_chains: unconfigured_chains.collect(),
@@ -111,7 +120,8 @@ impl Process {
             session_base: seed,
             replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
-        Node {
+
+        SimCosigner {
             member,
             key,
             give_up_after,
@@ -127,36 +137,37 @@ impl Process {
             disconnect_validators: 0,
             stepped_down: 0,
             raw_replies: Vec::new(),
-            raw_uses: VecDeque::new(),
-            uses: VecDeque::new(),
-            key_is: KeyIs::Well,
+            raw_key_calls: VecDeque::new(),
+            key_calls: VecDeque::new(),
+            key_behaviour: KeyBehaviour::Healthy,
             tasks: VecDeque::new(),
             slow_arithmetic: false,
             alive: true,
-            incarnations: VecDeque::new(),
-            slow_lives: false,
+            recovery_writes: VecDeque::new(),
+            slow_recovery_writes: false,
             superseded: None,
         }
     }
 }
 
 impl Cluster {
-    /// Members of one split key that are connected, each of which coordinates what it is asked.
-    pub(super) fn of_leaders(t: u16, n: u16) -> Self {
+    /// A connected cluster with a split key, in which each cosigner believes that it is the leader,
+    /// and so coordinates its own requests.
+    pub(super) fn all_leaders(t: u16, n: u16) -> Self {
         let mut cluster = Self::unconnected(t, n, Some(Duration::from_secs(3)));
         cluster.connect_everyone();
         cluster
     }
 
-    /// The same around a whole key.
-    pub(super) fn whole_of_leaders(n: u16) -> Self {
+    /// Like [`Self::all_leaders`], with a whole key.
+    pub(super) fn whole_all_leaders(n: u16) -> Self {
         let mut cluster = Self::whole(n);
         cluster.connect_everyone();
         cluster
     }
 
     fn connect_everyone(&mut self) {
-        let all: Vec<MemberId> = self.nodes.keys().copied().collect();
+        let all: Vec<MemberId> = self.cosigners.keys().copied().collect();
         for (index, &a) in all.iter().enumerate() {
             self.input(a, Input::Leader(Some(a)));
             for &b in all.iter().skip(index + 1) {
@@ -166,31 +177,39 @@ impl Cluster {
         self.run();
     }
 
-    /// What is on the disk of a seat now; of what is on its way to it nothing.
+    /// A copy of the seat's disk. Pending writes are not included.
     pub(super) fn disk(&self, seat: MemberId) -> Disk {
-        let node = &self.nodes[&seat];
+        let node = &self.cosigners[&seat];
         Disk { watermark: node.bytes.0.lock().unwrap().clone(), damage: None, ..node.disk.clone() }
     }
 
-    /// The process is gone with all that was on its way to its disk. Its peers see nothing of it yet.
+    /// Stops the process, so its pending writes are lost. Its peers do not notice yet.
     pub(super) fn crash(&mut self, seat: MemberId) {
-        self.nodes.get_mut(&seat).unwrap().alive = false;
+        self.cosigners.get_mut(&seat).unwrap().alive = false;
     }
 
-    /// A process that nothing proves begins on this disk: a new incarnation, stored, and all peers to ask.
+    /// Starts a process of the member `of` on `disk`, without a boot record. The process stores a
+    /// new incarnation and runs state recovery.
     pub(super) fn boot(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
         let lost = disk.damage.is_some();
-        self.begin(seat, of, disk, true, super::starts::unproven(self.key.members.clone(), lost));
+        self.start_process(
+            seat,
+            of,
+            disk,
+            true,
+            super::starts::unproven(self.key.members.clone(), lost),
+        );
     }
 
-    /// Its machine goes down and comes up again, and it begins on the disk that it had.
+    /// Crashes the process, and boots it again on the same disk.
     pub(super) fn reboot(&mut self, seat: MemberId) {
         self.crash(seat);
         let disk = self.disk(seat);
         self.boot(seat, seat, disk);
     }
 
-    /// The same; but its disk stays unproven, for want of answers. It knows of no leader: its Raft begins with the proof.
+    /// Reboots the process and connects it to `linked`, and asserts that state recovery still lacks
+    /// answers. The process knows no leader, because Raft starts only once the disk is proven.
     pub(super) fn reboot_unproven(&mut self, seat: MemberId, linked: &[MemberId]) {
         self.reboot(seat);
         self.input(seat, Input::Leader(None));
@@ -198,56 +217,66 @@ impl Cluster {
         assert!(!self.is_state_current(seat));
     }
 
-    /// Begins as [`Self::boot`] does with a boot record that proves the disk: the incarnation stays.
+    /// Starts a process on `disk` with a boot record that proves the disk. The incarnation is
+    /// unchanged.
     pub(super) fn restart(&mut self, seat: MemberId, disk: Disk) {
-        let of = self.nodes[&seat].member;
-        self.begin(seat, of, disk, false, super::starts::proven());
+        let of = self.cosigners[&seat].member;
+        self.start_process(seat, of, disk, false, super::starts::proven());
     }
 
-    /// Begins as [`Self::boot`] does where the operator answers for the disk at every boot.
+    /// Like [`Self::boot`], but the operator vouches for the disk at every boot.
     pub(super) fn trust_disk(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
-        self.begin(seat, of, disk, true, super::starts::trusted(self.key.members.clone()));
+        self.start_process(seat, of, disk, true, super::starts::trusted(self.key.members.clone()));
     }
 
-    /// The id of an incarnation: no other has it, and later ones are higher.
+    /// A unique incarnation ID, higher than all earlier ones.
     pub(super) fn new_id(&mut self) -> [u8; 16] {
-        self.begun += 1;
-        u128::from(self.begun).to_be_bytes()
+        self.id_counter += 1;
+        u128::from(self.id_counter).to_be_bytes()
     }
 
-    fn begin(&mut self, seat: MemberId, of: MemberId, mut disk: Disk, anew: bool, start: Start) {
-        self.begun += 1;
-        if anew {
+    fn start_process(
+        &mut self,
+        seat: MemberId,
+        of: MemberId,
+        mut disk: Disk,
+        new_incarnation: bool,
+        start: Start,
+    ) {
+        self.id_counter += 1;
+        if new_incarnation {
             let number = disk.own.number + 1;
             disk.own = Incarnation { number, id: self.new_id() };
         }
+
         let signed_incarnation = SignedIncarnation::unsigned(of, disk.own);
-        let Node { key, give_up_after, .. } = &self.nodes[&of];
-        let (key, give_up_after) = (Arc::clone(key), *give_up_after);
+        let SimCosigner { key, give_up_after, .. } = &self.cosigners[&of];
+        let key = Arc::clone(key);
+        let give_up_after = *give_up_after;
         let process =
-            Process { signed_incarnation, start, key, disk, give_up_after, seed: self.begun };
-        self.nodes.insert(seat, process.node(&self.members, self.now, self.wall));
+            Process { signed_incarnation, start, key, disk, give_up_after, seed: self.id_counter };
+        self.cosigners.insert(seat, process.spawn(&self.members, self.now, self.wall));
         self.input(seat, Input::Leader(Some(of)));
     }
 
-    /// A link between two seats, in the place of any that these members had.
+    /// Connects two seats, replacing any existing link between their members.
     pub(super) fn connect(&mut self, a: MemberId, b: MemberId) {
         for (at, peer) in [(a, b), (b, a)] {
             let incarnation = self.incarnation_of(peer);
-            let member = self.nodes[&peer].member;
+            let member = self.cosigners[&peer].member;
             self.input(at, Input::Up { peer: member, link: link(at, peer), incarnation });
         }
     }
 
-    /// The link between two seats is gone.
+    /// Disconnects two seats.
     pub(super) fn cut(&mut self, a: MemberId, b: MemberId) {
         for (at, peer) in [(a, b), (b, a)] {
-            let member = self.nodes[&peer].member;
+            let member = self.cosigners[&peer].member;
             self.input(at, Input::Down { peer: member, link: link(at, peer) });
         }
     }
 
-    /// Connects a seat with others, and runs.
+    /// Connects a seat to `others`, and runs until the cluster is idle.
     pub(super) fn join(&mut self, seat: MemberId, others: &[MemberId]) {
         for &other in others {
             self.connect(seat, other);
@@ -256,70 +285,82 @@ impl Cluster {
     }
 
     pub(super) fn incarnation_of(&self, seat: MemberId) -> Incarnation {
-        self.nodes[&seat].engine.snapshot().incarnation
+        self.cosigners[&seat].engine.snapshot().incarnation
     }
 
     pub(super) fn is_state_current(&self, seat: MemberId) -> bool {
-        self.nodes[&seat].engine.snapshot().recovery.is_none()
+        self.cosigners[&seat].engine.snapshot().recovery.is_none()
     }
 
-    /// Holds back what this says, until [`Self::deliver_held`].
+    /// Holds back the messages that match the filter, until [`Self::deliver_held`].
     pub(super) fn hold_back(
         &mut self,
-        catch: impl Fn(MemberId, MemberId, &Message) -> bool + 'static,
+        filter: impl Fn(MemberId, MemberId, &Message) -> bool + 'static,
     ) {
-        self.catch = Some(Box::new(catch));
+        self.hold_filter = Some(Box::new(filter));
     }
 
-    /// What was held back arrives now, after the death of its sender, too.
+    /// Stops holding back messages, and delivers the held ones, even if their sender has crashed.
     pub(super) fn deliver_held(&mut self) {
-        self.catch = None;
+        self.hold_filter = None;
         self.wire.extend(self.held.drain(..));
         self.run();
     }
 
-    /// Nothing is held back any more; what was, to be delivered or not.
-    pub(super) fn caught(&mut self) -> Vec<(MemberId, MemberId, Message)> {
-        self.catch = None;
+    /// Stops holding back messages, and returns the held ones without delivering them.
+    pub(super) fn take_held(&mut self) -> Vec<(MemberId, MemberId, Message)> {
+        self.hold_filter = None;
         self.held.drain(..).collect()
     }
 
-    /// Somewhere a process of a member begins an incarnation, and its question is on its way.
-    pub(super) fn asks(&mut self, from: MemberId, to: MemberId, incarnation: Incarnation) {
+    /// Queues a state recovery request, as if another process of `from` had started `incarnation`.
+    pub(super) fn queue_recovery_request(
+        &mut self,
+        from: MemberId,
+        to: MemberId,
+        incarnation: Incarnation,
+    ) {
         let signed_incarnation = SignedIncarnation::unsigned(from, incarnation);
         self.wire.push_back((from, to, Message::AskRecovery(signed_incarnation)));
     }
 
-    /// Runs; the answers to state recoveries that a seat has sent meanwhile, and nobody receives.
+    /// Runs the cluster, and intercepts and returns the state recovery answers that the seat sends.
     pub(super) fn recovery_answers_of(&mut self, seat: MemberId) -> Vec<RecoveryAnswer> {
-        self.hold_back(move |from, _, it| from == seat && matches!(it, Message::RecoveryAnswer(_)));
+        self.hold_back(move |from, _, message| {
+            from == seat && matches!(message, Message::RecoveryAnswer(_))
+        });
         self.run();
-        let answers = self.caught().into_iter().filter_map(|(_, _, message)| match message {
+        let answers = self.take_held().into_iter().filter_map(|(_, _, message)| match message {
             Message::RecoveryAnswer(answer) => Some(answer),
             _ => None,
         });
         answers.collect()
     }
 
-    /// Whether these fields are signed when a seat is asked, within the time of one attempt.
+    /// Requests a signature at a seat, and returns whether it arrives within one attempt.
     pub(super) fn signs(&mut self, at: MemberId, fields: Fields) -> bool {
         let ticket = self.ask(at, fields, None);
-        self.pass(Duration::from_millis(1100));
+        self.advance(Duration::from_millis(1100));
         let verdict = self.reply(at, ticket).expect("no reply").verdict;
         matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_))
     }
 
-    /// A member promises this and nobody hears of it.
+    /// Makes the cosigner write `fields` to its watermark, and discards its messages so that no
+    /// peer learns of it.
     pub(super) fn promise_alone(&mut self, at: MemberId, fields: Fields) {
         self.hold_back(move |from, _, _| from == at);
         self.ask(at, fields.clone(), None);
         self.run();
-        self.caught();
-        assert_eq!(self.nodes[&at].file.record().hrs(), Some(fields.hrs()), "it has promised it");
+        self.take_held();
+        assert_eq!(
+            self.cosigners[&at].file.record().hrs(),
+            Some(fields.hrs()),
+            "it has promised it"
+        );
     }
 }
 
-/// The seat of a second process of a member.
+/// The seat for a second process of `member`.
 pub(super) fn clone_of(member: MemberId) -> MemberId {
     id(u64::from(member.get()) + 10)
 }

@@ -1,4 +1,6 @@
-//! Raw bytes where the key is split: every member decides for itself, and votes come first.
+//! Raw bytes with a split key. Each cosigner checks the bytes itself, and votes take priority.
+//!
+//! In test names, an "order" is a share request.
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use crate::protocol::{
 };
 use crate::signing::{Input, RawReply, RawVerdict, Verdict};
 use crate::types::{ChainId, MemberId, SetupHash, UnixMillis};
-use crate::watermark::{Elsewhere, Record};
+use crate::watermark::{InactiveReason, Record};
 
 const ON: Dialect = Dialect {
     version: crate::privval::Version::V1,
@@ -24,7 +26,7 @@ const ON: Dialect = Dialect {
 };
 
 fn on() -> Cluster {
-    Cluster::speaking(2, 3, |_| ON)
+    Cluster::with_dialects(2, 3, |_| ON)
 }
 
 fn plain(bytes: &[u8]) -> RawMessage {
@@ -38,20 +40,20 @@ fn assert_signed(cluster: &Cluster, reply: &RawReply, bytes: &[u8]) {
 
 fn refused(reply: RawReply) -> String {
     match reply.verdict {
-        RawVerdict::Refused(why) => why,
+        RawVerdict::Refused(reason) => reason,
         other => panic!("not refused: {other:?}"),
     }
 }
 
 fn not_now(reply: RawReply) -> String {
     match reply.verdict {
-        RawVerdict::NotNow(why) => why,
+        RawVerdict::NotNow(reason) => reason,
         other => panic!("not put off: {other:?}"),
     }
 }
 
-/// Requests for shares of raw bytes that member 1 has sent and that no member has received yet.
-fn orders_in_flight(
+/// Requests raw bytes at cosigner 1, and intercepts the share requests that it sends.
+fn intercept_share_requests(
     cluster: &mut Cluster,
     message: RawMessage,
 ) -> Vec<(MemberId, RawShareRequest)> {
@@ -63,7 +65,7 @@ fn orders_in_flight(
     requests.collect()
 }
 
-/// What a member answers to an order of member 1.
+/// Delivers a share request from cosigner 1, and returns the answer.
 fn answer_to(cluster: &mut Cluster, to: MemberId, request: RawShareRequest) -> RawAnswerBody {
     cluster.deaf.insert(id(1));
     cluster.held.clear();
@@ -77,57 +79,61 @@ fn answer_to(cluster: &mut Cluster, to: MemberId, request: RawShareRequest) -> R
     answer.expect("no answer")
 }
 
-/// An order that an honest coordinator never sends: these bytes, with good nonces.
-fn malicious_order(cluster: &mut Cluster, message: RawMessage) -> (MemberId, RawShareRequest) {
-    let (to, mut request) = orders_in_flight(cluster, plain(b"hello, world")).remove(0);
+/// A share request with valid nonces for arbitrary bytes, which an honest coordinator might refuse
+/// to send.
+fn malicious_request(cluster: &mut Cluster, message: RawMessage) -> (MemberId, RawShareRequest) {
+    let (to, mut request) = intercept_share_requests(cluster, plain(b"hello, world")).remove(0);
     request.message = message;
     (to, request)
 }
 
 #[test]
-fn signs_raw_bytes_at_every_member_without_a_leader_and_in_all_sizes() {
+fn every_cosigner_signs_raw_bytes_without_a_leader() {
     for (t, n) in [(2, 3), (3, 5), (8, 15)] {
-        let mut cluster = Cluster::speaking(t, n, |_| ON);
-        cluster.lead(None);
+        let mut cluster = Cluster::with_dialects(t, n, |_| ON);
+        cluster.set_leader(None);
         for at in 1..=u64::from(n) {
             let reply = cluster.answer_raw(id(at), plain(b"hello, world"));
             assert_signed(&cluster, &reply, b"hello, world");
             assert_eq!(reply.trace.signers.len(), usize::from(t));
             cluster.fill_pools();
         }
-        let records = cluster.nodes.values().filter(|node| node.file.record().mark().is_some());
+
+        let records = cluster.cosigners.values().filter(|node| node.file.record().mark().is_some());
         assert_eq!(records.count(), 0, "no watermark is written");
-        assert!(cluster.nodes.values().all(|node| node.replicated.is_empty()));
+        assert!(cluster.cosigners.values().all(|node| node.replicated.is_empty()));
     }
 }
 
 #[test]
-fn signs_exactly_celestias_bytes() {
+fn celestia_raw_bytes_are_signed_in_the_celestia_encoding() {
     let celestia = |_| Dialect { raw_bytes: RawBytes::Celestia, ..ON };
-    let mut cluster = Cluster::speaking(2, 3, celestia);
-    let (raw_bytes, unique_id) = (b"data".to_vec(), "job".to_owned());
+    let mut cluster = Cluster::with_dialects(2, 3, celestia);
+    let raw_bytes = b"data".to_vec();
+    let unique_id = "job".to_owned();
     let reply = cluster.answer_raw(id(2), RawMessage::Celestia { raw_bytes, unique_id });
     let expected = b"COMET::RAW_BYTES::SIGN\x19\x0a\x0ctest-chain-1\x12\x04data\x1a\x03job";
     assert_signed(&cluster, &reply, expected);
     assert_eq!(reply.trace.length, expected.len());
+
     let other = refused(cluster.answer_raw(id(2), plain(b"data")));
     assert!(other.contains("raw_bytes = \"celestia\""), "{other}");
 }
 
 #[test]
-fn signs_nothing_where_it_is_off_and_asks_nobody() {
+fn disabled_raw_bytes_are_refused_without_asking_peers() {
     let mut cluster = Cluster::new(2, 3);
     let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
     assert!(
         !cluster.wire.iter().any(|(_, _, message)| matches!(message, Message::RawShareRequest(_)))
     );
-    let why = refused(cluster.raw_reply(id(1), ticket).unwrap());
-    assert!(why.starts_with("raw bytes are not signed"), "{why}");
+    let reason = refused(cluster.raw_reply(id(1), ticket).unwrap());
+    assert!(reason.starts_with("raw bytes are not signed"), "{reason}");
 }
 
 #[test]
-fn signs_without_a_member_that_has_it_off() {
-    let mut cluster = Cluster::speaking(2, 3, |me| match me.get() {
+fn raw_bytes_are_signed_without_a_peer_that_disables_them() {
+    let mut cluster = Cluster::with_dialects(2, 3, |me| match me.get() {
         2 => Dialect::default(),
         _ => ON,
     });
@@ -141,22 +147,24 @@ fn signs_without_a_member_that_has_it_off() {
 }
 
 #[test]
-fn names_the_members_that_have_it_off_where_too_few_have_it_on() {
-    let mut cluster = Cluster::speaking(2, 3, |me| match me.get() {
+fn raw_bytes_refusal_names_the_cosigners_that_disable_them() {
+    let mut cluster = Cluster::with_dialects(2, 3, |me| match me.get() {
         1 => ON,
         _ => Dialect::default(),
     });
-    let why = refused(cluster.answer_raw(id(1), plain(b"hello, world")));
+    let reason = refused(cluster.answer_raw(id(1), plain(b"hello, world")));
     let off = "(raw_bytes = \"off\" for this chain)";
-    assert_eq!(why.matches(off).count(), 2, "{why}");
+    assert_eq!(reason.matches(off).count(), 2, "{reason}");
     assert!(
-        why.starts_with("cosigner 2: raw bytes are not signed") && why.contains("cosigner 3: ")
+        reason.starts_with("cosigner 2: raw bytes are not signed")
+            && reason.contains("cosigner 3: ")
     );
 }
 
+/// The verdict is `NotNow`, not a refusal, if an offline cosigner might allow raw bytes.
 #[test]
-fn says_to_ask_again_where_a_member_that_is_away_may_have_it_on() {
-    let mut cluster = Cluster::speaking(3, 5, |me| match me.get() {
+fn raw_bytes_get_not_now_if_an_offline_peer_might_allow_them() {
+    let mut cluster = Cluster::with_dialects(3, 5, |me| match me.get() {
         2 | 3 => Dialect::default(),
         _ => ON,
     });
@@ -164,7 +172,7 @@ fn says_to_ask_again_where_a_member_that_is_away_may_have_it_on() {
     not_now(cluster.answer_raw(id(1), plain(b"hello, world")));
 }
 
-/// Has a cosigner learn from the two others that they have this record.
+/// Makes a cosigner adopt `record`, as if both of its peers had reported it.
 fn learn(cluster: &mut Cluster, member: u64, record: &Record) {
     let records = vec![record.clone(); 2];
     cluster.input(id(member), Input::TakeOver { chain: chain(), records, lowest: 0 });
@@ -173,11 +181,13 @@ fn learn(cluster: &mut Cluster, member: u64, record: &Record) {
 
 #[test]
 fn a_key_that_is_staged_or_handed_over_signs_no_raw_bytes() {
-    let staged = Record::before_begin(UnixMillis(1));
+    let staged = Record::staged(UnixMillis(1));
     let handed_over =
-        Record::never_signed(UnixMillis(1)).with_elsewhere(Some(Elsewhere::HandedOver));
+        Record::never_signed(UnixMillis(1)).with_elsewhere(Some(InactiveReason::HandedOver));
     for record in [staged, handed_over] {
-        for mut cluster in [on(), Cluster::bls(2, 3, |_| ON), Cluster::whole_speaking(3, |_| ON)] {
+        for mut cluster in
+            [on(), Cluster::bls(2, 3, |_| ON), Cluster::whole_with_dialects(3, |_| ON)]
+        {
             learn(&mut cluster, 1, &record);
             let reason = refused(cluster.answer_raw(id(1), plain(b"hello, world")));
             assert!(reason.contains("staged or handed over"), "{reason}");
@@ -187,14 +197,15 @@ fn a_key_that_is_staged_or_handed_over_signs_no_raw_bytes() {
         let mut cluster = on();
         learn(&mut cluster, 2, &record);
         learn(&mut cluster, 3, &record);
-        let (asked, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+        let (asked, request) =
+            intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
         let answer = answer_to(&mut cluster, asked, request);
         assert!(matches!(answer, RawAnswerBody::Failed(Failure::State)), "{answer:?}");
     }
 }
 
 #[test]
-fn each_member_refuses_a_canonical_vote_whatever_the_coordinator_says() {
+fn every_cosigner_refuses_consensus_messages_as_raw_bytes() {
     let other_chain = ChainId::new("another-chain-7").unwrap();
     let canonical: Vec<Vec<u8>> = [chain(), other_chain]
         .iter()
@@ -205,61 +216,65 @@ fn each_member_refuses_a_canonical_vote_whatever_the_coordinator_says() {
             fields.map(|fields| sign_bytes(chain, &fields)).into_iter().chain([extension])
         })
         .collect();
+
     for bytes in canonical {
         for to in [2, 3] {
             let mut cluster = on();
-            // So that member 1 asks each of them.
+            // Stop the other peer, so that cosigner 1 must ask `to`.
             cluster.kill(id(if to == 2 { 3 } else { 2 }));
-            let (asked, request) = malicious_order(&mut cluster, plain(&bytes));
+            let (asked, request) = malicious_request(&mut cluster, plain(&bytes));
             assert_eq!(asked, id(to));
             let answer = answer_to(&mut cluster, asked, request);
-            let RawAnswerBody::Refused(why) = answer else { panic!("{answer:?}") };
-            assert!(why.contains("never signed as raw bytes"), "{why}");
+            let RawAnswerBody::Refused(reason) = answer else { panic!("{answer:?}") };
+            assert!(reason.contains("never signed as raw bytes"), "{reason}");
         }
+
         let mut cluster = on();
-        let why = refused(cluster.answer_raw(id(1), plain(&bytes)));
-        assert!(why.contains("never signed as raw bytes"), "{why}");
+        let reason = refused(cluster.answer_raw(id(1), plain(&bytes)));
+        assert!(reason.contains("never signed as raw bytes"), "{reason}");
     }
 }
 
 #[test]
-fn a_member_that_has_it_off_gives_nothing_to_a_coordinator_that_has_it_on() {
-    let mut cluster = Cluster::speaking(2, 2, |me| match me.get() {
+fn disabled_raw_bytes_are_refused_despite_the_coordinator() {
+    let mut cluster = Cluster::with_dialects(2, 2, |me| match me.get() {
         1 => ON,
         _ => Dialect::default(),
     });
-    let (to, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+    let (to, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     let answer = answer_to(&mut cluster, to, request);
-    let RawAnswerBody::Refused(why) = answer else { panic!("{answer:?}") };
-    assert!(why.contains("raw_bytes = \"off\""), "{why}");
+    let RawAnswerBody::Refused(reason) = answer else { panic!("{answer:?}") };
+    assert!(reason.contains("raw_bytes = \"off\""), "{reason}");
 }
 
 #[test]
-fn a_nonce_of_raw_bytes_is_used_once_and_never_for_a_vote() {
+fn raw_bytes_nonce_is_never_reused() {
     let mut cluster = on();
-    let (to, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+    let (to, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     assert!(matches!(answer_to(&mut cluster, to, request.clone()), RawAnswerBody::Shares(_)));
+
     let again = answer_to(&mut cluster, to, request.clone());
     assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce));
     let other = RawShareRequest { message: plain(b"other bytes"), ..request.clone() };
     let again = answer_to(&mut cluster, to, other);
     assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce), "nor for other bytes");
-    let answer = vote_answer(&mut cluster, to, vote_order(&request, prevote(5, 1, 6)));
+
+    let answer = vote_answer(&mut cluster, to, vote_request_from(&request, prevote(5, 1, 6)));
     assert_eq!(answer, AnswerBody::Failed(Failure::UnknownNonce), "nor for a vote");
 }
 
 #[test]
-fn a_nonce_of_a_vote_is_never_used_for_raw_bytes() {
+fn vote_nonce_is_never_reused_for_raw_bytes() {
     let mut cluster = on();
-    let (to, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
-    let answer = vote_answer(&mut cluster, to, vote_order(&request, prevote(5, 1, 6)));
+    let (to, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
+    let answer = vote_answer(&mut cluster, to, vote_request_from(&request, prevote(5, 1, 6)));
     assert!(matches!(answer, AnswerBody::Shares(_)));
     let again = answer_to(&mut cluster, to, request);
     assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce));
 }
 
-/// The same sets, for a vote.
-fn vote_order(request: &RawShareRequest, fields: Fields) -> ShareRequest {
+/// A share request for a vote that reuses the signing sets, and so the nonces, of `request`.
+fn vote_request_from(request: &RawShareRequest, fields: Fields) -> ShareRequest {
     let RawShareRequest { session, chain, key, setup, sets, .. } = request.clone();
     ShareRequest { session, chain, key, setup, fields, sets, extension: None }
 }
@@ -277,15 +292,17 @@ fn vote_answer(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> An
 }
 
 #[test]
-fn a_refused_order_for_raw_bytes_has_spent_its_nonce_all_the_same() {
+fn refused_raw_share_request_consumes_its_nonce() {
     let refusals: [fn(&mut RawShareRequest); 3] = [
         |request| request.setup = SetupHash([9; 32]),
         |request| request.chain = ChainId::new("nobodys-chain").unwrap(),
         |request| request.message = plain(&sign_bytes(&chain(), &prevote(5, 1, 6))),
     ];
+
     for spoil in refusals {
         let mut cluster = on();
-        let (to, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+        let (to, request) =
+            intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
         let mut spoilt = request.clone();
         spoil(&mut spoilt);
         assert!(!matches!(answer_to(&mut cluster, to, spoilt), RawAnswerBody::Shares(_)));
@@ -295,47 +312,59 @@ fn a_refused_order_for_raw_bytes_has_spent_its_nonce_all_the_same() {
 }
 
 #[test]
-fn orders_for_raw_bytes_are_checked_like_those_for_votes() {
+fn raw_share_requests_are_validated_like_vote_requests() {
     type Spoil = fn(&mut RawShareRequest, MemberId);
     let cases: [(Spoil, Failure); 6] = [
         (|request, _| request.setup = SetupHash([9; 32]), Failure::OtherSetup),
         (|request, _| request.key = crate::types::KeyId::from_bytes([9; 32]), Failure::UnknownKey),
-        (|request, to| request.sets[0].signers.retain(|&it, _| it == to), Failure::Malformed),
-        (|request, to| request.sets[0].signers.retain(|&it, _| it != to), Failure::Malformed),
+        (
+            |request, to| request.sets[0].signers.retain(|&member, _| member == to),
+            Failure::Malformed,
+        ),
+        (
+            |request, to| request.sets[0].signers.retain(|&member, _| member != to),
+            Failure::Malformed,
+        ),
         (|request, _| request.sets.clear(), Failure::Malformed),
         (
             |request, to| request.sets[0].signers.get_mut(&to).unwrap().incarnation.number = 2,
             Failure::OtherIncarnation,
         ),
     ];
+
     for (spoil, expected) in cases {
         let mut cluster = on();
-        let (to, mut request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+        let (to, mut request) =
+            intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
         spoil(&mut request, to);
         assert_eq!(answer_to(&mut cluster, to, request), RawAnswerBody::Failed(expected));
     }
+
     let mut cluster = on();
     let mut later = incarnation(id(1));
     later.number = 7;
     for me in [2, 3] {
         cluster.ask_recovery(id(1), later, id(me));
     }
-    let (to, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+    let (to, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     let answer = answer_to(&mut cluster, to, request);
     assert_eq!(answer, RawAnswerBody::Failed(Failure::SupersededSigner));
 }
 
 #[test]
-fn a_share_that_cannot_be_computed_ends_the_set_that_it_is_for() {
+fn invalid_commitment_fails_its_raw_bytes_set() {
     let mut cluster = on();
-    let (to, mut request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+    let (to, mut request) =
+        intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     request.sets[0].id = 7;
-    // No point: seen when the share is computed.
+    // The commitment is not a curve point, which is detected only when the share is computed.
     let signer = request.sets[0].signers.get_mut(&id(1)).unwrap();
     signer.commitment = RawCommitment([0xff; 64]);
+
     cluster.deaf.insert(id(1));
     cluster.wire.push_back((id(1), to, Message::RawShareRequest(request)));
     cluster.run();
+
     let answer = cluster.held.drain(..).find_map(|(_, _, message)| match message {
         Message::RawAnswer(answer) => Some((answer.sets, answer.body)),
         _ => None,
@@ -344,7 +373,7 @@ fn a_share_that_cannot_be_computed_ends_the_set_that_it_is_for() {
 }
 
 #[test]
-fn a_made_up_nonce_is_unknown_and_the_request_goes_elsewhere() {
+fn raw_request_with_an_unknown_nonce_moves_to_another_peer() {
     let mut cluster = on();
     cluster.tamper = Some(|message, _, to| {
         if let (Message::RawShareRequest(request), true) = (message, to == id(2)) {
@@ -355,6 +384,7 @@ fn a_made_up_nonce_is_unknown_and_the_request_goes_elsewhere() {
             }
         }
     });
+
     for _ in 0..4 {
         let reply = cluster.answer_raw(id(1), plain(b"hello, world"));
         assert_signed(&cluster, &reply, b"hello, world");
@@ -364,23 +394,25 @@ fn a_made_up_nonce_is_unknown_and_the_request_goes_elsewhere() {
 }
 
 #[test]
-fn the_nonces_of_a_member_that_does_not_know_them_are_forgotten() {
+fn raw_unknown_nonce_failure_discards_the_peers_commitments() {
     let mut cluster = on();
-    let (from, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+    let (from, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     let body = RawAnswerBody::Failed(Failure::UnknownNonce);
     let answer = RawAnswer { session: request.session, sets: vec![0], body };
     cluster.deliver(from, id(1), Message::RawAnswer(answer));
-    assert_eq!(cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].nonces_ready, 0);
+    assert_eq!(cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].nonces_ready, 0);
 }
 
+/// A cosigner that signs different bytes is blamed, and the request is signed without it.
 #[test]
-fn a_member_that_signs_other_bytes_is_named_and_done_without() {
+fn peer_signing_different_raw_bytes_is_blamed_and_replaced() {
     let mut cluster = on();
     cluster.tamper = Some(|message, _, to| {
         if let (Message::RawShareRequest(request), true) = (message, to == id(2)) {
             request.message = plain(b"other bytes");
         }
     });
+
     let mut blamed = 0;
     for _ in 0..6 {
         let reply = cluster.answer_raw(id(1), plain(b"hello, world"));
@@ -388,41 +420,44 @@ fn a_member_that_signs_other_bytes_is_named_and_done_without() {
         assert!(reply.trace.culprits.iter().all(|&culprit| culprit == id(2)));
         blamed += reply.trace.culprits.len();
         cluster.fill_pools();
-        cluster.pass(Duration::from_secs(3));
+        cluster.advance(Duration::from_secs(3));
     }
     assert!(blamed > 0, "member 2 was asked and blamed");
 }
 
 #[test]
-fn a_member_that_does_not_answer_is_replaced_within_the_same_request() {
+fn silent_peer_is_replaced_within_the_same_raw_request() {
     let mut cluster = on();
     for hung in [2, 3] {
         cluster.deaf = [id(hung)].into();
         let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
-        cluster.pass(Duration::from_millis(150));
+        cluster.advance(Duration::from_millis(150));
         let reply = cluster.raw_reply(id(1), ticket).unwrap();
         assert_signed(&cluster, &reply, b"hello, world");
         assert!(!reply.trace.signers.contains(&id(hung)));
     }
 }
 
+/// A request fails after a second if the peers are silent, and immediately if they are
+/// disconnected.
 #[test]
-fn ends_within_a_second_where_nobody_answers_and_at_once_where_nobody_is_there() {
+fn raw_request_times_out_on_silent_peers_and_fails_fast_on_offline_ones() {
     let mut cluster = on();
     cluster.deaf = [id(2), id(3)].into();
     let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
-    cluster.pass(Duration::from_millis(1001));
+    cluster.advance(Duration::from_millis(1001));
     let reply = cluster.raw_reply(id(1), ticket).unwrap();
     assert_eq!(reply.trace.sets, 2, "none is opened twice");
-    let why = not_now(reply);
-    assert!(why.contains("no answer from cosigners 2 and 3"), "{why}");
+    let reason = not_now(reply);
+    assert!(reason.contains("no answer from cosigners 2 and 3"), "{reason}");
+
     cluster.kill(id(2));
     cluster.kill(id(3));
     not_now(cluster.answer_raw(id(1), plain(b"hello, world")));
 }
 
 #[test]
-fn a_link_that_drops_takes_its_set_with_it() {
+fn raw_request_opens_a_new_set_when_a_link_drops() {
     let mut cluster = on();
     cluster.deaf = [id(2), id(3)].into();
     let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
@@ -430,6 +465,7 @@ fn a_link_that_drops_takes_its_set_with_it() {
     let asked =
         cluster.held.iter().find(|(_, _, message)| matches!(message, Message::RawShareRequest(_)));
     let asked = asked.unwrap().1;
+
     cluster.deaf.clear();
     cluster.kill(asked);
     cluster.run();
@@ -438,13 +474,14 @@ fn a_link_that_drops_takes_its_set_with_it() {
 }
 
 #[test]
-fn only_a_few_requests_are_signed_at_a_time() {
+fn concurrent_raw_requests_are_bounded() {
     let mut cluster = on();
     cluster.deaf = [id(2), id(3)].into();
     let tickets: Vec<u64> =
         (0..5).map(|_| cluster.ask_raw(id(1), plain(b"hello, world"))).collect();
-    let why = not_now(cluster.raw_reply(id(1), tickets[4]).unwrap());
-    assert!(why.contains("too many"), "{why}");
+    let reason = not_now(cluster.raw_reply(id(1), tickets[4]).unwrap());
+    assert!(reason.contains("too many"), "{reason}");
+
     cluster.deaf.clear();
     let held: Vec<_> = cluster.held.drain(..).collect();
     cluster.wire.extend(held);
@@ -455,21 +492,23 @@ fn only_a_few_requests_are_signed_at_a_time() {
     }
 }
 
+/// A cosigner answers `Busy` once too many requests for raw bytes are queued.
 #[test]
-fn a_member_has_only_a_few_orders_waiting() {
+fn full_raw_share_queue_answers_busy() {
     let mut cluster = on();
     let mut busy = 0;
     let mut requests = Vec::new();
     while requests.len() < 12 {
-        requests.extend(orders_in_flight(&mut cluster, plain(b"hello, world")));
-        // Their coordinator has forgotten them by now; the nonces are still good.
-        cluster.pass(Duration::from_millis(1001));
+        requests.extend(intercept_share_requests(&mut cluster, plain(b"hello, world")));
+        // The coordinator times the request out, but its nonces remain valid.
+        cluster.advance(Duration::from_millis(1001));
         cluster.wire.clear();
         cluster.fill_pools();
     }
+
     let to = requests[0].0;
     let link = crate::protocol::LinkId(to.get() as u64 * 100 + 1);
-    let engine = &mut cluster.nodes.get_mut(&to).unwrap().engine;
+    let engine = &mut cluster.cosigners.get_mut(&to).unwrap().engine;
     for (member, request) in requests {
         if member == to {
             let message = Message::RawShareRequest(request);
@@ -477,6 +516,7 @@ fn a_member_has_only_a_few_orders_waiting() {
             engine.handle(input, cluster.now, cluster.wall);
         }
     }
+
     for effect in engine.take_effects() {
         if let crate::signing::Effect::Send { message: Message::RawAnswer(answer), .. } = effect {
             assert_eq!(answer.body, RawAnswerBody::Failed(Failure::Busy));
@@ -486,28 +526,31 @@ fn a_member_has_only_a_few_orders_waiting() {
     assert!(busy > 0);
 }
 
+/// Raw bytes cannot use up the commitments that are reserved for votes.
 #[test]
-fn raw_bytes_leave_votes_their_nonces() {
+fn raw_bytes_cannot_use_the_nonces_reserved_for_votes() {
     let mut cluster = on();
-    // Nobody has idle time: what is used is hardly replaced.
+    // No cosigner has idle time, so few of the used nonces are replaced.
     let mut signed = 0;
-    let why = loop {
+    let reason = loop {
         let reply = cluster.answer_raw(id(1), plain(b"hello, world"));
         match reply.verdict {
             RawVerdict::Signed(_) => signed += 1,
-            RawVerdict::NotNow(why) => break why,
-            RawVerdict::Refused(why) => panic!("{why}"),
+            RawVerdict::NotNow(reason) => break reason,
+            RawVerdict::Refused(reason) => panic!("{reason}"),
         }
         assert!(signed < 1000, "raw bytes use what votes may need");
-        // The other members answer, too: what is replaced is lost on the way.
-        cluster.nodes.values_mut().for_each(|node| drop(node.engine.take_effects()));
+
+        // The peers replace some nonces as they answer. Drop those commitments in transit.
+        cluster.cosigners.values_mut().for_each(|node| drop(node.engine.take_effects()));
         cluster.tamper = Some(|message, _, _| {
             if let Message::Commitments(list) = message {
                 list.clear();
             }
         });
     };
-    assert!(signed > 8 && why.contains("nonces"), "{signed}: {why}");
+
+    assert!(signed > 8 && reason.contains("nonces"), "{signed}: {reason}");
     for height in 1..=8 {
         let reply = cluster.answer(id(1), precommit(height, 1, 6), Some(b"extension"));
         assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
@@ -517,22 +560,25 @@ fn raw_bytes_leave_votes_their_nonces() {
 #[test]
 fn votes_are_computed_before_raw_bytes() {
     let mut cluster = on();
-    let (to, raw) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
-    let vote = vote_order_of(&mut cluster, to);
+    let (to, raw) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
+    let vote = intercept_vote_request(&mut cluster, to);
+
     let link = crate::protocol::LinkId(u64::from(to.get()) * 100 + 1);
-    let (now, wall) = (cluster.now, cluster.wall);
-    let engine = &mut cluster.nodes.get_mut(&to).unwrap().engine;
+    let now = cluster.now;
+    let wall = cluster.wall;
+    let engine = &mut cluster.cosigners.get_mut(&to).unwrap().engine;
     for message in [Message::RawShareRequest(raw), Message::ShareRequest(vote)] {
         engine.handle(Input::Message { peer: id(1), link, message }, now, wall);
     }
+
     assert!(engine.has_raw_work());
     assert!(engine.work(now), "the vote");
     assert!(!engine.work(now), "nothing of raw bytes is done as a vote's work");
     assert!(engine.has_raw_work() && engine.work_raw(now) && !engine.has_raw_work());
 }
 
-/// The share request for a vote that member 1 sends to a member.
-fn vote_order_of(cluster: &mut Cluster, to: MemberId) -> ShareRequest {
+/// Requests votes at cosigner 1 until it sends a share request to `to`, and returns that request.
+fn intercept_vote_request(cluster: &mut Cluster, to: MemberId) -> ShareRequest {
     for height in 5..50 {
         cluster.ask(id(1), vote(VoteKind::Prevote, height, 1, 6), None);
         let request = cluster.wire.drain(..).find_map(|(_, asked, message)| match message {
@@ -547,16 +593,18 @@ fn vote_order_of(cluster: &mut Cluster, to: MemberId) -> ShareRequest {
 }
 
 #[test]
-fn answers_that_nobody_asked_for_change_nothing() {
+fn unsolicited_answers_do_not_affect_a_raw_request() {
     let mut cluster = on();
     cluster.deaf = [id(2)].into();
     let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
     cluster.run();
+
     let request = cluster.held.iter().find_map(|(_, _, message)| match message {
         Message::RawShareRequest(request) => Some(request.clone()),
         _ => None,
     });
     let session = request.expect("member 2 is asked first").session;
+
     for (session, sets) in [(session, vec![]), (session, vec![9]), (SessionId([9; 16]), vec![0])] {
         for body in [RawAnswerBody::Refused("no".into()), RawAnswerBody::Failed(Failure::State)] {
             let answer = RawAnswer { session, sets: sets.clone(), body };
@@ -564,6 +612,7 @@ fn answers_that_nobody_asked_for_change_nothing() {
         }
     }
     cluster.run();
+
     cluster.kill(id(2));
     cluster.run();
     let reply = cluster.raw_reply(id(1), ticket).unwrap();
@@ -574,7 +623,7 @@ fn answers_that_nobody_asked_for_change_nothing() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn no_member_ever_gives_a_share_for_what_is_not_allowed(
+    fn raw_share_is_given_only_for_allowed_bytes(
         bytes in prop_oneof![
             proptest::collection::vec(any::<u8>(), 0..40),
             (1..1000_i64, 0..3_u8, any::<prop::sample::Index>(), any::<u8>()).prop_map(
@@ -590,18 +639,19 @@ proptest! {
         let mut cluster = on();
         let message = plain(&bytes);
         let allowed = RawAllowed::new(&chain(), &ON, &message).is_ok();
-        let (to, request) = malicious_order(&mut cluster, message);
+        let (to, request) = malicious_request(&mut cluster, message);
         let given = matches!(answer_to(&mut cluster, to, request), RawAnswerBody::Shares(_));
         prop_assert_eq!(given, allowed);
     }
 }
 
 #[test]
-fn an_order_with_many_sets_is_bounded() {
-    // One nonce does not do for sixteen, but so many are looked at.
+fn raw_share_request_is_limited_to_sixteen_sets() {
+    // Sixteen sets pass the size check, and then fail because they all use the same nonce.
     for (sets, failure) in [(16, Failure::UnknownNonce), (17, Failure::Malformed)] {
         let mut cluster = on();
-        let (to, mut request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+        let (to, mut request) =
+            intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
         let first = request.sets[0].clone();
         request.sets = (0..sets).map(|id| SigningSet { id, ..first.clone() }).collect();
         let answer = answer_to(&mut cluster, to, request);

@@ -1,8 +1,9 @@
-//! Raw bytes where the key is whole: each node's own way to it, behind everything that votes want.
+//! Raw bytes with a whole key. Each cosigner uses its own access to the key, and votes take
+//! priority.
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, KeyIs, chain, id, prevote};
+use super::cluster::{Cluster, KeyBehaviour, chain, id, prevote};
 use crate::privval::{Dialect, RawBytes, RawMessage, sign_bytes};
 use crate::signing::{RawReply, RawVerdict, Verdict};
 
@@ -21,11 +22,12 @@ fn assert_signed(cluster: &Cluster, reply: &RawReply) {
     cluster.assert_verifies(b"hello, world", signature.as_bytes().try_into().unwrap());
 }
 
+/// Each cosigner signs raw bytes by itself, without a leader or approvals.
 #[test]
-fn every_node_signs_raw_bytes_with_its_own_way_to_the_key() {
+fn each_cosigner_signs_raw_bytes_alone_with_a_whole_key() {
     for n in [1, 3] {
-        let mut cluster = Cluster::whole_speaking(n, |_| ON);
-        cluster.lead(None);
+        let mut cluster = Cluster::whole_with_dialects(n, |_| ON);
+        cluster.set_leader(None);
         for at in 1..=u64::from(n) {
             let reply = cluster.answer_raw(id(at), hello());
             assert_signed(&cluster, &reply);
@@ -35,65 +37,70 @@ fn every_node_signs_raw_bytes_with_its_own_way_to_the_key() {
 }
 
 #[test]
-fn a_key_signs_no_raw_bytes_where_they_are_off_or_could_be_a_vote() {
+fn whole_key_refuses_disabled_or_vote_like_raw_bytes() {
     let mut cluster = Cluster::whole(1);
     let reply = cluster.answer_raw(id(1), hello());
-    assert!(matches!(&reply.verdict, RawVerdict::Refused(why) if why.contains("\"off\"")));
-    let mut cluster = Cluster::whole_speaking(1, |_| ON);
+    assert!(matches!(&reply.verdict, RawVerdict::Refused(reason) if reason.contains("\"off\"")));
+
+    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
     let vote = sign_bytes(&chain(), &prevote(5, 1, 6));
     let reply = cluster.answer_raw(id(1), RawMessage::Plain(vote));
-    let RawVerdict::Refused(why) = reply.verdict else { panic!("{:?}", reply.verdict) };
-    assert!(why.contains("canonical vote"), "{why}");
-    assert!(cluster.nodes[&id(1)].raw_uses.is_empty());
+    let RawVerdict::Refused(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
+    assert!(reason.contains("canonical vote"), "{reason}");
+    assert!(cluster.cosigners[&id(1)].raw_key_calls.is_empty());
+}
+
+/// An invalid signature from the key is not released.
+#[test]
+fn invalid_raw_signature_from_a_whole_key_is_not_released() {
+    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::SignsWrongBytes;
+    let reply = cluster.answer_raw(id(1), hello());
+    let RawVerdict::NotNow(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
+    assert!(reason.contains("invalid signature"), "{reason}");
 }
 
 #[test]
-fn a_signature_of_other_raw_bytes_stays_here() {
-    let mut cluster = Cluster::whole_speaking(1, |_| ON);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Lying;
+fn broken_key_reports_a_fault_and_is_retried_for_raw_bytes() {
+    let mut cluster = Cluster::whole_with_dialects(3, |_| ON);
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Broken;
     let reply = cluster.answer_raw(id(1), hello());
-    let RawVerdict::NotNow(why) = reply.verdict else { panic!("{:?}", reply.verdict) };
-    assert!(why.contains("invalid signature"), "{why}");
-}
+    assert!(matches!(&reply.verdict, RawVerdict::NotNow(reason) if reason.contains("gone")));
 
-#[test]
-fn a_broken_key_says_so_and_is_asked_again() {
-    let mut cluster = Cluster::whole_speaking(3, |_| ON);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Broken;
-    let reply = cluster.answer_raw(id(1), hello());
-    assert!(matches!(&reply.verdict, RawVerdict::NotNow(why) if why.contains("gone")));
     let fault = |cluster: &Cluster| {
-        cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone()
+        cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone()
     };
-    assert_eq!(fault(&cluster).unwrap().word(), "unreachable");
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Well;
+    assert_eq!(fault(&cluster).unwrap().reason_code(), "unreachable");
+
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Healthy;
     let reply = cluster.answer_raw(id(1), hello());
     assert_signed(&cluster, &reply);
     assert_eq!(fault(&cluster), None);
 }
 
 #[test]
-fn what_is_too_long_for_the_backend_is_refused_for_good() {
-    let mut cluster = Cluster::whole_speaking(1, |_| ON);
+fn raw_bytes_over_the_backend_limit_are_refused() {
+    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
     let reply = cluster.answer_raw(id(1), RawMessage::Plain(vec![b'x'; 5000]));
-    let RawVerdict::Refused(why) = reply.verdict else { panic!("{:?}", reply.verdict) };
-    assert!(why.contains("signs at most 4096 bytes"), "{why}");
+    let RawVerdict::Refused(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
+    assert!(reason.contains("signs at most 4096 bytes"), "{reason}");
     let reply = cluster.answer_raw(id(1), RawMessage::Plain(vec![b'x'; 4096]));
     assert!(matches!(reply.verdict, RawVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
-fn a_vote_goes_before_raw_bytes_that_wait_for_the_key() {
-    let mut cluster = Cluster::whole_speaking(1, |_| ON);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+fn vote_takes_priority_over_raw_bytes_queued_for_the_key() {
+    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let raw = [cluster.ask_raw(id(1), hello()), cluster.ask_raw(id(1), hello())];
     let vote = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert_eq!(cluster.nodes[&id(1)].raw_uses.len(), 1, "one use at a time");
-    assert!(cluster.nodes[&id(1)].uses.is_empty());
-    // The first use ends: the vote is next, and the other raw bytes come after it.
-    let request = uses_in_order(&mut cluster);
-    assert_eq!(request, ["raw", "vote", "raw"]);
+    assert_eq!(cluster.cosigners[&id(1)].raw_key_calls.len(), 1, "one use at a time");
+    assert!(cluster.cosigners[&id(1)].key_calls.is_empty());
+
+    // When the first call ends, the vote goes ahead of the second request for raw bytes.
+    let order = key_call_order(&mut cluster);
+    assert_eq!(order, ["raw", "vote", "raw"]);
     assert!(matches!(cluster.reply(id(1), vote).unwrap().verdict, Verdict::Signed(_)));
     for ticket in raw {
         let reply = cluster.raw_reply(id(1), ticket).unwrap();
@@ -101,62 +108,70 @@ fn a_vote_goes_before_raw_bytes_that_wait_for_the_key() {
     }
 }
 
-/// Lets the key do what it is given, one by one.
-fn uses_in_order(cluster: &mut Cluster) -> Vec<&'static str> {
-    let mut request = Vec::new();
+/// Completes the calls to the key one at a time, and returns their kinds in order.
+fn key_call_order(cluster: &mut Cluster) -> Vec<&'static str> {
+    let mut order = Vec::new();
     loop {
-        let node = &cluster.nodes[&id(1)];
-        let (votes, raw) = (node.uses.len(), node.raw_uses.len());
+        let node = &cluster.cosigners[&id(1)];
+        let votes = node.key_calls.len();
+        let raw = node.raw_key_calls.len();
         assert!(votes + raw <= 1, "one use at a time");
         match (votes, raw) {
-            (0, 0) => return request,
-            (1, _) => request.push("vote"),
-            _ => request.push("raw"),
+            (0, 0) => return order,
+            (1, _) => order.push("vote"),
+            _ => order.push("raw"),
         }
-        cluster.use_one(id(1));
+        cluster.run_key_call(id(1));
         cluster.run();
     }
 }
 
 #[test]
-fn a_key_that_hangs_on_raw_bytes_lets_votes_go_to_another_member() {
-    let mut cluster = Cluster::whole_speaking(3, |_| ON);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+fn vote_fails_over_when_the_key_hangs_on_raw_bytes() {
+    let mut cluster = Cluster::whole_with_dialects(3, |_| ON);
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let raw = cluster.ask_raw(id(1), hello());
     let vote = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(900));
+    cluster.advance(Duration::from_millis(900));
     let reply = cluster.raw_reply(id(1), raw).unwrap();
-    assert!(matches!(&reply.verdict, RawVerdict::NotNow(why) if why.contains("not responded")));
+    assert!(
+        matches!(&reply.verdict, RawVerdict::NotNow(reason) if reason.contains("not responded"))
+    );
     let reply = cluster.reply(id(1), vote).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
-fn raw_bytes_that_nobody_waits_for_any_more_are_not_signed() {
-    let mut cluster = Cluster::whole_speaking(1, |_| ON);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+fn expired_raw_requests_are_not_sent_to_the_key() {
+    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     for _ in 0..3 {
         cluster.ask_raw(id(1), hello());
     }
-    cluster.pass(Duration::from_millis(1100));
-    assert_eq!(cluster.nodes[&id(1)].raw_replies.len(), 3, "all have ended");
-    assert_eq!(cluster.nodes[&id(1)].raw_uses.len(), 1, "the one that was begun");
-    cluster.use_one(id(1));
-    assert!(cluster.nodes[&id(1)].raw_uses.is_empty(), "the key is given nothing more");
+
+    cluster.advance(Duration::from_millis(1100));
+    assert_eq!(cluster.cosigners[&id(1)].raw_replies.len(), 3, "all have ended");
+    assert_eq!(cluster.cosigners[&id(1)].raw_key_calls.len(), 1, "the one that was begun");
+    cluster.run_key_call(id(1));
+    assert!(cluster.cosigners[&id(1)].raw_key_calls.is_empty(), "the key is given nothing more");
 }
 
+/// While the key hangs, the queue of raw bytes stays bounded, and new requests fail immediately.
 #[test]
-fn a_key_that_hangs_collects_no_raw_bytes_and_is_not_waited_for() {
-    let mut cluster = Cluster::whole_speaking(1, |_| ON);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
-    let waiting = |cluster: &Cluster| cluster.nodes[&id(1)].engine.waiting_raw(&chain());
+fn hung_key_bounds_the_raw_queue_and_fails_fast() {
+    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
+    let waiting = |cluster: &Cluster| cluster.cosigners[&id(1)].engine.waiting_raw(&chain());
     for _ in 0..5 {
         cluster.ask_raw(id(1), hello());
     }
     assert_eq!(waiting(&cluster), 3, "one is under way, three wait, one is too many");
-    cluster.pass(Duration::from_millis(1100));
+
+    cluster.advance(Duration::from_millis(1100));
     let ticket = cluster.ask_raw(id(1), hello());
     let reply = cluster.raw_reply(id(1), ticket).expect("answered at once");
-    assert!(matches!(&reply.verdict, RawVerdict::NotNow(why) if why.contains("not responded")));
+    assert!(
+        matches!(&reply.verdict, RawVerdict::NotNow(reason) if reason.contains("not responded"))
+    );
     assert_eq!(waiting(&cluster), 0);
 }

@@ -1,10 +1,11 @@
-//! State recovery (I8): what answers count for, damaged files, and what an unproven member gives.
+//! State recovery (I8) at the recovering cosigner: which answers count, how damaged files are
+//! repaired, and what the cosigner refuses until it is proven.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::cluster::{Cluster, WALL, chain, id, prevote};
+use super::cluster::{Cluster, START_TIME, chain, id, prevote};
 use super::process::{Damage, clone_of};
 use crate::privval::{Dialect, RawBytes, RawMessage, Version};
 use crate::protocol::{AnswerBody, Failure, Message, RawAnswerBody, RecoveryAnswer, RecoveryBody};
@@ -16,16 +17,20 @@ fn members() -> [MemberId; 3] {
     [1, 2, 3].map(id)
 }
 
+/// A cosigner whose incarnation is refused retries directly above the one that its peers have
+/// recorded.
 #[test]
-fn a_refused_member_begins_above_what_was_recorded() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn refused_incarnation_is_retried_above_the_recorded_one() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = members();
     for peer in [x, y] {
-        cluster.asks(b, peer, Incarnation { number: 9, id: [5; 16] });
+        cluster.queue_recovery_request(b, peer, Incarnation { number: 9, id: [5; 16] });
     }
     cluster.run();
+
     cluster.reboot(b);
     assert_eq!(cluster.incarnation_of(b).number, 2);
+
     let refused = Arc::new(Mutex::new(BTreeSet::new()));
     let seen = Arc::clone(&refused);
     cluster.hold_back(move |_, _, message| {
@@ -36,78 +41,91 @@ fn a_refused_member_begins_above_what_was_recorded() {
         }
         false
     });
+
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
     assert_eq!(*refused.lock().unwrap(), BTreeSet::from([2]), "and none of those between");
-    let signed_incarnation = cluster.incarnation_of(b);
-    assert!(signed_incarnation.number >= 10, "{signed_incarnation}");
-    assert_eq!(cluster.disk(b).own, signed_incarnation);
+    let current = cluster.incarnation_of(b);
+    assert!(current.number >= 10, "{current}");
+    assert_eq!(cluster.disk(b).own, current);
     for peer in [x, y] {
-        assert_eq!(cluster.disk(peer).incarnations[&b].incarnation(), signed_incarnation);
+        assert_eq!(cluster.disk(peer).incarnations[&b].incarnation(), current);
     }
-    // x and b need each other now, and know as whom on the link that they have.
+
+    // With y down, x and b need each other. They learned the new incarnation without reconnecting.
     cluster.kill(y);
     assert!(cluster.signs(b, prevote(5, 1, 6)) && cluster.signs(x, prevote(6, 1, 6)));
 }
 
+/// A second refusal, which arrives while the higher incarnation is being stored, does not stop the
+/// cosigner.
 #[test]
-fn who_is_refused_again_while_it_begins_above_is_not_stopped() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn second_refusal_during_an_incarnation_retry_is_not_fatal() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = members();
     for peer in [x, y] {
-        cluster.asks(b, peer, Incarnation { number: 9, id: [5; 16] });
+        cluster.queue_recovery_request(b, peer, Incarnation { number: 9, id: [5; 16] });
     }
     cluster.run();
+
     cluster.reboot(b);
-    cluster.nodes.get_mut(&b).unwrap().slow_lives = true;
+    cluster.cosigners.get_mut(&b).unwrap().slow_recovery_writes = true;
     cluster.join(b, &[x, y]);
-    cluster.nodes.get_mut(&b).unwrap().slow_lives = false;
+    cluster.cosigners.get_mut(&b).unwrap().slow_recovery_writes = false;
     cluster.run();
-    assert_eq!(cluster.nodes[&b].superseded, None);
+
+    assert_eq!(cluster.cosigners[&b].superseded, None);
     assert!(cluster.is_state_current(b));
 }
 
 #[test]
-fn a_member_that_has_lost_its_state_is_asked_again_as_soon_as_it_is_proven() {
-    let mut cluster = Cluster::of_leaders(2, 3);
-    let [x, lost, asks] = members();
-    for member in [lost, asks] {
+fn peer_with_lost_state_is_asked_again_once_proven() {
+    let mut cluster = Cluster::all_leaders(2, 3);
+    let [x, lost, asker] = members();
+    for member in [lost, asker] {
         cluster.crash(member);
     }
     let mut disk = cluster.disk(lost);
-    disk.damage = Some(Damage::Unread);
+    disk.damage = Some(Damage::Unreadable);
     cluster.boot(lost, lost, disk);
-    let disk = cluster.disk(asks);
-    cluster.boot(asks, asks, disk);
-    cluster.join(asks, &[x, lost]);
-    assert!(!cluster.is_state_current(asks), "one of the two can say nothing yet");
+    let disk = cluster.disk(asker);
+    cluster.boot(asker, asker, disk);
+
+    cluster.join(asker, &[x, lost]);
+    assert!(!cluster.is_state_current(asker), "one of the two can say nothing yet");
+
     cluster.join(lost, &[x]);
     assert!(
-        cluster.is_state_current(lost) && cluster.is_state_current(asks),
+        cluster.is_state_current(lost) && cluster.is_state_current(asker),
         "and no time has passed"
     );
 }
 
+/// A peer that moves to a higher incarnation is asked again immediately, although it has already
+/// answered.
 #[test]
-fn a_member_that_begins_anew_is_asked_again_at_once_by_one_that_it_has_answered_before() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn peer_with_a_new_incarnation_is_asked_again_immediately() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = members();
     for member in [b, y] {
         cluster.reboot(member);
     }
-    // The two answer each other, and only then x says that somewhere else one of them has begun.
+
+    // Cosigners b and y answer each other. Only then does x report a higher incarnation of b.
     cluster.join(b, &[y]);
-    cluster.asks(b, x, Incarnation { number: 9, id: [5; 16] });
+    cluster.queue_recovery_request(b, x, Incarnation { number: 9, id: [5; 16] });
     cluster.run();
     cluster.join(b, &[x]);
     assert!(cluster.is_state_current(b) && cluster.incarnation_of(b).number >= 10);
+
     cluster.join(y, &[x]);
     assert!(cluster.is_state_current(y), "and no time has passed");
 }
 
+/// A request that is waiting for a quorum is signed as soon as enough peers are proven.
 #[test]
-fn what_was_asked_before_a_quorum_was_proven_is_signed_as_soon_as_it_is() {
-    let mut cluster = Cluster::whole_of_leaders(3);
+fn pending_request_is_signed_once_a_quorum_is_proven() {
+    let mut cluster = Cluster::whole_all_leaders(3);
     let [x, b, y] = members();
     for member in [b, y] {
         cluster.reboot(member);
@@ -115,34 +133,43 @@ fn what_was_asked_before_a_quorum_was_proven_is_signed_as_soon_as_it_is() {
     }
     cluster.join(b, &[x]);
     cluster.join(y, &[x]);
+
     let ticket = cluster.ask(x, prevote(5, 1, 6), None);
     cluster.run();
     assert!(cluster.reply(x, ticket).is_none(), "nobody else is proven");
+
     cluster.join(b, &[y]);
     let reply = cluster.reply(x, ticket).expect("no time has passed");
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
 }
 
+/// If two processes start with the same incarnation number, the one with the lower ID moves to a
+/// higher number.
 #[test]
-fn of_two_starts_with_one_number_the_lower_id_begins_above() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn incarnation_tie_moves_the_lower_id_to_a_higher_number() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = members();
-    let (clone, disk) = (clone_of(b), cluster.disk(b));
+    let clone = clone_of(b);
+    let disk = cluster.disk(b);
     cluster.crash(b);
     cluster.boot(b, b, disk.clone());
     cluster.boot(clone, b, disk);
-    let (lower, higher) = (cluster.incarnation_of(b), cluster.incarnation_of(clone));
+    let lower = cluster.incarnation_of(b);
+    let higher = cluster.incarnation_of(clone);
     assert!(lower.number == higher.number && lower < higher);
+
     cluster.join(clone, &[x, y]);
     assert_eq!(cluster.incarnation_of(clone), higher);
+
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
     assert!(cluster.incarnation_of(b).number > higher.number);
 }
 
+/// An unreadable watermark file is not recreated as empty if no peer has a watermark for the chain.
 #[test]
-fn a_file_that_cannot_be_read_is_not_begun_anew_because_nobody_has_one() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn unreadable_watermark_is_not_recreated_if_no_peer_has_one() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = members();
     cluster.tamper = Some(|message, _, _| {
         if let Message::RecoveryAnswer(answer) = message
@@ -151,58 +178,78 @@ fn a_file_that_cannot_be_read_is_not_begun_anew_because_nobody_has_one() {
             watermarks.clear();
         }
     });
+
     cluster.crash(b);
     let mut disk = cluster.disk(b);
-    disk.damage = Some(Damage::Unread);
+    disk.damage = Some(Damage::Unreadable);
     cluster.boot(b, b, disk);
     cluster.join(b, &[x, y]);
-    cluster.pass(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
+
     assert!(!cluster.is_state_current(b));
-    assert_eq!(cluster.nodes[&b].writes.len(), 0);
-    let why = cluster.nodes[&b].engine.snapshot().recovery.unwrap().missing;
-    assert!(why[&y].as_ref().unwrap().contains("has no watermark for chain"), "{why:?}");
-    // They are asked again: one of them may have it later.
+    assert_eq!(cluster.cosigners[&b].writes.len(), 0);
+    let missing = cluster.cosigners[&b].engine.snapshot().recovery.unwrap().missing;
+    assert!(missing[&y].as_ref().unwrap().contains("has no watermark for chain"), "{missing:?}");
+
+    // The peers are asked again, because one of them may have the watermark later.
     cluster.tamper = None;
-    cluster.pass(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     assert!(cluster.is_state_current(b));
 }
 
+/// A damaged watermark file is rewritten from the peers' answers before the cosigner is proven.
 #[test]
-fn a_file_that_cannot_be_read_is_made_whole_from_what_the_others_know() {
+fn damaged_watermark_is_rebuilt_from_recovery_answers() {
     for (is_signed, damage) in [
-        (false, Damage::Unread),
-        (true, Damage::Unread),
-        (true, Damage::Half(Box::new(Record::at_mark(Mark::signed(prevote(4, 1, 6)), WALL)))),
-        (true, Damage::Half(Box::new(Record::at_mark(Mark::signed(prevote(5, 1, 6)), WALL)))),
+        (false, Damage::Unreadable),
+        (true, Damage::Unreadable),
+        (
+            true,
+            Damage::OneSlotReadable(Box::new(Record::at_mark(
+                Mark::signed(prevote(4, 1, 6)),
+                START_TIME,
+            ))),
+        ),
+        (
+            true,
+            Damage::OneSlotReadable(Box::new(Record::at_mark(
+                Mark::signed(prevote(5, 1, 6)),
+                START_TIME,
+            ))),
+        ),
     ] {
-        let mut cluster = Cluster::of_leaders(2, 3);
+        let mut cluster = Cluster::all_leaders(2, 3);
         let [x, b, y] = members();
         cluster.crash(b);
         if is_signed {
             assert!(cluster.signs(x, prevote(5, 1, 6)));
         }
+
         let mut disk = cluster.disk(b);
         disk.damage = Some(damage);
         cluster.boot(b, b, disk);
-        cluster.nodes.get_mut(&b).unwrap().slow_disk = true;
+        cluster.cosigners.get_mut(&b).unwrap().slow_disk = true;
         cluster.join(b, &[x, y]);
         assert!(!cluster.is_state_current(b), "before it is written");
-        cluster.nodes.get_mut(&b).unwrap().slow_disk = false;
+
+        cluster.cosigners.get_mut(&b).unwrap().slow_disk = false;
         cluster.run();
         assert!(cluster.is_state_current(b));
         let expected = is_signed.then(|| prevote(5, 1, 6).hrs());
-        assert_eq!(cluster.nodes[&b].file.record().hrs(), expected);
+        assert_eq!(cluster.cosigners[&b].file.record().hrs(), expected);
         assert!(cluster.signs(b, prevote(6, 1, 6)));
     }
 }
 
+/// An answer beyond the height jump limit is ignored, and the status gives the reason.
 #[test]
-fn an_answer_further_up_than_a_height_may_jump_counts_as_not_given_and_is_named() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn recovery_answer_beyond_the_height_jump_limit_is_ignored() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = members();
     assert!(cluster.signs(b, prevote(5, 1, 6)));
     cluster.crash(b);
     let disk = cluster.disk(b);
+
     cluster.tamper = Some(|message, from, _| {
         if let (Message::RecoveryAnswer(answer), true) = (message, from == id(3))
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
@@ -210,39 +257,45 @@ fn an_answer_further_up_than_a_height_may_jump_counts_as_not_given_and_is_named(
             watermarks[0].mark = Some(Mark::bytes_unknown(prevote(9_000_000, 1, 6).hrs()));
         }
     });
+
     cluster.boot(b, b, disk);
     cluster.join(b, &[x, y]);
     assert!(!cluster.is_state_current(b));
-    let recovery = cluster.nodes[&b].engine.snapshot().recovery.unwrap();
+    let recovery = cluster.cosigners[&b].engine.snapshot().recovery.unwrap();
     assert_eq!(recovery.counted.into_iter().collect::<Vec<_>>(), [x]);
-    let why = recovery.missing[&y].clone().unwrap();
-    assert!(why.contains("9000000") && why.contains("state raise"), "{why}");
+    let reason = recovery.missing[&y].clone().unwrap();
+    assert!(reason.contains("9000000") && reason.contains("state raise"), "{reason}");
+
     cluster.tamper = None;
-    cluster.pass(Duration::from_millis(1100));
+    cluster.advance(Duration::from_millis(1100));
     assert!(cluster.is_state_current(b), "y was asked again");
-    assert!(cluster.nodes[&b].file.record().hrs().unwrap().height < prevote(6, 1, 6).hrs().height);
+    assert!(
+        cluster.cosigners[&b].file.record().hrs().unwrap().height < prevote(6, 1, 6).hrs().height
+    );
 }
 
 const RAW: Dialect =
     Dialect { version: Version::V1, non_rp_extensions: false, raw_bytes: RawBytes::SignBytes };
 
 #[test]
-fn a_whole_key_signs_no_raw_bytes_before_its_member_is_proven() {
-    let mut cluster = Cluster::whole_speaking(3, |_| RAW);
+fn whole_key_signs_no_raw_bytes_during_state_recovery() {
+    let mut cluster = Cluster::whole_with_dialects(3, |_| RAW);
     let [x, b, y] = members();
     cluster.reboot(b);
     let message = RawMessage::Plain(b"hello, world".to_vec());
     let verdict = cluster.answer_raw(b, message.clone()).verdict;
     assert!(matches!(verdict, RawVerdict::NotNow(_)), "{verdict:?}");
+
     cluster.join(b, &[x, y]);
     let verdict = cluster.answer_raw(b, message).verdict;
     assert!(matches!(verdict, RawVerdict::Signed(_)), "{verdict:?}");
 }
 
 #[test]
-fn an_unproven_member_gives_neither_share_nor_raw_share_nor_approval_nor_nonces() {
-    for mut cluster in [Cluster::speaking(2, 2, |_| RAW), Cluster::whole_of_leaders(2)] {
-        let (x, b) = (id(1), id(2));
+fn unproven_cosigner_gives_no_shares_approvals_or_nonces() {
+    for mut cluster in [Cluster::with_dialects(2, 2, |_| RAW), Cluster::whole_all_leaders(2)] {
+        let x = id(1);
+        let b = id(2);
         cluster.input(x, Input::Leader(Some(x)));
         cluster.hold_back(move |_, to, message| {
             let is_raw = matches!(message, Message::RawShareRequest(_));
@@ -250,59 +303,68 @@ fn an_unproven_member_gives_neither_share_nor_raw_share_nor_approval_nor_nonces(
                 && (is_raw
                     || matches!(message, Message::ShareRequest(_) | Message::ApprovalRequest(_)))
         });
+
         cluster.ask(x, prevote(5, 1, 6), None);
         let is_split = !cluster.key.is_whole();
         if is_split {
             cluster.ask_raw(x, RawMessage::Plain(b"hello, world".to_vec()));
         }
         cluster.run();
-        let mut requests = cluster.caught();
+        let mut requests = cluster.take_held();
         assert_eq!(requests.len(), 1 + usize::from(is_split));
+
         cluster.reboot(b);
-        // Nobody is told that it is proven, and nobody answers it.
-        let signed_incarnation = cluster.incarnation_of(b);
+        // Address the requests to the new incarnation, so that only the unproven disk can fail
+        // them. No peer answers b, so it stays unproven.
+        let current = cluster.incarnation_of(b);
         for (_, _, message) in &mut requests {
             let sets = match message {
                 Message::ShareRequest(request) => &mut request.sets,
                 Message::RawShareRequest(request) => &mut request.sets,
                 Message::ApprovalRequest(ask) => {
-                    ask.asked.insert(b, signed_incarnation);
+                    ask.asked.insert(b, current);
                     continue;
                 }
                 other => panic!("{other:?}"),
             };
-            sets[0].signers.get_mut(&b).unwrap().incarnation = signed_incarnation;
+            sets[0].signers.get_mut(&b).unwrap().incarnation = current;
         }
+
         cluster.connect(b, x);
         cluster.wire.retain(|(from, _, _)| *from == b);
         cluster.hold_back(move |from, _, _| from == b);
-        while cluster.nodes.get_mut(&b).unwrap().engine.idle(cluster.now) {}
+        while cluster.cosigners.get_mut(&b).unwrap().engine.idle(cluster.now) {}
         cluster.wire.extend(requests);
         cluster.run();
-        let (mut is_recovering, mut others) = (0, Vec::new());
-        for (_, _, message) in cluster.caught() {
+
+        let mut fenced_answers = 0;
+        let mut others = Vec::new();
+        for (_, _, message) in cluster.take_held() {
             match message {
                 Message::Answer(answer) => {
                     assert_eq!(answer.body, AnswerBody::Failed(Failure::Fenced));
-                    is_recovering += 1;
+                    fenced_answers += 1;
                 }
                 Message::RawAnswer(answer) => {
                     assert_eq!(answer.body, RawAnswerBody::Failed(Failure::Fenced));
-                    is_recovering += 1;
+                    fenced_answers += 1;
                 }
                 other => others.push(other),
             }
         }
-        assert_eq!(is_recovering, 1 + usize::from(is_split));
+
+        assert_eq!(fenced_answers, 1 + usize::from(is_split));
         let nonces = |message: &Message| matches!(message, Message::Commitments(_));
         assert!(!others.iter().any(nonces), "{others:?}");
-        assert_eq!(cluster.nodes[&b].file.record().hrs(), None);
+        assert_eq!(cluster.cosigners[&b].file.record().hrs(), None);
     }
 }
 
+/// A late recovery request for a peer's current incarnation does not exclude that peer from
+/// signing.
 #[test]
-fn a_question_that_comes_after_the_proof_leaves_nobody_out() {
-    for mut cluster in [Cluster::of_leaders(2, 3), Cluster::whole_of_leaders(3)] {
+fn late_recovery_request_does_not_exclude_a_proven_peer() {
+    for mut cluster in [Cluster::all_leaders(2, 3), Cluster::whole_all_leaders(3)] {
         let [x, b, y] = members();
         cluster.ask_recovery(b, cluster.incarnation_of(b), x);
         cluster.run();
@@ -312,45 +374,50 @@ fn a_question_that_comes_after_the_proof_leaves_nobody_out() {
     }
 }
 
+/// A peer that fails to store an incarnation does not answer, and answers the retry.
 #[test]
-fn a_start_that_could_not_be_recorded_is_answered_when_it_asks_again() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn recovery_request_is_answered_on_retry_after_a_failed_write() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = members();
     for peer in [x, y] {
-        cluster.nodes.get_mut(&peer).unwrap().slow_lives = true;
+        cluster.cosigners.get_mut(&peer).unwrap().slow_recovery_writes = true;
     }
     cluster.reboot(b);
     cluster.join(b, &[x, y]);
+
     for peer in [x, y] {
-        cluster.nodes.get_mut(&peer).unwrap().incarnations.clear();
+        cluster.cosigners.get_mut(&peer).unwrap().recovery_writes.clear();
         cluster.input(peer, Input::IncarnationNotStored(b));
-        cluster.nodes.get_mut(&peer).unwrap().slow_lives = false;
+        cluster.cosigners.get_mut(&peer).unwrap().slow_recovery_writes = false;
     }
     cluster.run();
     assert!(!cluster.is_state_current(b), "what is not on disk is not answered");
-    cluster.pass(Duration::from_secs(3));
+
+    cluster.advance(Duration::from_secs(3));
     assert!(cluster.is_state_current(b));
 }
 
 #[test]
-fn a_member_that_cannot_write_what_its_recovery_has_found_is_never_proven_and_says_so() {
+fn failed_recovery_write_leaves_the_cosigner_unproven() {
     for failure in [Input::AdoptionFailed, Input::WriteFailed { chain: chain() }] {
-        let mut cluster = Cluster::of_leaders(2, 3);
+        let mut cluster = Cluster::all_leaders(2, 3);
         let [x, b, y] = members();
         let old = cluster.disk(b);
         assert!(cluster.signs(x, prevote(5, 1, 6)));
+
         cluster.crash(b);
         cluster.boot(b, b, old);
-        let node = cluster.nodes.get_mut(&b).unwrap();
-        (node.slow_disk, node.slow_lives) = (true, true);
+        let node = cluster.cosigners.get_mut(&b).unwrap();
+        (node.slow_disk, node.slow_recovery_writes) = (true, true);
         cluster.join(b, &[x, y]);
         cluster.input(b, failure);
-        // Whatever is written after all is not enough.
-        let node = cluster.nodes.get_mut(&b).unwrap();
-        (node.slow_disk, node.slow_lives) = (false, false);
+
+        // The cosigner stays unproven even if the pending writes then succeed.
+        let node = cluster.cosigners.get_mut(&b).unwrap();
+        (node.slow_disk, node.slow_recovery_writes) = (false, false);
         cluster.run();
         assert!(!cluster.is_state_current(b));
-        assert!(cluster.nodes[&b].engine.snapshot().recovery.unwrap().failed);
+        assert!(cluster.cosigners[&b].engine.snapshot().recovery.unwrap().failed);
         assert!(cluster.signs(x, prevote(6, 1, 6)), "x and y need it for nothing");
     }
 }

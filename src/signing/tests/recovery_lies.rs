@@ -1,4 +1,4 @@
-//! State recovery (I8) with a member that lies in its answers.
+//! State recovery (I8) with a malicious peer that falsifies its answers.
 
 use super::cluster::{Cluster, chain, id, prevote};
 use crate::privval::Fields;
@@ -6,128 +6,152 @@ use crate::protocol::{KnownWatermark, Message, RecoveryBody};
 use crate::types::{ChainId, KeyId, MemberId, UnixMillis};
 use crate::watermark::{Mark, Record};
 
-/// m for 1, m' for 2: contents that must never both be signed.
-fn m(block: u8) -> Fields {
+/// Prevotes at one step. The votes for blocks 1 and 2 conflict, and must never both be signed.
+fn vote_for(block: u8) -> Fields {
     prevote(5, block, 6)
 }
 
-/// What a liar makes of its answer.
+/// Falsifies the watermarks in a recovery answer.
 type Lie = fn(&mut Vec<KnownWatermark>);
 
 const LIES: [Lie; 4] = [
-    |told| told.clear(),
-    |told| told.iter_mut().for_each(|known| known.mark = None),
-    |told| told.iter_mut().for_each(|known| known.mark = Some(Mark::signed(m(2)))),
-    |told| {
+    |watermarks| watermarks.clear(),
+    |watermarks| watermarks.iter_mut().for_each(|known| known.mark = None),
+    |watermarks| {
+        watermarks.iter_mut().for_each(|known| known.mark = Some(Mark::signed(vote_for(2))))
+    },
+    |watermarks| {
         for number in 0..100 {
             let chain = ChainId::new(format!("nobodys-{number}")).unwrap();
             let record = Record::never_signed(UnixMillis(0));
-            told.push(KnownWatermark::of(chain, KeyId::from_bytes([9; 32]), &record, 0));
+            watermarks.push(KnownWatermark::from_record(
+                chain,
+                KeyId::from_bytes([9; 32]),
+                &record,
+                0,
+            ));
         }
-        told.iter_mut().for_each(|known| known.mark = Some(Mark::bytes_unknown(m(2).hrs())));
+        watermarks
+            .iter_mut()
+            .for_each(|known| known.mark = Some(Mark::bytes_unknown(vote_for(2).hrs())));
     },
 ];
 
-/// Member 3 tells this lie in every answer.
-fn lie(cluster: &mut Cluster, lie: usize) {
-    fn tell(message: &mut Message, from: MemberId, lie: usize) {
+/// Makes cosigner 3 apply `LIES[lie]` to every recovery answer.
+fn install_lie(cluster: &mut Cluster, lie: usize) {
+    fn falsify(message: &mut Message, from: MemberId, lie: usize) {
         if let (Message::RecoveryAnswer(answer), true) = (message, from == id(3))
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
         {
             LIES[lie](watermarks);
         }
     }
+
     cluster.tamper = Some(match lie {
-        0 => |message, from, _| tell(message, from, 0),
-        1 => |message, from, _| tell(message, from, 1),
-        2 => |message, from, _| tell(message, from, 2),
-        _ => |message, from, _| tell(message, from, 3),
+        0 => |message, from, _| falsify(message, from, 0),
+        1 => |message, from, _| falsify(message, from, 1),
+        2 => |message, from, _| falsify(message, from, 2),
+        _ => |message, from, _| falsify(message, from, 3),
     });
 }
 
 #[test]
-fn no_lie_lowers_or_changes_what_a_current_disk_says() {
+fn malicious_recovery_answer_cannot_change_a_current_watermark() {
     for number in 0..LIES.len() {
-        for mut cluster in [Cluster::of_leaders(2, 3), Cluster::whole_of_leaders(3)] {
+        for mut cluster in [Cluster::all_leaders(2, 3), Cluster::whole_all_leaders(3)] {
             let [x, b, y] = [1, 2, 3].map(id);
             cluster.cut(x, y);
             cluster.cut(b, y);
-            assert!(cluster.signs(x, m(1)), "x and B");
+            assert!(cluster.signs(x, vote_for(1)), "x and B");
+
             cluster.crash(b);
             let disk = cluster.disk(b);
-            lie(&mut cluster, number);
+            install_lie(&mut cluster, number);
             cluster.boot(b, b, disk);
             cluster.join(b, &[y, x]);
+
             assert!(cluster.is_state_current(b));
-            let record = cluster.nodes[&b].file.record();
-            assert_eq!(record.hrs(), Some(m(1).hrs()));
+            let record = cluster.cosigners[&b].file.record();
+            assert_eq!(record.hrs(), Some(vote_for(1).hrs()));
             let own = (chain(), cluster.key.id);
             assert!(
                 !cluster.disk(b).unconfigured_chains.contains_key(&own),
                 "no second file of its own chain"
             );
-            assert!(!cluster.signs(y, m(2)), "y and B, lie {number}");
+            assert!(!cluster.signs(y, vote_for(2)), "y and B, lie {number}");
         }
     }
 }
 
+/// A 4-of-5 cluster does not double-sign with one malicious cosigner and one rolled-back disk.
 #[test]
-fn one_liar_and_one_disk_that_went_back_sign_nothing_twice_where_two_may_be_faulty() {
+fn four_of_five_tolerates_one_byzantine_peer_and_one_rollback() {
     // 4-of-5: 2t > n + 2.
     for number in 0..LIES.len() {
-        let mut cluster = Cluster::of_leaders(4, 5);
-        let (b, liar, away) = (id(2), id(3), id(5));
+        let mut cluster = Cluster::all_leaders(4, 5);
+        let b = id(2);
+        let liar = id(3);
+        let offline = id(5);
         let old = cluster.disk(b);
+
         for other in [1, 2, 3, 4].map(id) {
-            cluster.cut(away, other);
+            cluster.cut(offline, other);
         }
-        assert!(cluster.signs(b, m(1)));
+        assert!(cluster.signs(b, vote_for(1)));
+
         cluster.crash(b);
-        lie(&mut cluster, number);
+        install_lie(&mut cluster, number);
         cluster.boot(b, b, old);
-        cluster.join(b, &[liar, away]);
+        cluster.join(b, &[liar, offline]);
         assert!(!cluster.is_state_current(b), "neither of the two need know what it has signed");
+
         cluster.join(b, &[id(1)]);
         assert!(cluster.is_state_current(b));
+
         for peer in [1, 3, 4].map(id) {
-            cluster.connect(away, peer);
+            cluster.connect(offline, peer);
         }
         cluster.join(b, &[id(4)]);
-        assert!(!cluster.signs(away, m(2)), "lie {number}");
+        assert!(!cluster.signs(offline, vote_for(2)), "lie {number}");
     }
 }
 
+/// The cosigner's own watermark is merged with the answers, so lower answers cannot erase it.
 #[test]
-fn a_current_disk_counts_beside_the_answers() {
-    let mut cluster = Cluster::of_leaders(3, 4);
-    let [b, x, liar, away] = [1, 2, 3, 4].map(id);
+fn own_watermark_is_merged_with_recovery_answers() {
+    let mut cluster = Cluster::all_leaders(3, 4);
+    let [b, x, liar, offline] = [1, 2, 3, 4].map(id);
     for other in [b, x, liar] {
-        cluster.cut(away, other);
+        cluster.cut(offline, other);
     }
-    assert!(cluster.signs(b, m(1)));
+    assert!(cluster.signs(b, vote_for(1)));
+
     cluster.crash(b);
     let disk = cluster.disk(b);
-    // It says that it has never signed; the other one has not.
-    lie(&mut cluster, 1);
+    // The malicious peer claims that it has never signed, and the other peer really has not.
+    install_lie(&mut cluster, 1);
     cluster.boot(b, b, disk);
-    cluster.join(b, &[liar, away]);
+    cluster.join(b, &[liar, offline]);
+
     assert!(cluster.is_state_current(b));
-    assert_eq!(cluster.nodes[&b].file.record().hrs(), Some(m(1).hrs()));
-    assert!(!cluster.signs(away, m(2)));
+    assert_eq!(cluster.cosigners[&b].file.record().hrs(), Some(vote_for(1).hrs()));
+    assert!(!cluster.signs(offline, vote_for(2)));
 }
 
+/// A cosigner with an empty watermark accepts any height from its peers.
 #[test]
-fn the_first_record_of_a_chain_that_others_say_far_up_is_believed() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn empty_watermark_accepts_any_height_in_state_recovery() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let [x, b, y] = [1, 2, 3].map(id);
     let old = cluster.disk(b);
     cluster.cut(b, x);
     cluster.cut(b, y);
     assert!(cluster.signs(x, prevote(9_000_000, 1, 6)));
+
     cluster.crash(b);
     cluster.boot(b, b, old);
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
-    let shown = cluster.nodes[&b].engine.snapshot().chains[&chain()].watermark;
+    let shown = cluster.cosigners[&b].engine.snapshot().chains[&chain()].watermark;
     assert_eq!(shown, Some(prevote(9_000_000, 1, 6).hrs()));
 }

@@ -1,6 +1,8 @@
-//! State recovery (I8) in walks that nobody has thought out: messages late, doubled, lost, out of order; slow disks;
-//! processes that die at any point and come back by their boot record or by a state recovery; and one member whose disk goes
-//! back and which runs twice, as often as it likes. Of no height, round and step are two contents ever signed.
+//! State recovery (I8) in random walks. No height, round and step may ever get two signed contents.
+//!
+//! Messages are delayed, duplicated, lost and reordered, and disks are slow. Processes crash at any
+//! point, and return with a boot record or through state recovery. One cosigner is rolled back and
+//! cloned any number of times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,26 +14,27 @@ use super::process::{Disk, clone_of};
 use crate::signing::Input;
 use crate::types::{Hrs, MemberId};
 
-/// More messages in flight than this, and one is lost for each new one.
-const MOST_IN_FLIGHT: usize = 60;
+/// Above this number of messages in flight, random ones are dropped.
+const MAX_IN_FLIGHT: usize = 60;
 
 struct Walk {
     cluster: Cluster,
     rng: TestRng,
     faulty: MemberId,
-    /// Every disk that the faulty member has ever had, as far as somebody has copied it.
+    /// The copies that have been taken of the faulty cosigner's disk.
     copies: Vec<Disk>,
     signed: BTreeMap<Hrs, BTreeSet<Vec<u8>>>,
-    /// State recoveries that the faulty member has finished on a copy.
-    is_recovering: usize,
+    /// Counts, at every step, the faulty cosigner's processes that have completed a state recovery.
+    recoveries_observed: usize,
 }
 
 impl Walk {
     fn new(cluster: Cluster, seed: u64) -> Self {
         let faulty = id(2);
         let copies = vec![cluster.disk(faulty)];
-        let (rng, signed) = (TestRng(seed, 0), BTreeMap::new());
-        Self { cluster, rng, faulty, copies, signed, is_recovering: 0 }
+        let rng = TestRng(seed, 0);
+        let signed = BTreeMap::new();
+        Self { cluster, rng, faulty, copies, signed, recoveries_observed: 0 }
     }
 
     fn below(&mut self, limit: usize) -> usize {
@@ -39,7 +42,7 @@ impl Walk {
     }
 
     fn seat(&mut self) -> MemberId {
-        let seats: Vec<MemberId> = self.cluster.nodes.keys().copied().collect();
+        let seats: Vec<MemberId> = self.cluster.cosigners.keys().copied().collect();
         seats[self.below(seats.len())]
     }
 
@@ -48,24 +51,26 @@ impl Walk {
             0..=699 => self.deliver(),
             700..=799 => {
                 let seat = self.seat();
-                if self.cluster.nodes[&seat].alive {
+                if self.cluster.cosigners[&seat].alive {
                     self.cluster.write_all(seat);
-                    self.cluster.use_all(seat);
+                    self.cluster.run_key_calls(seat);
                 }
             }
             800..=899 => {
                 let seat = self.seat();
-                if self.cluster.nodes[&seat].alive {
-                    self.cluster.keep_one(seat);
+                if self.cluster.cosigners[&seat].alive {
+                    self.cluster.store_one(seat);
                 }
             }
             900..=939 => {
-                let (seat, height) = (self.seat(), 5 + i64::try_from(self.below(2)).unwrap());
+                let seat = self.seat();
+                let height = 5 + i64::try_from(self.below(2)).unwrap();
                 let block = if self.below(2) == 0 { 1 } else { 2 };
                 self.cluster.ask(seat, prevote(height, block, 6), None);
             }
             940..=964 => {
-                let (one, other) = (self.seat(), self.seat());
+                let one = self.seat();
+                let other = self.seat();
                 self.connect(one, other);
             }
             965..=969 => {
@@ -89,7 +94,7 @@ impl Walk {
             }
             980..=989 => {
                 let clone = clone_of(self.faulty);
-                let has_clone = self.cluster.nodes.contains_key(&clone);
+                let has_clone = self.cluster.cosigners.contains_key(&clone);
                 let of = if has_clone && self.below(2) == 0 { clone } else { self.faulty };
                 self.copies.push(self.cluster.disk(of));
             }
@@ -100,17 +105,19 @@ impl Walk {
                 self.cluster.input(seat, Input::Timer);
             }
         }
-        while self.cluster.wire.len() > MOST_IN_FLIGHT {
+
+        while self.cluster.wire.len() > MAX_IN_FLIGHT {
             let lost = self.below(self.cluster.wire.len());
             self.cluster.wire.remove(lost);
         }
-        self.look();
+        self.check_invariants();
     }
 
     fn deliver(&mut self) {
         if self.cluster.wire.is_empty() {
             return;
         }
+
         // Mostly in order.
         let length = self.cluster.wire.len();
         let index = if self.below(4) == 0 { self.below(length) } else { 0 };
@@ -122,14 +129,14 @@ impl Walk {
     }
 
     fn connect(&mut self, one: MemberId, other: MemberId) {
-        let node = |seat| &self.cluster.nodes[&seat];
+        let node = |seat| &self.cluster.cosigners[&seat];
         if node(one).member != node(other).member && node(one).alive && node(other).alive {
             self.cluster.connect(one, other);
         }
     }
 
     fn connect_all(&mut self, seat: MemberId) {
-        let seats: Vec<MemberId> = self.cluster.nodes.keys().copied().collect();
+        let seats: Vec<MemberId> = self.cluster.cosigners.keys().copied().collect();
         for other in seats {
             if self.below(3) > 0 {
                 self.connect(seat, other);
@@ -138,7 +145,7 @@ impl Walk {
     }
 
     fn boot(&mut self, seat: MemberId, disk: Disk) {
-        let of = match self.cluster.nodes.get(&seat) {
+        let of = match self.cluster.cosigners.get(&seat) {
             Some(node) => node.member,
             None => self.faulty,
         };
@@ -146,20 +153,23 @@ impl Walk {
         self.connect_all(seat);
     }
 
-    /// Every signature that was ever complete, in whichever process.
-    fn look(&mut self) {
-        for node in self.cluster.nodes.values_mut() {
+    /// Collects the signatures that any process has completed, and checks that none conflict.
+    fn check_invariants(&mut self) {
+        for node in self.cluster.cosigners.values_mut() {
             for settled in node.replicated.drain(..) {
-                let of = self.signed.entry(settled.hrs().unwrap()).or_default();
-                of.insert(settled.sign_bytes);
+                let contents = self.signed.entry(settled.hrs().unwrap()).or_default();
+                contents.insert(settled.sign_bytes);
             }
         }
-        let (faulty, clone) = (self.faulty, clone_of(self.faulty));
-        let begun = [faulty, clone].into_iter().filter(|seat| {
-            self.cluster.nodes.get(seat).is_some_and(|node| node.disk.own.number > 1)
+
+        let faulty = self.faulty;
+        let clone = clone_of(self.faulty);
+        let recovered = [faulty, clone].into_iter().filter(|seat| {
+            self.cluster.cosigners.get(seat).is_some_and(|node| node.disk.own.number > 1)
                 && self.cluster.is_state_current(*seat)
         });
-        self.is_recovering += begun.count();
+        self.recoveries_observed += recovered.count();
+
         for (hrs, contents) in &self.signed {
             assert!(contents.len() < 2, "two contents at {hrs}");
         }
@@ -167,7 +177,8 @@ impl Walk {
 }
 
 fn walk(cluster: fn() -> Cluster, seeds: std::ops::Range<u64>, steps: usize) {
-    let (mut signed, mut is_recovering) = (0, 0);
+    let mut signed = 0;
+    let mut walks_with_recovery = 0;
     for seed in seeds.clone() {
         let mut walk = Walk::new(cluster(), seed);
         for step in 0..steps {
@@ -175,27 +186,28 @@ fn walk(cluster: fn() -> Cluster, seeds: std::ops::Range<u64>, steps: usize) {
             assert!(stepped.is_ok(), "in walk {seed}, at step {step}");
         }
         signed += walk.signed.len();
-        is_recovering += usize::from(walk.is_recovering > 0);
+        walks_with_recovery += usize::from(walk.recoveries_observed > 0);
     }
-    // Where nothing happens nothing is shown.
+
+    // The walks prove nothing unless enough of them sign and recover.
     let walks = usize::try_from(seeds.end - seeds.start).unwrap();
     assert!(
-        signed * 2 > walks && is_recovering * 2 > walks,
-        "{signed} signed, {is_recovering} recovering"
+        signed * 2 > walks && walks_with_recovery * 2 > walks,
+        "{signed} signed, {walks_with_recovery} recovering"
     );
 }
 
 #[test]
-fn no_walk_of_three_members_with_approvals_signs_two_contents() {
-    walk(|| Cluster::whole_of_leaders(3), 0..100, 1500);
+fn random_walks_of_three_whole_key_cosigners_never_double_sign() {
+    walk(|| Cluster::whole_all_leaders(3), 0..100, 1500);
 }
 
 #[test]
-fn no_walk_of_three_members_with_shares_signs_two_contents() {
-    walk(|| Cluster::of_leaders(2, 3), 0..15, 1500);
+fn random_walks_of_three_cosigners_with_shares_never_double_sign() {
+    walk(|| Cluster::all_leaders(2, 3), 0..15, 1500);
 }
 
 #[test]
-fn no_walk_of_five_members_signs_two_contents() {
-    walk(|| Cluster::whole_of_leaders(5), 0..30, 2500);
+fn random_walks_of_five_whole_key_cosigners_never_double_sign() {
+    walk(|| Cluster::whole_all_leaders(5), 0..30, 2500);
 }

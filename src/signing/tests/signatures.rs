@@ -1,4 +1,4 @@
-//! What validators get: signatures, repeats, denials.
+//! The replies that a node gets: signatures, repeats and denials.
 
 use super::cluster::{Cluster, chain, id, precommit, prevote, proposal};
 use crate::privval::{extension_sign_bytes, sign_bytes};
@@ -39,7 +39,7 @@ fn signs_at_the_leader_and_through_followers() {
             cluster.assert_verifies(&message, signature);
         }
     }
-    assert_eq!(cluster.nodes[&id(1)].replicated.len(), 9);
+    assert_eq!(cluster.cosigners[&id(1)].replicated.len(), 9);
 }
 
 #[test]
@@ -68,13 +68,15 @@ fn a_repeat_with_a_new_timestamp_gets_the_old_signature_and_timestamp() {
 }
 
 #[test]
-fn a_conflict_and_every_regression_are_denied() {
+fn conflicts_and_step_or_height_regressions_are_denied() {
     let mut cluster = Cluster::new(2, 3);
     signed(cluster.answer(id(1), precommit(5, 1, 6), None));
+
     let conflict = denied(cluster.answer(id(2), precommit(5, 2, 6), None));
     assert!(matches!(conflict, Denial::ConflictingData { .. }));
     let nil = denied(cluster.answer(id(3), precommit(5, 0, 6), None));
     assert!(matches!(nil, Denial::ConflictingData { .. }));
+
     let step = denied(cluster.answer(id(1), prevote(5, 1, 6), None));
     assert!(matches!(step, Denial::StepRegression { .. }));
     let height = denied(cluster.answer(id(1), precommit(4, 1, 6), None));
@@ -82,13 +84,14 @@ fn a_conflict_and_every_regression_are_denied() {
 }
 
 #[test]
-fn conflicting_requests_at_three_members_at_once_get_one_content() {
+fn concurrent_conflicting_requests_sign_exactly_one_block() {
     let mut cluster = Cluster::new(2, 3);
     for height in 1..40 {
         let tickets: Vec<_> = (1..=3_u8)
             .map(|at| (at, cluster.ask(id(u64::from(at)), prevote(height, at, 6), None)))
             .collect();
         cluster.run();
+
         let mut winners = 0;
         for (at, ticket) in tickets {
             match cluster.reply(id(u64::from(at)), ticket).unwrap().verdict {
@@ -102,11 +105,12 @@ fn conflicting_requests_at_three_members_at_once_get_one_content() {
 }
 
 #[test]
-fn the_same_request_at_three_members_at_once_gets_one_signature() {
+fn concurrent_requests_for_one_vote_get_the_same_signature() {
     let mut cluster = Cluster::new(2, 3);
     let asked = [(1, 6), (2, 7), (3, 8)];
     let tickets = asked.map(|(at, time)| (at, cluster.ask(id(at), prevote(9, 1, time), None)));
     cluster.run();
+
     let answers =
         tickets.map(|(at, ticket)| match cluster.reply(id(at), ticket).unwrap().verdict {
             Verdict::Signed(signed) | Verdict::Repeated(signed) => signed,
@@ -117,7 +121,7 @@ fn the_same_request_at_three_members_at_once_gets_one_signature() {
 }
 
 #[test]
-fn extensions_are_signed_with_their_precommit_and_anew_on_a_repeat() {
+fn extension_is_signed_with_its_precommit_and_again_on_a_repeat() {
     let mut cluster = Cluster::new(2, 3);
     let fields = precommit(5, 1, 6);
     let check = |cluster: &Cluster, signed: &Signed, extension: &[u8]| {
@@ -127,31 +131,36 @@ fn extensions_are_signed_with_their_precommit_and_anew_on_a_repeat() {
         let signature = signature.replay_protected.as_bytes().try_into().unwrap();
         cluster.assert_verifies(&message, signature);
     };
+
     let first = signed(cluster.answer(id(2), fields.clone(), Some(b"one")));
     check(&cluster, &first, b"one");
+
     let second = repeated(cluster.answer(id(3), precommit(5, 1, 66), Some(b"two")));
     check(&cluster, &second, b"two");
     assert_eq!(second.signature, first.signature);
     assert_eq!(second.timestamp, first.timestamp);
+
     let empty = repeated(cluster.answer(id(1), fields.clone(), Some(b"")));
     check(&cluster, &empty, b"");
 }
 
 #[test]
-fn the_seventeenth_extension_is_denied_as_a_whole() {
+fn seventeenth_extension_for_a_precommit_is_denied() {
     let mut cluster = Cluster::new(2, 3);
     signed(cluster.answer(id(1), precommit(5, 1, 6), Some(&[0])));
     for extension in 1..16 {
         repeated(cluster.answer(id(1), precommit(5, 1, 6), Some(&[extension])));
         cluster.fill_pools();
     }
+
     let denial = denied(cluster.answer(id(1), precommit(5, 1, 6), Some(&[16])));
     assert!(matches!(denial, Denial::TooManyExtensions { limit: 16, .. }));
     signed(cluster.answer(id(1), precommit(6, 1, 6), Some(&[16])));
 }
 
+/// A denied height jump does not raise the watermark.
 #[test]
-fn a_height_jump_is_denied_and_burns_nothing() {
+fn denied_height_jump_does_not_raise_the_watermark() {
     let mut cluster = Cluster::new(2, 3);
     signed(cluster.answer(id(1), prevote(100, 1, 6), None));
     let denial = denied(cluster.answer(id(2), prevote(1_000_000, 1, 6), None));

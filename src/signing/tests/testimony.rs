@@ -11,14 +11,15 @@ use crate::signing::Input;
 use crate::types::{Algorithm, Height, PublicKey, Signature, UnixMillis, Verifier};
 use crate::watermark::{KeyState, Mark, Record};
 
-/// What member 1 says about a precommit for block 1.
+/// The testimony of cosigner 1 about a precommit for block 1.
 fn testimony(cluster: &Cluster, height: i64, seconds: i64) -> Testimony {
     let claim = Claim::Vote(precommit(height, 1, seconds), VoteEncoding::default());
-    cluster.nodes[&id(1)].engine.testify(&chain(), &claim).unwrap().testimony
+    cluster.cosigners[&id(1)].engine.testify(&chain(), &claim).unwrap().testimony
 }
 
 pub(super) fn foreign_vote(height: i64) -> Input {
-    let (key, fields) = (SigningKey::from_bytes(&[7; 32]), precommit(height, 2, 6));
+    let key = SigningKey::from_bytes(&[7; 32]);
+    let fields = precommit(height, 2, 6);
     let verifier = Verifier::new(&PublicKey::ed25519(key.verifying_key().to_bytes())).unwrap();
     let signature = key.sign(&sign_bytes(&chain(), &fields)).to_bytes();
     let signature = Signature::new(Algorithm::Ed25519, signature);
@@ -40,16 +41,16 @@ fn resume(height: i64) -> Input {
     Input::Resume(chain(), Height::new(height).unwrap())
 }
 
-/// Returns the state on the disk of member 1 after the input.
+/// Returns the key state on the disk of cosigner 1 after the input.
 pub(super) fn state_after(cluster: &mut Cluster, input: Input) -> KeyState {
     cluster.input(id(1), input);
     cluster.run();
-    cluster.nodes[&id(1)].file.record().state()
+    cluster.cosigners[&id(1)].file.record().state()
 }
 
 #[test]
 fn a_restarted_cosigner_does_not_deny_what_it_signed_before() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+    let mut cluster = Cluster::all_leaders(2, 3);
     assert!(cluster.signs(id(1), precommit(5, 1, 6)));
     assert_eq!(testimony(&cluster, 5, 6), Testimony::Agreed);
     assert_eq!(testimony(&cluster, 5, 7), Testimony::Denied);
@@ -62,8 +63,8 @@ fn a_restarted_cosigner_does_not_deny_what_it_signed_before() {
 }
 
 #[test]
-fn a_restored_disk_denies_neither_before_nor_after_its_recovery_what_it_has_lost() {
-    let mut cluster = Cluster::of_leaders(2, 3);
+fn restored_cosigner_never_denies_a_vote_lost_in_the_rollback() {
+    let mut cluster = Cluster::all_leaders(2, 3);
     let image = cluster.disk(id(1));
     assert!(cluster.signs(id(1), precommit(5, 1, 6)));
 
@@ -77,7 +78,7 @@ fn a_restored_disk_denies_neither_before_nor_after_its_recovery_what_it_has_lost
 #[test]
 fn an_activated_key_does_not_deny_the_votes_of_its_previous_signer() {
     let mut cluster = Cluster::new(2, 3);
-    let records = vec![Record::before_begin(UnixMillis(1)); 2];
+    let records = vec![Record::staged(UnixMillis(1)); 2];
     let staged = state_after(&mut cluster, Input::TakeOver { chain: chain(), records, lowest: 0 });
     assert_eq!(staged, KeyState::Staged);
 
@@ -98,7 +99,7 @@ fn a_late_verdict_does_not_suspend_a_key_that_was_resumed_above_the_vote() {
 }
 
 #[test]
-fn a_key_is_not_resumed_at_a_height_that_no_chain_can_have_reached() {
+fn key_is_not_resumed_at_an_implausible_height() {
     let mut cluster = Cluster::new(2, 3);
     let suspended = state_after(&mut cluster, foreign_vote(9));
     assert_eq!(suspended, KeyState::Suspended(Height::new(9).unwrap()));

@@ -9,14 +9,14 @@ use super::cluster::{Cluster, chain, id, prevote};
 use crate::privval::VoteEncoding::{NoTimestamp, Standard};
 use crate::privval::{Fields, VoteEncoding};
 use crate::protocol::{Message, Signed};
-use crate::raft::Settled;
+use crate::raft::SettledSignature;
 use crate::signing::Verdict;
 use crate::types::{Algorithm, Signature, Timestamp};
 
 /// FROST, threshold BLS and a whole key.
 const KEYS: [Option<Algorithm>; 3] = [Some(Algorithm::Ed25519), Some(Algorithm::Bls12381), None];
 
-/// Asks a member, and lets all timeouts pass.
+/// Requests a signature at a cosigner, and advances the clock until there is a verdict.
 fn ask(cluster: &mut Cluster, member: u64, fields: &Fields) -> Verdict {
     let ticket = cluster.ask(id(member), fields.clone(), None);
     for _ in 0..100 {
@@ -24,7 +24,7 @@ fn ask(cluster: &mut Cluster, member: u64, fields: &Fields) -> Verdict {
         if let Some(reply) = cluster.reply(id(member), ticket) {
             return reply.verdict;
         }
-        cluster.pass(Duration::from_millis(100));
+        cluster.advance(Duration::from_millis(100));
     }
     panic!("member {member} gave no verdict");
 }
@@ -37,7 +37,7 @@ fn signed(verdict: Verdict) -> Option<Signed> {
 }
 
 #[test]
-fn a_vote_without_a_signed_timestamp_always_comes_back_with_the_zero_time() {
+fn no_timestamp_encoding_always_replies_with_the_zero_time() {
     for key in KEYS {
         let mut cluster = Cluster::with_vote_encodings(key, [NoTimestamp; 3]);
         let bytes = NoTimestamp.sign_bytes(&chain(), &prevote(5, 1, 0));
@@ -72,6 +72,7 @@ fn cosigners_that_disagree_on_the_encoding_sign_at_most_one_block() {
         [NoTimestamp, Standard, NoTimestamp],
         [NoTimestamp, Standard, Standard],
     ];
+
     let mut signatures = 0;
     for (key, encodings) in KEYS.into_iter().flat_map(|key| mixes.map(|mix| (key, mix))) {
         for first in 1..=3 {
@@ -89,23 +90,24 @@ fn cosigners_that_disagree_on_the_encoding_sign_at_most_one_block() {
             assert!(blocks.len() <= 1, "{key:?}, {encodings:?}, first at member {first}");
         }
     }
+
     assert!(signatures > 0, "the members that agree still sign");
 }
 
-/// No watermark knows of the signature, as after a rollback; only Raft does.
+/// No watermark covers the signature, as after a rollback. Only Raft has it.
 #[test]
 fn a_replicated_signature_in_the_previous_encoding_still_rules_out_another_block() {
     for (previous, current) in [(Standard, NoTimestamp), (NoTimestamp, Standard)] {
         let mut cluster = Cluster::with_vote_encodings(None, [current; 3]);
         let sign_bytes = previous.sign_bytes(&chain(), &prevote(5, 1, 6));
         let signature = SigningKey::from_bytes(&[3; 32]).sign(&sign_bytes).to_bytes();
-        let settled = Settled {
+        let settled = SettledSignature {
             chain: chain(),
             key: cluster.key.id,
             sign_bytes,
             signature: Signature::new(Algorithm::Ed25519, signature),
         };
-        for node in cluster.nodes.values() {
+        for node in cluster.cosigners.values() {
             *node.replica.lock().unwrap() = Some(settled.clone());
         }
 

@@ -1,18 +1,20 @@
-//! Whole keys: approvals in the place of shares, and a key that is used with a complete set of them (I7).
+//! Whole keys: cosigners give approvals instead of shares, and the key is used only with a complete
+//! set of approvals (I7). In test names, a "life" is an incarnation.
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, KeyIs, chain, id, incarnation, precommit, prevote, proposal};
+use super::cluster::{Cluster, KeyBehaviour, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, Fields, extension_sign_bytes, sign_bytes};
 use crate::protocol::{
-    Answer, AnswerBody, Approval, ApprovalRequest, Carried, Declined, Failure, Forward, Message,
-    Outcome, RequestId, Signed, Standing,
+    Answer, AnswerBody, Approval, ApprovalRequest, CarriedExtension, Declined, Failure, Forward,
+    Message, Outcome, RequestId, Signed, Standing,
 };
 use crate::signing::{Input, Verdict};
 use crate::types::{Incarnation, MemberId, SetupHash};
 use crate::watermark::Denial;
 
-fn signature(cluster: &Cluster, verdict: &Verdict, fields: &Fields) -> Vec<u8> {
+/// Verifies the vote's signature in the verdict, and returns its bytes.
+fn verified_signature(cluster: &Cluster, verdict: &Verdict, fields: &Fields) -> Vec<u8> {
     let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = verdict else {
         panic!("{verdict:?}")
     };
@@ -23,8 +25,11 @@ fn signature(cluster: &Cluster, verdict: &Verdict, fields: &Fields) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Requests for approvals that the leader has sent for these fields and that nobody has received yet.
-fn asks_in_flight(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, ApprovalRequest)> {
+/// Requests a signature at the leader, and intercepts the approval requests that it sends.
+fn intercept_approval_requests(
+    cluster: &mut Cluster,
+    fields: Fields,
+) -> Vec<(MemberId, ApprovalRequest)> {
     cluster.ask(id(1), fields, None);
     let asks = cluster.wire.drain(..).filter_map(|(_, to, message)| match message {
         Message::ApprovalRequest(ask) => Some((to, ask)),
@@ -33,7 +38,7 @@ fn asks_in_flight(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, Appro
     asks.collect()
 }
 
-/// Runs one request for an approval at a member and returns what it answers, if it answers.
+/// Delivers one approval request to a cosigner, and returns its answer, if there is one.
 fn answer_to(cluster: &mut Cluster, to: MemberId, ask: ApprovalRequest) -> Option<AnswerBody> {
     cluster.deaf.insert(id(1));
     cluster.held.clear();
@@ -47,20 +52,20 @@ fn answer_to(cluster: &mut Cluster, to: MemberId, ask: ApprovalRequest) -> Optio
 }
 
 #[test]
-fn signs_alone_and_in_clusters_of_every_size() {
+fn whole_key_signs_standalone_and_in_clusters() {
     for n in [1, 2, 3, 4, 5, 15] {
         let mut cluster = Cluster::whole(n);
         for (height, at) in [(5, 1), (6, u64::from(n))] {
             let fields = prevote(height, 1, 6);
             let reply = cluster.answer(id(at), fields.clone(), None);
             assert!(matches!(reply.verdict, Verdict::Signed(_)), "{n}: {:?}", reply.verdict);
-            signature(&cluster, &reply.verdict, &fields);
+            verified_signature(&cluster, &reply.verdict, &fields);
         }
     }
 }
 
 #[test]
-fn survives_the_loss_of_fewer_than_half_and_signs_nothing_with_fewer_than_a_majority() {
+fn whole_key_cluster_signs_only_with_a_majority() {
     for (n, dead) in [(3_u64, 1_u64), (4, 1), (5, 2), (7, 3)] {
         let mut cluster = Cluster::whole(u16::try_from(n).unwrap());
         for dead in 0..dead {
@@ -68,16 +73,17 @@ fn survives_the_loss_of_fewer_than_half_and_signs_nothing_with_fewer_than_a_majo
         }
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
         assert!(matches!(reply.verdict, Verdict::Signed(_)), "{dead} of {n}");
+
         cluster.kill(id(n - dead));
         let ticket = cluster.ask(id(1), prevote(6, 1, 6), None);
-        cluster.pass(Duration::from_millis(1100));
+        cluster.advance(Duration::from_millis(1100));
         let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
         assert!(matches!(verdict, Verdict::NotNow(_)), "{n}: {verdict:?}");
     }
 }
 
 #[test]
-fn an_extension_is_signed_with_its_precommit_and_a_fresh_one_takes_fresh_approvals() {
+fn whole_key_signs_a_new_extension_for_a_repeated_precommit() {
     let mut cluster = Cluster::whole(3);
     let fields = precommit(5, 1, 6);
     let verify = |cluster: &Cluster, verdict: &Verdict, extension: &[u8]| {
@@ -89,46 +95,51 @@ fn an_extension_is_signed_with_its_precommit_and_a_fresh_one_takes_fresh_approva
         let signature = &signed.extension_signature.as_ref().unwrap().replay_protected;
         cluster.assert_verifies(&message, signature.as_bytes().try_into().unwrap());
     };
+
     let first = cluster.answer(id(2), fields.clone(), Some(b"one")).verdict;
     verify(&cluster, &first, b"one");
+
     let again = cluster.answer(id(3), fields.clone(), Some(b"two")).verdict;
     verify(&cluster, &again, b"two");
     assert!(matches!(again, Verdict::Repeated(_)));
-    let vote = signature(&cluster, &first, &fields);
-    assert_eq!(vote, signature(&cluster, &again, &fields));
+    let vote = verified_signature(&cluster, &first, &fields);
+    assert_eq!(vote, verified_signature(&cluster, &again, &fields));
 }
 
 #[test]
-fn an_extension_that_the_key_cannot_sign_is_refused_before_anything_is_written() {
+fn extension_over_the_backend_limit_is_refused_before_any_write() {
     let mut cluster = Cluster::whole(3);
     let reply = cluster.answer(id(1), precommit(5, 1, 6), Some(&[7; 4097]));
-    let Verdict::GivenUp(why) = reply.verdict else { panic!("{:?}", reply.verdict) };
-    assert!(why.contains("at most 4096 bytes"), "{why}");
-    let snapshot = cluster.nodes[&id(1)].engine.snapshot();
+    let Verdict::GivenUp(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
+    assert!(reason.contains("at most 4096 bytes"), "{reason}");
+    let snapshot = cluster.cosigners[&id(1)].engine.snapshot();
     assert_eq!(snapshot.chains[&chain()].watermark, None);
     assert_eq!(snapshot.chains[&chain()].key_fault, None, "the key itself is well");
 }
 
 #[test]
-fn an_extension_of_just_the_length_that_the_key_signs_is_signed() {
+fn extension_exactly_at_the_backend_limit_is_signed() {
     let mut cluster = Cluster::whole(3);
-    let (fields, hrs) = (precommit(5, 1, 6), precommit(5, 1, 6).hrs());
+    let fields = precommit(5, 1, 6);
+    let hrs = precommit(5, 1, 6).hrs();
     let length = |bytes: &[u8]| extension_sign_bytes(&chain(), hrs.height, hrs.round, bytes).len();
-    let around = length(&[7; 4000]) - 4000;
-    let longest = vec![7; 4096 - around];
+    let overhead = length(&[7; 4000]) - 4000;
+    let longest = vec![7; 4096 - overhead];
     assert_eq!(length(&longest), 4096);
+
     let reply = cluster.answer(id(1), fields, Some(longest.as_slice()));
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
-fn no_approval_leaves_before_its_watermark_is_on_disk() {
+fn approval_is_sent_only_after_the_watermark_is_durable() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = asks_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
-    cluster.nodes.get_mut(&to).unwrap().slow_disk = true;
+    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
     assert_eq!(answer_to(&mut cluster, to, ask.clone()), None);
     assert_eq!(answer_to(&mut cluster, to, ask), None, "nor a second one that waits for it");
-    assert_eq!(cluster.nodes[&to].writes.len(), 1, "one write covers both");
+    assert_eq!(cluster.cosigners[&to].writes.len(), 1, "one write covers both");
+
     cluster.deaf.insert(id(1));
     cluster.write_all(to);
     cluster.run();
@@ -140,36 +151,40 @@ fn no_approval_leaves_before_its_watermark_is_on_disk() {
 }
 
 #[test]
-fn the_key_is_not_used_without_the_signers_own_watermark_on_disk() {
+fn whole_key_is_used_only_after_the_local_watermark_is_durable() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().slow_disk = true;
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert!(cluster.nodes[&id(1)].uses.is_empty(), "two others have approved; the own is missing");
+    assert!(
+        cluster.cosigners[&id(1)].key_calls.is_empty(),
+        "two others have approved; the own is missing"
+    );
+
     cluster.write_all(id(1));
     cluster.run();
-    assert_eq!(cluster.nodes[&id(1)].uses.len(), 1);
+    assert_eq!(cluster.cosigners[&id(1)].key_calls.len(), 1);
 }
 
 #[test]
-fn a_signer_whose_disk_hangs_lets_another_sign() {
+fn whole_key_signing_fails_over_when_the_disk_hangs() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(400));
+    cluster.advance(Duration::from_millis(400));
     let reply = cluster.reply(id(1), ticket).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.coordinator, id(2));
 }
 
 #[test]
-fn a_signers_slow_disk_is_waited_for_a_moment_and_longer_where_nobody_else_can_sign() {
+fn slow_disk_gets_more_time_on_a_standalone_signer() {
     for (n, time) in [(3, 250), (1, 900)] {
         let mut cluster = Cluster::whole(n);
-        cluster.nodes.get_mut(&id(1)).unwrap().slow_disk = true;
+        cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
         let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-        cluster.pass(Duration::from_millis(time));
+        cluster.advance(Duration::from_millis(time));
         cluster.write_all(id(1));
         cluster.run();
         let reply = cluster.reply(id(1), ticket).expect("no reply");
@@ -179,7 +194,7 @@ fn a_signers_slow_disk_is_waited_for_a_moment_and_longer_where_nobody_else_can_s
 }
 
 #[test]
-fn approvals_that_are_refused_for_a_moment_are_asked_for_again_soon() {
+fn approval_request_is_retried_soon_after_a_busy_answer() {
     let mut cluster = Cluster::whole(3);
     cluster.kill(id(3));
     cluster.tamper = Some(|message, _, _| {
@@ -188,17 +203,18 @@ fn approvals_that_are_refused_for_a_moment_are_asked_for_again_soon() {
         }
     });
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(100));
+    cluster.advance(Duration::from_millis(100));
+
     cluster.tamper = None;
-    cluster.pass(Duration::from_millis(100));
+    cluster.advance(Duration::from_millis(100));
     let reply = cluster.reply(id(1), ticket).expect("no reply");
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
-fn a_member_approves_one_content_at_one_step_whoever_asks() {
+fn cosigner_approves_only_one_content_per_step() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = asks_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let conflict = ApprovalRequest { fields: prevote(5, 2, 6), ..ask.clone() };
     assert!(matches!(answer_to(&mut cluster, to, ask), Some(AnswerBody::Approval(_))));
     let refused = answer_to(&mut cluster, to, conflict);
@@ -206,10 +222,13 @@ fn a_member_approves_one_content_at_one_step_whoever_asks() {
     assert!(conflicting, "{refused:?}");
 }
 
+/// A cosigner refuses a request with an invalid member list, incarnation, extension or setup, and
+/// writes nothing.
 #[test]
-fn a_member_refuses_what_is_not_its_own_key_list_or_life() {
+fn invalid_approval_request_is_refused_without_a_write() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = asks_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+
     let other = Incarnation { number: 0, id: [0; 16] };
     let mut not_me = ask.clone();
     not_me.asked.remove(&to);
@@ -219,9 +238,12 @@ fn a_member_refuses_what_is_not_its_own_key_list_or_life() {
     stranger.asked.insert(id(9), other);
     let mut earlier_life = ask.clone();
     earlier_life.asked.insert(to, other);
-    let extension_of_a_prevote =
-        ApprovalRequest { extension: Some(Carried::Whole(Extension::new("x"))), ..ask.clone() };
+    let extension_of_a_prevote = ApprovalRequest {
+        extension: Some(CarriedExtension::Whole(Extension::new("x"))),
+        ..ask.clone()
+    };
     let other_setup = ApprovalRequest { setup: SetupHash([9; 32]), ..ask.clone() };
+
     let cases = [
         (not_me, Failure::Malformed),
         (not_the_coordinator, Failure::Malformed),
@@ -230,17 +252,18 @@ fn a_member_refuses_what_is_not_its_own_key_list_or_life() {
         (extension_of_a_prevote, Failure::Malformed),
         (other_setup, Failure::OtherSetup),
     ];
+
     for (case, failure) in cases {
         assert_eq!(answer_to(&mut cluster, to, case), Some(AnswerBody::Failed(failure)));
     }
-    let mark = cluster.nodes[&to].engine.snapshot().chains[&chain()].watermark;
+    let mark = cluster.cosigners[&to].engine.snapshot().chains[&chain()].watermark;
     assert_eq!(mark, None, "none of them has moved the watermark");
 }
 
 #[test]
-fn a_session_that_names_a_superseded_life_of_another_member_gets_nothing() {
+fn approval_request_naming_a_superseded_peer_is_refused() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = asks_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let third = ask.asked.keys().copied().find(|&member| member != to && member != id(1)).unwrap();
     let newer = Incarnation { number: 2, id: [0; 16] };
     cluster.ask_recovery(third, newer, to);
@@ -249,19 +272,22 @@ fn a_session_that_names_a_superseded_life_of_another_member_gets_nothing() {
 }
 
 #[test]
-fn a_share_is_not_given_for_a_whole_key_nor_an_approval_for_a_split_one() {
+fn approval_request_for_a_split_key_is_malformed() {
     let mut split = Cluster::new(2, 3);
     let mut whole = Cluster::whole(3);
-    let (to, ask) = asks_in_flight(&mut whole, prevote(5, 1, 6)).remove(0);
+    let (to, ask) = intercept_approval_requests(&mut whole, prevote(5, 1, 6)).remove(0);
     let ask = ApprovalRequest { key: split.key.id, ..ask };
     assert_eq!(answer_to(&mut split, to, ask), Some(AnswerBody::Failed(Failure::Malformed)));
 }
 
-/// Turns every approval of members 2 and 3 into something that must not count.
-fn spoil(cluster: &mut Cluster, tamper: fn(&mut Message, MemberId, MemberId)) -> Verdict {
+/// Requests a vote while `tamper` corrupts the peers' approvals, and returns the verdict.
+fn verdict_with_tampering(
+    cluster: &mut Cluster,
+    tamper: fn(&mut Message, MemberId, MemberId),
+) -> Verdict {
     cluster.tamper = Some(tamper);
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(1100));
+    cluster.advance(Duration::from_millis(1100));
     cluster.reply(id(1), ticket).unwrap().verdict
 }
 
@@ -276,7 +302,7 @@ fn approval_of(message: &mut Message) -> Option<(&mut Answer, Approval)> {
 }
 
 #[test]
-fn approvals_that_name_anything_else_do_not_count() {
+fn mismatched_approvals_do_not_count() {
     let spoilers: [fn(&mut Message, MemberId, MemberId); 3] = [
         |message, _, _| {
             if let Some((answer, approval)) = approval_of(message) {
@@ -295,189 +321,213 @@ fn approvals_that_name_anything_else_do_not_count() {
             }
         },
     ];
+
     for spoiler in spoilers {
         let mut cluster = Cluster::whole(3);
-        cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
-        let verdict = spoil(&mut cluster, spoiler);
+        cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
+        let verdict = verdict_with_tampering(&mut cluster, spoiler);
         assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
-        assert!(cluster.nodes[&id(1)].uses.is_empty(), "the key was used");
+        assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "the key was used");
     }
 }
 
 #[test]
-fn approvals_of_different_sessions_never_add_up() {
-    // Of five, member 2 approves in the first session only, member 3 in the second only.
+fn approvals_from_different_sessions_are_not_combined() {
+    // Cosigner 2 approves only in the first session, and cosigner 3 only in the second.
     let mut cluster = Cluster::whole(5);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     for dead in [4, 5] {
         cluster.kill(id(dead));
     }
+
     cluster.deaf = [id(3)].into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert!(cluster.nodes[&id(1)].uses.is_empty(), "two of five");
+    assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "two of five");
     let (_, _, first) = cluster.held.remove(0);
-    // The third comes back; a new session is opened, of which the second hears nothing.
+
+    // Cosigner 3 reconnects, which opens a new session. Cosigner 2 does not receive it.
     cluster.deaf = [id(2)].into();
-    let (three, one) = (id(3), id(1));
+    let three = id(3);
+    let one = id(1);
     cluster.cut(one, three);
     cluster.connect(one, three);
     cluster.run();
-    assert!(cluster.nodes[&id(1)].uses.is_empty(), "two of five, and one of another session");
-    // Nor does the late answer to the first session count.
+    assert!(
+        cluster.cosigners[&id(1)].key_calls.is_empty(),
+        "two of five, and one of another session"
+    );
+
+    // The late answer for the first session does not count either.
     cluster.deliver(one, three, first);
     cluster.run();
-    assert!(cluster.nodes[&id(1)].uses.is_empty());
+    assert!(cluster.cosigners[&id(1)].key_calls.is_empty());
 }
 
 #[test]
-fn a_signature_of_other_bytes_never_leaves() {
+fn invalid_vote_signature_from_a_whole_key_is_not_released() {
     let mut alone = Cluster::whole(1);
-    alone.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Lying;
+    alone.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::SignsWrongBytes;
     let reply = alone.answer(id(1), prevote(5, 1, 6), None);
     assert!(matches!(reply.verdict, Verdict::NotNow(_)), "{:?}", reply.verdict);
-    let fault = alone.nodes[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
-    assert_eq!(fault.unwrap().word(), "bad_signature");
-    // Another member's key is asked instead, and its signature is the one that leaves.
+    let fault = alone.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
+    assert_eq!(fault.unwrap().reason_code(), "bad_signature");
+
+    // In a cluster, another cosigner's key signs instead.
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Lying;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::SignsWrongBytes;
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
+    verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
     assert_eq!(reply.coordinator, id(2));
 }
 
 #[test]
-fn a_member_whose_key_is_broken_lets_another_sign_and_hands_leadership_over() {
+fn leader_with_a_broken_key_fails_over_and_steps_down() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Broken;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Broken;
     for (height, at) in [(5, 1), (6, 2), (7, 3)] {
         let reply = cluster.answer(id(at), prevote(height, 1, 6), None);
         assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
         assert_ne!(reply.coordinator, id(1));
     }
-    cluster.pass(Duration::from_millis(900));
-    assert_eq!(cluster.nodes[&id(1)].stepped_down, 0, "it may be well in a moment");
-    cluster.pass(Duration::from_millis(1600));
-    assert_eq!(cluster.nodes[&id(1)].stepped_down, 1);
-    // It works again: the leader signs again.
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Well;
+
+    cluster.advance(Duration::from_millis(900));
+    assert_eq!(cluster.cosigners[&id(1)].stepped_down, 0, "it may be well in a moment");
+    cluster.advance(Duration::from_millis(1600));
+    assert_eq!(cluster.cosigners[&id(1)].stepped_down, 1);
+
+    // Once its key recovers, the leader signs again.
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Healthy;
     cluster.input(id(1), Input::KeyHealth { chain: chain(), health: Ok(()) });
     let reply = cluster.answer(id(1), prevote(8, 1, 6), None);
     assert_eq!(reply.coordinator, id(1));
 }
 
 #[test]
-fn where_no_key_works_the_cause_is_in_the_answer() {
+fn reply_gives_the_cause_when_every_key_backend_is_broken() {
     for n in [1, 3] {
         let mut cluster = Cluster::whole(n);
         for member in 1..=u64::from(n) {
-            cluster.nodes.get_mut(&id(member)).unwrap().key_is = KeyIs::Broken;
+            cluster.cosigners.get_mut(&id(member)).unwrap().key_behaviour = KeyBehaviour::Broken;
         }
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-        let Verdict::NotNow(why) = reply.verdict else { panic!("{:?}", reply.verdict) };
-        assert!(why.contains("cannot be reached: gone"), "{why}");
-        cluster.pass(Duration::from_secs(3));
-        let stays = cluster.nodes.values().all(|node| node.stepped_down == 0);
+        let Verdict::NotNow(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
+        assert!(reason.contains("cannot be reached: gone"), "{reason}");
+
+        cluster.advance(Duration::from_secs(3));
+        let stays = cluster.cosigners.values().all(|node| node.stepped_down == 0);
         assert!(stays, "no other leader could sign");
     }
 }
 
+/// A repeated request waits for the running call to the key, instead of making another.
 #[test]
-fn the_same_bytes_join_a_use_of_the_key_that_is_under_way() {
+fn repeated_request_joins_the_running_key_call() {
     let mut cluster = Cluster::whole(1);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let first = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(1100));
-    let Verdict::NotNow(why) = cluster.reply(id(1), first).unwrap().verdict else { panic!() };
-    assert!(why.contains("did not answer in time"), "not that members are missing: {why}");
+    cluster.advance(Duration::from_millis(1100));
+    let Verdict::NotNow(reason) = cluster.reply(id(1), first).unwrap().verdict else { panic!() };
+    assert!(reason.contains("did not answer in time"), "not that members are missing: {reason}");
+
     let second = cluster.ask(id(1), prevote(5, 1, 9), None);
     cluster.run();
-    assert_eq!(cluster.nodes[&id(1)].uses.len(), 1, "one call for both");
-    assert!(cluster.use_one(id(1)));
-    assert!(cluster.nodes[&id(1)].uses.is_empty(), "and none after it");
+    assert_eq!(cluster.cosigners[&id(1)].key_calls.len(), 1, "one call for both");
+
+    assert!(cluster.run_key_call(id(1)));
+    assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "and none after it");
     let verdict = cluster.reply(id(1), second).unwrap().verdict;
-    signature(&cluster, &verdict, &prevote(5, 1, 6));
+    verified_signature(&cluster, &verdict, &prevote(5, 1, 6));
 }
 
+/// Only the highest vote waits for a busy key. The votes that it overtakes get `NotNow`.
 #[test]
-fn of_votes_that_wait_for_the_key_the_highest_is_signed_next_and_the_others_are_told_so() {
+fn only_the_highest_vote_waits_for_a_busy_key() {
     let mut cluster = Cluster::whole(1);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let tickets = [5, 6, 7].map(|height| cluster.ask(id(1), prevote(height, 1, 6), None));
     cluster.run();
+
     let overtaken = cluster.reply(id(1), tickets[1]).expect("no reply").verdict;
-    let Verdict::NotNow(why) = overtaken else { panic!("{overtaken:?}") };
-    assert!(why.contains("a later request overtook"), "{why}");
-    cluster.use_all(id(1));
+    let Verdict::NotNow(reason) = overtaken else { panic!("{overtaken:?}") };
+    assert!(reason.contains("a later request overtook"), "{reason}");
+
+    cluster.run_key_calls(id(1));
     for (ticket, height) in [(tickets[0], 5), (tickets[2], 7)] {
         let verdict = cluster.reply(id(1), ticket).expect("no reply").verdict;
-        signature(&cluster, &verdict, &prevote(height, 1, 6));
+        verified_signature(&cluster, &verdict, &prevote(height, 1, 6));
     }
 }
 
 #[test]
-fn a_vote_that_waits_for_the_key_does_not_overtake_itself_when_it_is_asked_for_again() {
+fn repeated_vote_keeps_its_place_in_the_key_queue() {
     let mut cluster = Cluster::whole(1);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.ask(id(1), prevote(6, 1, 6), None);
-    cluster.pass(Duration::from_millis(1100));
+    cluster.advance(Duration::from_millis(1100));
+
     let again = cluster.ask(id(1), prevote(6, 1, 6), None);
     cluster.run();
     assert!(cluster.reply(id(1), again).is_none(), "it waits as before");
-    cluster.use_all(id(1));
+
+    cluster.run_key_calls(id(1));
     let verdict = cluster.reply(id(1), again).expect("no reply").verdict;
-    signature(&cluster, &verdict, &prevote(6, 1, 6));
+    verified_signature(&cluster, &verdict, &prevote(6, 1, 6));
 }
 
 #[test]
-fn a_member_whose_disk_is_not_proven_yet_lets_another_one_use_the_key() {
-    let mut cluster = Cluster::whole_of_leaders(3);
-    cluster.hold_back(|_, to, it| to == id(1) && matches!(it, Message::RecoveryAnswer(_)));
+fn unproven_cosigner_lets_a_peer_use_the_whole_key() {
+    let mut cluster = Cluster::whole_all_leaders(3);
+    cluster
+        .hold_back(|_, to, message| to == id(1) && matches!(message, Message::RecoveryAnswer(_)));
     cluster.reboot_unproven(id(1), &[id(2), id(3)]);
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
+    verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
     assert_ne!(reply.coordinator, id(1));
 }
 
-/// One answer is too few for the proof, and the member that it reaches can reach the third.
+/// An unproven cosigner forwards its request. Its only peer cannot prove its disk, but can reach
+/// the third cosigner.
 #[test]
-fn a_member_whose_disk_is_not_proven_yet_asks_one_that_can_reach_the_others() {
-    for mut cluster in [Cluster::whole_of_leaders(3), Cluster::new(2, 3)] {
-        cluster.lead(Some(id(2)));
+fn unproven_cosigner_forwards_to_a_peer_that_has_a_quorum() {
+    for mut cluster in [Cluster::whole_all_leaders(3), Cluster::new(2, 3)] {
+        cluster.set_leader(Some(id(2)));
         cluster.reboot_unproven(id(1), &[id(2)]);
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-        signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
+        verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
         assert_eq!(reply.coordinator, id(2));
     }
 }
 
 #[test]
-fn a_member_whose_disk_is_not_proven_blames_nobody_who_cannot_sign_without_it() {
-    for mut cluster in [Cluster::whole_of_leaders(3), Cluster::new(2, 3)] {
+fn unproven_cosigner_does_not_blame_a_peer_without_a_quorum() {
+    for mut cluster in [Cluster::whole_all_leaders(3), Cluster::new(2, 3)] {
         cluster.kill(id(3));
         cluster.reboot_unproven(id(1), &[id(2)]);
         for height in 5..10 {
             let ticket = cluster.ask(id(1), prevote(height, 1, 6), None);
-            cluster.pass(Duration::from_millis(1100));
+            cluster.advance(Duration::from_millis(1100));
             assert!(cluster.reply(id(1), ticket).is_some());
         }
-        assert!(cluster.nodes[&id(1)].engine.snapshot().faults.is_empty());
+        assert!(cluster.cosigners[&id(1)].engine.snapshot().faults.is_empty());
     }
 }
 
 #[test]
-fn a_member_whose_disk_is_not_proven_asks_nobody_for_an_approval_and_says_so_at_once() {
+fn unproven_cosigner_declines_forwarded_requests_immediately() {
     for linked in [vec![id(2), id(3)], vec![id(2)]] {
-        let mut cluster = Cluster::whole_of_leaders(3);
-        cluster.hold_back(|from, to, it| match it {
+        let mut cluster = Cluster::whole_all_leaders(3);
+        cluster.hold_back(|from, to, message| match message {
             Message::RecoveryAnswer(_) => to == id(1),
-            it => {
-                from == id(1) && matches!(it, Message::ApprovalRequest(_) | Message::Forwarded(_))
+            message => {
+                from == id(1)
+                    && matches!(message, Message::ApprovalRequest(_) | Message::Forwarded(_))
             }
         });
         cluster.reboot_unproven(id(1), &linked);
         cluster.held.clear();
+
         let forward = Forward {
             id: RequestId(7),
             chain: chain(),
@@ -488,104 +538,116 @@ fn a_member_whose_disk_is_not_proven_asks_nobody_for_an_approval_and_says_so_at_
         };
         cluster.deliver(id(2), id(1), Message::Forward(forward));
         cluster.run();
+
         let [(_, _, Message::Forwarded(answer))] = &cluster.held[..] else {
             panic!("linked to {linked:?}: {:?}", cluster.held)
         };
-        let is_said = |outcome: &Outcome| matches!(outcome, Err(Declined::KeyUnavailable(why)) if why.contains("state recovery has not completed"));
-        assert!(is_said(&answer.outcome), "{:?}", answer.outcome);
+        let is_declined = |outcome: &Outcome| matches!(outcome, Err(Declined::KeyUnavailable(reason)) if reason.contains("state recovery has not completed"));
+        assert!(is_declined(&answer.outcome), "{:?}", answer.outcome);
     }
 }
 
 #[test]
-fn of_two_members_whose_disks_are_not_proven_neither_asks_the_other() {
+fn unproven_cosigner_does_not_forward_to_an_unproven_peer() {
     let mut cluster = Cluster::new(3, 5);
-    cluster.lead(Some(id(3)));
+    cluster.set_leader(Some(id(3)));
     for rebooted in [1, 2] {
         cluster.kill(id(rebooted));
         cluster.reboot(id(rebooted));
         cluster.input(id(rebooted), Input::Leader(None));
     }
+
     cluster.hold_back(|_, _, message| matches!(message, Message::RecoveryAnswer(_)));
     cluster.join(id(1), &[id(2), id(3), id(4), id(5)]);
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
+    verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
     assert_eq!(reply.coordinator, id(3));
 }
 
-/// While nothing comes from the second member the third makes the quorum, as soon as it can.
+/// Cosigner 2 is silent, so cosigner 3 completes the quorum as soon as its disk is proven.
 #[test]
-fn a_member_is_asked_when_its_disk_is_proven_and_not_before() {
-    for mut cluster in [Cluster::whole_of_leaders(3), Cluster::new(2, 3)] {
-        cluster.lead(Some(id(1)));
+fn peer_joins_a_pending_request_once_its_disk_is_proven() {
+    for mut cluster in [Cluster::whole_all_leaders(3), Cluster::new(2, 3)] {
+        cluster.set_leader(Some(id(1)));
         cluster.reboot(id(3));
         cluster.hold_back(|_, to, message| match message {
             Message::ApprovalRequest(_) | Message::ShareRequest(_) => to == id(2),
             Message::RecoveryAnswer(_) => to == id(3),
             _ => false,
         });
+
         let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
         cluster.join(id(3), &[id(1), id(2)]);
         assert!(!cluster.is_state_current(id(3)));
-        for (from, to, message) in cluster.caught() {
+
+        for (from, to, message) in cluster.take_held() {
             if matches!(message, Message::RecoveryAnswer(_)) {
                 cluster.deliver(from, to, message);
             }
         }
-        cluster.pass(Duration::from_millis(300));
+
+        cluster.advance(Duration::from_millis(300));
         let reply = cluster.reply(id(1), ticket).expect("it waits for the second member");
-        signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
+        verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
     }
 }
 
 #[test]
-fn a_lower_vote_whose_approvals_come_late_does_not_take_the_place_of_a_higher_one() {
+fn late_approvals_for_a_lower_vote_do_not_displace_a_higher_one() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
+
     cluster.hold_back(|_, _, message| matches!(message, Message::Answer(_)));
     cluster.ask(id(1), prevote(6, 1, 6), None);
     cluster.run();
-    cluster.catch = None;
+
+    cluster.hold_filter = None;
     cluster.ask(id(1), prevote(7, 1, 6), None);
     cluster.run();
+
     cluster.deliver_held();
-    assert!(cluster.use_one(id(1)), "the first");
-    let next = cluster.nodes[&id(1)].uses[0].vote();
+    assert!(cluster.run_key_call(id(1)), "the first");
+    let next = cluster.cosigners[&id(1)].key_calls[0].vote();
     assert_eq!(next, Some(sign_bytes(&chain(), &prevote(7, 1, 6)).as_slice()));
 }
 
 #[test]
-fn a_signature_that_comes_after_its_request_has_ended_answers_the_repeat() {
+fn late_whole_key_signature_answers_the_repeated_request() {
     let mut cluster = Cluster::whole(1);
     cluster.answer(id(1), prevote(4, 1, 6), None);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let first = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(1100));
+    cluster.advance(Duration::from_millis(1100));
     assert!(matches!(cluster.reply(id(1), first).unwrap().verdict, Verdict::NotNow(_)));
-    cluster.use_all(id(1));
+
+    cluster.run_key_calls(id(1));
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
     assert!(matches!(reply.verdict, Verdict::Repeated(_)), "{:?}", reply.verdict);
 }
 
+/// A new leader signs the vote that its predecessor had approvals for, with the original timestamp.
 #[test]
-fn a_successor_signs_exactly_what_a_dead_signer_had_begun() {
+fn new_leader_signs_the_vote_approved_for_its_predecessor() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert_eq!(cluster.nodes[&id(1)].uses.len(), 1, "approved, and not signed");
+    assert_eq!(cluster.cosigners[&id(1)].key_calls.len(), 1, "approved, and not signed");
+
     cluster.kill(id(1));
-    cluster.lead(Some(id(2)));
+    cluster.set_leader(Some(id(2)));
     let conflict = cluster.answer(id(3), prevote(5, 2, 6), None).verdict;
     assert!(matches!(conflict, Verdict::Denied(Denial::ConflictingData { .. })), "{conflict:?}");
+
     let verdict = cluster.answer(id(3), prevote(5, 1, 9), None).verdict;
     let Verdict::Signed(signed) = &verdict else { panic!("{verdict:?}") };
     assert_eq!(signed.timestamp, prevote(5, 1, 6).timestamp());
 }
 
 #[test]
-fn repeats_regressions_and_conflicts_are_ruled_on_as_with_shares() {
+fn whole_key_applies_the_same_watermark_rules_as_shares() {
     for n in [1, 3] {
         let mut cluster = Cluster::whole(n);
         let first = cluster.answer(id(1), proposal(5, 1, 6), None).verdict;
@@ -602,21 +664,21 @@ fn repeats_regressions_and_conflicts_are_ruled_on_as_with_shares() {
 }
 
 #[test]
-fn a_forwarded_request_that_no_key_can_sign_says_so_to_its_member() {
+fn leader_with_a_broken_key_declines_a_forwarded_request() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Broken;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Broken;
     cluster.deaf = [id(3)].into();
     cluster.ask(id(3), prevote(5, 1, 6), None);
     cluster.run();
-    let told = cluster.held.iter().any(|(_, _, message)| {
+    let is_declined = cluster.held.iter().any(|(_, _, message)| {
         matches!(message, Message::Forwarded(forwarded)
             if matches!(forwarded.outcome, Err(Declined::KeyUnavailable(_))))
     });
-    assert!(told);
+    assert!(is_declined);
 }
 
 #[test]
-fn a_member_whose_watermark_failed_lets_another_sign_and_hands_leadership_over() {
+fn leader_with_a_failed_watermark_write_fails_over_and_steps_down() {
     let mut cluster = Cluster::whole(3);
     cluster.input(id(1), Input::WriteFailed { chain: chain() });
     for (height, at) in [(5, 1), (6, 2), (7, 1)] {
@@ -624,42 +686,50 @@ fn a_member_whose_watermark_failed_lets_another_sign_and_hands_leadership_over()
         assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
         assert_eq!(reply.coordinator, id(2));
     }
-    cluster.pass(Duration::from_millis(2500));
-    assert_eq!(cluster.nodes[&id(1)].stepped_down, 1);
+    cluster.advance(Duration::from_millis(2500));
+    assert_eq!(cluster.cosigners[&id(1)].stepped_down, 1);
 }
 
+/// A late signature from the leader is accepted even after the request was also sent to a deputy.
 #[test]
-fn a_signature_that_comes_after_its_request_went_elsewhere_is_taken_all_the_same() {
+fn late_leader_signature_is_accepted_after_failover_to_a_deputy() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
-    cluster.nodes.get_mut(&id(2)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
+    cluster.cosigners.get_mut(&id(2)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let ticket = cluster.ask(id(3), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(450));
-    assert_eq!(cluster.nodes[&id(2)].uses.len(), 1, "it was sent to a deputy, too");
+    cluster.advance(Duration::from_millis(450));
+    assert_eq!(cluster.cosigners[&id(2)].key_calls.len(), 1, "it was sent to a deputy, too");
     assert!(cluster.reply(id(3), ticket).is_none());
-    cluster.use_all(id(1));
+
+    cluster.run_key_calls(id(1));
     cluster.run();
     let reply = cluster.reply(id(3), ticket).unwrap();
-    signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
+    verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
     assert_eq!(reply.coordinator, id(1));
 }
 
+/// A flapping link restarts an approval session only once.
 #[test]
-fn a_link_that_flaps_begins_a_live_session_anew_once() {
+fn flapping_link_restarts_an_approval_session_only_once() {
     let mut cluster = Cluster::whole(5);
     cluster.deaf = [id(2), id(3), id(4), id(5)].into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
+
     let link = crate::protocol::LinkId(100 + 5);
     let asked = |cluster: &Cluster| {
-        let asks =
-            cluster.held.iter().filter(|(_, _, it)| matches!(it, Message::ApprovalRequest(_)));
+        let asks = cluster
+            .held
+            .iter()
+            .filter(|(_, _, message)| matches!(message, Message::ApprovalRequest(_)));
         asks.count()
     };
     let before = asked(&cluster);
+
     cluster.input(id(1), Input::Down { peer: id(5), link });
     for _ in 0..5 {
-        let (peer, link) = (id(4), crate::protocol::LinkId(100 + 4));
+        let peer = id(4);
+        let link = crate::protocol::LinkId(100 + 4);
         let incarnation = incarnation(peer);
         cluster.input(id(1), Input::Up { peer, link, incarnation });
         let standing = Message::Standing(Standing {
@@ -671,81 +741,90 @@ fn a_link_that_flaps_begins_a_live_session_anew_once() {
         cluster.deliver(peer, id(1), standing);
         cluster.run();
     }
+
     assert_eq!(asked(&cluster), before + 3, "members 2, 3 and 4, once more");
 }
 
 #[test]
-fn a_key_that_hangs_is_given_up_on_in_time_for_another_member_to_sign() {
+fn hung_key_times_out_early_enough_for_a_peer_to_sign() {
     let mut cluster = Cluster::whole(3);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(600));
+    cluster.advance(Duration::from_millis(600));
     let reply = cluster.reply(id(1), ticket).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.coordinator, id(2));
-    let fault = cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
-    assert_eq!(fault.unwrap().word(), "no_answer");
-    // It comes back, and is well again.
-    cluster.use_all(id(1));
-    assert!(cluster.nodes[&id(1)].replicated.is_empty(), "that step has its signature");
-    assert_eq!(cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].key_fault, None);
+    let fault = cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
+    assert_eq!(fault.unwrap().reason_code(), "no_answer");
+
+    // The key finally responds, which clears the fault.
+    cluster.run_key_calls(id(1));
+    assert!(cluster.cosigners[&id(1)].replicated.is_empty(), "that step has its signature");
+    assert_eq!(cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault, None);
 }
 
+/// An extension signature that arrives after its request has timed out answers the retry.
 #[test]
-fn an_extension_is_signed_once_by_a_key_that_is_always_late() {
+fn late_extension_signature_answers_the_retry() {
     for n in [1, 3] {
         let mut cluster = Cluster::whole(n);
-        for node in cluster.nodes.values_mut() {
-            node.key_is = KeyIs::Slow;
+        for node in cluster.cosigners.values_mut() {
+            node.key_behaviour = KeyBehaviour::Slow;
         }
         let ask = |cluster: &mut Cluster, extension: &'static [u8]| {
             let ticket = cluster.ask(id(1), precommit(5, 1, 6), Some(extension));
             cluster.run();
             ticket
         };
+
         for extension in [b"one", b"two"] {
-            // The request ends before any key has signed.
+            // The request times out before any key has signed.
             let ticket = ask(&mut cluster, extension);
-            cluster.pass(Duration::from_secs(2));
+            cluster.advance(Duration::from_secs(2));
             let reply = cluster.reply(id(1), ticket).unwrap();
             assert!(matches!(reply.verdict, Verdict::NotNow(_)), "{:?}", reply.verdict);
-            cluster.use_all(id(1));
+            cluster.run_key_calls(id(1));
             cluster.run();
-            // It is asked for again: the key is not used again, and another extension is not
-            // answered with this signature.
+
+            // The retry does not call the key again. The signature must be for this extension, and
+            // not for the previous one.
             let ticket = ask(&mut cluster, extension);
-            assert!(cluster.nodes[&id(1)].uses.is_empty(), "{n} members");
+            assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "{n} members");
             let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
             let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = &verdict else {
                 panic!("{n} members: {verdict:?}")
             };
+
             let signature = &signed.extension_signature.as_ref().unwrap().replay_protected;
             let hrs = precommit(5, 1, 6).hrs();
             let message = extension_sign_bytes(&chain(), hrs.height, hrs.round, extension);
             cluster.assert_verifies(&message, signature.as_bytes().try_into().unwrap());
         }
-        // At another height the same extension is signed anew.
+
+        // At another height, the same extension needs a new call to the key.
         cluster.ask(id(1), precommit(6, 1, 6), None);
         cluster.run();
-        cluster.use_all(id(1));
+        cluster.run_key_calls(id(1));
         cluster.run();
         cluster.ask(id(1), precommit(6, 1, 6), Some(b"two"));
         cluster.run();
-        assert_eq!(cluster.nodes[&id(1)].uses.len(), 1, "{n} members");
+        assert_eq!(cluster.cosigners[&id(1)].key_calls.len(), 1, "{n} members");
     }
 }
 
+/// A `GivenUp` verdict gives the last failure's reason while the current attempt is still pending.
 #[test]
-fn a_chain_that_is_given_up_on_says_why_before_it_has_failed_again() {
+fn given_up_verdict_reports_the_last_failure_during_a_retry() {
     let mut cluster = Cluster::whole(1);
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Broken;
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Broken;
     cluster.answer(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_secs(3));
+    cluster.advance(Duration::from_secs(3));
     let verdict = cluster.answer(id(1), prevote(5, 1, 6), None).verdict;
-    assert!(matches!(&verdict, Verdict::GivenUp(why) if why.contains("gone")), "{verdict:?}");
-    cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
+    assert!(matches!(&verdict, Verdict::GivenUp(reason) if reason.contains("gone")), "{verdict:?}");
+
+    cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-    cluster.pass(Duration::from_millis(150));
+    cluster.advance(Duration::from_millis(150));
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-    assert!(matches!(&verdict, Verdict::GivenUp(why) if why.contains("gone")), "{verdict:?}");
+    assert!(matches!(&verdict, Verdict::GivenUp(reason) if reason.contains("gone")), "{verdict:?}");
 }

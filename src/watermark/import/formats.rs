@@ -49,7 +49,7 @@ impl GnoFile {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct CometKmsFile {
-    height: Either<i64>,
+    height: NumberOrString<i64>,
     round: i64,
     step: i64,
     signature: Option<String>,
@@ -63,18 +63,19 @@ impl CometKmsFile {
     }
 }
 
-/// Horcrux's two state files (`SignState`): the last signature of the cluster, and the last signature share of
-/// one cosigner. The round is a string in a cluster, and a number where Horcrux signs alone.
+/// Horcrux's two state files (`SignState`): the last signature of the cluster, and the last
+/// signature share of one cosigner. The round is a string in a cluster, and a number in
+/// single-signer mode.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct HorcruxFile {
     height: String,
-    round: Either<i64>,
+    round: NumberOrString<i64>,
     step: i64,
     /// This field and the next two are not part of a watermark.
     #[serde(rename = "nonce_public")]
     _nonce_public: Option<String>,
-    /// The same in version 2.
+    /// The name of `nonce_public` in Horcrux version 2.
     #[serde(rename = "ephemeral_public")]
     _ephemeral_public: Option<String>,
     #[serde(rename = "vote_ext_signature")]
@@ -99,8 +100,8 @@ impl HorcruxFile {
     }
 }
 
-/// tmkms's state file (`consensus::State`). It has no sign bytes, its round is a string, and its steps are one lower
-/// than CometBFT's.
+/// tmkms's state file (`consensus::State`). It has no sign bytes, its round is a string, and its
+/// steps are one lower than CometBFT's.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TmkmsFile {
@@ -115,9 +116,9 @@ pub(super) struct TmkmsFile {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BlockId {
-    /// Empty for a vote for no block. Other releases write `null` for the whole block id.
+    /// Empty for a nil vote. Other tmkms releases write `null` for the whole block ID.
     hash: String,
-    /// The second name is that of tmkms 0.10 to 0.12.
+    /// tmkms 0.10 to 0.12 use the alias.
     #[serde(rename = "parts", alias = "part_set_header")]
     _parts: Parts,
 }
@@ -126,22 +127,25 @@ struct BlockId {
 #[serde(deny_unknown_fields)]
 struct Parts {
     #[serde(rename = "total")]
-    _total: Either<u32>,
+    _total: NumberOrString<u32>,
     #[serde(rename = "hash")]
     _hash: String,
 }
 
 impl TmkmsFile {
     pub(super) fn state(self) -> Result<State, ImportError> {
-        let (height, round) = (number("height", self.height)?, number("round", self.round)?);
+        let height = number("height", self.height)?;
+        let round = number("round", self.round)?;
         if !(0..=2).contains(&self.step) {
             return Err(ImportError::TmkmsStep(self.step));
         }
+
         let nothing_signed = height == 0 && round == 0 && self.step == 0;
         let has_block = self.block_id.is_some_and(|block| !block.hash.is_empty());
         if height == 0 && (!nothing_signed || has_block) {
             return Err(ImportError::SignedAtZero);
         }
+
         // Before its first signature tmkms writes only zeros, like CometBFT.
         let step = if nothing_signed { 0 } else { self.step.saturating_add(1) };
         State::new([height, round, step], None, None)
@@ -151,12 +155,12 @@ impl TmkmsFile {
 /// A number that some versions write as a string.
 #[derive(Deserialize)]
 #[serde(untagged)]
-pub(super) enum Either<N> {
+pub(super) enum NumberOrString<N> {
     Number(N),
     Text(String),
 }
 
-impl<N: FromStr> Either<N> {
+impl<N: FromStr> NumberOrString<N> {
     pub(super) fn number(self, field: &'static str) -> Result<N, ImportError> {
         match self {
             Self::Number(number) => Ok(number),
@@ -165,7 +169,7 @@ impl<N: FromStr> Either<N> {
     }
 }
 
-/// A number in a string.
+/// Parses a number that is written as a string.
 pub(super) fn number<N: FromStr>(field: &'static str, text: String) -> Result<N, ImportError> {
     text.parse().map_err(|_| ImportError::Number { field, text })
 }

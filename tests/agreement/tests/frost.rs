@@ -1,4 +1,4 @@
-//! The same sessions here and in `frost-ed25519`, in one another's place.
+//! Tests our FROST against `frost-ed25519`, in sessions that mix signers of both implementations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -16,13 +16,13 @@ use proptest::prelude::*;
 use rand_core::{TryCryptoRng, TryRng};
 use sha2::{Digest as _, Sha512};
 
-/// A generator for tests: the same seed gives the same run.
-struct Seeded {
+/// A deterministic random number generator for tests.
+struct SeededRng {
     seed: u64,
     drawn: u64,
 }
 
-impl Seeded {
+impl SeededRng {
     fn new(seed: u64) -> Self {
         Self { seed, drawn: 0 }
     }
@@ -45,7 +45,7 @@ impl Seeded {
     }
 }
 
-impl TryRng for Seeded {
+impl TryRng for SeededRng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
@@ -62,21 +62,21 @@ impl TryRng for Seeded {
     }
 }
 
-impl TryCryptoRng for Seeded {}
+impl TryCryptoRng for SeededRng {}
 
 fn id(number: u64) -> MemberId {
     MemberId::new(number).unwrap()
 }
 
 fn dealt(t: u16, n: u16) -> Dealt {
-    deal(&[42; 32], Threshold::new(t, n).unwrap(), &mut Seeded::new(1)).unwrap()
+    deal(&[42; 32], Threshold::new(t, n).unwrap(), &mut SeededRng::new(1)).unwrap()
 }
 
 fn key(dealt: &Dealt) -> VerifyingKey {
     VerifyingKey::from_public_key(&dealt.public_key).unwrap()
 }
 
-impl rand_core_06::RngCore for Seeded {
+impl rand_core_06::RngCore for SeededRng {
     fn next_u32(&mut self) -> u32 {
         self.number() as u32
     }
@@ -95,19 +95,19 @@ impl rand_core_06::RngCore for Seeded {
     }
 }
 
-impl rand_core_06::CryptoRng for Seeded {}
+impl rand_core_06::CryptoRng for SeededRng {}
 
 fn zf_id(member: MemberId) -> zf::Identifier {
     member.get().try_into().unwrap()
 }
 
-/// Key material of `dealt` as `frost-ed25519` has it.
-struct Theirs {
+/// Dealt key material in the types of `frost-ed25519`.
+struct TheirKeys {
     packages: BTreeMap<MemberId, zf::keys::KeyPackage>,
     public: zf::keys::PublicKeyPackage,
 }
 
-fn theirs(dealt: &Dealt, t: u16) -> Theirs {
+fn theirs(dealt: &Dealt, t: u16) -> TheirKeys {
     let key = zf::VerifyingKey::deserialize(dealt.public_key.as_bytes()).unwrap();
     let verifying = |member| {
         let bytes = dealt.verifying_shares[member].to_bytes();
@@ -119,13 +119,14 @@ fn theirs(dealt: &Dealt, t: u16) -> Theirs {
         (*member, package)
     });
     let shares = dealt.shares.keys().map(|member| (zf_id(*member), verifying(member)));
-    Theirs {
+    TheirKeys {
         packages: packages.collect(),
         public: zf::keys::PublicKeyPackage::new(shares.collect(), key, Some(t)),
     }
 }
 
-/// An eighth of both points, as ours travel.
+/// Converts their commitments to our wire format, in which both points are divided by the cofactor
+/// 8.
 fn raw(commitments: &zf::round1::SigningCommitments) -> RawCommitment {
     let eighth = Scalar::from(8_u8).invert();
     let halves = [commitments.hiding(), commitments.binding()].map(|half| {
@@ -135,7 +136,7 @@ fn raw(commitments: &zf::round1::SigningCommitments) -> RawCommitment {
     RawCommitment(halves.as_flattened().try_into().unwrap())
 }
 
-/// Both points, of which an eighth has travelled.
+/// Converts our wire format to their commitments, by multiplying both points by the cofactor.
 fn commitments_as_theirs(raw: RawCommitment) -> zf::round1::SigningCommitments {
     let [hiding, binding] = [&raw.0[..32], &raw.0[32..]].map(|half| {
         let point = CompressedEdwardsY::from_slice(half).unwrap().decompress().unwrap();
@@ -145,8 +146,8 @@ fn commitments_as_theirs(raw: RawCommitment) -> zf::round1::SigningCommitments {
     zf::round1::SigningCommitments::new(hiding, binding)
 }
 
-/// One session of `signers` in which the members of `ours` are this module and the others are
-/// `frost-ed25519`. Both aggregate.
+/// Runs one signing session, which both implementations aggregate. The members whose bit is set in
+/// `ours` use our implementation, and the others use `frost-ed25519`.
 fn mixed_session(
     dealt: &Dealt,
     t: u16,
@@ -156,11 +157,12 @@ fn mixed_session(
     seed: u64,
 ) -> [u8; 64] {
     let is_ours = |member: MemberId| ours >> member.get() & 1 == 1;
-    let mut rng = Seeded::new(seed);
+    let mut rng = SeededRng::new(seed);
     let hedge = HedgeSecret::random(&mut rng).unwrap();
     let theirs = theirs(dealt, t);
 
-    let (mut our_nonces, mut their_nonces) = (BTreeMap::new(), BTreeMap::new());
+    let mut our_nonces = BTreeMap::new();
+    let mut their_nonces = BTreeMap::new();
     let mut commitments = BTreeMap::new();
     for member in signers {
         if is_ours(*member) {
@@ -174,13 +176,17 @@ fn mixed_session(
             commitments.insert(*member, raw(&public).decode().unwrap());
         }
     }
+
     let package = SigningPackage::new(&key(dealt), &commitments, message).unwrap();
-    let public =
-        commitments.iter().map(|(member, it)| (zf_id(*member), commitments_as_theirs(it.raw())));
+    let public = commitments
+        .iter()
+        .map(|(member, commitment)| (zf_id(*member), commitments_as_theirs(commitment.raw())));
     let their_package = zf::SigningPackage::new(public.collect(), message);
 
-    // With these commitments only one share of a member verifies: each side takes what the other would have made.
-    let (mut shares, mut their_shares) = (BTreeMap::new(), BTreeMap::new());
+    // Given the commitments, only one share per member is valid. So if both sides accept a share,
+    // both would have produced it.
+    let mut shares = BTreeMap::new();
+    let mut their_shares = BTreeMap::new();
     for member in signers {
         let keys = &theirs.packages[member];
         let bytes = match our_nonces.remove(member) {
@@ -203,6 +209,7 @@ fn mixed_session(
         their_shares.insert(zf_id(*member), share);
         shares.insert(*member, bytes);
     }
+
     let signature = package.aggregate(&shares, &dealt.verifying_shares).unwrap();
     let their_signature = zf::aggregate(&their_package, &their_shares, &theirs.public).unwrap();
     assert_eq!(signature.as_slice(), their_signature.serialize().unwrap());
@@ -214,7 +221,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn frost_ed25519_makes_the_same_shares_and_takes_ours(
+    fn frost_ed25519_produces_identical_shares_and_accepts_ours(
         (t, n) in (2..=9_u16).prop_flat_map(|n| (n / 2 + 1..=n, Just(n))),
         order in any::<[u64; 9]>(),
         more in 0..3_u16,
@@ -224,7 +231,7 @@ proptest! {
         seed in any::<u64>(),
     ) {
         let dealt =
-            deal(&key_seed, Threshold::new(t, n).unwrap(), &mut Seeded::new(seed)).unwrap();
+            deal(&key_seed, Threshold::new(t, n).unwrap(), &mut SeededRng::new(seed)).unwrap();
         let mut members: Vec<_> = dealt.shares.keys().copied().collect();
         members.sort_by_key(|member| order[usize::from(member.get()) - 1]);
         members.truncate(usize::from(t + more));
@@ -245,38 +252,43 @@ fn frost_ed25519_agrees_for_the_largest_cluster() {
 fn frost_ed25519_refuses_the_shares_that_we_refuse() {
     let dealt = dealt(2, 3);
     let theirs = theirs(&dealt, 2);
-    let mut rng = Seeded::new(5);
+    let mut rng = SeededRng::new(5);
     let hedge = HedgeSecret::random(&mut rng).unwrap();
     let [one, three] = [(); 2].map(|()| commit(&hedge, &mut rng).unwrap());
     let commitments = BTreeMap::from([(id(1), one.1), (id(3), three.1)]);
-    let public =
-        commitments.iter().map(|(member, it)| (zf_id(*member), commitments_as_theirs(it.raw())));
+    let public = commitments
+        .iter()
+        .map(|(member, commitment)| (zf_id(*member), commitments_as_theirs(commitment.raw())));
     let their_package = zf::SigningPackage::new(public.collect(), b"message");
     let package = SigningPackage::new(&key(&dealt), &commitments, b"message").unwrap();
+
     let share = |(member, nonces)| {
         (member, sign(nonces, member, &dealt.shares[&member], &package).unwrap())
     };
     let mut shares = BTreeMap::from([(id(1), one.0), (id(3), three.0)].map(share));
     shares.get_mut(&id(3)).unwrap().0[0] ^= 1;
+
     let ours = package.aggregate(&shares, &dealt.verifying_shares).unwrap_err();
     let their_shares = shares.iter().map(|(member, share)| {
         (zf_id(*member), zf::round2::SignatureShare::deserialize(&share.0).unwrap())
     });
     let their_error =
         zf::aggregate(&their_package, &their_shares.collect(), &theirs.public).unwrap_err();
+
     assert_eq!(ours.culprits(), &BTreeSet::from([id(3)]));
     assert_eq!(their_error.culprits(), [zf_id(id(3))]);
 }
 
-/// Member 1 is this module, the other two are `frost-ed25519`.
+/// Member 1 uses our implementation, and the other two use `frost-ed25519`.
 #[test]
-fn frost_ed25519_generates_a_key_together_with_us() {
-    let mut rng = Seeded::new(11);
-    let (me, others) = (id(1), [id(2), id(3)]);
+fn dkg_interoperates_with_frost_ed25519() {
+    let mut rng = SeededRng::new(11);
+    let me = id(1);
+    let others = [id(2), id(3)];
     let receivers = BTreeSet::from([id(1), id(2), id(3)]);
     let plan = Plan::new_key([0; 32], Threshold::new(2, 3).unwrap(), receivers).unwrap();
 
-    // Round 1: what everybody gets.
+    // Round 1: each member broadcasts its commitment and proof.
     let (dealing, mut dealt) = plan.deal(me, None, &mut rng).unwrap();
     let bytes = dealing.to_bytes();
     let (points, proof) = bytes.split_at(64);
@@ -285,8 +297,10 @@ fn frost_ed25519_generates_a_key_together_with_us() {
         commitment.unwrap(),
         zf::Signature::deserialize(proof).unwrap(),
     );
+
     let mut packages = BTreeMap::from([(zf_id(me), ours)]);
-    let (mut dealings, mut secrets) = (BTreeMap::from([(me, dealing)]), BTreeMap::new());
+    let mut dealings = BTreeMap::from([(me, dealing)]);
+    let mut secrets = BTreeMap::new();
     for member in others {
         let (secret, package) = zf::keys::dkg::part1(zf_id(member), 3, 2, &mut rng).unwrap();
         let points = package.commitment().serialize_whole().unwrap();
@@ -298,7 +312,7 @@ fn frost_ed25519_generates_a_key_together_with_us() {
     }
     let transcript = plan.transcript(dealings).unwrap();
 
-    // Round 2: a secret part from each to each.
+    // Round 2: each member sends a secret part to every other member.
     let mut parts = BTreeMap::from([(me, dealt.remove(&me).unwrap())]);
     let mut their_parts: BTreeMap<MemberId, BTreeMap<_, _>> = BTreeMap::new();
     let mut waiting = BTreeMap::new();
@@ -321,7 +335,7 @@ fn frost_ed25519_generates_a_key_together_with_us() {
         waiting.insert(member, (secret, received));
     }
 
-    // All have the same key and public shares.
+    // All members arrive at the same public key and verifying shares.
     transcript.signing_share(me, &parts).unwrap();
     for (member, (secret, received)) in waiting {
         let (_, public) = zf::keys::dkg::part3(&secret, &received, &their_parts[&member]).unwrap();

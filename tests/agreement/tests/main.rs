@@ -1,5 +1,5 @@
-//! The modules that speak protocols of others, beside the implementations of those others: FROST of the Zcash Foundation,
-//! SecretConnection of cometbft-rs, noise and peer ids of libp2p.
+//! Interoperability tests against other implementations: the Zcash Foundation's FROST, the
+//! SecretConnection of cometbft-rs, and libp2p's Noise and peer IDs.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::cast_possible_truncation)]
 
@@ -10,7 +10,7 @@ mod secret_connection;
 
 use tokio::net::{TcpListener, TcpStream};
 
-/// Both ends of a connection: the one that has dialled, and the one that has accepted.
+/// Both ends of a TCP connection: the dialling end, then the accepting end.
 async fn tcp() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -1,4 +1,4 @@
-//! The same connection with libp2p at the other end, and the same ids.
+//! Tests our Noise connection and peer IDs against libp2p.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,20 +17,22 @@ fn secp256k1(byte: u8) -> Identity {
     Identity::parse(file.as_bytes()).unwrap()
 }
 
+/// Writes `data` in chunks of odd sizes, some of them around Noise's frame limit.
 async fn send(mut writer: impl AsyncWrite + Unpin, data: &[u8]) {
     let sizes = [1, 7, 1000, 65519, 65520, 70_001, 200_003, 16, 65535];
     let mut rest = data;
     for size in sizes.into_iter().cycle() {
-        let (part, more) = rest.split_at(size.min(rest.len()));
+        let (part, remaining) = rest.split_at(size.min(rest.len()));
         writer.write_all(part).await.unwrap();
-        if more.is_empty() {
+        if remaining.is_empty() {
             break;
         }
-        rest = more;
+        rest = remaining;
     }
     writer.flush().await.unwrap();
 }
 
+/// Reads in chunks of odd sizes, and asserts that exactly `data` arrives.
 async fn receive(mut reader: impl AsyncRead + Unpin, data: &[u8]) {
     let mut received = Vec::new();
     for size in [3, 65519, 1, 4096, 100_000].into_iter().cycle() {
@@ -44,7 +46,7 @@ async fn receive(mut reader: impl AsyncRead + Unpin, data: &[u8]) {
     assert!(received == data);
 }
 
-/// The same keys as libp2p has them.
+/// An Ed25519 key and a secp256k1 key, each in libp2p's type and in ours.
 fn keypairs(byte: u8) -> [(Keypair, Identity); 2] {
     let secret = libp2p_identity::secp256k1::SecretKey::try_from_bytes([byte; 32]).unwrap();
     [
@@ -56,7 +58,7 @@ fn keypairs(byte: u8) -> [(Keypair, Identity); 2] {
     ]
 }
 
-/// libp2p's own responder: who has dialled it, and the stream.
+/// Runs libp2p's responder. Returns the dialler's peer ID and the stream.
 async fn libp2p<S>(
     stream: S,
     identity: &Keypair,
@@ -70,39 +72,47 @@ where
 }
 
 #[tokio::test]
-async fn speaks_with_libp2p_and_carries_two_mebibytes_both_ways_in_odd_pieces() {
-    for (theirs, same) in keypairs(1) {
+async fn noise_exchanges_two_mebibytes_with_libp2p_in_uneven_chunks() {
+    for (theirs, their_identity) in keypairs(1) {
         let (dialled, accepted) = tcp().await;
-        let (ours, (reader, writer)) = (Identity::from_seed(&[7; 32]).unwrap(), split(dialled));
-        let dial = async { greet(reader, writer).await?.authenticate(&ours, same.peer_id()).await };
-        let shaken = tokio::join!(dial, libp2p(accepted, &theirs));
-        let (reader, writer) = shaken.0.unwrap();
-        let (found, far) = shaken.1.unwrap();
-        assert_eq!(found, *ours.peer_id(), "who libp2p says has dialled");
+        let ours = Identity::from_seed(&[7; 32]).unwrap();
+        let (reader, writer) = split(dialled);
+        let dial = async {
+            greet(reader, writer).await?.authenticate(&ours, their_identity.peer_id()).await
+        };
+        let handshakes = tokio::join!(dial, libp2p(accepted, &theirs));
+
+        let (reader, writer) = handshakes.0.unwrap();
+        let (dialler_id, far) = handshakes.1.unwrap();
+        assert_eq!(dialler_id, *ours.peer_id(), "who libp2p says has dialled");
+
         let (far_reader, far_writer) = split(far);
-        let there: Vec<u8> = (0..2_u32 << 20).map(|number| (number % 251) as u8).collect();
-        let back: Vec<u8> = there.iter().rev().copied().collect();
+        let outbound: Vec<u8> = (0..2_u32 << 20).map(|number| (number % 251) as u8).collect();
+        let inbound: Vec<u8> = outbound.iter().rev().copied().collect();
         tokio::join!(
-            send(writer, &there),
-            receive(far_reader, &there),
-            send(far_writer, &back),
-            receive(reader, &back),
+            send(writer, &outbound),
+            receive(far_reader, &outbound),
+            send(far_writer, &inbound),
+            receive(reader, &inbound),
         );
     }
 }
 
-/// In the handshake each side reads the other's encoded key, and verifies a signature of it.
+/// In the handshake, each side decodes the other's key and verifies a signature by that key.
 #[tokio::test]
 async fn agrees_with_libp2p_on_both_kinds_of_keys() {
-    for (theirs, same) in (1..=20).flat_map(keypairs) {
+    for (theirs, identity) in (1..=20).flat_map(keypairs) {
         let id = theirs.public().to_peer_id().to_string();
-        assert_eq!(same.peer_id().to_string(), id);
-        assert_eq!(id.parse(), Ok(*same.peer_id()));
+        assert_eq!(identity.peer_id().to_string(), id);
+        assert_eq!(id.parse(), Ok(*identity.peer_id()));
+
         let (near, far) = duplex(4096);
         let (reader, writer) = split(near);
-        let dial = async { greet(reader, writer).await?.authenticate(&same, same.peer_id()).await };
+        let dial = async {
+            greet(reader, writer).await?.authenticate(&identity, identity.peer_id()).await
+        };
         let (dialled, accepted) = tokio::join!(dial, libp2p(far, &theirs));
         dialled.unwrap();
-        assert_eq!(accepted.unwrap().0, *same.peer_id());
+        assert_eq!(accepted.unwrap().0, *identity.peer_id());
     }
 }

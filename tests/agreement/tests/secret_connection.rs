@@ -1,4 +1,4 @@
-//! The same connection with cometbft-rs at the other end.
+//! Tests our SecretConnection against that of cometbft-rs.
 
 use cometbft_p2p::{AsyncReadMsg as _, AsyncSecretConnection, AsyncWriteMsg as _, IdentitySecret};
 use cosigner::privval::secret_connection::handshake;
@@ -12,7 +12,7 @@ fn identity(seed: u8) -> SigningKey {
     SigningKey::from_bytes(&[seed; 32])
 }
 
-/// A vote request with an extension of so many bytes.
+/// A vote request with an extension of this length.
 fn request(extension_bytes: usize) -> proto::Message {
     let extension = (0..extension_bytes).map(|position| position as u8).collect();
     let vote = Some(proto::Vote { r#type: 2, height: 12345, extension, ..Default::default() });
@@ -21,7 +21,7 @@ fn request(extension_bytes: usize) -> proto::Message {
 }
 
 #[tokio::test]
-async fn speaks_with_another_implementation_as_dialler_and_as_listener() {
+async fn secret_connection_interoperates_as_dialler_and_listener() {
     for we_dial in [true, false] {
         let (dialled, accepted) = tcp().await;
         let (ours, theirs) = if we_dial { (dialled, accepted) } else { (accepted, dialled) };
@@ -31,6 +31,7 @@ async fn speaks_with_another_implementation_as_dialler_and_as_listener() {
         let our_identity = identity(1);
         let ours = async { Ok(handshake(reader, writer, &our_identity).await.unwrap()) };
         let (theirs, (reader, mut writer, peer)) = tokio::try_join!(theirs, ours).unwrap();
+
         assert_eq!(peer.as_bytes(), identity(2).verifying_key().as_bytes());
         let expected =
             cometbft_p2p::PublicKey::Ed25519(IdentitySecret::from_bytes(&[1; 32]).verifying_key());

@@ -1,4 +1,5 @@
-//! `cluster.toml`: no text makes its parser panic, and what is accepted is written and read as the same.
+//! Fuzzes the parser of `cluster.toml`. It must not panic, and accepted input must survive a round
+//! trip.
 
 use std::path::Path;
 
@@ -11,6 +12,6 @@ pub fn run(text: &str) {
             let again = parse_cluster(&render_cluster(&cluster), file).unwrap();
             assert_eq!(render_cluster(&again), render_cluster(&cluster));
         }
-        Err(why) => assert!(!why.to_string().is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
     }
 }

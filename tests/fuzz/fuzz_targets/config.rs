@@ -1,5 +1,5 @@
-//! `cosigner.toml`: no text makes its parser panic, an error says something, and what is accepted has
-//! something to sign with, in plain text for this machine only.
+//! Fuzzes the parser of `cosigner.toml`. It must not panic, and errors must have a message.
+//! Accepted settings must have a chain or a service key, and may serve plaintext only on loopback.
 
 use std::path::Path;
 
@@ -14,6 +14,7 @@ pub fn run(text: &str) {
                 assert!(!settings.chains.is_empty());
                 return;
             };
+
             assert!(!settings.chains.is_empty() || settings.node.is_none());
             assert!(!service.keys.is_empty());
             assert!(service.tls.is_some() || service.listen.ip().to_canonical().is_loopback());
@@ -23,6 +24,6 @@ pub fn run(text: &str) {
                 assert_ne!(pinned, Some(Algorithm::MlDsa65));
             }
         }
-        Err(why) => assert!(!why.to_string().is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
     }
 }

@@ -1,10 +1,11 @@
-//! A member that cheats, towards two others that do not: whatever it says and whenever, each of them gives
-//! for one content at each height, round and step, what validators get verifies, and when its links are down
-//! the two sign what is next.
+//! Runs one malicious cosigner against two honest engines. Regardless of what it sends, each honest
+//! cosigner must release shares for only one content at each height, round and step, and every
+//! signature that a node receives must verify. Once the malicious cosigner is disconnected, the
+//! other two must sign the next height.
 //!
-//! The input is a list of events: a byte says which, the next ones its details. Bytes of the cheat are
-//! taken as a link takes them; so that they get far, the nonces, sessions and numbers in them can be
-//! replaced by those that it has been told.
+//! The input is a list of events: one byte selects the event, and the following bytes are its
+//! parameters. The malicious cosigner's bytes are decoded as on a real link. To reach deeper code,
+//! the nonces, sessions and numbers in them can be replaced with ones that it has received.
 
 mod keys;
 mod oracle;
@@ -19,15 +20,15 @@ use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, 
 use cosigner::signing::Verdict;
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
-use keys::{CHEAT, id};
-use oracle::Asked;
-use say::Mouth;
+use keys::{ATTACKER, id};
+use oracle::NodeRequest;
+use say::Attacker;
 use world::{FLOOR, World, honest};
 
-/// Most events of one execution.
-const MOST_EVENTS: usize = 96;
+/// The maximum number of events in one execution.
+const MAX_EVENTS: usize = 96;
 
-/// The input, from its front.
+/// The unread part of the input.
 pub struct Bytes<'a>(&'a [u8]);
 
 impl<'a> Bytes<'a> {
@@ -37,7 +38,7 @@ impl<'a> Bytes<'a> {
         Some(*first)
     }
 
-    /// 0 where there is nothing left.
+    /// The next byte, or 0 at the end of the input.
     fn byte(&mut self) -> u8 {
         self.next().unwrap_or(0)
     }
@@ -55,79 +56,86 @@ impl<'a> Bytes<'a> {
 
 pub fn run(bytes: &[u8]) {
     oracle::listen();
-    let (mut world, mut mouth, mut bytes) = (World::new(), Mouth::default(), Bytes(bytes));
+    let mut world = World::new();
+    let mut attacker = Attacker::default();
+    let mut bytes = Bytes(bytes);
     let mut height = FLOOR + 1;
-    for _ in 0..MOST_EVENTS {
+
+    for _ in 0..MAX_EVENTS {
         let Some(event) = bytes.next() else { break };
-        happens(&mut world, &mut mouth, &mut height, event, &mut bytes);
+        apply_event(&mut world, &mut attacker, &mut height, event, &mut bytes);
         world.run();
     }
-    end(world);
+
+    check_liveness(world);
 }
 
-/// Bit 7 of an event says at whom.
-fn happens(
+/// Applies one event. Bit 7 selects the honest cosigner that it affects.
+fn apply_event(
     world: &mut World,
-    mouth: &mut Mouth,
+    attacker: &mut Attacker,
     height: &mut i64,
     event: u8,
     bytes: &mut Bytes<'_>,
 ) {
     let at = honest()[usize::from(event >> 7)];
     match event & 0x0f {
-        0..=3 => mouth.say(world, at, event & 0x40 == 0, bytes),
-        4 | 5 => mouth.say_again(world, at, bytes),
-        6 => mouth.say_of_lives(world, at, bytes.byte()),
+        0..=3 => attacker.send_decoded(world, at, event & 0x40 == 0, bytes),
+        4 | 5 => attacker.replay(world, at, bytes),
+        6 => attacker.send_incarnation(world, at, bytes.byte()),
         7 | 8 => {
-            let how = bytes.byte();
-            *height += i64::from(how & 1);
-            world.ask(at, asked(*height, how));
+            let bits = bytes.byte();
+            *height += i64::from(bits & 1);
+            world.ask(at, request(*height, bits));
         }
         9 => {
             let times = [1, 5, 20, 60, 260, 500, 1000, 3000];
-            world.pass(Duration::from_millis(times[usize::from(bytes.byte() & 7)]));
+            world.advance_clock(Duration::from_millis(times[usize::from(bytes.byte() & 7)]));
         }
-        10 if world.is_up(at) => world.cheat_down(at),
-        10 => world.cheat_up(at, bytes.byte().into()),
+        10 if world.is_up(at) => world.disconnect_attacker(at),
+        10 => world.connect_attacker(at, bytes.byte().into()),
         11 => {
             let leader = u64::from(bytes.byte() & 3);
             world.lead(at, (leader > 0).then(|| id(leader)));
         }
         12 => world.set_slow(at, event & 0x40 == 0),
         13 => {
-            world.one_write(at);
+            world.finish_write(at);
         }
         14 => world.is_held = event & 0x40 == 0,
         _ => {
-            world.one_message();
+            world.deliver_message();
             world.idle(at, 2);
         }
     }
 }
 
-/// What a validator may ask for.
-fn asked(height: i64, how: u8) -> Asked {
-    let block = (how >> 1) & 3;
-    match (how >> 3) & 7 {
-        0..=2 => vote(VoteKind::Prevote, height, block, how),
-        3..=5 => vote(VoteKind::Precommit, height, block, how),
+/// Derives a node's request from the bits of one input byte.
+fn request(height: i64, bits: u8) -> NodeRequest {
+    let block = (bits >> 1) & 3;
+    match (bits >> 3) & 7 {
+        0..=2 => vote(VoteKind::Prevote, height, block, bits),
+        3..=5 => vote(VoteKind::Precommit, height, block, bits),
         6 => {
             let height = Height::new(height).unwrap();
-            let (round, pol_round) = (round(how), -1);
-            let (block_id, timestamp) = (block_id(block), timestamp(how));
+            let round = round(bits);
+            let pol_round = -1;
+            let block_id = block_id(block);
+            let timestamp = timestamp(bits);
             let proposal = Proposal { height, round, pol_round, block_id, timestamp };
-            Asked::Vote { fields: Fields::Proposal(proposal), extension: None }
+            NodeRequest::Vote { fields: Fields::Proposal(proposal), extension: None }
         }
-        _ => Asked::Raw(RawMessage::Plain(vec![b'r'; 8 + usize::from(block)])),
+        _ => NodeRequest::Raw(RawMessage::Plain(vec![b'r'; 8 + usize::from(block)])),
     }
 }
 
-fn vote(kind: VoteKind, height: i64, block: u8, how: u8) -> Asked {
+fn vote(kind: VoteKind, height: i64, block: u8, bits: u8) -> NodeRequest {
     let height = Height::new(height).unwrap();
-    let (block_id, timestamp) = (block_id(block), timestamp(how));
-    let fields = Fields::Vote(Vote { kind, height, round: round(how), block_id, timestamp });
-    let extension = fields.may_carry_extension() && how & 0x08 == 0;
-    Asked::Vote { fields, extension: extension.then(|| Extension::new(vec![block; 40])) }
+    let block_id = block_id(block);
+    let timestamp = timestamp(bits);
+    let fields = Fields::Vote(Vote { kind, height, round: round(bits), block_id, timestamp });
+    let extension = fields.may_carry_extension() && bits & 0x08 == 0;
+    NodeRequest::Vote { fields, extension: extension.then(|| Extension::new(vec![block; 40])) }
 }
 
 fn block_id(block: u8) -> Option<BlockId> {
@@ -135,38 +143,40 @@ fn block_id(block: u8) -> Option<BlockId> {
     (block != 0).then_some(BlockId { hash, parts_total: 1, parts_hash: hash })
 }
 
-fn round(how: u8) -> Round {
-    Round::new(i32::from(how >> 7)).unwrap()
+fn round(bits: u8) -> Round {
+    Round::new(i32::from(bits >> 7)).unwrap()
 }
 
-fn timestamp(how: u8) -> Timestamp {
-    Timestamp::new(1_700_000_000 + i64::from(how & 0x40), 0).unwrap()
+fn timestamp(bits: u8) -> Timestamp {
+    Timestamp::new(1_700_000_000 + i64::from(bits & 0x40), 0).unwrap()
 }
 
-/// The cheat is gone, disks and links are well again.
-fn end(mut world: World) {
+/// Disconnects the malicious cosigner, restores disks and links, and checks that signing continues.
+fn check_liveness(mut world: World) {
     world.is_held = false;
     for at in honest() {
         world.set_slow(at, false);
-        world.cheat_down(at);
+        world.disconnect_attacker(at);
         world.lead(at, Some(id(1)));
     }
-    world.pass(Duration::from_secs(12));
-    assert_eq!(world.open(), 0, "requests without an answer");
+    world.advance_clock(Duration::from_secs(12));
+    assert_eq!(world.unanswered_requests(), 0, "requests without an answer");
+
     let highest = world.highest();
     for (above, at) in [(1, honest()[0]), (2, honest()[1])] {
         world.idle(at, 4);
-        // The cheat may have led one of them ahead as far as a height may jump.
+        // The malicious cosigner may have advanced one of the two by the largest permitted height
+        // jump.
         if world.may_all_rise_to(highest + above) {
-            signs(&mut world, at, highest + above);
+            assert_signs(&mut world, at, highest + above);
         }
     }
 }
 
-fn signs(world: &mut World, at: MemberId, height: i64) {
+fn assert_signs(world: &mut World, at: MemberId, height: i64) {
     let ticket = world.ask(at, vote(VoteKind::Precommit, height, 1, 0));
-    world.pass(Duration::from_secs(1));
+    world.advance_clock(Duration::from_secs(1));
     let verdict = world.verdict(ticket);
     let is_signed = matches!(verdict, Some(Verdict::Signed(_) | Verdict::Repeated(_)));
-    assert!(is_signed, "{at} without member {CHEAT} at {height}: {verdict:?}");
+    assert!(is_signed, "{at} without member {ATTACKER} at {height}: {verdict:?}");
 }

@@ -1,4 +1,5 @@
-//! Key files: `priv_validator_key.json` and bare ones, of every algorithm. What is taken signs.
+//! Fuzzes key files of every algorithm, both `priv_validator_key.json` and bare keys. An accepted
+//! key must be able to sign.
 
 use std::sync::LazyLock;
 
@@ -20,13 +21,14 @@ pub fn run(text: &[u8]) {
         let derived = SigningKey::from_bytes(&seed).verifying_key();
         assert_eq!(public_key, PublicKey::ed25519(derived.to_bytes()));
     }
+
     for algorithm in Algorithm::ALL {
         match fuzz_key_file(text, algorithm, &EXPECTED) {
-            // Only of ML-DSA's many parts is it not known at once whether they belong together.
+            // Only for ML-DSA does parsing not reveal whether the parts of a key belong together.
             Ok((Algorithm::MlDsa65, _)) | Ok((_, Some(_))) => {}
             Ok((found, None)) => panic!("a {found} key that does not sign"),
-            // A type or an address may be said back, a private key is longer than these words.
-            Err(why) => assert!(!why.is_empty()),
+            // An error may echo a key type or an address. A private key is longer than those.
+            Err(reason) => assert!(!reason.is_empty()),
         }
     }
 }

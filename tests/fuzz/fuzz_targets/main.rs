@@ -1,6 +1,6 @@
-//! All fuzzers in one program, so that it is linked once. The environment says which of them runs, as the
-//! command line is libFuzzer's. The price is some 20 µs an execution, in which libFuzzer looks through the
-//! counters of all of them.
+//! All fuzz targets in one binary, so that it is linked only once. `FUZZ_TARGET` selects the
+//! target, because libFuzzer owns the command line. This costs about 20 µs per execution, in which
+//! libFuzzer scans the counters of all targets.
 #![no_main]
 // A module whose `run` is not among the targets is an error.
 #![deny(dead_code)]
@@ -56,7 +56,7 @@ static TARGETS: &[(&str, Target)] = targets![
     watermark_slot,
 ];
 
-/// The one that runs.
+/// The target that `FUZZ_TARGET` selects.
 static TARGET: LazyLock<Target> = LazyLock::new(|| {
     let wanted = env::var_os("FUZZ_TARGET").unwrap_or_default();
     if let Some((_, run)) = TARGETS.iter().find(|(name, _)| wanted == *name) {
@@ -67,8 +67,8 @@ static TARGET: LazyLock<Target> = LazyLock::new(|| {
     exit(2);
 });
 
-/// Runs a target on what it takes, made of the bytes as `fuzz_target!` makes it: bytes stay as they are, and
-/// what makes nothing is not kept in the corpus.
+/// Builds a target's input from the bytes as `fuzz_target!` does, and runs the target. Byte slices
+/// are passed unchanged. Bytes that yield no input are kept out of the corpus.
 fn feed<'a, T: Arbitrary<'a>>(bytes: &'a [u8], run: impl Fn(T)) -> Corpus {
     if bytes.len() < T::size_hint(0).0 {
         return Corpus::Reject;

@@ -1,5 +1,6 @@
-//! The node's end of a noise connection: garbage instead of a handshake, any identity in an honest one,
-//! any frames after it. Nobody but the pinned peer gets a handshake, and whatever arrives was sent.
+//! Plays the node's end of a Noise connection: garbage instead of a handshake, any identity in a
+//! valid handshake, and any frames after it. Only the pinned peer may complete a handshake, and the
+//! received data must be what was sent.
 
 use cosigner::privval::noise::{Identity, greet};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -11,41 +12,41 @@ use tokio::runtime::Builder;
 
 const OURS: [u8; 32] = [7; 32];
 const THEIRS: [u8; 32] = [9; 32];
-/// The node's static key of every handshake.
+/// The node's static key in every handshake.
 const STATIC: [u8; 32] = [3; 32];
-/// Data of one frame, in bytes.
-const MOST: usize = 65_519;
+/// The maximum payload of one frame, in bytes.
+const MAX_FRAME_PAYLOAD: usize = 65_519;
 
 /// What the node does.
 #[derive(Debug, arbitrary::Arbitrary)]
 pub enum Node {
-    /// Sends this at once and closes.
+    /// Sends these bytes immediately, and closes the connection.
     Garbage(Vec<u8>),
-    /// Takes our key, then sends this with its length in front.
+    /// Reads the signer's first message, then sends these bytes with a length prefix.
     Clear(Vec<u8>),
-    /// Shakes hands with this in place of its identity.
+    /// Performs the handshake with these bytes as its identity.
     Identity(Vec<u8>),
-    /// Shakes hands with its identity, of which bytes are changed, and more behind.
+    /// Performs the handshake with its identity, after changing and appending bytes.
     Changed { changes: Vec<(u8, u8)>, more: Vec<u8> },
-    /// Shakes hands honestly, then sends this.
-    Shaken(Vec<Frame>),
+    /// Performs a valid handshake, then sends these frames.
+    AfterHandshake(Vec<Frame>),
 }
 
 #[derive(Debug, arbitrary::Arbitrary)]
 pub enum Frame {
-    /// As it should be.
+    /// A valid frame.
     Sealed(Vec<u8>),
-    /// So many bytes, as it should be.
+    /// A valid frame with this many bytes.
     Long(u16),
-    /// Sealed, and with this length in front.
-    Said(u16, Vec<u8>),
-    /// Not sealed.
+    /// An encrypted frame with this length prefix.
+    WithLength(u16, Vec<u8>),
+    /// Unencrypted bytes.
     Clear(Vec<u8>),
-    /// The last one again.
+    /// A replay of the previous frame.
     Again,
 }
 
-/// libp2p's `NoiseHandshakePayload`, as far as it is read here.
+/// The fields of libp2p's `NoiseHandshakePayload` that the signer reads.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct Payload {
     #[prost(bytes = "vec", optional, tag = "1")]
@@ -54,7 +55,7 @@ struct Payload {
     signature: Option<Vec<u8>>,
 }
 
-/// The identity of who has this seed, for this static key.
+/// The identity payload with which the owner of `seed` vouches for `static_key`.
 fn identity(seed: &[u8; 32], static_key: &[u8]) -> Payload {
     let key = SigningKey::from_bytes(seed);
     let public = [&[0x08, 0x01, 0x12, 0x20], key.verifying_key().as_bytes().as_slice()].concat();
@@ -71,52 +72,57 @@ fn framed(length: usize, bytes: &[u8]) -> Vec<u8> {
     [&u16::try_from(length).unwrap().to_be_bytes(), bytes].concat()
 }
 
-/// The bytes of these frames, and the data that has to come out.
+/// Returns the encoded frames, and the data that the signer must receive.
 fn frames(session: &mut TransportState, frames: &[Frame]) -> (Vec<u8>, Vec<u8>) {
-    let (mut bytes, mut plain, mut whole) = (Vec::new(), Vec::new(), true);
+    let mut bytes = Vec::new();
+    let mut plain = Vec::new();
+    let mut is_intact = true;
     let mut last = Vec::new();
+
     for frame in frames.iter().take(8) {
         let data = match frame {
-            Frame::Sealed(data) | Frame::Said(_, data) => data.clone(),
-            Frame::Long(length) => vec![5; usize::from(*length).min(MOST)],
+            Frame::Sealed(data) | Frame::WithLength(_, data) => data.clone(),
+            Frame::Long(length) => vec![5; usize::from(*length).min(MAX_FRAME_PAYLOAD)],
             Frame::Clear(clear) => {
-                whole &= clear.is_empty();
+                is_intact &= clear.is_empty();
                 bytes.extend(clear);
                 continue;
             }
             Frame::Again => {
-                whole &= last.is_empty();
+                is_intact &= last.is_empty();
                 bytes.extend(&last);
                 continue;
             }
         };
+
         let mut sealed = vec![0; data.len() + 16];
         let length = session.write_message(&data, &mut sealed).unwrap();
         assert_eq!(length, sealed.len());
-        let said = match frame {
-            Frame::Said(said, _) => usize::from(*said),
+        let claimed = match frame {
+            Frame::WithLength(claimed, _) => usize::from(*claimed),
             _ => length,
         };
-        whole &= said == length;
-        last = framed(said, &sealed);
+
+        is_intact &= claimed == length;
+        last = framed(claimed, &sealed);
         bytes.extend(&last);
-        if whole {
+        if is_intact {
             plain.extend(data);
         }
     }
     (bytes, plain)
 }
 
-/// A message as the handshake has it, of two bytes of length and what they say.
-async fn message(far: &mut DuplexStream) -> Option<Vec<u8>> {
+/// Reads a handshake message: a two-byte length, followed by that many bytes.
+async fn read_handshake_message(far: &mut DuplexStream) -> Option<Vec<u8>> {
     let length = far.read_u16().await.ok()?;
     let mut message = vec![0; usize::from(length)];
     far.read_exact(&mut message).await.ok()?;
     Some(message)
 }
 
-/// What the node says of itself, and whether that is who is pinned.
-fn said(node: &Node) -> (Vec<u8>, bool) {
+/// The identity that the node presents, and whether it is the pinned one.
+fn presented_identity(node: &Node) -> (Vec<u8>, bool) {
     let honest = theirs();
     let payload = match node {
         Node::Identity(payload) => payload.clone(),
@@ -130,7 +136,7 @@ fn said(node: &Node) -> (Vec<u8>, bool) {
         }
         _ => honest.encode_to_vec(),
     };
-    let is_honest = Payload::decode(payload.as_slice()).is_ok_and(|said| said == honest);
+    let is_honest = Payload::decode(payload.as_slice()).is_ok_and(|decoded| decoded == honest);
     (payload, is_honest)
 }
 
@@ -140,44 +146,54 @@ fn responder() -> HandshakeState {
     builder.build_responder().unwrap()
 }
 
-/// What has to arrive at the other end; `None` if no handshake may succeed.
+/// Returns the data that the signer must receive, or `None` if the handshake must fail.
 async fn play_node(far: &mut DuplexStream, node: &Node) -> Option<Vec<u8>> {
     if let Node::Garbage(bytes) = node {
         let _ = far.write_all(bytes).await;
         return None;
     }
-    let first = message(far).await.unwrap();
+
+    let first = read_handshake_message(far).await.unwrap();
     if let Node::Clear(bytes) = node {
-        let bytes = &bytes[..bytes.len().min(MOST)];
+        let bytes = &bytes[..bytes.len().min(MAX_FRAME_PAYLOAD)];
         let _ = far.write_all(&framed(bytes.len(), bytes)).await;
         return None;
     }
+
     let mut state = responder();
-    let mut room = vec![0; 65_535];
-    assert_eq!(state.read_message(&first, &mut room).unwrap(), 0, "our first message says nothing");
-    let (payload, is_honest) = said(node);
-    let Ok(length) = state.write_message(&payload, &mut room) else { return None };
-    let _ = far.write_all(&framed(length, &room[..length])).await;
-    // Longer ones are refused before they are read.
+    let mut buffer = vec![0; 65_535];
+    assert_eq!(
+        state.read_message(&first, &mut buffer).unwrap(),
+        0,
+        "our first message says nothing"
+    );
+    let (payload, is_honest) = presented_identity(node);
+    let Ok(length) = state.write_message(&payload, &mut buffer) else { return None };
+    let _ = far.write_all(&framed(length, &buffer[..length])).await;
+
+    // The signer refuses longer messages without reading them.
     let is_honest = is_honest && length <= 4096;
-    let Some(third) = message(far).await else {
+    let Some(third) = read_handshake_message(far).await else {
         assert!(!is_honest, "the pinned peer was refused");
         return None;
     };
     assert!(is_honest, "our identity for somebody else");
-    let length = state.read_message(&third, &mut room).unwrap();
-    let found = Payload::decode(&room[..length]).unwrap();
+
+    let length = state.read_message(&third, &mut buffer).unwrap();
+    let found = Payload::decode(&buffer[..length]).unwrap();
     assert_eq!(found, identity(&OURS, state.get_remote_static().unwrap()), "who we say we are");
+
     let mut session = state.into_transport_mode().unwrap();
     let nothing = Vec::new();
-    let said = if let Node::Shaken(said) = node { said } else { &nothing };
-    let (bytes, plain) = frames(&mut session, said);
+    let to_send = if let Node::AfterHandshake(to_send) = node { to_send } else { &nothing };
+    let (bytes, plain) = frames(&mut session, to_send);
     let _ = far.write_all(&bytes).await;
     Some(plain)
 }
 
 async fn play(node: Node) {
     let (near, mut far) = duplex(1 << 20);
+
     let signer = async {
         let (reader, writer) = split(near);
         let ours = Identity::from_seed(&OURS).unwrap();
@@ -185,17 +201,19 @@ async fn play(node: Node) {
         let greeted = greet(reader, writer).await.ok()?;
         let (mut reader, _writer) = greeted.authenticate(&ours, theirs.peer_id()).await.ok()?;
         let mut received = Vec::new();
-        // Whatever was given out before a refused frame stands.
+        // Data that was delivered before a refused frame still counts.
         let _ = reader.read_to_end(&mut received).await;
         Some(received)
     };
+
     let node = async {
         let expected = play_node(&mut far, &node).await;
         let _ = far.shutdown().await;
-        // Kept open for what the signer still says.
+        // Keep the connection open for anything that the signer still sends.
         let _ = far.read_to_end(&mut Vec::new()).await;
         expected
     };
+
     let (received, expected) = tokio::join!(signer, node);
     assert!(received == expected, "what arrived is not what was sent");
 }

@@ -1,10 +1,10 @@
-//! Who somebody is on `noise://`: ids in all their forms, addresses with them, `identity.json`. What is
-//! accepted is written and read as the same.
+//! Fuzzes `noise://` identities: peer IDs in all their forms, addresses that contain them, and
+//! `identity.json`. Accepted input must survive a round trip.
 
 use cosigner::privval::noise::{Identity, PeerId};
 use cosigner::validator::Address;
 
-/// RFC 4648 in small letters, without padding.
+/// RFC 4648 base32 in lower case, without padding.
 fn base32(bytes: &[u8]) -> String {
     let bits = bytes.iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1));
     let bits: Vec<u8> = bits.collect();
@@ -21,15 +21,15 @@ fn id(text: &str) -> Option<PeerId> {
             assert_eq!(id.to_string().parse(), Ok(id));
             Some(id)
         }
-        Err(why) => {
-            assert!(!why.to_string().is_empty());
+        Err(error) => {
+            assert!(!error.to_string().is_empty());
             None
         }
     }
 }
 
-/// The three forms of an id are the same id, or none is one.
-fn forms(multihash: &[u8]) {
+/// Checks that the three forms of a peer ID parse to the same ID, or are all rejected.
+fn check_forms(multihash: &[u8]) {
     let base58 = |bytes: &[u8]| bs58::encode(bytes).into_string();
     let cid = [&[0x01, 0x72], multihash].concat();
     let plain = id(&base58(multihash));
@@ -39,6 +39,7 @@ fn forms(multihash: &[u8]) {
             assert_eq!(id(other), plain, "{other}");
         }
     }
+
     let Some(plain) = plain else { return };
     assert_eq!(plain.to_string(), base58(multihash), "an id has one spelling");
     let address = format!("noise://{}@10.0.0.1:26659", others[1]);
@@ -46,7 +47,7 @@ fn forms(multihash: &[u8]) {
     assert_eq!(address.to_string(), format!("noise://{plain}@10.0.0.1:26659"));
 }
 
-fn identity(text: &[u8]) {
+fn check_identity_file(text: &[u8]) {
     match Identity::parse(text) {
         Ok(identity) => {
             id(&identity.peer_id().to_string()).unwrap();
@@ -54,17 +55,18 @@ fn identity(text: &[u8]) {
             assert_eq!(again.peer_id(), identity.peer_id());
             assert_eq!(*again.render(), *identity.render());
         }
-        Err(why) => assert!(!why.to_string().is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
 pub fn run(bytes: &[u8]) {
-    identity(bytes);
-    forms(bytes);
+    check_identity_file(bytes);
+    check_forms(bytes);
+
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     id(text);
     match text.parse::<Address>() {
         Ok(address) => assert_eq!(address.to_string().parse(), Ok(address)),
-        Err(why) => assert!(!why.to_string().is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
     }
 }

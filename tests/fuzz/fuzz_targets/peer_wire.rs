@@ -1,4 +1,4 @@
-//! Messages between members: what is accepted is sent and read as the same.
+//! Fuzzes the messages between cosigners. An accepted message must survive a round trip.
 
 pub fn run(bytes: &[u8]) {
     cosigner::peer::fuzz_wire(bytes);

@@ -1,6 +1,6 @@
-//! A validator's message, in every dialect: what is let in has sign bytes that read back as the same
-//! fields, an extension without replay protection is one that may be signed, and every reply fits into
-//! what CometBFT reads.
+//! Fuzzes a node's messages in every dialect. The sign bytes of an accepted request must parse back
+//! to the same fields. An accepted extension without replay protection must be safe to sign. Every
+//! reply must be within CometBFT's size limit.
 
 use cosigner::privval::{
     Dialect, Echo, ExtensionSignature, RawAllowed, RawBytes, Reply, ReplyKind, Request,
@@ -8,10 +8,10 @@ use cosigner::privval::{
 };
 use cosigner::types::{Algorithm, ChainId, PublicKey, Signature};
 
-/// Longest reply that CometBFT up to v0.39, v1 and v2 read, in bytes.
-const MOST: usize = 10_240;
+/// The longest reply that CometBFT up to v0.39, v1 and v2 read, in bytes.
+const MAX_REPLY_BYTES: usize = 10_240;
 
-/// As much as messages of validators may differ.
+/// Dialects that cover every way in which nodes' messages differ.
 const DIALECTS: [Dialect; 3] = [
     Dialect { version: Version::V1, non_rp_extensions: false, raw_bytes: RawBytes::Off },
     Dialect { version: Version::V2, non_rp_extensions: true, raw_bytes: RawBytes::SignBytes },
@@ -19,15 +19,17 @@ const DIALECTS: [Dialect; 3] = [
 ];
 
 fn check(reply: &Reply) {
-    assert!(reply.encode().len() <= MOST, "{reply:?}");
+    assert!(reply.encode().len() <= MAX_REPLY_BYTES, "{reply:?}");
 }
 
-/// The extension is signed where there may be one, and its two halves are neither each other's nor a vote.
-fn extension(chain: &ChainId, request: &SignRequest, dialect: &Dialect) {
+/// Checks that a request has an extension only where one is allowed, and that its two parts cannot
+/// be mistaken for each other or for a vote.
+fn check_extension(chain: &ChainId, request: &SignRequest, dialect: &Dialect) {
     let Some(extension) = &request.extension else { return };
     assert!(request.fields.may_carry_extension());
     let bytes = extension.sign_bytes(chain, request.fields.hrs());
     assert!(parse_sign_bytes(&bytes).is_err(), "an extension that is a vote");
+
     assert_eq!(extension.non_rp().is_some(), dialect.non_rp_extensions);
     if let Some(non_rp) = extension.non_rp() {
         let allowed = RawAllowed::non_rp_extension(dialect, non_rp).unwrap();
@@ -36,8 +38,8 @@ fn extension(chain: &ChainId, request: &SignRequest, dialect: &Dialect) {
     }
 }
 
-fn signed(echo: Echo, request: &SignRequest) {
-    // The longest that there are.
+fn check_signed_reply(echo: Echo, request: &SignRequest) {
+    // ML-DSA-65 has the longest signatures.
     let signature = || Signature::new(Algorithm::MlDsa65, [7; 3309]);
     let both = request.extension.as_ref().map(|extension| ExtensionSignature {
         replay_protected: signature(),
@@ -46,17 +48,18 @@ fn signed(echo: Echo, request: &SignRequest) {
     check(&echo.signed(signature(), request.fields.timestamp(), both).unwrap());
 }
 
-fn one(body: &[u8], dialect: &Dialect) {
+fn check_dialect(body: &[u8], dialect: &Dialect) {
     match parse_for(body, dialect) {
         Ok(Request::Sign { chain, request, echo }) => {
             let chain = ChainId::new(chain).unwrap();
             let bytes = sign_bytes(&chain, &request.fields);
             let (read, fields) = parse_sign_bytes(&bytes).unwrap();
             assert_eq!((&read, &fields), (&chain, &request.fields));
-            extension(&chain, &request, dialect);
+
+            check_extension(&chain, &request, dialect);
             check(&Reply::error(echo.kind(), String::from_utf8_lossy(body)));
             check(&Reply::wrong_chain(echo.kind()));
-            signed(*echo, &request);
+            check_signed_reply(*echo, &request);
         }
         Ok(Request::PublicKey { chain }) => {
             ChainId::new(chain).unwrap();
@@ -76,8 +79,8 @@ fn one(body: &[u8], dialect: &Dialect) {
         }
         Ok(Request::Ping) => check(&Reply::Ping),
         Ok(Request::Unknown) => check(&Reply::error(ReplyKind::Bytes, "unknown")),
-        Err(why) => {
-            if let Some(reply) = why.reply() {
+        Err(error) => {
+            if let Some(reply) = error.reply() {
                 check(&reply);
             }
         }
@@ -86,6 +89,6 @@ fn one(body: &[u8], dialect: &Dialect) {
 
 pub fn run(body: &[u8]) {
     for dialect in &DIALECTS {
-        one(body, dialect);
+        check_dialect(body, dialect);
     }
 }

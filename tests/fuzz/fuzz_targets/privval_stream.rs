@@ -1,5 +1,5 @@
-//! A stream of messages, cut anywhere: the same messages come out however it is cut, and no message
-//! is longer than the limit.
+//! Fuzzes message framing. A stream must yield the same messages wherever it is split, and no
+//! message may exceed the limit.
 
 use cosigner::privval::{FramingError, MessageReader};
 use tokio::io::AsyncReadExt as _;
@@ -7,7 +7,8 @@ use tokio::runtime::Builder;
 
 const LIMIT: usize = 5000;
 
-/// The messages of a stream that comes in pieces, and how it ended.
+/// Reads a stream that arrives in two pieces. Returns its messages and the error that ended it, if
+/// any.
 fn messages(first: &[u8], rest: &[u8]) -> (Vec<Vec<u8>>, String) {
     let runtime = Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
@@ -21,7 +22,7 @@ fn messages(first: &[u8], rest: &[u8]) -> (Vec<Vec<u8>>, String) {
                 }
                 Ok(None) => return (messages, String::new()),
                 Err(FramingError::Io(error)) => panic!("{error}"),
-                Err(why) => return (messages, why.to_string()),
+                Err(error) => return (messages, error.to_string()),
             }
         }
     })

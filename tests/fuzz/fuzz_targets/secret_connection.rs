@@ -1,5 +1,5 @@
-//! The node's end of a SecretConnection: garbage instead of a handshake, garbage as a message of
-//! identity, any data in frames of any said length.
+//! Plays the node's end of a SecretConnection: garbage instead of a handshake, garbage as the
+//! identity message, and any data in frames with any claimed length.
 
 use cosigner::privval::secret_connection::handshake;
 use ed25519_dalek::SigningKey;
@@ -13,28 +13,28 @@ mod secret;
 /// What the node does.
 #[derive(Debug, arbitrary::Arbitrary)]
 pub enum Node {
-    /// Sends this at once and closes.
+    /// Sends these bytes immediately, and closes the connection.
     Garbage(Vec<u8>),
-    /// Exchanges keys, then sends this as it is.
+    /// Exchanges keys, then sends these bytes unencrypted.
     Clear(Vec<u8>),
-    /// Exchanges keys, then sends these frames: what each says it holds, and what it does.
+    /// Exchanges keys, then sends these frames, each with a claimed length and its data.
     Frames(Vec<(u32, Vec<u8>)>),
-    /// Shakes hands honestly, then sends these frames.
-    Shaken(Vec<(u32, Vec<u8>)>),
+    /// Performs a valid handshake, then sends these frames.
+    AfterHandshake(Vec<(u32, Vec<u8>)>),
 }
 
 fn frames(keys: &mut secret::Keys, frames: &[(u32, Vec<u8>)], plain: &mut Vec<u8>) -> Vec<u8> {
     let mut sealed = Vec::new();
-    let mut whole = true;
-    for (said, data) in frames.iter().take(8) {
-        // Half of them say how much they hold.
+    let mut is_intact = true;
+    for (claimed, data) in frames.iter().take(8) {
+        // Half of the frames state their true length.
         let data = &data[..data.len().min(1024)];
-        let said = if said % 2 == 0 { data.len() as u32 } else { *said };
-        sealed.extend(keys.send.frame(said, data));
-        whole &= said <= 1024;
-        if whole {
+        let claimed = if claimed % 2 == 0 { data.len() as u32 } else { *claimed };
+        sealed.extend(keys.send.frame(claimed, data));
+        is_intact &= claimed <= 1024;
+        if is_intact {
             let mut chunk = data.to_vec();
-            chunk.resize(said as usize, 0);
+            chunk.resize(claimed as usize, 0);
             plain.extend(chunk);
         }
     }
@@ -43,15 +43,17 @@ fn frames(keys: &mut secret::Keys, frames: &[(u32, Vec<u8>)], plain: &mut Vec<u8
 
 async fn play(node: Node) {
     let (near, far) = duplex(1 << 20);
+
     let signer = async {
         let (reader, writer) = split(near);
         let identity = SigningKey::from_bytes(&[1; 32]);
         let (mut reader, _writer, _) = handshake(reader, writer, &identity).await.ok()?;
         let mut received = Vec::new();
-        // Whatever was given out before a refused frame stands.
+        // Data that was delivered before a refused frame still counts.
         let _ = reader.read_to_end(&mut received).await;
         Some(received)
     };
+
     let node = async {
         let mut far = far;
         let ephemeral = secret::Ephemeral::new([9; 32]);
@@ -64,22 +66,24 @@ async fn play(node: Node) {
                 far.read_exact(&mut theirs).await.unwrap();
                 let mut keys = ephemeral.agree(&theirs);
                 match &node {
-                    Node::Frames(said) => frames(&mut keys, said, &mut plain),
-                    Node::Shaken(said) => {
+                    Node::Frames(to_send) => frames(&mut keys, to_send, &mut plain),
+                    Node::AfterHandshake(to_send) => {
                         let mut bytes = keys.send.seal(&secret::honest_identity(&keys.challenge));
-                        bytes.extend(frames(&mut keys, said, &mut plain));
+                        bytes.extend(frames(&mut keys, to_send, &mut plain));
                         bytes
                     }
                     Node::Clear(bytes) | Node::Garbage(bytes) => bytes.clone(),
                 }
             }
         };
+
         let _ = far.write_all(&bytes).await;
         let _ = far.shutdown().await;
-        // Kept open for the signer's own message.
+        // Keep the connection open for the signer's own message.
         let _ = far.read_to_end(&mut Vec::new()).await;
-        matches!(node, Node::Shaken(_)).then_some(plain)
+        matches!(node, Node::AfterHandshake(_)).then_some(plain)
     };
+
     let (received, expected) = tokio::join!(signer, node);
     match expected {
         Some(expected) => assert_eq!(received, Some(expected)),

@@ -1,6 +1,8 @@
-//! Share files: any bytes, a sealed one with bytes changed or cut off, what the seal hides. None opens
-//! but the one that was sealed. What the key costs is not in the file, so no file makes it cost more:
-//! the limits of time and memory that every target has are far below what else could be asked for.
+//! Fuzzes share files: arbitrary bytes, a sealed file that is changed or truncated, and the
+//! decrypted content. Only the unmodified sealed file may open.
+//!
+//! The cost of the key derivation is not stored in the file, so no file can raise it. The time and
+//! memory limits of every fuzz target are far below what a file could otherwise demand.
 
 use std::sync::LazyLock;
 
@@ -32,12 +34,12 @@ static SEALED: LazyLock<Vec<u8>> = LazyLock::new(|| {
     seal_share(&head(), &content, PASSPHRASE).unwrap()
 });
 
-fn summed(file: &[u8]) -> Vec<u8> {
+fn with_checksum(file: &[u8]) -> Vec<u8> {
     [file, Sha256::digest(file).as_slice()].concat()
 }
 
-/// Whom a file is for is what stands in it.
-fn whom(file: &[u8]) {
+/// Checks that a parsed header matches the bytes of the file.
+fn check_head(file: &[u8]) {
     match read_head(file) {
         Ok(head) => {
             let ShareHead { member, members, serial, chain } = head;
@@ -52,11 +54,11 @@ fn whom(file: &[u8]) {
             ];
             assert!(file.starts_with(&written.concat()));
         }
-        Err(why) => assert!(!why.to_string().is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
-/// The sealed file without its sum, cut off somewhere, with some bytes others.
+/// The sealed file without its checksum, truncated and with some bytes changed.
 fn changed(input: &[u8]) -> Vec<u8> {
     let mut file = SEALED[..SEALED.len() - 32].to_vec();
     let (cut, changes) = input.split_first().unwrap_or((&0, &[]));
@@ -70,14 +72,14 @@ fn changed(input: &[u8]) -> Vec<u8> {
     file
 }
 
-/// Opened with the right passphrase.
+/// Opens a file with the correct passphrase. Only the unmodified file may succeed.
 fn open(file: &[u8]) {
     match open_share(file, PASSPHRASE) {
         Ok((opened, content)) => {
             assert_eq!(file, *SEALED, "a changed file that opens");
             assert_eq!((opened, *content.share), (head(), [9; 32]));
         }
-        Err(ShareFileError::Derive(why)) => panic!("{why}"),
+        Err(ShareFileError::Derive(error)) => panic!("{error}"),
         Err(_) => assert_ne!(file, *SEALED, "a sealed file that does not open"),
     }
 }
@@ -86,19 +88,19 @@ pub fn run(input: &[u8]) {
     match input.split_first() {
         Some((b's', content)) => fuzz_share_content(content),
         Some((b'f', file)) => {
-            whom(file);
-            whom(&summed(file));
+            check_head(file);
+            check_head(&with_checksum(file));
         }
         Some((b'd', changes)) => {
             let file = changed(changes);
-            whom(&file);
-            whom(&summed(&file));
-            // Without a right sum no key is made.
+            check_head(&file);
+            check_head(&with_checksum(&file));
+            // Without a valid checksum, no key is derived.
             open(&file);
         }
-        // Few, as making a key takes a tenth of a second.
+        // This case is rare on purpose, because deriving a key takes a tenth of a second.
         Some((b'o', changes)) if changes.starts_with(b"pen") && changes.len() <= 8 => {
-            open(&summed(&changed(&changes[3..])));
+            open(&with_checksum(&changed(&changes[3..])));
         }
         _ => {}
     }

@@ -1,4 +1,5 @@
-//! Canonical sign bytes out of files and slots: only what would be written again is accepted.
+//! Fuzzes the parser of the sign bytes in state files and watermark slots. It must accept only the
+//! canonical encoding.
 
 use cosigner::privval::{parse_sign_bytes, sign_bytes};
 

@@ -1,12 +1,12 @@
-//! What the gRPC service reads: requests, the callers of a key, its own certificate. A request gets a
-//! signature of its own bytes, by the key that the receipt is of, or none.
+//! Fuzzes the inputs of the gRPC service: requests, a key's list of callers, and its certificate. A
+//! request gets either no signature, or a signature of its own bytes by the key in the receipt.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::LazyLock;
 
-use cosigner::backend::{ConsensusKeys, KeyFault, NotForService, ServiceKey, ToSign};
+use cosigner::backend::{ConsensusKeys, KeyFault, ServiceKey, ServiceKeyError, ToSign};
 use cosigner::service::{Callers, GetKeyRequest, Identity, Kind, SignRequest};
 use cosigner::types::{Algorithm, CertificatePin, ChainId, PublicKey, Signature};
 use ed25519_dalek::Signer as _;
@@ -48,6 +48,7 @@ static KEYS: LazyLock<Vec<(Algorithm, Private, ServiceKey)>> = LazyLock::new(|| 
         (Algorithm::Secp256k1, ecdsa(2)),
         (Algorithm::Secp256k1Eth, ecdsa(3)),
     ];
+
     let with_receipt = |(algorithm, private): (Algorithm, Private)| {
         let public = private.public(algorithm);
         let receipt = ServiceKey::new(public, &ConsensusKeys::default()).unwrap();
@@ -56,17 +57,19 @@ static KEYS: LazyLock<Vec<(Algorithm, Private, ServiceKey)>> = LazyLock::new(|| 
     keys.into_iter().map(with_receipt).collect()
 });
 
-/// A payload, as far as each key takes it.
+/// Signs a payload with each key that accepts it.
 fn payload(bytes: &[u8]) {
     for (algorithm, private, receipt) in KEYS.iter() {
         let Ok(message) = receipt.message(bytes.to_vec()) else {
             assert!(*algorithm == Algorithm::Secp256k1Eth && bytes.len() != 32);
             continue;
         };
+
         for (_, _, other) in KEYS.iter().filter(|(other, ..)| other != algorithm) {
             let refused = message.to_sign(other.public_key());
             assert!(matches!(refused, Err(KeyFault::WrongKey { .. })));
         }
+
         let what = message.to_sign(receipt.public_key()).unwrap();
         let mut signature = private.sign(*algorithm, &what);
         assert!(message.accepts(&Signature::new(*algorithm, signature.clone())));
@@ -85,43 +88,43 @@ fn requests(bytes: &[u8]) {
     }
 }
 
-/// Bytes as a public key that is wanted for the service, in a home whose chain has the same point.
+/// Checks that a public key is refused for the service if a chain uses the same key.
 fn keys(bytes: &[u8]) {
     let chain = ChainId::new("test-chain-1").unwrap();
     for algorithm in Algorithm::ALL {
         let Ok(key) = PublicKey::new(algorithm, bytes.to_vec()) else { continue };
         let chains = ConsensusKeys::new([(&chain, &key)]);
         let refused = ServiceKey::new(key.clone(), &chains);
-        assert!(matches!(refused, Err(NotForService::Consensus { .. })));
+        assert!(matches!(refused, Err(ServiceKeyError::Consensus { .. })));
         let _ = ServiceKey::new(key, &ConsensusKeys::default());
     }
 }
 
-/// One caller in each line.
+/// Parses a list with one caller on each line.
 fn callers(text: &str) {
     match Callers::pinned(text.lines()) {
         Ok(callers) => {
             let shown = callers.to_string();
             assert_eq!(Callers::pinned(shown.split(", ")), Ok(callers.clone()));
-            assert!(!callers.include(None));
+            assert!(!callers.allows(None));
             let Callers::Pinned(pins) = &callers else { panic!("a list that is everybody") };
-            assert!(pins.iter().all(|pin| callers.include(Some(*pin))));
+            assert!(pins.iter().all(|pin| callers.allows(Some(*pin))));
             let stranger = CertificatePin([0x5a; 32]);
-            assert_eq!(callers.include(Some(stranger)), pins.contains(&stranger));
+            assert_eq!(callers.allows(Some(stranger)), pins.contains(&stranger));
         }
-        Err(why) => assert!(!why.to_string().is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
     }
 }
 
-/// Certificate and key in one file.
+/// Reads a certificate and its key from one PEM file.
 fn pem(text: &[u8]) {
     let path = std::env::temp_dir().join(format!("cosigner-fuzz-{}.pem", std::process::id()));
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
     file.unwrap().write_all(text).unwrap();
     let read = Identity::read(&path, &path);
     fs::remove_file(&path).unwrap();
-    if let Err(why) = read {
-        assert!(why.to_string().len() < 1000);
+    if let Err(error) = read {
+        assert!(error.to_string().len() < 1000);
     }
 }
 

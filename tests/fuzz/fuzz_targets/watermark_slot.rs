@@ -1,5 +1,5 @@
-//! A watermark's file: any body with a right checksum, any bytes without. It opens or it is damaged,
-//! and what opens holds what was written.
+//! Fuzzes the watermark file: any body with a valid checksum, and any bytes without one. The file
+//! must either open with a consistent record or be rejected as damaged.
 
 use std::io;
 use std::path::Path;
@@ -37,7 +37,7 @@ fn slot(body: &[u8]) -> Vec<u8> {
     slot
 }
 
-/// Whom the body says it is of.
+/// The chain and key that the body claims to belong to.
 fn owner(body: &[u8]) -> Option<(ChainId, KeyId)> {
     let length = usize::from(*body.get(11)?);
     let chain = std::str::from_utf8(body.get(56..)?.get(..length)?).ok()?;
@@ -49,12 +49,13 @@ pub fn run(input: (u8, &[u8])) {
     let (form, bytes) = input;
     let half = bytes.len() / 2;
     let (content, body) = match form % 4 {
-        // One good checksum, the same twice, and two different ones.
+        // One valid slot, the same slot twice, two different slots, or raw bytes.
         0 => ([slot(bytes), vec![0; SLOT_BYTES]].concat(), bytes),
         1 => ([slot(bytes), slot(bytes)].concat(), bytes),
         2 => ([slot(&bytes[..half]), slot(&bytes[half..])].concat(), &bytes[..half]),
         _ => (bytes.to_vec(), bytes),
     };
+
     let Some((chain, key)) = owner(body) else { return };
     let path = Path::new("watermark");
     if let Ok((file, record, _)) = WatermarkFile::open_on(Memory(content), path, &chain, &key) {

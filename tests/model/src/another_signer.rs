@@ -1,8 +1,9 @@
-//! Another signer goes on with the key, above a height that was agreed on or that was exported, while the cluster keeps
-//! its disks. Nothing that the other one may sign is ever signed here, whoever joins, and whatever a disk forgets.
+//! Models a handover: another signer continues with the key above an agreed ceiling or an exported
+//! height, while the cluster keeps its disks. The cluster must never sign a height that the other
+//! signer may sign, even if members join or disks lose state.
 //!
-//! One content at each height: whatever is signed on both sides is signed twice. State recovery is one step, since the
-//! model around it has shown what its answers are worth.
+//! Each height has one content, and a height that both sides sign counts as a double sign. State
+//! recovery is one step, because the main model has already checked it.
 
 mod cases;
 mod steps;
@@ -13,33 +14,36 @@ use cosigner_core::watermark::Event;
 
 type Member = usize;
 
-/// Heights are 1 and up to this.
-const HIGHEST: Height = 2;
+/// Heights range from 1 to this value.
+const MAX_HEIGHT: Height = 2;
 
-/// What can be taken out of the protocol.
+/// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Who gets a share takes over the ceiling.
+    /// A cosigner that receives a share adopts the ceiling.
     JoinsBelow,
-    /// So does a member whose disk went back, though its file is whole.
+    /// A cosigner whose disk was rolled back adopts the ceiling, although its file is intact.
     RecoversBelow,
-    /// So does one whose state was lost and made anew (`state rejoin`, `state init`).
+    /// A cosigner whose state was lost and recreated (`state rejoin`, `state init`) adopts the
+    /// ceiling.
     BeginsBelow,
-    /// One more must tell a limit than may lie.
+    /// The peers that report a limit must outnumber the tolerated malicious ones.
     OneMoreThanLie,
-    /// But not more than there are while as many are silent as may be down.
+    /// No more reports are required than can arrive while the tolerated number of cosigners is
+    /// offline.
     NoMoreThanStop,
     /// `state trust-disk` counts for one start.
     TrustOnce,
     /// `state export` needs a proven disk.
     ProvenExport,
-    /// Where a member may lie, or have an older disk, all are exported from.
+    /// If the threshold tolerates a malicious cosigner or a stale disk, the state is exported from
+    /// all cosigners.
     AllExported,
-    /// An export leaves a mark, with which a member signs nothing.
+    /// An export marks the key as handed over, and the cosigner then signs nothing.
     ExportMarks,
-    /// The mark counts whatever others have signed.
+    /// The handover counts regardless of the heights that other cosigners have signed.
     MarkStays,
-    /// `state raise` takes it away, above all that the other signer has signed.
+    /// `state raise` lifts the handover, above everything that the other signer has signed.
     RaisedAbove,
 }
 
@@ -50,21 +54,21 @@ pub struct List {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
-    /// All members were told a ceiling, above which the other one signs.
+pub enum HandoverMethod {
+    /// All cosigners have a ceiling, and the other signer signs above it.
     Ceiling(Height),
-    /// It signs above the highest export, and later the chain comes back.
+    /// The other signer signs above the highest export, and later returns the chain to the cluster.
     Exports,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct AnotherSigner {
-    pub way: Way,
-    /// Who holds shares, one list after the other.
+    pub way: HandoverMethod,
+    /// The successive lists of share holders.
     pub lists: &'static [List],
-    /// How often a member has to ask the others, one at a time.
+    /// How many state recoveries may happen, one at a time.
     pub recoveries: u8,
-    /// Whether disks forget something then.
+    /// Whether a disk may lose state before such a recovery.
     pub forgets: bool,
     pub liar: Option<Member>,
     pub without: Option<Condition>,
@@ -75,12 +79,12 @@ impl List {
         key::threshold(self.threshold, self.members.len())
     }
 
-    /// How many may lie without a double sign.
-    const fn may_lie(&self) -> usize {
+    /// How many cosigners may be malicious without a double sign.
+    const fn max_malicious(&self) -> usize {
         2 * self.threshold - self.members.len() - 1
     }
 
-    const fn may_stop(&self) -> usize {
+    const fn max_offline(&self) -> usize {
         self.members.len() - self.threshold
     }
 }
@@ -90,40 +94,43 @@ impl AnotherSigner {
         self.without != Some(condition)
     }
 
-    /// How many members have to be exported from.
-    fn exports(&self, list: List) -> usize {
-        let is_all = list.may_lie() > 0 && self.keeps(Condition::AllExported);
-        if is_all { list.members.len() } else { list.may_stop() + 1 }
+    /// The number of cosigners whose state must be exported.
+    fn required_exports(&self, list: List) -> usize {
+        let is_all = list.max_malicious() > 0 && self.keeps(Condition::AllExported);
+        if is_all { list.members.len() } else { list.max_offline() + 1 }
     }
 
-    /// What these members tell: a liar says whatever it likes.
-    fn told(&self, state: &steps::State, members: &[Member]) -> Vec<Vec<Key>> {
-        let honest = members.iter().filter(|it| Some(**it) != self.liar);
-        let honest: Vec<Key> = honest.map(|it| state.disks[*it]).collect();
+    /// The sets of reports that these peers may send. A malicious peer claims either a handover or
+    /// a new key.
+    fn possible_reports(&self, state: &steps::State, members: &[Member]) -> Vec<Vec<Key>> {
+        let honest = members.iter().filter(|member| Some(**member) != self.liar);
+        let honest: Vec<Key> = honest.map(|member| state.disks[*member]).collect();
         if honest.len() == members.len() {
             return vec![honest];
         }
+
         let lies = [Key::NEW.after(Event::HandOver).unwrap(), Key::NEW];
         lies.map(|lie| honest.iter().copied().chain([lie]).collect()).to_vec()
     }
 
     /// The reports as the product gets them. A condition is taken out by distorting them, so that
     /// the product's function behaves as if it lacked that condition.
-    fn distorted(&self, told: &[Key], list: List, keeps_limits: bool) -> Vec<Key> {
+    fn distorted(&self, keys: &[Key], list: List, keeps_limits: bool) -> Vec<Key> {
         let highest = |is_active: bool| {
-            told.iter().filter(|key| key.is_active() == is_active).map(|key| key.mark).max()
+            keys.iter().filter(|key| key.is_active() == is_active).map(|key| key.mark).max()
         };
+
         let drops_limits = match self.without {
-            Some(Condition::OneMoreThanLie) => return told.repeat(list.may_lie() + 1),
-            Some(Condition::NoMoreThanStop) => told.len() <= list.may_lie(),
+            Some(Condition::OneMoreThanLie) => return keys.repeat(list.max_malicious() + 1),
+            Some(Condition::NoMoreThanStop) => keys.len() <= list.max_malicious(),
             Some(Condition::MarkStays) => highest(true) > highest(false),
             _ => !keeps_limits,
         };
-        told.iter().map(|key| if drops_limits { key.without_limits() } else { *key }).collect()
+        keys.iter().map(|key| if drops_limits { key.without_limits() } else { *key }).collect()
     }
 
-    fn recovered(&self, own: Option<Key>, told: &[Key], list: List, keeps_limits: bool) -> Key {
-        let told = served(&self.distorted(told, list, keeps_limits));
-        apply(own, Event::Learn(reports(&told, list.threshold()))).unwrap()
+    fn recovered(&self, own: Option<Key>, keys: &[Key], list: List, keeps_limits: bool) -> Key {
+        let keys = served(&self.distorted(keys, list, keeps_limits));
+        apply(own, Event::Learn(reports(&keys, list.threshold()))).unwrap()
     }
 }

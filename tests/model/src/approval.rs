@@ -1,8 +1,10 @@
-//! A change of members is proposed on one member and approved on each. One member lies: it proposes what it likes, claims approvals, and
-//! leads at any time, again and late. Machines restart, reboot, and get older disks; operators withdraw.
+//! Models the approval of a membership change, which is proposed on one cosigner and approved on
+//! each. One cosigner is malicious: it proposes anything, claims approvals, and coordinates at any
+//! time, repeatedly or late. Machines restart, reboot and are rolled back, and operators withdraw
+//! approvals.
 //!
-//! Making shares is one step for each member, since `handover` has shown what the steps in between are worth. The question here is
-//! only for whom an honest member ever deals.
+//! Dealing shares is one step for each cosigner, because `handover` checks the steps in between.
+//! This model only checks for which changes an honest cosigner deals.
 
 use std::fmt;
 
@@ -10,21 +12,22 @@ use stateright::{Model, Property};
 
 use crate::small::{Expected, Options};
 
-/// The honest members.
+/// The number of honest cosigners.
 const HONEST: usize = 3;
 
-/// What can be taken out of the protocol.
+/// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// A member deals only for the change that its own operator has approved.
+    /// A cosigner deals only for the change that its own operator has approved.
     OwnApproval,
-    /// The operator types the number from the screen of the new machine, not from the proposal.
+    /// The operator reads the verification code from the new machine's screen, not from the
+    /// proposal.
     OwnNumber,
-    /// A member has one place, for one change.
+    /// A cosigner stores an approval for only one change at a time.
     OnePlace,
     /// A disk that is not proven has no approval.
     ProvenDisk,
-    /// An approval is for the members and keys that it was given for.
+    /// An approval is valid only for the members and keys that it was given for.
     SameList,
 }
 
@@ -38,31 +41,31 @@ const CONDITIONS: [Condition; 5] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
-    /// The true new machine joins.
+    /// The genuine new machine joins.
     Grow,
-    /// Another change, which operators may want, too.
+    /// A different change, which operators may also want.
     Shrink,
-    /// The liar's own machine joins, at the address of the true one.
+    /// The attacker's machine joins, at the address of the genuine one.
     Intrude,
 }
 
 const CHANGES: [Change; 3] = [Change::Grow, Change::Shrink, Change::Intrude];
 
 /// For each change, whether it is approved.
-type Place = [bool; 3];
+type ApprovedChanges = [bool; 3];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Member {
-    /// What its operator has last said yes to, for the present members.
+    /// The change that the operator has last approved for the current members.
     wanted: Option<Change>,
-    place: Place,
-    backup: Place,
+    approvals: ApprovedChanges,
+    backup: ApprovedChanges,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct State {
     members: [Member; HONEST],
-    /// The members are other ones than at first.
+    /// The membership has changed since the start.
     has_changed: bool,
     has_dealt_unwanted: bool,
 }
@@ -74,7 +77,7 @@ pub enum Step {
     BackUp(usize),
     PutBack(usize),
     Deal(usize, Change),
-    /// Members or keys change, by a change that all have dealt for or by other commands.
+    /// The members or keys change, through a completed change or through other commands.
     OtherList,
 }
 
@@ -83,19 +86,19 @@ struct Approval {
     without: Option<Condition>,
 }
 
-/// What can be taken out.
+/// The conditions that can be removed.
 pub fn conditions() -> impl Iterator<Item = Condition> {
     CONDITIONS.into_iter()
 }
 
 const CASE: &str = "four members approve, one of them lies";
 
-/// Searches the case to the end.
+/// Searches the case exhaustively.
 pub fn check(options: &Options) {
     options.run("-", CASE, Expected::Holds, |_| Approval { without: None });
 }
 
-/// Searches it, then without each condition.
+/// Searches the case, and then searches it without each condition.
 pub fn run(options: &Options) {
     check(options);
     for condition in conditions() {
@@ -121,19 +124,22 @@ impl Model for Approval {
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         for (at, member) in state.members.iter().enumerate() {
-            let is_free = member.place == Place::default() || !self.keeps(Condition::OnePlace);
+            let is_free =
+                member.approvals == ApprovedChanges::default() || !self.keeps(Condition::OnePlace);
             for change in CHANGES {
-                let has_number = change != Change::Intrude || !self.keeps(Condition::OwnNumber);
-                if is_free && has_number && !state.has_changed {
+                let has_code = change != Change::Intrude || !self.keeps(Condition::OwnNumber);
+                if is_free && has_code && !state.has_changed {
                     steps.push(Step::Approve(at, change));
                 }
-                // The liar has approved all of them, if anybody asks.
-                if member.place[change as usize] || !self.keeps(Condition::OwnApproval) {
+
+                // The malicious cosigner claims that every change is approved.
+                if member.approvals[change as usize] || !self.keeps(Condition::OwnApproval) {
                     steps.push(Step::Deal(at, change));
                 }
             }
             steps.extend([Step::Withdraw(at), Step::BackUp(at), Step::PutBack(at)]);
         }
+
         steps.push(Step::OtherList);
     }
 
@@ -142,18 +148,18 @@ impl Model for Approval {
         match step {
             Step::Approve(at, change) => {
                 let member = &mut state.members[at];
-                member.place[change as usize] = true;
-                // He means the machine that he has set up.
+                member.approvals[change as usize] = true;
+                // The operator intends to approve the genuine machine.
                 member.wanted = Some(if change == Change::Intrude { Change::Grow } else { change });
             }
             Step::Withdraw(at) => {
-                (state.members[at].wanted, state.members[at].place) = Default::default()
+                (state.members[at].wanted, state.members[at].approvals) = Default::default()
             }
-            Step::BackUp(at) => state.members[at].backup = state.members[at].place,
+            Step::BackUp(at) => state.members[at].backup = state.members[at].approvals,
             Step::PutBack(at) if self.keeps(Condition::ProvenDisk) => {
-                state.members[at].place = Place::default()
+                state.members[at].approvals = ApprovedChanges::default()
             }
-            Step::PutBack(at) => state.members[at].place = state.members[at].backup,
+            Step::PutBack(at) => state.members[at].approvals = state.members[at].backup,
             Step::Deal(at, change) => {
                 state.has_dealt_unwanted |= state.members[at].wanted != Some(change);
             }
@@ -162,7 +168,7 @@ impl Model for Approval {
                 for member in &mut state.members {
                     member.wanted = None;
                     if self.keeps(Condition::SameList) {
-                        member.place = Place::default();
+                        member.approvals = ApprovedChanges::default();
                     }
                 }
             }

@@ -1,9 +1,13 @@
-//! A cluster holds a key while the old signer still signs with it, and begins when its operators have approved the last signature of
-//! that one. No height is signed by both, though all but one of a signing set are careless: they approve a stale state, or too early.
-//! Where every state recovery hears one that is not, they may also give it to their own member with `state import`.
+//! Models the activation of a staged key. The cluster holds the key while the old signer is still
+//! signing with it, and activates it when the operators have approved the old signer's last
+//! signature.
 //!
-//! One content at each height: whatever is signed on both sides is signed twice. State recovery is one step, since the model around it
-//! has shown what its answers are worth.
+//! No height may be signed by both, even if t − 1 operators are careless and approve a stale state
+//! or approve too early. If every state recovery hears at least one careful operator's cosigner,
+//! the careless operators may also load a stale state with `state import`.
+//!
+//! Each height has one content, and a height that both sides sign counts as a double sign. State
+//! recovery is one step, because the main model has already checked it.
 
 mod cases;
 mod state;
@@ -11,36 +15,37 @@ mod steps;
 
 use crate::key::Height;
 
-/// The mark of a member that waits, and the first signature of the old signer.
+/// The watermark of a staged key, and the height of the old signer's first signature.
 const FIRST: Height = 1;
 /// The height that the old signer may still sign.
 const CONTESTED: Height = 2;
 
-/// What can be taken out of the protocol.
+/// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// A member begins only at the state that its own operator has approved.
+    /// A cosigner activates the key only at the state that its own operator has approved.
     OwnOperator,
-    /// And only if, with it, as many as sign have approved the same state or sign already.
+    /// A threshold of cosigners, including this cosigner, must have approved the same state or be
+    /// signing already.
     EnoughMembers,
-    /// It takes the highest mark of those that it counts because they sign.
+    /// A cosigner adopts the highest watermark of the signing peers that it counts.
     MarksOfSigners,
-    /// The mark rises in the write that ends the waiting.
+    /// One write both raises the watermark and activates the key.
     OneWrite,
-    /// Without an approval, a member follows only as many as sign.
+    /// Without an approval, a cosigner follows only a threshold of signing peers.
     FollowsEnough,
-    /// Who has lost its state waits if another one does.
+    /// A cosigner that has lost its state keeps the key staged if a peer does.
     LostWaits,
-    /// Who gets a share of a key that waits, waits too.
+    /// A cosigner that receives a share of a staged key keeps it staged.
     JoinsWaiting,
 }
 
-/// What happens to one member, once.
+/// A fault that happens once, to one cosigner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Its disk goes back to any earlier copy.
+    /// Its disk is rolled back to any earlier snapshot.
     Older,
-    /// Its watermark is lost or cannot be read, and its share is not (`state rejoin`).
+    /// Its watermark is lost or unreadable, but its share is intact (`state rejoin`).
     Lost,
     /// It is a new machine, and the threshold rises by one.
     Joins,
@@ -52,11 +57,11 @@ pub enum Fault {
 pub struct Begin {
     pub threshold: usize,
     pub members: usize,
-    /// One of the careless members tells what it likes, and gives shares of anything.
+    /// One of the careless cosigners is malicious: it reports anything and releases any share.
     pub has_liar: bool,
     /// The highest height that is approved or signed.
     pub highest: Height,
-    /// How often a member starts again, besides the fault.
+    /// How often a cosigner may restart, in addition to the fault.
     pub restarts: u8,
     pub fault: Option<Fault>,
     pub without: Option<Condition>,

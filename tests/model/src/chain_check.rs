@@ -1,6 +1,6 @@
-//! An RPC shows any vote that the cluster has ever signed, at any time, and the cosigners are asked
-//! about it one by one. Meanwhile they sign, restart, are restored, change holders and thresholds, or
-//! are reset.
+//! Models the chain check. An RPC shows any vote that the cluster has ever signed, at any time, and
+//! the cosigners are asked about it one by one. Meanwhile they sign, restart, are restored, change
+//! holders and thresholds, or are reset.
 //!
 //! Two properties must hold. No vote of the cluster is ever judged foreign. And a vote above all
 //! watermarks is judged foreign whenever the cluster could sign.
@@ -12,7 +12,7 @@ mod steps;
 
 use crate::small::{self, Cases};
 
-/// What can be taken out of the protocol.
+/// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// t cosigners must deny a vote. Without this, n − t + 1 are enough.
@@ -23,7 +23,7 @@ pub enum Condition {
     EveryTimestamp,
     /// A process denies nothing at or below the watermark with which it started.
     ForgetsAtStart,
-    /// Nor at or below a watermark that it has learnt from others.
+    /// A process denies nothing at or below a watermark that it has learnt from its peers.
     ForgetsOnLearning,
     /// A cosigner whose disk is not proven denies nothing.
     OnlyProven,

@@ -1,21 +1,21 @@
-//! The clusters that are searched.
+//! The cluster configurations that the main model searches.
 
 use std::sync::Arc;
 
-use crate::protocol::{Fault, Live, Protocol};
+use crate::protocol::{Fault, Liveness, Protocol};
 use crate::state::Member;
 
-/// When a cluster is searched.
+/// The command that searches a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum Suite {
     Check,
     Deep,
 }
 
 pub struct Cluster {
     pub name: &'static str,
-    pub part: Part,
-    /// Somebody has to be stuck: what `docs/restarts.md` says of it.
+    pub part: Suite,
+    /// The cluster is expected to get stuck, as `docs/restarts.md` documents.
     pub blocks: bool,
     pub protocol: Protocol,
 }
@@ -28,16 +28,16 @@ fn cluster(members: usize, threshold: usize) -> Protocol {
         heights: 1,
         contents: 2,
         deaths: vec![0; members + 1],
-        deaths_in_all: u8::MAX,
+        max_total_deaths: u8::MAX,
         kills: false,
         reboots: false,
         faults: Vec::new(),
         in_any_order: false,
         same_machine: false,
-        again: 2,
+        max_recovery_restarts: 2,
         answers_once: false,
-        away: None,
-        live: Live::Signs,
+        offline: None,
+        liveness: Liveness::Signs,
         mutation: None,
         until: None,
         searched: Arc::default(),
@@ -47,12 +47,12 @@ fn cluster(members: usize, threshold: usize) -> Protocol {
 }
 
 impl Protocol {
-    /// The process of each of these may be killed so often.
+    /// Lets the process in each slot be killed the given number of times.
     fn killed(self, deaths: &[(usize, u8)]) -> Self {
         Self { kills: true, ..self.dies(deaths) }
     }
 
-    /// The machine of each of these may be rebooted so often.
+    /// Lets the machine of each slot reboot the given number of times.
     fn rebooted(self, deaths: &[(usize, u8)]) -> Self {
         Self { reboots: true, ..self.dies(deaths) }
     }
@@ -62,8 +62,8 @@ impl Protocol {
         self
     }
 
-    /// Each dies at most once.
-    fn each(self) -> Self {
+    /// Lets each member's process die at most once.
+    fn each_dies_once(self) -> Self {
         let all: Vec<(usize, u8)> = (0..self.members).map(|member| (member, 1)).collect();
         self.dies(&all)
     }
@@ -75,7 +75,7 @@ impl Protocol {
 
     fn cloned_from(mut self, member: Member) -> Self {
         self.faults.push(Fault::Clone(member));
-        Self { live: Live::NotAsked, ..self }
+        Self { liveness: Liveness::NotAsked, ..self }
     }
 }
 
@@ -83,17 +83,21 @@ pub fn clusters() -> Vec<Cluster> {
     let two = || cluster(3, 2);
     let three = || cluster(4, 3);
     let whole = || Protocol { approvals: true, ..cluster(3, 2) };
-    let check = |name, protocol| Cluster { name, part: Part::Check, blocks: false, protocol };
-    let blocks = |name, protocol| Cluster { name, part: Part::Check, blocks: true, protocol };
-    let deep = |name, protocol| Cluster { name, part: Part::Deep, blocks: false, protocol };
+    let check = |name, protocol| Cluster { name, part: Suite::Check, blocks: false, protocol };
+    let blocks = |name, protocol| Cluster { name, part: Suite::Check, blocks: true, protocol };
+    let deep = |name, protocol| Cluster { name, part: Suite::Deep, blocks: false, protocol };
     let once = |protocol| Protocol { answers_once: true, ..protocol };
     let one = |protocol| Protocol { contents: 1, ..protocol };
-    let away = |protocol: Protocol, member| Protocol { away: Some(member), ..protocol };
-    let in_all = |deaths_in_all, protocol: Protocol| Protocol { deaths_in_all, ..protocol };
+    let away = |protocol: Protocol, member| Protocol { offline: Some(member), ..protocol };
+    let in_all = |deaths_in_all, protocol: Protocol| Protocol {
+        max_total_deaths: deaths_in_all,
+        ..protocol
+    };
     let here = |protocol: Protocol| Protocol { same_machine: true, ..protocol };
     let heights = |protocol: Protocol| Protocol { heights: 2, ..protocol };
-    let kills = |protocol: Protocol| protocol.each().killed(&[]);
-    let reboots = |protocol: Protocol| protocol.each().rebooted(&[]);
+    let kills = |protocol: Protocol| protocol.each_dies_once().killed(&[]);
+    let reboots = |protocol: Protocol| protocol.each_dies_once().rebooted(&[]);
+
     vec![
         check("2-of-3, nothing fails", two()),
         check("2-of-3, one killed", two().killed(&[(0, 1)])),
@@ -204,18 +208,19 @@ pub fn clusters() -> Vec<Cluster> {
     ]
 }
 
-/// More than can be saved: two disks go back, the second before the fence of the first is finished.
+/// More than the protocol tolerates: a second disk is rolled back before the first one's state
+/// recovery has finished.
 pub fn two_rolled_back() -> Cluster {
     let protocol = cluster(3, 2).killed(&[(0, 1), (1, 1)]).rolled_back(0).rolled_back(1);
     let protocol = Protocol { in_any_order: true, ..protocol };
-    Cluster { name: "2-of-3, two rolled back", part: Part::Check, blocks: false, protocol }
+    Cluster { name: "2-of-3, two rolled back", part: Suite::Check, blocks: false, protocol }
 }
 
-/// 2t = n, which the product refuses to make.
+/// A cluster with 2t = n, which the product refuses to create.
 pub fn half() -> Cluster {
     Cluster {
         name: "2-of-4, nothing fails",
-        part: Part::Check,
+        part: Suite::Check,
         blocks: false,
         protocol: cluster(4, 2),
     }

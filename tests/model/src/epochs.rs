@@ -16,7 +16,7 @@ pub enum Limit {
     Ceiling,
 }
 
-/// What can be taken out of the protocol.
+/// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// Limits have epochs.
@@ -42,7 +42,8 @@ pub struct Limits {
     pub members: usize,
     /// How often the limit is set on one cosigner, or lifted on several.
     pub commands: u8,
-    /// Restored disks, lost states, replaced machines and careless commands, one after the other.
+    /// How many disks are restored, states lost, machines replaced or careless commands run, one at
+    /// a time.
     pub faults: u8,
     /// Each command can read any time.
     pub has_wrong_clocks: bool,

@@ -1,13 +1,13 @@
-//! Which missing condition is missed where: in the smallest cluster that shows it.
+//! For each mutation, the smallest cluster that shows what goes wrong without the condition.
 
 use crate::mutation::Mutation;
 
-/// What follows from a missing condition.
+/// The expected consequence of a missing condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     DoubleSign,
     Stuck,
-    /// Nothing: `README.md` says why it is there.
+    /// No property fails. `README.md` explains why the product keeps the condition.
     NotMissed,
 }
 
@@ -17,7 +17,7 @@ pub struct Guard {
     pub expected: Expected,
 }
 
-/// All of them, in the order of `Mutation`.
+/// One entry for each mutation, in the order of `Mutation`.
 pub fn guards() -> Vec<Guard> {
     use Expected::{DoubleSign, NotMissed, Stuck};
     let guard = |mutation, cluster, expected| Guard { mutation, cluster, expected };

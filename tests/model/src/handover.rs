@@ -1,10 +1,10 @@
-//! A key is handed over to new shares, which may belong to other members, while one member is rebooted and its disk
-//! goes back. Shares from before and after a change never combine, and yet there must never be two signatures at one
-//! height.
+//! Models reshares and membership changes, while one cosigner reboots and its disk is rolled back.
+//! Shares of different generations never combine, but there must still never be two signatures at
+//! one height.
 //!
-//! Of what the other half of this model has shown, only the result is here: writes are done at once, and the answers
-//! to a state recovery are as the protocol wants them. One height, two contents. Only member 0 is ever rebooted, so one
-//! record for each member says which life of it is known there.
+//! This model assumes what the main model has shown: writes are atomic, and state recovery answers
+//! follow the protocol. It has one height and two contents. Only member 0 ever reboots, so each
+//! cosigner records only the highest incarnation of member 0.
 
 mod cases;
 mod protocol;
@@ -16,12 +16,12 @@ pub use cases::quick;
 use cases::{Case, long, missed};
 use protocol::{Condition, Handover};
 
-/// What can be taken out.
+/// The conditions that can be removed.
 pub fn conditions() -> impl Iterator<Item = Condition> {
     missed().into_iter().map(|(condition, _)| condition)
 }
 
-/// Searches these cases to the end.
+/// Searches these cases exhaustively.
 pub fn check(cases: Vec<Case>, options: &Options) {
     for Case { name, protocol } in cases {
         options.run("-", name, Expected::Holds, |until| protocol.until(until));

@@ -8,8 +8,8 @@ use std::fmt;
 use cosigner_core::privval::{Fields, Vote, VoteKind};
 use cosigner_core::types::{self, ChainId, Round, Threshold, Timestamp, UnixMillis};
 use cosigner_core::watermark::{
-    Decision, Elsewhere, Event, JumpLimit, KeyState, KeyUse, Mark, Record, Reports, Told, decide,
-    transition,
+    Decision, Event, InactiveReason, JumpLimit, KeyState, KeyUse, Mark, PeerReport, Record,
+    Reports, decide, transition,
 };
 
 pub type Height = u8;
@@ -26,7 +26,7 @@ pub struct Key {
     flag: Flag,
 }
 
-/// [`Elsewhere`], with the order and the hash that a search needs.
+/// The product's suspension flag, with the ordering and hash that a search needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Flag {
     None,
@@ -54,12 +54,12 @@ fn vote(at: Height) -> Fields {
 }
 
 /// The reports of peers that serve the chain.
-pub fn served(keys: &[Key]) -> Vec<Told> {
+pub fn served(keys: &[Key]) -> Vec<PeerReport> {
     keys.iter().map(|key| key.record().into()).collect()
 }
 
-pub const fn reports(told: &[Told], threshold: Threshold) -> Reports<'_> {
-    Reports { told, threshold, lowest: 0 }
+pub const fn reports(peer_reports: &[PeerReport], threshold: Threshold) -> Reports<'_> {
+    Reports { told: peer_reports, threshold, lowest: 0 }
 }
 
 /// The key after an event, or `None` if the product refuses it. `own` is `None` if it is lost.
@@ -72,7 +72,7 @@ impl Key {
     pub const NEW: Self = Self { mark: 0, has_content: false, ceiling: None, flag: Flag::None };
 
     pub fn staged() -> Self {
-        Self::from_record(&Record::before_begin(NOW))
+        Self::from_record(&Record::staged(NOW))
     }
 
     /// An active key that signs nothing at or below a height.
@@ -89,7 +89,7 @@ impl Key {
         apply(Some(self), event)
     }
 
-    /// The key after it has given a share at a height, or `None` if the rule denies that.
+    /// The key after releasing a share at a height, or `None` if the rule denies that.
     pub fn after_vote(self, at: Height) -> Option<Self> {
         let chain = ChainId::new("model").unwrap();
         match decide(&self.record(), &chain, &vote(at), NOW, JumpLimit::default()).ok()? {
@@ -116,10 +116,11 @@ impl Key {
             mark if self.has_content => Record::at_mark(Mark::signed(vote(mark)), NOW),
             mark => Record::floor(height(mark), NOW),
         };
+
         let elsewhere = match self.flag {
             Flag::None => None,
-            Flag::LeftOut => Some(Elsewhere::LeftOut),
-            Flag::HandedOver => Some(Elsewhere::HandedOver),
+            Flag::LeftOut => Some(InactiveReason::LeftOut),
+            Flag::HandedOver => Some(InactiveReason::HandedOver),
         };
         record.with_ceiling(self.ceiling.map(height)).with_elsewhere(elsewhere)
     }
@@ -129,11 +130,11 @@ impl Key {
         Self {
             mark: record.hrs().map_or(0, |hrs| small(hrs.height)),
             has_content: record.mark().is_some_and(|mark| mark.fields().is_some()),
-            ceiling: record.set_ceiling().map(small),
-            flag: match record.elsewhere() {
+            ceiling: record.configured_ceiling().map(small),
+            flag: match record.inactive_reason() {
                 None => Flag::None,
-                Some(Elsewhere::LeftOut) => Flag::LeftOut,
-                Some(Elsewhere::HandedOver) => Flag::HandedOver,
+                Some(InactiveReason::LeftOut) => Flag::LeftOut,
+                Some(InactiveReason::HandedOver) => Flag::HandedOver,
             },
         }
     }

@@ -1,5 +1,5 @@
-//! Searches small clusters for a second signature at one height, and shows that each condition of the protocol is
-//! needed. `README.md` says what a step stands for.
+//! A model checker that searches small clusters for a double sign, and shows that each condition of
+//! the protocol is necessary. `README.md` explains what each step stands for.
 
 mod another_signer;
 mod approval;
@@ -30,11 +30,11 @@ use std::time::Instant;
 use another_signer::AnotherSigner;
 use begin::Begin;
 use chain_check::ChainCheck;
-use clusters::{Cluster, Part, clusters};
+use clusters::{Cluster, Suite, clusters};
 use guards::{Expected, Guard, guards};
 use properties::NOT_STUCK;
 use removal::Removal;
-use search::{Limits, Searched, Seen, search};
+use search::{Limits, Outcome, Summary, search};
 use small::{Cases as _, Options};
 
 const HELP: &str = "\
@@ -96,50 +96,53 @@ impl Arguments {
     }
 }
 
-fn arguments() -> Result<Option<Arguments>, String> {
-    let mut given = std::env::args().skip(1);
-    let command = given.next().ok_or("a command is missing")?;
+fn parse_arguments() -> Result<Option<Arguments>, String> {
+    let mut words = std::env::args().skip(1);
+    let command = words.next().ok_or("a command is missing")?;
     let mut arguments =
         Arguments { command, only: String::new(), seconds: None, threads: 1, story: false };
     if matches!(arguments.command.as_str(), "-h" | "--help") {
         return Ok(None);
     }
-    while let Some(name) = given.next() {
-        let mut value = || given.next().ok_or(format!("{name} needs a value"));
+
+    while let Some(name) = words.next() {
+        let mut value = || words.next().ok_or(format!("{name} needs a value"));
         match name.as_str() {
             "--only" => arguments.only = value()?,
-            "--seconds" => arguments.seconds = Some(number(&value()?)?),
+            "--seconds" => arguments.seconds = Some(parse_number(&value()?)?),
             "--threads" => {
-                arguments.threads = usize::try_from(number(&value()?)?).unwrap_or(1).max(1)
+                arguments.threads = usize::try_from(parse_number(&value()?)?).unwrap_or(1).max(1)
             }
             "--story" => arguments.story = true,
             "-h" | "--help" => return Ok(None),
             _ => return Err(format!("unknown option {name}")),
         }
     }
+
     Ok(Some(arguments))
 }
 
-fn number(text: &str) -> Result<u64, String> {
+fn parse_number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("{text} is not a number"))
 }
 
 fn main() -> ExitCode {
-    let arguments = match arguments() {
+    let arguments = match parse_arguments() {
         Ok(Some(arguments)) => arguments,
         Ok(None) => {
             print!("{HELP}");
             return ExitCode::SUCCESS;
         }
-        Err(why) => {
-            eprintln!("{why}\n\n{HELP}");
+        Err(reason) => {
+            eprintln!("{reason}\n\n{HELP}");
             return ExitCode::from(2);
         }
     };
-    let Searched { is_right, count } = match arguments.command.as_str() {
+
+    let Summary { passed: is_right, count } = match arguments.command.as_str() {
         "check" => {
-            let clusters = check(&arguments, Part::Check);
-            clusters.and(small(&arguments, |options| {
+            let clusters = check(&arguments, Suite::Check);
+            clusters.and(run_small_models(&arguments, |options| {
                 handover::check(handover::quick(), options);
                 AnotherSigner::check(options);
                 approval::check(options);
@@ -149,23 +152,25 @@ fn main() -> ExitCode {
                 ChainCheck::check(options);
             }))
         }
-        "deep" => check(&arguments, Part::Deep),
+        "deep" => check(&arguments, Suite::Deep),
         "mutations" => mutations(&arguments),
-        "handover" => small(&arguments, handover::run),
-        "signer" => small(&arguments, AnotherSigner::run),
-        "approval" => small(&arguments, approval::run),
-        "begin" => small(&arguments, Begin::run),
-        "removal" => small(&arguments, Removal::run),
-        "epochs" => small(&arguments, epochs::Limits::run),
-        "chain-check" => small(&arguments, ChainCheck::run),
+        "handover" => run_small_models(&arguments, handover::run),
+        "signer" => run_small_models(&arguments, AnotherSigner::run),
+        "approval" => run_small_models(&arguments, approval::run),
+        "begin" => run_small_models(&arguments, Begin::run),
+        "removal" => run_small_models(&arguments, Removal::run),
+        "epochs" => run_small_models(&arguments, epochs::Limits::run),
+        "chain-check" => run_small_models(&arguments, ChainCheck::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
         }
     };
+
     if count == 0 {
         println!("nothing in `{}` has {:?} in its name", arguments.command, arguments.only);
     }
+
     let are_listed = [
         list::is_complete("fence", guards().iter().map(|guard| guard.mutation)),
         list::is_complete("handover", handover::conditions()),
@@ -176,61 +181,71 @@ fn main() -> ExitCode {
         list::is_complete("epochs", epochs::Limits::conditions()),
         list::is_complete("chain-check", ChainCheck::conditions()),
     ];
-    let held = is_right && count > 0 && !are_listed.contains(&false);
-    if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+
+    let succeeded = is_right && count > 0 && !are_listed.contains(&false);
+    if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Searches clusters with every condition in its place.
-fn check(arguments: &Arguments, part: Part) -> Searched {
+/// Searches the clusters of one suite with every condition in place.
+fn check(arguments: &Arguments, part: Suite) -> Summary {
     let limits = arguments.limits();
     let chosen = |cluster: &Cluster| cluster.part == part && cluster.name.contains(&arguments.only);
-    let began = Instant::now();
-    let (mut is_right, mut states, mut count) = (true, 0, 0);
+
+    let started = Instant::now();
+    let mut is_right = true;
+    let mut states = 0;
+    let mut count = 0;
+
     println!("{:<52} {:>9} {:>5} {:>7}  result", "cluster", "states", "depth", "seconds");
     for cluster in clusters().into_iter().filter(chosen) {
-        let seen = search(cluster.protocol, None, &limits);
-        let (result, is_as_expected) = judge(&seen, cluster.blocks, part);
+        let outcome = search(cluster.protocol, None, &limits);
+        let (result, is_as_expected) = judge(&outcome, cluster.blocks, part);
+
         println!(
             "{:<52} {:>9} {:>5} {:>7.1}  {result}",
-            cluster.name, seen.states, seen.depth, seen.seconds
+            cluster.name, outcome.states, outcome.depth, outcome.seconds
         );
-        if !is_as_expected || (arguments.story && seen.found.is_some()) {
-            seen.tell();
+        if !is_as_expected || (arguments.story && outcome.found.is_some()) {
+            outcome.print_trace();
         }
+
         is_right &= is_as_expected;
-        states += seen.states;
+        states += outcome.states;
         count += 1;
     }
-    println!("{count} clusters, {states} states, {:.0} s", began.elapsed().as_secs_f64());
-    Searched { is_right, count }
+
+    println!("{count} clusters, {states} states, {:.0} s", started.elapsed().as_secs_f64());
+    Summary { passed: is_right, count }
 }
 
-/// Searches one of the small models.
-fn small(arguments: &Arguments, run: impl Fn(&Options)) -> Searched {
+/// Searches the small models that `run` selects.
+fn run_small_models(arguments: &Arguments, run: impl Fn(&Options)) -> Summary {
     let options = Options::new(&arguments.only, arguments.limits(), arguments.story);
     run(&options);
     options.finish()
 }
 
-/// What a search has found, in words, and whether that is as it should be.
-fn judge(seen: &Seen, blocks: bool, part: Part) -> (String, bool) {
-    match &seen.found {
+/// Describes the outcome of a search, and returns whether that outcome is the expected one.
+fn judge(outcome: &Outcome, blocks: bool, part: Suite) -> (String, bool) {
+    match &outcome.found {
         Some(found) if blocks && found.property == NOT_STUCK => {
             ("waits for the one that is away".to_owned(), true)
         }
         Some(found) => (format!("BROKEN: {}", found.property), false),
-        None if !seen.finished => ("holds as far as searched".to_owned(), part == Part::Deep),
-        None if !seen.has_signed => ("NOTHING IS SIGNED".to_owned(), false),
+        None if !outcome.finished => ("holds as far as searched".to_owned(), part == Suite::Deep),
+        None if !outcome.has_signed => ("NOTHING IS SIGNED".to_owned(), false),
         None if blocks => ("DOES NOT WAIT".to_owned(), false),
         None => ("holds, exhausted".to_owned(), true),
     }
 }
 
-/// Takes out one condition after the other.
-fn mutations(arguments: &Arguments) -> Searched {
+/// Removes each condition in turn, and checks that the expected violation follows.
+fn mutations(arguments: &Arguments) -> Summary {
     let limits = arguments.limits();
-    let began = Instant::now();
-    let (mut is_right, mut count) = (true, 0);
+    let started = Instant::now();
+    let mut is_right = true;
+    let mut count = 0;
+
     println!(
         "{:<20} {:<48} {:>8} {:>5} {:>7}  result",
         "without", "cluster", "states", "steps", "seconds"
@@ -240,6 +255,7 @@ fn mutations(arguments: &Arguments) -> Searched {
         if !name.contains(&arguments.only) {
             continue;
         }
+
         count += 1;
         let mut all = clusters().into_iter().chain([clusters::half(), clusters::two_rolled_back()]);
         let Some(found) = all.find(|other| other.name == cluster) else {
@@ -247,25 +263,31 @@ fn mutations(arguments: &Arguments) -> Searched {
             is_right = false;
             continue;
         };
-        let seen = search(found.protocol, Some((mutation, expected)), &limits);
-        let (result, is_as_expected) = match (expected, &seen.found) {
-            (Expected::NotMissed, None) if seen.finished => ("holds without it, exhausted", true),
+
+        let outcome = search(found.protocol, Some((mutation, expected)), &limits);
+        let (result, is_as_expected) = match (expected, &outcome.found) {
+            (Expected::NotMissed, None) if outcome.finished => {
+                ("holds without it, exhausted", true)
+            }
             (Expected::NotMissed, None) => ("NOT EXHAUSTED", false),
             (Expected::NotMissed, Some(_)) => ("MISSED AFTER ALL", false),
             (_, None) => ("NOT MISSED", false),
             (Expected::DoubleSign, Some(_)) => ("two signatures", true),
             (Expected::Stuck, Some(_)) => ("stuck", true),
         };
-        let steps = seen.found.as_ref().map_or(0, |found| found.steps.len());
+
+        let steps = outcome.found.as_ref().map_or(0, |found| found.steps.len());
         println!(
             "{name:<20} {cluster:<48} {:>8} {steps:>5} {:>7.1}  {result}",
-            seen.states, seen.seconds
+            outcome.states, outcome.seconds
         );
         if arguments.story {
-            seen.tell();
+            outcome.print_trace();
         }
+
         is_right &= is_as_expected;
     }
-    println!("{count} conditions, {:.0} s", began.elapsed().as_secs_f64());
-    Searched { is_right, count }
+
+    println!("{count} conditions, {:.0} s", started.elapsed().as_secs_f64());
+    Summary { passed: is_right, count }
 }

@@ -1,79 +1,81 @@
-//! What can be taken out of the protocol.
+//! The conditions that can be removed from the main model's protocol.
 
-/// One condition that is missing.
+/// One missing condition. Each variant describes the faulty behaviour that results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutation {
-    /// I1: whatever is asked is given.
+    /// I1: a cosigner releases a share for any request.
     NoRule,
-    /// I2: a start begins at nothing.
+    /// I2: a process starts without a watermark, instead of reading it from its disk.
     BeginsAtZero,
-    /// I3: shares leave before the write has returned.
+    /// I3: shares are released before the watermark write has returned.
     NoWait,
-    /// I6: t of n with 2t = n.
+    /// I6: a threshold with 2t = n is accepted.
     HalfIsEnough,
     /// I7: approvals of different sessions add up.
     ApprovalsAddUp,
-    /// I8: an unproven member gives.
+    /// I8: an unproven cosigner releases shares.
     NoProof,
-    /// I8: nobody looks at the own incarnation that a session names.
+    /// I8: a cosigner does not check which of its own incarnations a session names.
     NoOwnIncarnation,
-    /// I8: nobody looks at the other signers' incarnations.
+    /// I8: a cosigner does not check the incarnations of the other signers.
     NoOtherIncarnations,
-    /// I8: what a fence is told and what is in flight are not one critical section: it is told what the disk
-    /// says, while a share is withheld for more.
+    /// I8: answering a state recovery and signing are not one critical section. The answer reports
+    /// the watermark on disk, while a share for a higher one is waiting for its write.
     AnswersFromDisk,
-    /// I8: n − t answers.
+    /// I8: n − t answers are enough for a state recovery.
     OneAnswerFewer,
-    /// I8: a peer records whatever it is asked last.
+    /// I8: a peer records the latest incarnation that asks, even if it is lower.
     LatestCounts,
-    /// I8: the old incarnation is used for a fence again.
+    /// I8: a state recovery reuses the previous incarnation.
     SameIncarnation,
-    /// I8: a peer answers before its record is on disk.
+    /// I8: a peer answers before the caller's incarnation is on its disk.
     VolatileRecord,
-    /// I8: a peer answers before its own promises are on disk.
+    /// I8: a peer answers before its own watermark is on disk.
     AnswersBeforeWrites,
-    /// I8: a superseded process that still runs counts.
+    /// I8: an answer from a superseded process that is still running counts.
     SupersededCounts,
     /// I8: the first answer at the highest height wins.
     FirstAnswerWins,
-    /// I8: the own disk is only compared with what is above it.
+    /// I8: the answers override the local watermark only if their height is above it.
     OwnDiskWins,
-    /// I8: records of the others' lives are not taken over.
+    /// I8: a state recovery does not adopt the incarnations that peers have recorded.
     LivesNotAdopted,
-    /// I8: proven before what was taken over is on disk.
+    /// I8: a cosigner is proven before the adopted state is on disk.
     ProvenBeforeWrites,
-    /// I8: shares leave before the witness knows.
+    /// I8: shares are released before the boot record counts the write.
     NoWitnessWait,
-    /// I8: an unproven start writes the witness.
+    /// I8: an unproven start writes the boot record.
     UnprovenWitness,
     /// I8: an unproven start leaves the tag on the disk.
     TagStays,
-    /// I8: a start that the witness has proven draws no new tag.
+    /// I8: a start that the boot record has proven draws no new tag.
     TagNotRenewed,
-    /// I8: the tag is not looked at.
+    /// I8: the tag is not checked.
     NoTag,
-    /// I8: a second process of the machine uses the witness, too.
+    /// I8: a second process on the same machine also uses the boot record.
     NoLock,
-    /// I8: one number for all files.
+    /// I8: all files share one sequence number.
     OneSequence,
-    /// I8: the witness is believed whatever the numbers are.
+    /// I8: the boot record proves the disk regardless of the sequence numbers.
     NoSequence,
-    /// I8: a start that the witness has proven begins a new incarnation.
+    /// I8: a start that the boot record has proven begins a new incarnation.
     NewLifeIfProven,
-    /// Nothing is missing, but more happens than can be saved: a second disk goes back before the first one's fence.
+    /// No condition is missing, but the faults exceed what the protocol tolerates: a second disk is
+    /// rolled back before the first one's state recovery has finished.
     TwoDisksBack,
-    /// Liveness: unproven members do not answer.
+    /// Liveness: unproven cosigners do not answer.
     UnprovenSilent,
     /// Liveness: all peers have to answer.
     AllAnswers,
-    /// Liveness: the witness proves only what is exactly as it says.
+    /// Liveness: the boot record proves a disk only if the sequence numbers match exactly.
     WitnessExact,
-    /// Liveness: the witness is written before the disk.
+    /// Liveness: the boot record is written before the disk.
     WitnessFirst,
 }
 
 impl Mutation {
-    /// Whether what is seen of a write no longer waits for it.
+    /// Whether the mutation concerns the timing of writes, so that a write cannot be modelled as
+    /// one atomic step.
     pub const fn is_about_writes(self) -> bool {
         matches!(
             self,

@@ -1,16 +1,27 @@
-//! What has to hold in every state.
+//! The properties that the main model checks in every state.
+//!
+//! A *content* is the block that a vote is for, and a [`Mark`] is a watermark: the highest height
+//! that a cosigner has agreed to sign, and the content. A [`Slot`] is the index of a disk and its
+//! process. There is one for each cosigner, and one for a clone.
 
 use std::sync::atomic::Ordering;
 
 use stateright::{Model as _, Property};
 
-use crate::protocol::{Live, Protocol};
-use crate::state::{Content, Mark, Slot, Standing, State, Wrong};
+use crate::protocol::{Liveness, Protocol};
+use crate::state::{Content, Mark, RecoveryPhase, Slot, State, Violation};
 
+/// Two different contents are never signed at one height.
 pub const ONE_SIGNATURE: &str = "no two signatures at one height";
-pub const NEVER_DOWN: &str = "no mark goes down";
+/// A watermark never goes down on a disk, except by the rollback itself. A process never has a
+/// lower watermark than its disk (I2).
+pub const NO_WATERMARK_REGRESSION: &str = "no mark goes down";
+/// A cosigner whose disk was never rolled back or cloned releases signature shares for at most one
+/// content per height, even if it is killed or rebooted (I1).
 pub const ONE_CONTENT: &str = "no untouched member gives for two contents";
+/// While a state recovery or a signature is pending, some step other than a fault is possible.
 pub const NOT_STUCK: &str = "nobody is stuck";
+/// Some run produces a signature, so the other properties do not hold merely because nothing signs.
 pub const SIGNED: &str = "something is signed";
 
 impl Protocol {
@@ -19,82 +30,96 @@ impl Protocol {
             Property::always(ONE_SIGNATURE, |model: &Self, state: &State| {
                 model.holds(|| !state.has_signed_twice())
             }),
-            Property::always(NEVER_DOWN, |model: &Self, state: &State| {
-                model.holds(|| state.wrong != Some(Wrong::Fell))
+            Property::always(NO_WATERMARK_REGRESSION, |model: &Self, state: &State| {
+                model.holds(|| state.violation != Some(Violation::Fell))
             }),
             Property::always(ONE_CONTENT, |model: &Self, state: &State| {
-                model.holds(|| state.wrong != Some(Wrong::GaveTwice))
+                model.holds(|| state.violation != Some(Violation::GaveTwice))
             }),
             Property::always(NOT_STUCK, |model: &Self, state: &State| {
                 model.holds(|| !model.is_stuck(state))
             }),
             Property::sometimes(SIGNED, |_: &Self, state: &State| !state.signed.is_empty()),
         ];
+
         let sought =
             |property: &Property<Self>| self.sought.is_none_or(|sought| property.name == sought);
         all.into_iter().filter(sought).collect()
     }
 
-    /// I2, after every step but a fault.
-    pub fn look_down(&self, last: &State, state: &mut State) {
+    /// Records a violation if a watermark has gone down (I2). Runs after every step except a
+    /// rollback or a clone.
+    pub fn check_no_regression(&self, last: &State, state: &mut State) {
         let mark_on = |state: &State, slot: Slot| state.disk(slot).and_then(|disk| disk.mark);
-        let fell = (0..=self.members).any(|slot| {
-            let of_process = state
+        let has_regressed = (0..=self.members).any(|slot| {
+            let process_is_behind_disk = state
                 .process(slot)
                 .is_some_and(|process| is_below(process.mark, mark_on(state, slot)));
-            of_process || is_below(mark_on(state, slot), mark_on(last, slot))
+            process_is_behind_disk || is_below(mark_on(state, slot), mark_on(last, slot))
         });
-        if fell {
-            state.wrong = Some(Wrong::Fell);
+
+        if has_regressed {
+            state.violation = Some(Violation::Fell);
         }
     }
 
-    /// Nothing but faults can happen any more, and yet somebody waits.
+    /// Whether a cosigner is still waiting although only faults can happen from here.
     fn is_stuck(&self, state: &State) -> bool {
-        if self.live == Live::NotAsked || !self.waits(state) {
+        if self.liveness == Liveness::NotAsked || !self.is_waiting(state) {
             return false;
         }
+
         let mut steps = Vec::new();
         self.all_steps(state, &mut steps);
         steps.retain(|step| !step.is_fault());
         steps.into_iter().all(|step| self.next_state(state, step).is_none())
     }
 
-    /// Only the first state that breaks something is told of.
+    /// Evaluates a property so that only the first violating state is reported.
     fn holds(&self, property: impl Fn() -> bool) -> bool {
         self.found.load(Ordering::Relaxed) || property() || self.found.swap(true, Ordering::Relaxed)
     }
 
-    fn waits(&self, state: &State) -> bool {
-        let runs = |slot: &Slot| state.disk(*slot).is_some() && self.away != Some(*slot);
+    /// Whether a cosigner is down or has not finished state recovery, or a signature is still due.
+    /// A cosigner is `Proven` once its disk is known to be current.
+    fn is_waiting(&self, state: &State) -> bool {
+        let runs = |slot: &Slot| state.disk(*slot).is_some() && self.offline != Some(*slot);
         let slots: Vec<Slot> = (0..=self.members).filter(runs).collect();
-        let proven = |slot: &Slot| {
-            state.process(*slot).is_some_and(|process| process.standing == Standing::Proven)
+        let has_recovered = |slot: &Slot| {
+            state.process(*slot).is_some_and(|process| process.phase == RecoveryPhase::Proven)
         };
         let contents = |slot: &Slot| state.process(*slot).and_then(|process| process.mark)?.content;
-        // One whose peers know of a later life of it stops, and says so. Without a fault there is none.
+
+        // A cosigner stops with an error if its peers know a later incarnation of it. That is
+        // acceptable only after a fault.
         let stops = |slot: &Slot| {
             let member = self.member(*slot);
             let others = (0..self.members).filter(|other| *other != member);
             let mut disks = others.filter_map(|other| state.disk(other));
             let own = self.own(state, *slot);
-            state.faults > 0 && disks.any(|disk| disk.lives[member] > own)
+            state.faults > 0 && disks.any(|disk| disk.incarnations[member] > own)
         };
+
         let running = slots.iter().filter(|slot| !stops(slot));
-        let asked: Vec<Option<Content>> = running.map(contents).collect();
-        let holding = |content: Content| asked.iter().filter(|it| **it == Some(content)).count();
-        // Two were asked for: members differ, or have learnt that others did, and too few hold either.
-        let denied = self.contents > 1 && (0..self.contents).all(|it| holding(it) < self.threshold);
-        !slots.iter().all(proven) || (state.signed.is_empty() && !denied)
+        let held_contents: Vec<Option<Content>> = running.map(contents).collect();
+
+        let holding =
+            |content: Content| held_contents.iter().filter(|held| **held == Some(content)).count();
+        // No signature is due if conflicting contents were requested, and too few cosigners hold
+        // either one.
+        let denied = self.contents > 1
+            && (0..self.contents).all(|content| holding(content) < self.threshold);
+
+        !slots.iter().all(has_recovered) || (state.signed.is_empty() && !denied)
     }
 }
 
-fn is_below(mark: Option<Mark>, of: Option<Mark>) -> bool {
-    match (mark, of) {
+fn is_below(mark: Option<Mark>, other: Option<Mark>) -> bool {
+    match (mark, other) {
         (_, None) => false,
         (None, Some(_)) => true,
-        (Some(mark), Some(of)) if mark.height != of.height => mark.height < of.height,
-        // What nobody knows is stricter than what somebody does.
-        (Some(mark), Some(of)) => mark.content.is_some() && mark.content != of.content,
+        (Some(mark), Some(other)) if mark.height != other.height => mark.height < other.height,
+        // Unknown content is stricter than known content.
+        (Some(mark), Some(other)) => mark.content.is_some() && mark.content != other.content,
     }
 }

@@ -1,8 +1,9 @@
-//! A cluster, and how its members sign, without the fence, which is in `fence` and `witness`.
+//! The cluster of the main model, and how its cosigners sign. State recovery is in `fence`, and the
+//! boot record is in `witness`.
 //!
-//! Any member coordinates at any time: every order that somebody could send may arrive, at any time, as often as it
-//! likes. So there are no coordinators here, and no messages of orders; nonces are left out, which allows more than
-//! they do.
+//! Any cosigner may coordinate at any time, so every possible share request may arrive at any time
+//! and any number of times. The model therefore has no coordinators and no request messages. It
+//! also omits nonces, which permits more behaviour than the product does.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -10,16 +11,16 @@ use std::time::Instant;
 
 use crate::mutation::Mutation;
 use crate::state::{
-    Content, Height, Incarnation, MOST, Mark, Member, Process, Session, Slot, Standing, State,
-    Write, Wrong,
+    Content, Height, Incarnation, MAX_MEMBERS, Mark, Member, Process, RecoveryPhase, Session, Slot,
+    State, Violation, Write,
 };
 
-/// What happens to disks.
+/// A fault that affects a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Fault {
-    /// While its process is dead, a member's disk goes back to what it once was.
+    /// A cosigner's disk is rolled back to a snapshot while its process is dead.
     RollBack(Member),
-    /// What a member's disk once was starts elsewhere, too.
+    /// A snapshot of a cosigner's disk is started as a second process.
     Clone(Member),
 }
 
@@ -31,54 +32,57 @@ impl Fault {
     }
 }
 
-/// What has to hold wherever nothing but faults can still happen.
+/// What must hold in every state from which only faults can happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Live {
-    /// All members that run are proven, and have signed unless they were asked for different contents.
+pub enum Liveness {
+    /// All running cosigners are proven, and have signed unless they were asked for different
+    /// contents.
     Signs,
-    /// Nothing: two processes of one member live.
+    /// Nothing is required, because two processes run as one member.
     NotAsked,
 }
 
-/// A cluster, and what may happen to it how often.
+/// A cluster, with the faults that may happen to it and their bounds.
 #[derive(Clone, Debug)]
 pub struct Protocol {
     pub members: usize,
     pub threshold: usize,
-    /// One whole key, or a split BLS key: any t of those that a session names are enough.
+    /// Models a whole key or a split BLS key: any t of the cosigners that a session names are
+    /// enough.
     pub approvals: bool,
     pub heights: Height,
     pub contents: Content,
-    /// How often the process in each slot may die, the copy's last.
+    /// How often the process in each slot may die. The clone's slot is last.
     pub deaths: Vec<u8>,
-    /// How often processes may die in all.
-    pub deaths_in_all: u8,
-    /// They die without their machine.
+    /// How often processes may die in total.
+    pub max_total_deaths: u8,
+    /// Processes may be killed while their machine keeps running.
     pub kills: bool,
-    /// They die with their machine.
+    /// Machines may reboot.
     pub reboots: bool,
-    /// In this order. One of another member comes only when the fence after the last one is finished.
+    /// The faults happen in this order. A fault of another member happens only after the state
+    /// recovery from the previous fault has finished.
     pub faults: Vec<Fault>,
-    /// One of another member may come before the fence after the last one is finished: docs/restarts.md says that this is
-    /// not saved.
+    /// Lets a fault of another member happen before that state recovery has finished.
+    /// docs/restarts.md states that the protocol does not tolerate this.
     pub in_any_order: bool,
-    /// The copy runs on the member's own machine, and finds its witness.
+    /// The clone runs on the original's machine, and finds its boot record.
     pub same_machine: bool,
-    /// How often somebody may begin again above a higher incarnation.
-    pub again: u8,
-    /// Each process answers each question once. Its later answers would say no less.
+    /// How often a state recovery may restart above a higher incarnation.
+    pub max_recovery_restarts: u8,
+    /// Each process answers each request only once. A later answer would report at least as much.
     pub answers_once: bool,
-    /// Never runs.
-    pub away: Option<Member>,
-    pub live: Live,
+    /// A member that never runs.
+    pub offline: Option<Member>,
+    pub liveness: Liveness,
     pub mutation: Option<Mutation>,
-    /// When the search is given up.
+    /// The deadline of the search.
     pub until: Option<Instant>,
-    /// What was found is being told, and takes as long as it likes.
+    /// Set when the search has ended, so that the deadline does not stop the replay of a trace.
     pub searched: Arc<AtomicBool>,
-    /// The one property that is looked at; `None`: all.
+    /// The only property to check, or `None` for all.
     pub sought: Option<&'static str>,
-    /// Something that must not be was found: the first is the one by the fewest steps.
+    /// Set at the first violation, which is the one with the shortest trace.
     pub found: Arc<AtomicBool>,
 }
 
@@ -87,7 +91,7 @@ impl Protocol {
         self.mutation == Some(mutation)
     }
 
-    /// The slot of the copy.
+    /// The slot of the clone.
     pub const fn copy(&self) -> Slot {
         self.members
     }
@@ -103,7 +107,7 @@ impl Protocol {
         if slot == self.copy() { self.cloned().unwrap_or(slot) } else { slot }
     }
 
-    /// On which machine a slot is, as an index of witnesses.
+    /// The machine of a slot, as an index into the boot records.
     pub fn machine(&self, slot: Slot) -> usize {
         if self.same_machine { self.member(slot) } else { slot }
     }
@@ -114,13 +118,16 @@ impl Protocol {
     }
 
     pub fn may_die(&self, state: &State, slot: Slot) -> bool {
-        state.places[slot].deaths < self.deaths[slot] && state.deaths < self.deaths_in_all
+        state.places[slot].deaths < self.deaths[slot] && state.deaths < self.max_total_deaths
     }
 
-    /// Whether a write is one step with what it is for. All that is seen of it waits for it; so to die before it is
-    /// done is never to have been asked, and what leaves at once may arrive as late as if it had not. Only the time
-    /// between disk and witness is seen by who dies in it, if its disk goes back then.
-    pub fn at_once(&self, state: &State, slot: Slot) -> bool {
+    /// Whether a write can be one atomic step with the action that causes it.
+    ///
+    /// Every visible effect waits for the write. Dying before the write ends is therefore the same
+    /// as never being asked, and a message that is sent at once may still arrive late. Only the gap
+    /// between the disk and the boot record is observable: by a process that dies in it and whose
+    /// disk is then rolled back.
+    pub fn writes_atomically(&self, state: &State, slot: Slot) -> bool {
         let touched = self.faults.iter().any(|fault| fault.member() == self.member(slot));
         let between = self.kills && touched && self.may_die(state, slot);
         let waits = !self.mutation.is_some_and(Mutation::is_about_writes);
@@ -131,21 +138,23 @@ impl Protocol {
         state.disk(slot).map_or(Incarnation::FIRST, |disk| disk.own)
     }
 
-    /// Who may be a session: t of split keys, t or more around a whole one.
-    fn circles(&self) -> impl Iterator<Item = u8> + '_ {
-        (0..1_u8 << self.members).filter(|circle| {
-            let size = circle.count_ones() as usize;
+    /// The possible signer sets, as bit masks: exactly t cosigners for FROST, t or more with
+    /// approvals.
+    fn signer_sets(&self) -> impl Iterator<Item = u8> + '_ {
+        (0..1_u8 << self.members).filter(|set| {
+            let size = set.count_ones() as usize;
             size == self.threshold || (self.approvals && size > self.threshold)
         })
     }
 
-    /// The incarnations that a member could still sign as, or has.
-    fn living(&self, state: &State, member: Member) -> Vec<Incarnation> {
+    /// The incarnations as which a member has released shares, or could still do so.
+    fn possible_incarnations(&self, state: &State, member: Member) -> Vec<Incarnation> {
         let disks = self.slots_of(member).filter_map(|slot| state.disk(slot));
         let copies =
             self.faults.iter().zip(&state.snapshots).filter(|(fault, _)| fault.member() == member);
         let disks = disks.chain(copies.filter_map(|(_, snapshot)| snapshot.as_ref()));
         let has_given = state.shares.iter().filter(|(_, givers)| **givers & (1 << member) != 0);
+
         let mut all: Vec<Incarnation> = disks
             .map(|disk| disk.own)
             .chain(has_given.filter_map(|(session, _)| session.signers[member]))
@@ -155,7 +164,7 @@ impl Protocol {
         all
     }
 
-    /// Every session about one mark that a member could be asked for.
+    /// Every session for this height and content in which a member could be asked to sign.
     fn sessions(
         &self,
         state: &State,
@@ -164,29 +173,31 @@ impl Protocol {
         content: Content,
     ) -> Vec<Session> {
         let living: Vec<Vec<Incarnation>> =
-            (0..self.members).map(|member| self.living(state, member)).collect();
+            (0..self.members).map(|member| self.possible_incarnations(state, member)).collect();
+
         let mut all = Vec::new();
-        for circle in self.circles().filter(|circle| circle & (1 << member) != 0) {
-            let mut some = vec![Session { height, content, signers: [None; MOST] }];
-            for signer in (0..self.members).filter(|signer| circle & (1 << signer) != 0) {
+        for set in self.signer_sets().filter(|set| set & (1 << member) != 0) {
+            let mut partial = vec![Session { height, content, signers: [None; MAX_MEMBERS] }];
+            for signer in (0..self.members).filter(|signer| set & (1 << signer) != 0) {
                 let with = |session: &Session, incarnation: &Incarnation| {
                     let mut session = *session;
                     session.signers[signer] = Some(*incarnation);
                     session
                 };
-                some = some
+                partial = partial
                     .iter()
                     .flat_map(|session| {
                         living[signer].iter().map(move |incarnation| with(session, incarnation))
                     })
                     .collect();
             }
-            all.extend(some);
+            all.extend(partial);
         }
+
         all
     }
 
-    /// The rule: `None` for a denial.
+    /// The double-sign rule. Returns the new watermark, or `None` for a denial.
     pub fn rule(&self, mark: Option<Mark>, asked: Mark) -> Option<Mark> {
         match mark {
             _ if self.is(Mutation::NoRule) => Some(asked),
@@ -197,21 +208,23 @@ impl Protocol {
         }
     }
 
+    /// Raises the watermark for a request that the rule permits.
     pub fn order(&self, state: &mut State, slot: Slot, asked: Mark) {
-        let at_once = self.at_once(state, slot);
+        let at_once = self.writes_atomically(state, slot);
         let place = &mut state.places[slot];
         let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
         process.mark = Some(asked);
+
         if at_once {
             disk.mark = process.mark;
             disk.mark_seq += 1;
-            self.witness_all(state, slot);
+            self.update_boot_record(state, slot);
         } else {
             process.mark_write = Write::Begun;
         }
     }
 
-    /// Whether a process gives anything in a session now.
+    /// Whether a process would release a share or approval in this session now.
     fn may_join(
         &self,
         process: &Process,
@@ -219,32 +232,36 @@ impl Protocol {
         own: Incarnation,
         session: &Session,
     ) -> bool {
-        if process.standing != Standing::Proven && !self.is(Mutation::NoProof) {
+        if process.phase != RecoveryPhase::Proven && !self.is(Mutation::NoProof) {
             return false;
         }
+
         session.signers.iter().enumerate().all(|(signer, incarnation)| match incarnation {
             None => true,
             Some(named) if signer == member => self.is(Mutation::NoOwnIncarnation) || *named == own,
             Some(named) => {
-                self.is(Mutation::NoOtherIncarnations) || *named >= process.lives[signer]
+                self.is(Mutation::NoOtherIncarnations) || *named >= process.incarnations[signer]
             }
         })
     }
 
-    /// Every share and approval that a member would give for what it has promised. Giving one changes nothing else, so
-    /// nothing is missed if all are given at once, and states that differ in it alone are one.
-    pub fn give_all(&self, state: &mut State) {
+    /// Releases every share and approval that each cosigner would release for its watermark.
+    /// Releasing one changes nothing else, so releasing all at once loses no behaviour and merges
+    /// many states.
+    pub fn release_all(&self, state: &mut State) {
         for slot in 0..=self.members {
             let Some(process) = state.process(slot) else { continue };
             let Some(Mark { height, content: Some(content) }) = process.mark else { continue };
             let member = self.member(slot);
             let own = self.own(state, slot);
+
             let given = |session: &Session| {
                 state.shares.get(session).is_some_and(|by| by & (1 << member) != 0)
             };
             let mut sessions = self.sessions(state, member, height, content);
             sessions
                 .retain(|session| !given(session) && self.may_join(process, member, own, session));
+
             if let Some(process) = &mut state.places[slot].process {
                 process.withheld.extend(sessions);
             }
@@ -252,7 +269,7 @@ impl Protocol {
         }
     }
 
-    /// Everything that waited for the write of the mark leaves.
+    /// Releases the shares that were waiting for the watermark write, if it has finished.
     pub fn release(&self, state: &mut State, slot: Slot) {
         let member = self.member(slot);
         let Some(process) = &mut state.places[slot].process else { return };
@@ -262,36 +279,42 @@ impl Protocol {
         if !gives {
             return;
         }
+
         for session in std::mem::take(&mut process.withheld) {
             let Session { height, content, .. } = session;
-            let other = |(who, at, what): &(Member, Height, Content)| {
-                (*who, *at) == (member, height) && *what != content
+            let other = |(signer, other_height, other_content): &(Member, Height, Content)| {
+                (*signer, *other_height) == (member, height) && *other_content != content
             };
             let touched =
                 self.faults.iter().take(state.faults).any(|fault| fault.member() == member);
-            if !touched && state.gave.iter().any(other) {
-                state.wrong = Some(Wrong::GaveTwice);
+            if !touched && state.released.iter().any(other) {
+                state.violation = Some(Violation::GaveTwice);
             }
-            state.gave.insert((member, height, content));
+
+            state.released.insert((member, height, content));
             *state.shares.entry(session).or_default() |= 1 << member;
         }
     }
 
-    /// Notes what is complete. Of that nothing more needs to be known.
+    /// Records the signatures of complete sessions, and drops the sessions that they make
+    /// irrelevant.
     pub fn sign(&self, state: &mut State) {
         let enough = |givers: u8| givers.count_ones() as usize >= self.threshold;
         let mut complete: Vec<(Height, Content)> = Vec::new();
         for (session, givers) in &state.shares {
-            let of = (session.height, session.content);
+            let subject = (session.height, session.content);
             let added = || {
-                let alike =
-                    state.shares.iter().filter(|(other, _)| (other.height, other.content) == of);
+                let alike = state
+                    .shares
+                    .iter()
+                    .filter(|(other, _)| (other.height, other.content) == subject);
                 alike.fold(0, |all, (_, givers)| all | givers)
             };
             if enough(*givers) || (self.is(Mutation::ApprovalsAddUp) && enough(added())) {
-                complete.push(of);
+                complete.push(subject);
             }
         }
+
         state.signed.extend(complete);
         let State { shares, signed, places, .. } = state;
         shares.retain(|session, _| !signed.contains(&(session.height, session.content)));

@@ -1,27 +1,29 @@
-//! Operators take a chain out of `cosigner.toml` and put it back, while machines reboot, are upgraded,
-//! and come back from images. Another signer starts once every cosigner shows `handed over`.
+//! Models the removal of a chain. Operators remove a chain from `cosigner.toml` and add it again,
+//! while machines reboot, are upgraded and are restored from images. Another signer starts once
+//! every cosigner shows `handed over`.
 //!
-//! Two properties must hold. The cluster signs nothing after the other signer has started. And reboots
-//! alone never stop the chain: once all cosigners are back, enough of them can sign.
+//! Two properties must hold. The cluster signs nothing after the other signer has started. And
+//! reboots alone never stop the chain: once all cosigners are back, enough of them can sign.
 //!
-//! A signature and a state recovery are one step each. A rebooted cosigner answers from its disk, so
-//! several reboots at once are a power cut.
+//! A signature and a state recovery are one step each. A rebooted cosigner answers from its disk,
+//! so several reboots at once are a power cut.
 
 mod cases;
 mod steps;
 
 use crate::key::Height;
 
-/// What can be taken out of the protocol.
+/// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// A start without the chain records that it was left out.
+    /// A start without the chain records that the chain is unconfigured.
     StartMarks,
     /// A state recovery adopts that from the peers.
     RecoveryMarks,
-    /// The other signer starts only when all cosigners have the chain out, not just too many to sign.
+    /// The other signer starts only when the chain is removed from all cosigners, not merely from
+    /// enough to block signing.
     AllTakenOut,
-    /// The boot record of an earlier release proves nothing.
+    /// The boot record of an older release proves nothing.
     ProofOfThisRelease,
     /// The operator upgrades a machine that came back with 0.2.0 before restoring another one.
     UpgradedFirst,
@@ -33,7 +35,7 @@ pub struct Removal {
     pub members: usize,
     /// The highest height that is signed.
     pub highest: Height,
-    /// How often an operator takes the chain out of a cosigner, or puts it back.
+    /// How often an operator removes the chain from a cosigner, or adds it again.
     pub edits: u8,
     pub reboots: u8,
     /// How often a disk is restored. One recovery ends before the next disk is restored.

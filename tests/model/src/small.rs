@@ -1,4 +1,5 @@
-//! What the small models have in common: each case is searched to the end, and has a line of its own.
+//! The runner that the small models share. It searches each case exhaustively, and prints one line
+//! for it.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -8,9 +9,9 @@ use std::time::Instant;
 
 use stateright::{Checker as _, HasDiscoveries, Model};
 
-use crate::search::{Limits, Searched};
+use crate::search::{Limits, Summary};
 
-/// What a search has to find.
+/// The expected outcome of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     Holds,
@@ -25,7 +26,7 @@ pub struct Case<P> {
     pub protocol: P,
 }
 
-/// A protocol with a list of cases, and conditions that can be taken out.
+/// A protocol with a list of cases, and conditions that can be removed.
 pub trait Cases:
     Model<
         State: Clone + Debug + Hash + PartialEq + Send + Sync,
@@ -54,7 +55,7 @@ pub trait Cases:
         Self::missed().into_iter().map(|(condition, _)| condition)
     }
 
-    /// Searches every case to the end.
+    /// Searches every case exhaustively.
     fn check(options: &Options) {
         for Case { name, protocol } in Self::cases() {
             options.run("-", name, Expected::Holds, |_| protocol);
@@ -75,12 +76,12 @@ pub trait Cases:
 }
 
 pub struct Options<'o> {
-    /// A part of the names of conditions and cases.
+    /// Selects the conditions and cases whose names contain this text.
     only: &'o str,
     limits: Limits,
-    tells: bool,
-    began: Instant,
-    searched: Cell<Searched>,
+    prints_traces: bool,
+    started: Instant,
+    searched: Cell<Summary>,
 }
 
 impl<'o> Options<'o> {
@@ -90,17 +91,24 @@ impl<'o> Options<'o> {
             "{:<18} {:<48} {:>9} {:>5} {:>7}  result",
             "without", "case", "states", "steps", "seconds"
         );
-        Self { only, limits, tells, began: Instant::now(), searched: Cell::default() }
+        Self {
+            only,
+            limits,
+            prints_traces: tells,
+            started: Instant::now(),
+            searched: Cell::default(),
+        }
     }
 
     /// Prints how many cases were searched.
-    pub fn finish(self) -> Searched {
+    pub fn finish(self) -> Summary {
         let searched = self.searched.get();
-        println!("{} cases, {:.0} s", searched.count, self.began.elapsed().as_secs_f64());
+        println!("{} cases, {:.0} s", searched.count, self.started.elapsed().as_secs_f64());
         searched
     }
 
-    /// Searches a case, unless it was not asked for. `model` gets the time at which it has to give up, if any.
+    /// Searches a case, unless the filter excludes it. `model` receives the deadline, if there is
+    /// one.
     pub fn run<M>(
         &self,
         without: &str,
@@ -115,7 +123,8 @@ impl<'o> Options<'o> {
         if !without.contains(self.only) && !case.contains(self.only) {
             return;
         }
-        let began = Instant::now();
+
+        let started = Instant::now();
         let until = self.limits.deadline();
         let checker = model(until)
             .checker()
@@ -123,11 +132,13 @@ impl<'o> Options<'o> {
             .finish_when(HasDiscoveries::AnyFailures)
             .spawn_bfs()
             .join();
-        // What was found after that cannot be told: there are no steps any more.
+
+        // After the deadline a model offers no steps, so a trace cannot be replayed.
         let is_finished = until.is_none_or(|until| Instant::now() < until);
         let discoveries = if is_finished { checker.discoveries() } else { HashMap::new() };
         let found = discoveries.into_iter().next();
         let steps = found.as_ref().map_or_else(Vec::new, |(_, path)| path.clone().into_actions());
+
         let (result, is_right) = match (&found, expected) {
             (None, _) if !is_finished => ("NOT EXHAUSTED", false),
             (None, Expected::Holds) => ("holds, exhausted", true),
@@ -136,13 +147,16 @@ impl<'o> Options<'o> {
             (Some((property, _)), Expected::KnownFault(known)) => (*property, *property == known),
             (Some((property, _)), expected) => (*property, expected == Expected::Missed),
         };
-        let (states, seconds) = (checker.unique_state_count(), began.elapsed().as_secs_f64());
+
+        let states = checker.unique_state_count();
+        let seconds = started.elapsed().as_secs_f64();
         let count = steps.len();
         println!("{without:<18} {case:<48} {states:>9} {count:>5} {seconds:>7.1}  {result}");
-        if self.tells || !is_right {
+        if self.prints_traces || !is_right {
             let lines = steps.iter().enumerate();
             lines.for_each(|(number, step)| println!("  {:>3}. {step}", number + 1));
         }
-        self.searched.set(self.searched.get().and(Searched { is_right, count: 1 }));
+
+        self.searched.set(self.searched.get().and(Summary { passed: is_right, count: 1 }));
     }
 }

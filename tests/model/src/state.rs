@@ -1,20 +1,20 @@
-//! What a state of the model holds: disks, witnesses, processes, and everything that was ever sent.
+//! The state of the main model: disks, boot records, processes and every message that was sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
-/// A member, from 0.
+/// A member ID, counted from 0.
 pub type Member = usize;
-/// A process with its disk: that of a member, or, after all of these, of a copy of one.
+/// The index of a disk and its process. The members come first, followed by one slot for a clone.
 pub type Slot = usize;
 /// One of two blocks.
 pub type Content = u8;
 pub type Height = u8;
 
-/// Members of the largest cluster.
-pub const MOST: usize = 4;
+/// The size of the largest cluster.
+pub const MAX_MEMBERS: usize = 4;
 
-/// A life of a disk: number, then id.
+/// An incarnation of a cosigner, ordered by number and then by random ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation {
     pub number: u8,
@@ -22,152 +22,155 @@ pub struct Incarnation {
 }
 
 impl Incarnation {
-    /// What `split-key` writes. Ids of later ones lie between 0 and 255.
+    /// The incarnation that `split-key` writes. Later ones have IDs between 0 and 255.
     pub const FIRST: Self = Self { number: 1, id: 128 };
 }
 
-/// The highest incarnation of each member that one has recorded. Its own place stays at the first.
-pub type Lives = [Incarnation; MOST];
+/// The highest incarnation that a cosigner has recorded for each member. Its own entry stays at
+/// [`Incarnation::FIRST`].
+pub type Incarnations = [Incarnation; MAX_MEMBERS];
 
-/// What a member has promised at the height that it stands at.
+/// A watermark: the highest height that a cosigner has agreed to sign, and the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark {
     pub height: Height,
-    /// `None`: nobody knows.
+    /// `None` if the content is unknown.
     pub content: Option<Content>,
 }
 
-/// What survives a process.
+/// The state that survives the death of a process.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Disk {
     pub mark: Option<Mark>,
-    /// How often the mark was written.
+    /// The number of watermark writes.
     pub mark_seq: u8,
     pub own: Incarnation,
-    pub lives: Lives,
-    pub lives_seq: u8,
-    /// `None`: no witness proves this disk.
+    pub incarnations: Incarnations,
+    pub incarnations_seq: u8,
+    /// Ties the disk to a boot record. With `None`, no boot record proves this disk.
     pub tag: Option<u8>,
 }
 
-/// What survives a process, but not its machine's boot.
+/// A boot record. It survives the death of a process, but not a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Witness {
+pub struct BootRecord {
     pub tag: u8,
     pub mark_seq: u8,
-    pub lives_seq: u8,
+    pub incarnations_seq: u8,
 }
 
-/// How far a write is.
+/// The progress of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Write {
     Done,
-    /// In memory alone.
+    /// The value is only in memory.
     Begun,
-    /// The first of disk and witness has it.
+    /// The value has reached the first of the disk and the boot record, but not the second.
     Halfway,
 }
 
-/// Whether a process may give anything.
+/// The progress of state recovery, which decides whether a process may release shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Standing {
+pub enum RecoveryPhase {
     Proven,
     Asking,
-    /// Enough has been answered; it is being written.
+    /// Enough peers have answered, and the adopted state is being written.
     Adopting,
 }
 
-/// Who signs together, what, and as which incarnations. Sessions that differ in nothing else are one: that
-/// allows more than nonces and session ids do.
+/// A signing session: the content, the signers and their incarnations. Sessions that agree in these
+/// are treated as one, which permits more than the product's nonces and session IDs do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session {
     pub height: Height,
     pub content: Content,
-    pub signers: [Option<Incarnation>; MOST],
+    pub signers: [Option<Incarnation>; MAX_MEMBERS],
 }
 
 /// A running process.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Process {
-    pub standing: Standing,
-    /// It is the one that may use its machine's witness.
+    pub phase: RecoveryPhase,
+    /// Whether the process holds the lock on its machine's boot record.
     pub lock: bool,
     pub mark: Option<Mark>,
     pub mark_write: Write,
-    pub lives: Lives,
-    pub lives_write: Write,
-    /// Shares or approvals that wait for the write of the mark.
+    pub incarnations: Incarnations,
+    pub incarnations_write: Write,
+    /// Shares or approvals that are waiting for the watermark write.
     pub withheld: BTreeSet<Session>,
-    /// Answers to fences that wait for every write.
+    /// State recovery answers that are waiting for all pending writes.
     pub due: BTreeSet<(Member, Incarnation, Option<Mark>)>,
 }
 
-/// What one answer to a fence says.
+/// What a peer reports in answer to a state recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Given {
+pub struct RecoveryReport {
     pub own: Incarnation,
     pub mark: Option<Mark>,
-    pub lives: Lives,
+    pub incarnations: Incarnations,
 }
 
-/// An answer on its way, for ever: it may come late, twice or never.
+/// An answer in transit. It stays in the state, so it may arrive late, twice or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
     pub to: Member,
     pub asked: Incarnation,
     pub from: Member,
-    /// `Err`: refused, this incarnation is recorded.
-    pub body: Result<Given, Incarnation>,
+    /// `Err` is a refusal, with the higher incarnation that the peer has recorded.
+    pub body: Result<RecoveryReport, Incarnation>,
 }
 
 /// A disk, and the process that has it open.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// `None`: nothing was copied here yet.
+    /// `None` in the clone's slot until a disk is copied there.
     pub disk: Option<Disk>,
     pub process: Option<Process>,
-    /// How often its process has died.
+    /// How often the process has died.
     pub deaths: u8,
 }
 
-/// What must never be seen.
+/// A safety violation that a step has caused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Wrong {
-    /// A mark went down.
+pub enum Violation {
+    /// A watermark went down.
     Fell,
-    /// A member whose disk was never touched gave for two contents at one height.
+    /// A cosigner whose disk had no fault released shares for two contents at one height.
     GaveTwice,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
-    /// The members', then that of the copy.
+    /// Indexed by [`Slot`].
     pub places: Vec<Place>,
-    /// By machine: the members' own, then that of the copy.
-    pub witnesses: Vec<Option<Witness>>,
+    /// One for each machine: those of the members, followed by that of the clone.
+    pub boot_records: Vec<Option<BootRecord>>,
     /// For each fault, the disk as it was when it was copied.
     pub snapshots: Vec<Option<Disk>>,
     /// How many of the faults have happened.
     pub faults: usize,
-    /// Every question of a fence that was ever sent.
+    /// Every state recovery request that was sent.
     pub asked: BTreeSet<(Member, Incarnation)>,
     pub answers: BTreeSet<Answer>,
-    /// Who has given a share or an approval, as a bit each. What is complete is not kept here.
+    /// For each incomplete session, a bit mask of the members that have released a share or
+    /// approval.
     pub shares: BTreeMap<Session, u8>,
     /// What has been signed.
     pub signed: BTreeSet<(Height, Content)>,
-    /// What each member has ever given for.
-    pub gave: BTreeSet<(Member, Height, Content)>,
-    pub wrong: Option<Wrong>,
-    /// How often somebody has begun again above a higher incarnation.
-    pub again: u8,
+    /// Every height and content for which each member has released a share or approval.
+    pub released: BTreeSet<(Member, Height, Content)>,
+    pub violation: Option<Violation>,
+    /// How often a state recovery has restarted above a higher incarnation.
+    pub recovery_restarts: u8,
     pub deaths: u8,
     pub names: Names,
 }
 
-/// What the members were called at the beginning: states that differ in names alone are one.
+/// The members' original IDs, for printing a trace. Comparison and hashing ignore them, so states
+/// that differ only in member IDs are equal.
 #[derive(Clone, Copy, Debug)]
-pub struct Names(pub [Member; MOST]);
+pub struct Names(pub [Member; MAX_MEMBERS]);
 
 impl Hash for Names {
     fn hash<H: Hasher>(&self, _: &mut H) {}

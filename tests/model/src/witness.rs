@@ -1,143 +1,157 @@
-//! The witness: how a start knows that its disk is current, without asking.
+//! The boot record, which proves to a starting process that its disk is current without asking any
+//! peer.
 
 use crate::mutation::Mutation;
 use crate::protocol::Protocol;
-use crate::state::{Process, Slot, Standing, State, Witness, Write};
+use crate::state::{BootRecord, Process, RecoveryPhase, Slot, State, Write};
 
 impl Protocol {
-    /// Whether a process is the one that writes its machine's witness: proven, locked, and the tag is the disk's.
-    pub fn holds_witness(&self, state: &State, slot: Slot) -> bool {
+    /// Whether a process maintains its machine's boot record: it is proven, holds the lock, and its
+    /// disk has the record's tag.
+    pub fn holds_boot_record(&self, state: &State, slot: Slot) -> bool {
         let (Some(process), Some(disk)) = (state.process(slot), state.disk(slot)) else {
             return false;
         };
-        let witness = state.witnesses[self.machine(slot)];
-        process.standing == Standing::Proven
+        let record = state.boot_records[self.machine(slot)];
+        process.phase == RecoveryPhase::Proven
             && process.lock
             && disk.tag.is_some()
-            && witness.map(|witness| witness.tag) == disk.tag
+            && record.map(|record| record.tag) == disk.tag
     }
 
-    /// Whether another process of this machine has the witness open.
+    /// Whether another process on this machine has locked the boot record.
     pub fn is_locked(&self, state: &State, slot: Slot) -> bool {
         let others = (0..=self.members).filter(|other| *other != slot);
-        let on_it = others.filter(|other| self.machine(*other) == self.machine(slot));
-        let has_it = |other: Slot| state.process(other).is_some_and(|process| process.lock);
-        !self.is(Mutation::NoLock) && on_it.into_iter().any(has_it)
+        let on_machine = others.filter(|other| self.machine(*other) == self.machine(slot));
+        let holds_lock = |other: Slot| state.process(other).is_some_and(|process| process.lock);
+        !self.is(Mutation::NoLock) && on_machine.into_iter().any(holds_lock)
     }
 
-    pub fn witness_proves(&self, state: &State, slot: Slot) -> bool {
+    pub fn boot_record_proves(&self, state: &State, slot: Slot) -> bool {
         if self.is_locked(state, slot) {
             return false;
         }
-        let (Some(disk), Some(witness)) = (state.disk(slot), state.witnesses[self.machine(slot)])
+        let (Some(disk), Some(record)) = (state.disk(slot), state.boot_records[self.machine(slot)])
         else {
             return false;
         };
-        let tag = self.is(Mutation::NoTag) || disk.tag == Some(witness.tag);
+
+        let tag = self.is(Mutation::NoTag) || disk.tag == Some(record.tag);
         tag && match self.mutation {
             Some(Mutation::NoSequence) => true,
             Some(Mutation::OneSequence) => {
-                disk.mark_seq + disk.lives_seq >= witness.mark_seq + witness.lives_seq
+                disk.mark_seq + disk.incarnations_seq >= record.mark_seq + record.incarnations_seq
             }
             Some(Mutation::WitnessExact) => {
-                (disk.mark_seq, disk.lives_seq) == (witness.mark_seq, witness.lives_seq)
+                (disk.mark_seq, disk.incarnations_seq) == (record.mark_seq, record.incarnations_seq)
             }
-            _ => disk.mark_seq >= witness.mark_seq && disk.lives_seq >= witness.lives_seq,
+            _ => {
+                disk.mark_seq >= record.mark_seq && disk.incarnations_seq >= record.incarnations_seq
+            }
         }
     }
 
-    /// A new tag on the disk, then the witness of everything that is there.
-    pub fn write_witness(&self, state: &mut State, slot: Slot, renew: bool) {
+    /// Writes a new tag to the disk, and then a boot record that matches the disk.
+    pub fn write_boot_record(&self, state: &mut State, slot: Slot, renew: bool) {
         let member = self.member(slot);
         let machine = self.machine(slot);
         let disks = self.slots_of(member).filter_map(|slot| state.disk(slot));
         let copies =
             self.faults.iter().zip(&state.snapshots).filter(|(fault, _)| fault.member() == member);
         let disks = disks.chain(copies.filter_map(|(_, snapshot)| snapshot.as_ref()));
-        let witnesses =
-            self.slots_of(member).filter_map(|slot| state.witnesses[self.machine(slot)]);
+        let records =
+            self.slots_of(member).filter_map(|slot| state.boot_records[self.machine(slot)]);
         let known: Vec<u8> =
-            disks.filter_map(|disk| disk.tag).chain(witnesses.map(|witness| witness.tag)).collect();
+            disks.filter_map(|disk| disk.tag).chain(records.map(|record| record.tag)).collect();
         let fresh = (0..=u8::MAX).find(|tag| !known.contains(tag));
+
         let place = &mut state.places[slot];
         let (Some(disk), Some(process)) = (&mut place.disk, &place.process) else { return };
         if renew || disk.tag.is_none() {
             disk.tag = fresh;
         }
-        disk.lives_seq += 1;
+        disk.incarnations_seq += 1;
+
         if let Some(tag) = disk.tag
             && process.lock
         {
-            state.witnesses[machine] =
-                Some(Witness { tag, mark_seq: disk.mark_seq, lives_seq: disk.lives_seq });
+            state.boot_records[machine] = Some(BootRecord {
+                tag,
+                mark_seq: disk.mark_seq,
+                incarnations_seq: disk.incarnations_seq,
+            });
         }
     }
 
-    /// The witness of everything that is on the disk, if this process holds one.
-    pub fn witness_all(&self, state: &mut State, slot: Slot) {
-        if !self.holds_witness(state, slot) {
+    /// Updates the boot record to match the disk, if this process maintains one.
+    pub fn update_boot_record(&self, state: &mut State, slot: Slot) {
+        if !self.holds_boot_record(state, slot) {
             return;
         }
-        let State { places, witnesses, .. } = state;
-        if let (Some(disk), Some(witness)) =
-            (&places[slot].disk, &mut witnesses[self.machine(slot)])
+        let State { places, boot_records: witnesses, .. } = state;
+        if let (Some(disk), Some(record)) = (&places[slot].disk, &mut witnesses[self.machine(slot)])
         {
-            (witness.mark_seq, witness.lives_seq) = (disk.mark_seq, disk.lives_seq);
+            (record.mark_seq, record.incarnations_seq) = (disk.mark_seq, disk.incarnations_seq);
         }
     }
 
-    /// One of the two writes of a mark, or of the records of lives, is done.
-    pub fn write_on(&self, state: &mut State, slot: Slot, what: What) {
-        let witnesses = self.holds_witness(state, slot);
+    /// Finishes the next of the two writes, disk and boot record, for the watermark or the
+    /// incarnations.
+    pub fn advance_write(&self, state: &mut State, slot: Slot, target: WriteTarget) {
+        let has_record = self.holds_boot_record(state, slot);
         let machine = self.machine(slot);
-        let State { places, witnesses: all, .. } = state;
+        let State { places, boot_records: all, .. } = state;
         let place = &mut places[slot];
         let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
-        let write = *what.of(process);
-        // Of two, the disk is the first.
-        let on_disk = if self.is(Mutation::WitnessFirst) && witnesses {
+        let write = *target.progress(process);
+
+        // The disk is normally written first.
+        let on_disk = if self.is(Mutation::WitnessFirst) && has_record {
             write == Write::Halfway
         } else {
             write == Write::Begun
         };
-        let witness = all[machine].as_mut().filter(|_| witnesses);
-        match (what, on_disk) {
-            (What::Mark, true) => {
+
+        let record = all[machine].as_mut().filter(|_| has_record);
+        match (target, on_disk) {
+            (WriteTarget::Mark, true) => {
                 disk.mark = process.mark;
                 disk.mark_seq += 1;
             }
-            (What::Lives, true) => {
-                disk.lives = process.lives;
-                disk.lives_seq += 1;
+            (WriteTarget::Lives, true) => {
+                disk.incarnations = process.incarnations;
+                disk.incarnations_seq += 1;
             }
-            (What::Mark, false) => {
-                if let Some(witness) = witness {
-                    witness.mark_seq = disk.mark_seq + u8::from(write == Write::Begun);
+            (WriteTarget::Mark, false) => {
+                if let Some(record) = record {
+                    record.mark_seq = disk.mark_seq + u8::from(write == Write::Begun);
                 }
             }
-            (What::Lives, false) => {
-                if let Some(witness) = witness {
-                    witness.lives_seq = disk.lives_seq + u8::from(write == Write::Begun);
+            (WriteTarget::Lives, false) => {
+                if let Some(record) = record {
+                    record.incarnations_seq =
+                        disk.incarnations_seq + u8::from(write == Write::Begun);
                 }
             }
         }
-        let halfway = witnesses && write == Write::Begun;
-        *what.of(process) = if halfway { Write::Halfway } else { Write::Done };
+
+        let halfway = has_record && write == Write::Begun;
+        *target.progress(process) = if halfway { Write::Halfway } else { Write::Done };
     }
 }
 
-/// What is written.
+/// The file that a write changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum What {
+pub enum WriteTarget {
     Mark,
     Lives,
 }
 
-impl What {
-    pub const fn of(self, process: &mut Process) -> &mut Write {
+impl WriteTarget {
+    pub const fn progress(self, process: &mut Process) -> &mut Write {
         match self {
             Self::Mark => &mut process.mark_write,
-            Self::Lives => &mut process.lives_write,
+            Self::Lives => &mut process.incarnations_write,
         }
     }
 }

@@ -13,10 +13,10 @@ use cosigner::types::{Algorithm, PublicKey, Signature, Verifier};
 use serde_json::json;
 
 use crate::support::approved;
-use crate::support::kms_fault::{self, Call, KmsFault};
+use crate::support::kms_fault::{self, Call, MockKms};
 use crate::support::ministack::Ministack;
 
-/// The emulator takes any.
+/// Example credentials. The emulator accepts any.
 const CREDENTIALS: [(&str, &str); 4] = [
     ("AWS_ACCESS_KEY_ID", "AKIAIOSFODNN7EXAMPLE"),
     ("AWS_SECRET_ACCESS_KEY", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"),
@@ -24,13 +24,14 @@ const CREDENTIALS: [(&str, &str); 4] = [
     ("AWS_EC2_METADATA_DISABLED", "true"),
 ];
 
-/// Runs a test with `environment` and nothing else that AWS tools read: itself, as a process of its
-/// own. True in that process.
+/// Runs `test` again in a child process whose only AWS configuration is `environment`. Returns
+/// `true` in the child, and `false` in the parent after the child has passed.
 fn in_environment(test: &str, environment: &[(&str, &str)]) -> bool {
     const INSIDE: &str = "COSIGNER_TEST_INSIDE";
     if env::var_os(INSIDE).is_some() {
         return true;
     }
+
     let home = tempfile::tempdir().unwrap();
     let mut command = Command::new(env::current_exe().unwrap());
     let test = format!("backends::awskms_backend::{test}");
@@ -39,10 +40,12 @@ fn in_environment(test: &str, environment: &[(&str, &str)]) -> bool {
         command.env_remove(name);
     }
     command.env("HOME", home.path()).envs(environment.iter().copied());
+
     let output = command.output().unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (said, told) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success() && said.contains("1 passed"), "{said}\n{told}");
+    let stdout = text(&output.stdout);
+    let stderr = text(&output.stderr);
+    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}\n{stderr}");
     false
 }
 
@@ -60,7 +63,7 @@ fn source_of(algorithm: Algorithm, endpoint: String, key_id: &str) -> Source {
     })
 }
 
-fn holds(key: &PublicKey, message: &[u8], signature: Option<&Signature>) {
+fn assert_verifies(key: &PublicKey, message: &[u8], signature: Option<&Signature>) {
     assert!(Verifier::new(key).unwrap().accepts(message, signature.unwrap()));
 }
 
@@ -70,16 +73,16 @@ fn sign(key: &mut dyn WholeKey, height: i64) -> Result<(), KeyFault> {
     let extension = Some(b"extension".to_vec());
     let case = approved::precommit(dir.path(), key.public_key(), height, extension);
     let signed = key.sign(Permit::Approved(case.approved))?;
-    holds(key.public_key(), &case.vote, signed.vote.as_ref());
-    holds(key.public_key(), &case.extension.unwrap(), signed.extension.as_ref());
+    assert_verifies(key.public_key(), &case.vote, signed.vote.as_ref());
+    assert_verifies(key.public_key(), &case.extension.unwrap(), signed.extension.as_ref());
     Ok(())
 }
 
-/// Waits, within a bound, for a key to come back by itself.
-fn comes_back(key: &mut dyn WholeKey) {
-    let begun = Instant::now();
+/// Waits until the key becomes healthy again without intervention.
+fn wait_until_healthy(key: &mut dyn WholeKey) {
+    let started_at = Instant::now();
     while let Err(fault) = key.health() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "still: {fault}");
+        assert!(started_at.elapsed() < Duration::from_secs(20), "still: {fault}");
         thread::sleep(Duration::from_millis(100));
     }
 }
@@ -89,83 +92,92 @@ fn credentials_come_from_the_environment() {
     if !in_environment("credentials_come_from_the_environment", &CREDENTIALS) {
         return;
     }
-    let kms = KmsFault::start([42; 32]);
+    let kms = MockKms::start([42; 32]);
     let mut key =
         Backends::default().open(&source(kms.endpoint(), kms_fault::ALIAS), None).unwrap();
     sign(key.as_mut(), 7).unwrap();
 }
 
+/// Without credentials, the error names the places that were searched.
 #[test]
-fn without_credentials_it_says_where_they_were_looked_for() {
+fn missing_credentials_error_lists_the_searched_locations() {
     let environment = [CREDENTIALS[2], CREDENTIALS[3]];
-    let name = "without_credentials_it_says_where_they_were_looked_for";
+    let name = "missing_credentials_error_lists_the_searched_locations";
     if !in_environment(name, &environment) {
         return;
     }
-    let kms = KmsFault::start([42; 32]);
+    let kms = MockKms::start([42; 32]);
     let refused =
         Backends::default().open(&source(kms.endpoint(), kms_fault::ALIAS), None).err().unwrap();
     let OpenError::Fault { backend: "awskms", fault } = &refused else { panic!("{refused}") };
-    assert_eq!(fault.word(), "credentials");
+    assert_eq!(fault.reason_code(), "credentials");
     assert!(refused.to_string().contains("AWS_ACCESS_KEY_ID"), "{refused}");
 }
 
-/// Opens with `profile`, as the environment of the test says.
-fn open_with_profile(kms: &KmsFault, profile: &str) -> Result<Box<dyn WholeKey>, OpenError> {
+/// Opens the key with `profile`, which is resolved in the test's environment.
+fn open_with_profile(kms: &MockKms, profile: &str) -> Result<Box<dyn WholeKey>, OpenError> {
     let Source::AwsKms(mut source) = source(kms.endpoint(), kms_fault::ALIAS) else { panic!() };
     source.profile = Some(profile.to_owned());
     Backends::default().open(&Source::AwsKms(source), None)
 }
 
+/// A missing profile is an error. The backend does not fall back to the credentials in the
+/// environment.
 #[test]
-fn a_profile_that_does_not_exist_is_named_and_nobody_else_is_used_instead() {
-    let name = "a_profile_that_does_not_exist_is_named_and_nobody_else_is_used_instead";
+fn missing_profile_does_not_fall_back_to_environment_credentials() {
+    let name = "missing_profile_does_not_fall_back_to_environment_credentials";
     if !in_environment(name, &CREDENTIALS) {
         return;
     }
-    let kms = KmsFault::start([42; 32]);
+    let kms = MockKms::start([42; 32]);
     let refused = open_with_profile(&kms, "validators").err().unwrap().to_string();
     assert!(refused.contains("cannot load credentials from profile \"validators\""), "{refused}");
     assert_eq!(kms.calls(Call::GetPublicKey), 0);
 }
 
+/// The backend reads the credentials file again, so a profile that is added later works without a
+/// restart.
 #[test]
-fn credentials_come_from_a_profile_and_files_are_read_anew() {
+fn profile_added_later_is_loaded_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("credentials");
     let environment =
         [CREDENTIALS[2], CREDENTIALS[3], ("AWS_SHARED_CREDENTIALS_FILE", file.to_str().unwrap())];
-    if !in_environment("credentials_come_from_a_profile_and_files_are_read_anew", &environment) {
+    if !in_environment("profile_added_later_is_loaded_without_a_restart", &environment) {
         return;
     }
+
     let file = env::var_os("AWS_SHARED_CREDENTIALS_FILE").unwrap();
     let profile = |name: &str| {
         format!("[{name}]\naws_access_key_id = AKIDEXAMPLE\naws_secret_access_key = secret\n")
     };
     fs::write(&file, profile("somebody")).unwrap();
-    let kms = KmsFault::start([42; 32]);
+    let kms = MockKms::start([42; 32]);
     assert!(open_with_profile(&kms, "validators").is_err());
+
     let Source::AwsKms(mut source) = source(kms.endpoint(), kms_fault::ALIAS) else { panic!() };
     source.profile = Some("validators".to_owned());
     let expected = kms.public_key();
     let mut key = Backends::default().open(&Source::AwsKms(source), Some(&expected)).unwrap();
-    assert_eq!(key.health().unwrap_err().word(), "credentials");
+    assert_eq!(key.health().unwrap_err().reason_code(), "credentials");
+
     fs::write(&file, profile("validators")).unwrap();
-    comes_back(key.as_mut());
+    wait_until_healthy(key.as_mut());
     sign(key.as_mut(), 7).unwrap();
 }
 
+/// The output of a failed `credential_process` may hold secrets, so the error omits it.
 #[test]
-fn what_a_credential_process_prints_is_not_repeated() {
+fn credential_process_output_is_omitted_from_errors() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("config");
     let process = "sh -c 'echo hunter2; echo hunter2 >&2; exit 3'";
     fs::write(&file, format!("[profile validators]\ncredential_process = {process}\n")).unwrap();
     let environment = [CREDENTIALS[2], CREDENTIALS[3], ("AWS_CONFIG_FILE", file.to_str().unwrap())];
-    if !in_environment("what_a_credential_process_prints_is_not_repeated", &environment) {
+    if !in_environment("credential_process_output_is_omitted_from_errors", &environment) {
         return;
     }
-    let kms = KmsFault::start([42; 32]);
+    let kms = MockKms::start([42; 32]);
     let refused = open_with_profile(&kms, "validators").err().unwrap().to_string();
     assert!(refused.contains("exit status: 3"), "{refused}");
     assert!(!refused.contains("hunter2"), "{refused}");
@@ -177,10 +189,13 @@ fn an_emulated_key_signs_by_id_arn_and_alias() {
     if !in_environment("an_emulated_key_signs_by_id_arn_and_alias", &CREDENTIALS) {
         return;
     }
+
     let kms = Ministack::start();
-    let made = kms.create_key();
-    let (id, arn) = (made["KeyId"].as_str().unwrap(), made["Arn"].as_str().unwrap());
+    let metadata = kms.create_key();
+    let id = metadata["KeyId"].as_str().unwrap();
+    let arn = metadata["Arn"].as_str().unwrap();
     kms.create_alias("alias/validator", id);
+
     let mut public_keys = Vec::new();
     for name in [id, arn, "alias/validator"] {
         let mut key = Backends::default().open(&source(kms.endpoint(), name), None).unwrap();
@@ -190,13 +205,14 @@ fn an_emulated_key_signs_by_id_arn_and_alias() {
     }
     public_keys.dedup();
     assert_eq!(public_keys.len(), 1);
-    // Opened as the chain's key, and not as another's.
+
+    // The key opens if it matches the expected public key, and is refused otherwise.
     let by_alias = source(kms.endpoint(), "alias/validator");
     Backends::default().open(&by_alias, Some(&public_keys[0])).unwrap();
     let other = PublicKey::ed25519([9; 32]);
     let refused = Backends::default().open(&by_alias, Some(&other)).err().unwrap();
     let OpenError::Fault { fault, .. } = refused else { panic!("{refused}") };
-    assert_eq!(fault.word(), "wrong_key");
+    assert_eq!(fault.reason_code(), "wrong_key");
 }
 
 #[test]
@@ -205,14 +221,16 @@ fn emulated_secp256k1_keys_sign_for_both_algorithms() {
     if !in_environment("emulated_secp256k1_keys_sign_for_both_algorithms", &CREDENTIALS) {
         return;
     }
+
     let kms = Ministack::start();
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
-        let made = kms.create_key_of(algorithm);
-        let id = made["KeyId"].as_str().unwrap();
+        let metadata = kms.create_key_of(algorithm);
+        let id = metadata["KeyId"].as_str().unwrap();
         let by_id = source_of(algorithm, kms.endpoint(), id);
         let mut key = Backends::default().open(&by_id, None).unwrap();
         assert_eq!(key.public_key().algorithm(), algorithm);
-        // Its nonces are random: each signature has another s, and another v.
+        // ECDSA nonces are random, so many signatures are needed to cover different values of s and
+        // v.
         for height in 1..20 {
             sign(key.as_mut(), height).unwrap();
         }
@@ -229,19 +247,22 @@ fn emulated_keys_that_cannot_be_used_are_refused() {
     if !in_environment("emulated_keys_that_cannot_be_used_are_refused", &CREDENTIALS) {
         return;
     }
+
     let kms = Ministack::start();
-    let word = |name: &str| {
+    let reason_code = |name: &str| {
         let refused = Backends::default().open(&source(kms.endpoint(), name), None).err().unwrap();
         let OpenError::Fault { fault, .. } = refused else { panic!("{refused}") };
-        fault.word()
+        fault.reason_code()
     };
-    assert_eq!(word("alias/nobody"), "not_found");
+
+    assert_eq!(reason_code("alias/nobody"), "not_found");
     let curve = json!({ "KeySpec": "ECC_NIST_P256", "KeyUsage": "SIGN_VERIFY" });
-    let made = kms.call("CreateKey", &curve);
-    assert_eq!(word(made["KeyMetadata"]["KeyId"].as_str().unwrap()), "unfit");
+    let created = kms.call("CreateKey", &curve);
+    assert_eq!(reason_code(created["KeyMetadata"]["KeyId"].as_str().unwrap()), "unfit");
+
     // A key that is disabled while it is in use.
-    let made = kms.create_key();
-    let id = made["KeyId"].as_str().unwrap();
+    let created = kms.create_key();
+    let id = created["KeyId"].as_str().unwrap();
     let mut key = Backends::default().open(&source(kms.endpoint(), id), None).unwrap();
     kms.call("DisableKey", &json!({ "KeyId": id }));
     let fault = sign(key.as_mut(), 7).unwrap_err();
@@ -252,14 +273,15 @@ fn emulated_keys_that_cannot_be_used_are_refused() {
 
 #[test]
 #[ignore = "needs the KMS emulator; step: kms"]
-fn an_emulated_key_that_goes_away_or_hangs_comes_back_by_itself() {
-    let name = "an_emulated_key_that_goes_away_or_hangs_comes_back_by_itself";
+fn emulated_kms_key_recovers_after_an_outage_or_hang() {
+    let name = "emulated_kms_key_recovers_after_an_outage_or_hang";
     if !in_environment(name, &CREDENTIALS) {
         return;
     }
+
     let mut kms = Ministack::start();
-    let made = kms.create_key();
-    kms.create_alias("alias/validator", made["KeyId"].as_str().unwrap());
+    let metadata = kms.create_key();
+    kms.create_alias("alias/validator", metadata["KeyId"].as_str().unwrap());
     let alias = source(kms.endpoint(), "alias/validator");
     let mut key = Backends::default().open(&alias, None).unwrap();
     sign(key.as_mut(), 7).unwrap();
@@ -269,27 +291,29 @@ fn an_emulated_key_that_goes_away_or_hangs_comes_back_by_itself() {
     let mut height = 8;
     while since.elapsed() < Duration::from_secs(5) {
         let fault = sign(key.as_mut(), height).unwrap_err();
-        assert_eq!(fault.word(), "unreachable", "{fault}");
+        assert_eq!(fault.reason_code(), "unreachable", "{fault}");
         assert!(!fault.to_string().contains('\n'), "{fault}");
         height += 1;
         thread::sleep(Duration::from_millis(200));
     }
-    // A start meanwhile, with the key known.
+
+    // A cosigner that knows the public key can start during the outage.
     let expected = key.public_key().clone();
     let mut started = Backends::default().open(&alias, Some(&expected)).unwrap();
-    assert_eq!(started.health().unwrap_err().word(), "unreachable");
+    assert_eq!(started.health().unwrap_err().reason_code(), "unreachable");
+
     kms.start_again();
     for key in [&mut key, &mut started] {
-        comes_back(key.as_mut());
+        wait_until_healthy(key.as_mut());
         sign(key.as_mut(), 100).unwrap();
     }
 
     kms.freeze();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let fault = sign(key.as_mut(), 101).unwrap_err();
-    assert_eq!(fault.word(), "no_answer", "{fault}");
-    assert!(begun.elapsed() < Duration::from_secs(3), "took {:?}", begun.elapsed());
+    assert_eq!(fault.reason_code(), "no_answer", "{fault}");
+    assert!(started_at.elapsed() < Duration::from_secs(3), "took {:?}", started_at.elapsed());
     kms.thaw();
-    comes_back(key.as_mut());
+    wait_until_healthy(key.as_mut());
     sign(key.as_mut(), 102).unwrap();
 }

@@ -1,7 +1,8 @@
-//! A whole key goes away, answers wrongly, and comes back, while a validator goes on asking.
+//! The backend of a whole key goes offline, returns wrong results and recovers, while a node keeps
+//! requesting votes.
 //!
-//! What is tested is the same each time: nothing wrong is ever answered, the operator reads the cause on
-//! every page, and the node signs again by itself once it can.
+//! Every test checks the same things: no invalid signature reaches the node, `/readyz`, `/status`
+//! and the log name the cause, and the cosigner resumes signing by itself.
 
 #![cfg(all(feature = "pkcs11", feature = "awskms"))]
 
@@ -9,125 +10,138 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::kms::{self, SECRETS};
-use crate::support::kms_fault::{Answer, Call, KmsFault};
+use crate::support::kms_fault::{Answer, Call, MockKms};
 use crate::support::softhsm::{PIN, SoftHsm};
 use crate::support::wait;
 use serde_json::{Value, json};
 
-/// A vote is asked for this often, as CometBFT asks again for one that is not answered.
-const PACE: Duration = Duration::from_millis(100);
+/// The time between requests, which matches CometBFT's retry interval.
+const VOTE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Longest for which one vote is asked for while the key is away.
-const ONE_VOTE: Duration = Duration::from_secs(1);
+/// How long the node of a standalone signer waits for one vote.
+const STANDALONE_VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How soon a fault must be seen and said.
-const SEEN: Duration = Duration::from_secs(10);
+/// How soon a fault must be detected and reported.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How soon the node must sign again. Looking at a failed key each half second, it takes about one
-/// second; the rest is for a busy machine.
-const BACK: Duration = Duration::from_secs(10);
+/// How soon signing must resume. The cosigner checks a failed key every half second, so it takes
+/// about one second. The rest is a margin for a busy machine.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a fault lasts.
-const AWAY: Duration = Duration::from_secs(5);
+const FAULT_DURATION: Duration = Duration::from_secs(5);
 
-/// A node alone with its validator, which asks for one height after the other.
-struct Watch {
+/// A standalone signer and its node, which requests one height after another.
+struct StandaloneRig {
     cluster: Cluster,
-    asker: Asker,
+    asker: MockNode,
     height: i64,
-    /// What the last refused vote was told.
-    told: Option<String>,
+    /// The error text of the last refused vote.
+    last_refusal: Option<String>,
 }
 
-impl Watch {
-    /// Signs already.
-    fn new(shape: Shape) -> Self {
-        let mut asker = Asker::listen();
+impl StandaloneRig {
+    /// Starts the signer and waits until it has signed three votes.
+    fn new(shape: ClusterSpec) -> Self {
+        let mut asker = MockNode::listen();
         let mut cluster = Cluster::new(shape.validator(1, asker.address()));
         cluster.start_all();
         asker.verify_with(cluster.public_key());
-        let mut watch = Self { cluster, asker, height: 0, told: None };
+
+        let mut rig = Self { cluster, asker, height: 0, last_refusal: None };
         for _ in 0..3 {
-            watch.signs_again();
+            rig.wait_until_signing();
         }
-        watch
+        rig
     }
 
-    /// Asks for the next vote; true if it was signed. A signature that does not verify ends the test.
+    /// Requests the next vote, and returns whether it was signed. Panics on an invalid signature.
     fn vote(&mut self) -> bool {
         self.height += 1;
-        let mut ask = Ask::new(Kind::Precommit, self.height, [7; 32]);
+        let mut ask = NodeRequest::new(Kind::Precommit, self.height, [7; 32]);
         ask.extension = Some(b"extension".to_vec());
-        let begun = Instant::now();
-        let ending = self.asker.ask(&ask, ONE_VOTE);
-        thread::sleep(PACE.saturating_sub(begun.elapsed()));
+
+        let started_at = Instant::now();
+        let ending = self.asker.ask(&ask, STANDALONE_VOTE_TIMEOUT);
+        thread::sleep(VOTE_INTERVAL.saturating_sub(started_at.elapsed()));
+
         match ending {
-            Ending::Signed(_) => true,
-            Ending::Refused(text) => {
-                self.told = Some(text);
+            SignOutcome::Signed(_) => true,
+            SignOutcome::Refused(text) => {
+                self.last_refusal = Some(text);
                 false
             }
-            Ending::Silent => false,
-            Ending::Invalid(error) => panic!("a wrong answer has left: {error}"),
+            SignOutcome::Silent => false,
+            SignOutcome::Invalid(error) => panic!("a wrong answer has left: {error}"),
         }
     }
 
-    /// Votes until one is signed, within a bound.
+    /// Requests votes until one is signed, and returns how long that took.
     #[track_caller]
-    fn signs_again(&mut self) -> Duration {
-        let begun = Instant::now();
+    fn wait_until_signing(&mut self) -> Duration {
+        let started_at = Instant::now();
         while !self.vote() {
-            let waited = begun.elapsed();
-            assert!(waited < BACK, "not signed for {waited:?}: {:?}", self.not_ready());
+            let waited = started_at.elapsed();
+            assert!(waited < RECOVERY_TIMEOUT, "not signed for {waited:?}: {:?}", self.not_ready());
         }
         self.cluster.assert_running();
-        begun.elapsed()
+        started_at.elapsed()
     }
 
-    /// The line of `/readyz` about the key, if it answers 503.
+    /// Returns the line about the key from `/readyz`, if the status is 503.
     fn not_ready(&self) -> Option<String> {
         unavailable(&self.cluster, 1)
     }
 
-    /// Votes while the key has this fault: none is signed, and every page says why.
+    /// Requests votes for at least `time`. Checks that none is signed, and that `/readyz`,
+    /// `/status` and the log report the reason `code`. Returns the line from `/readyz`.
     #[track_caller]
-    fn fails_for(&mut self, word: &str, time: Duration) -> String {
-        let begun = Instant::now();
-        let (mut asked, mut said) = (0, None);
-        while said.is_none() || begun.elapsed() < time {
-            assert!(!self.vote(), "height {} is signed though the key {word}", self.height);
+    fn assert_fails_for(&mut self, code: &str, time: Duration) -> String {
+        let started_at = Instant::now();
+        let mut asked = 0;
+        let mut reported = None;
+        while reported.is_none() || started_at.elapsed() < time {
+            assert!(!self.vote(), "height {} is signed though the key {code}", self.height);
             asked += 1;
+
             let line = self.not_ready();
-            let names = line.as_ref().is_some_and(|line| line.contains(&format!(" {word}: ")));
-            if names {
-                said = line;
+            let names_code = line.as_ref().is_some_and(|line| line.contains(&format!(" {code}: ")));
+            if names_code {
+                reported = line;
             } else {
-                assert!(begun.elapsed() < SEEN, "/readyz does not say {word}: {line:?}");
+                assert!(
+                    started_at.elapsed() < DETECTION_TIMEOUT,
+                    "/readyz does not say {code}: {line:?}"
+                );
             }
         }
+
         let fault = &self.cluster.status(1)["chains"][0]["key_fault"];
-        assert_eq!(fault["cause"], word, "{fault}");
-        self.assert_logged("WARN", word);
-        println!("{word}: {asked} votes not signed; {}", said.as_deref().unwrap());
-        said.unwrap()
+        assert_eq!(fault["cause"], code, "{fault}");
+        self.assert_logged("WARN", code);
+        println!("{code}: {asked} votes not signed; {}", reported.as_deref().unwrap());
+        reported.unwrap()
     }
 
-    /// After the fault: signs again, says that it is ready, and has named no secret anywhere.
+    /// Checks that signing resumes, the cosigner reports that it is ready, and its log has no
+    /// secret.
     #[track_caller]
-    fn recovers(&mut self) {
-        let took = self.signs_again();
+    fn assert_recovers(&mut self) {
+        let took = self.wait_until_signing();
         println!("signs again after {took:?}");
+
         self.cluster.wait_ready(1);
         wait::until(
-            BACK,
+            RECOVERY_TIMEOUT,
             || "no fault in /status".into(),
             || self.cluster.status(1)["chains"][0]["key_fault"].is_null(),
         );
+
         assert!(self.vote() && self.vote(), "it signs again, and then it does not");
         self.cluster.assert_running();
+
         let log = self.cluster.logs().remove(0);
         for secret in SECRETS.iter().chain([&PIN]) {
             assert!(!log.contains(secret), "the log has a secret");
@@ -135,15 +149,15 @@ impl Watch {
     }
 
     #[track_caller]
-    fn assert_logged(&self, level: &str, word: &str) {
+    fn assert_logged(&self, level: &str, code: &str) {
         let log = self.cluster.logs().remove(0);
         let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
         let mut lines = lines.filter(|line| line["level"] == level);
-        assert!(lines.any(|line| line["cause"] == word), "no {level} about {word}");
+        assert!(lines.any(|line| line["cause"] == code), "no {level} about {code}");
     }
 }
 
-/// The line of a member's `/readyz` about its key, if it answers 503.
+/// Returns the line about the key from a cosigner's `/readyz`, if the status is 503.
 fn unavailable(cluster: &Cluster, id: usize) -> Option<String> {
     let answer = cluster.get(id, "/readyz").filter(|answer| answer.status == 503)?;
     answer.body.lines().find(|line| line.starts_with("key_unavailable ")).map(str::to_owned)
@@ -151,63 +165,70 @@ fn unavailable(cluster: &Cluster, id: usize) -> Option<String> {
 
 #[test]
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
-fn a_token_that_is_removed_and_put_back_signs_again_by_itself() {
+fn signing_recovers_after_a_token_is_removed_and_reinserted() {
     let token = SoftHsm::imported([42; 32]);
-    let mut watch = Watch::new(Shape::alone(token.backend()));
-    // Its directory is gone, as when a mount is lost: the module does not even start.
+    let mut rig = StandaloneRig::new(ClusterSpec::standalone(token.backend()));
+
+    // Without its token directory, as after a lost mount, the PKCS#11 module does not even
+    // initialise.
     token.take_away();
-    let line = watch.fails_for("unreachable", AWAY);
+    let line = rig.assert_fails_for("unreachable", FAULT_DURATION);
     assert!(line.contains("CKR_GENERAL_ERROR"), "{line}");
     token.bring_back();
-    watch.recovers();
-    // The module runs, and the slot is empty.
+    rig.assert_recovers();
+
+    // Now the module initialises, but the slot is empty.
     token.pull_out();
-    let line = watch.fails_for("not_found", AWAY);
+    let line = rig.assert_fails_for("not_found", FAULT_DURATION);
     assert!(line.contains("no token with label"), "{line}");
-    let told = watch.told.take().expect("a refusal, after `give_up_after`");
-    assert!(told.contains("no token with label"), "{told}");
+    let refusal = rig.last_refusal.take().expect("a refusal, after `give_up_after`");
+    assert!(refusal.contains("no token with label"), "{refusal}");
     token.bring_back();
-    watch.recovers();
+    rig.assert_recovers();
 }
 
+/// A wrong PIN at a restart is reported, and correcting the PIN file needs no further restart.
 #[test]
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
-fn a_wrong_pin_at_a_restart_is_named_and_corrected_without_another_one() {
+fn wrong_pin_is_reported_and_corrected_without_a_restart() {
     let token = SoftHsm::imported([42; 32]);
-    let mut watch = Watch::new(Shape::alone(token.backend()));
-    watch.cluster.kill(1);
+    let mut rig = StandaloneRig::new(ClusterSpec::standalone(token.backend()));
+
+    rig.cluster.kill(1);
     token.write_pin("wrong-pin");
-    watch.cluster.start(1);
-    let line = watch.fails_for("pin", AWAY);
+    rig.cluster.start(1);
+    let line = rig.assert_fails_for("pin", FAULT_DURATION);
     assert!(line.contains(token.pin_file().to_str().unwrap()), "{line}");
-    assert!(!watch.cluster.logs()[0].contains("wrong-pin"), "the log has the PIN");
+    assert!(!rig.cluster.logs()[0].contains("wrong-pin"), "the log has the PIN");
+
     token.write_pin(PIN);
-    watch.recovers();
+    rig.assert_recovers();
 }
 
-/// A KMS and a node alone that uses it.
-fn with_kms() -> (KmsFault, kms::Environment, Watch) {
-    let (kms, environment) = (KmsFault::start([42; 32]), kms::Environment::new());
-    let watch = Watch::new(Shape::alone(environment.told(&kms)));
-    (kms, environment, watch)
+/// Starts a mock KMS and a standalone signer that uses it.
+fn with_kms() -> (MockKms, kms::Environment, StandaloneRig) {
+    let (kms, environment) = (MockKms::start([42; 32]), kms::Environment::new());
+    let rig = StandaloneRig::new(ClusterSpec::standalone(environment.mock_backend(&kms)));
+    (kms, environment, rig)
 }
 
 #[test]
-fn a_kms_that_is_away_for_five_seconds_is_named_and_found_again() {
-    let (kms, _environment, mut watch) = with_kms();
+fn kms_outage_is_reported_and_signing_recovers() {
+    let (kms, _environment, mut rig) = with_kms();
     let address = kms.address();
     drop(kms);
-    watch.fails_for("unreachable", AWAY);
-    let told = watch.told.take().expect("a refusal, after `give_up_after`");
-    assert!(told.contains("cannot be reached"), "{told}");
-    let _kms = KmsFault::start_on([42; 32], address);
-    watch.recovers();
+    rig.assert_fails_for("unreachable", FAULT_DURATION);
+    let refusal = rig.last_refusal.take().expect("a refusal, after `give_up_after`");
+    assert!(refusal.contains("cannot be reached"), "{refusal}");
+    let _kms = MockKms::start_on([42; 32], address);
+    rig.assert_recovers();
 }
 
+/// Each KMS error maps to a reason code and a hint for the operator, without leaking credentials.
 #[test]
-fn what_kms_says_about_the_account_is_told_to_the_operator() {
-    let (kms, _environment, mut watch) = with_kms();
-    for (answer, word, names) in [
+fn kms_errors_map_to_reason_codes_and_hints() {
+    let (kms, _environment, mut rig) = with_kms();
+    for (answer, code, hint) in [
         (Answer::Error(400, "ThrottlingException", "Rate exceeded"), "throttled", "quota"),
         (Answer::Error(400, "ExpiredTokenException", "expired {token}"), "credentials", "Sign in"),
         (Answer::Error(400, "AccessDeniedException", "no"), "credentials", "kms:Sign"),
@@ -215,30 +236,32 @@ fn what_kms_says_about_the_account_is_told_to_the_operator() {
         (Answer::Broken, "unreachable", "HTTP 500"),
     ] {
         kms.answer(answer);
-        let line = watch.fails_for(word, Duration::ZERO);
-        assert!(line.contains(names) && !line.contains(SECRETS[1]), "{line}");
+        let line = rig.assert_fails_for(code, Duration::ZERO);
+        assert!(line.contains(hint) && !line.contains(SECRETS[1]), "{line}");
         kms.answer(Answer::Right);
-        watch.recovers();
+        rig.assert_recovers();
     }
 }
 
 #[test]
-fn a_kms_that_is_late_is_waited_for_and_one_that_hangs_is_named() {
-    let (kms, _environment, mut watch) = with_kms();
+fn slow_kms_is_tolerated_and_hanging_kms_is_reported() {
+    let (kms, _environment, mut rig) = with_kms();
     kms.answer(Answer::Slow(Duration::from_millis(200)));
     for _ in 0..5 {
-        watch.signs_again();
+        rig.wait_until_signing();
     }
+
     kms.answer(Answer::Slow(Duration::from_secs(3)));
-    watch.fails_for("no_answer", AWAY);
+    rig.assert_fails_for("no_answer", FAULT_DURATION);
     kms.answer(Answer::Right);
-    watch.recovers();
+    rig.assert_recovers();
 }
 
+/// An invalid KMS response never reaches the node as a signature.
 #[test]
-fn nothing_wrong_that_kms_answers_leaves_the_node() {
-    let (kms, _environment, mut watch) = with_kms();
-    for (answer, word) in [
+fn invalid_kms_response_never_reaches_the_node() {
+    let (kms, _environment, mut rig) = with_kms();
+    for (answer, code) in [
         (Answer::OtherBytes, "bad_signature"),
         (Answer::OtherKey, "bad_signature"),
         (Answer::With(json!({ "Signature": "bm90aGluZw==" })), "bad_signature"),
@@ -249,38 +272,41 @@ fn nothing_wrong_that_kms_answers_leaves_the_node() {
         (Answer::Closed, "unreachable"),
     ] {
         kms.answer_to(Call::Sign, answer);
-        watch.fails_for(word, Duration::ZERO);
+        rig.assert_fails_for(code, Duration::ZERO);
         kms.answer(Answer::Right);
-        watch.recovers();
+        rig.assert_recovers();
     }
+
     kms.answer(Answer::OtherKey);
-    watch.fails_for("wrong_key", Duration::ZERO);
+    rig.assert_fails_for("wrong_key", Duration::ZERO);
     kms.answer(Answer::Right);
-    watch.recovers();
+    rig.assert_recovers();
 }
 
-/// A cluster whose members reach one key, each through a KMS of its own, and have a validator each.
-struct Region {
+/// Three cosigners that use one key. Each has its own mock KMS and its own node.
+struct KmsCluster {
     cluster: Cluster,
-    askers: Vec<Asker>,
-    kms: Vec<Option<KmsFault>>,
+    askers: Vec<MockNode>,
+    kms: Vec<Option<MockKms>>,
     height: i64,
     _environment: kms::Environment,
 }
 
-/// How long CometBFT goes on asking for one vote.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long CometBFT retries one vote.
+const CLUSTER_VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Region {
+impl KmsCluster {
     fn new() -> Self {
         let environment = kms::Environment::new();
-        let kms: Vec<KmsFault> = (0..3).map(|_| KmsFault::start([42; 32])).collect();
-        let mut askers: Vec<Asker> = (0..3).map(|_| Asker::listen()).collect();
-        let mut shape = Shape::around(environment.told(&kms[0]), 3);
+        let kms: Vec<MockKms> = (0..3).map(|_| MockKms::start([42; 32])).collect();
+        let mut askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
+
+        let mut shape = ClusterSpec::with_backend(environment.mock_backend(&kms[0]), 3);
         for id in 1..=3 {
             shape = shape.validator(id, askers[id - 1].address());
             shape = shape.endpoint(id, kms[id - 1].endpoint());
         }
+
         let mut cluster = Cluster::new(shape);
         cluster.start_all();
         for asker in &mut askers {
@@ -290,142 +316,165 @@ impl Region {
         Self { cluster, askers, kms, height: 0, _environment: environment }
     }
 
-    /// All validators ask for the next vote at once; how each of them fared.
-    fn vote(&mut self, pace: Duration) -> Vec<Ending> {
+    /// All nodes request the next vote concurrently. Returns the outcome for each node.
+    fn vote(&mut self, pace: Duration) -> Vec<SignOutcome> {
         self.height += 1;
-        let ask = Ask::new(Kind::Prevote, self.height, [7; 32]);
-        let begun = Instant::now();
+        let ask = NodeRequest::new(Kind::Prevote, self.height, [7; 32]);
+        let started_at = Instant::now();
         let endings = thread::scope(|scope| {
-            let ask = |asker: &mut Asker| asker.ask(&ask, PATIENCE);
+            let ask = |asker: &mut MockNode| asker.ask(&ask, CLUSTER_VOTE_TIMEOUT);
             let asked = self.askers.iter_mut().map(|asker| scope.spawn(move || ask(asker)));
             let asked: Vec<_> = asked.collect();
             asked.into_iter().map(|thread| thread.join().unwrap()).collect()
         });
-        thread::sleep(pace.saturating_sub(begun.elapsed()));
+        thread::sleep(pace.saturating_sub(started_at.elapsed()));
         endings
     }
 
-    /// The next vote is signed at every member.
+    /// Checks that every node gets a signature for the next vote.
     #[track_caller]
-    fn signs(&mut self) {
-        self.signs_at(PACE);
+    fn assert_signs(&mut self) {
+        self.assert_signs_at_pace(VOTE_INTERVAL);
     }
 
     #[track_caller]
-    fn signs_at(&mut self, pace: Duration) {
+    fn assert_signs_at_pace(&mut self, pace: Duration) {
         let endings = self.vote(pace);
         for (index, ending) in endings.iter().enumerate() {
-            let (id, height) = (index + 1, self.height);
-            assert!(matches!(ending, Ending::Signed(_)), "{height} lost at {id}: {ending:?}");
+            let id = index + 1;
+            let height = self.height;
+            assert!(matches!(ending, SignOutcome::Signed(_)), "{height} lost at {id}: {ending:?}");
         }
     }
 
-    /// The KMS of a member refuses connections; where it was.
-    fn take_away(&mut self, id: usize) -> SocketAddr {
+    /// Stops a cosigner's KMS, so that it refuses connections. Returns its address.
+    fn stop_kms(&mut self, id: usize) -> SocketAddr {
         self.kms[id - 1].take().unwrap().address()
     }
 
-    /// The same address answers rightly.
-    fn bring_back(&mut self, id: usize, address: SocketAddr) {
+    /// Starts a healthy KMS at the previous address.
+    fn restart_kms(&mut self, id: usize, address: SocketAddr) {
         drop(self.kms[id - 1].take());
-        self.kms[id - 1] = Some(KmsFault::start_on([42; 32], address));
+        self.kms[id - 1] = Some(MockKms::start_on([42; 32], address));
     }
 }
 
-/// The leader's key fails by `fate`: no vote is lost anywhere, and after some seconds another one leads.
-fn others_sign_and_then_lead(word: &str, pace: Duration, fate: impl FnOnce(&mut Region, usize)) {
-    let mut region = Region::new();
+/// `break_key` makes the leader's key fail. No node may lose a vote, and another cosigner must
+/// become the leader within seconds.
+fn assert_leader_fails_over(
+    code: &str,
+    pace: Duration,
+    break_key: impl FnOnce(&mut KmsCluster, usize),
+) {
+    let mut rig = KmsCluster::new();
     for _ in 0..10 {
-        region.signs();
+        rig.assert_signs();
     }
-    let leader = region.cluster.wait_leader();
-    let address = region.kms[leader - 1].as_ref().unwrap().address();
-    fate(&mut region, leader);
-    let begun = Instant::now();
-    while [None, Some(leader)].contains(&region.cluster.leader_seen_by(leader)) {
-        region.signs_at(pace);
-        assert!(begun.elapsed() < SEEN, "member {leader} leads on without its key");
+
+    let leader = rig.cluster.wait_leader();
+    let address = rig.kms[leader - 1].as_ref().unwrap().address();
+    break_key(&mut rig, leader);
+
+    let started_at = Instant::now();
+    while [None, Some(leader)].contains(&rig.cluster.leader_seen_by(leader)) {
+        rig.assert_signs_at_pace(pace);
+        assert!(
+            started_at.elapsed() < DETECTION_TIMEOUT,
+            "member {leader} leads on without its key"
+        );
     }
-    println!("{word}: another leader after {:?}", begun.elapsed());
-    assert_ne!(region.cluster.wait_leader(), leader);
-    let line = unavailable(&region.cluster, leader).expect("503 where the key cannot be used");
-    assert!(line.contains(&format!(" {word}: ")), "{line}");
+    println!("{code}: another leader after {:?}", started_at.elapsed());
+
+    assert_ne!(rig.cluster.wait_leader(), leader);
+    let line = unavailable(&rig.cluster, leader).expect("503 where the key cannot be used");
+    assert!(line.contains(&format!(" {code}: ")), "{line}");
+
     for _ in 0..20 {
-        region.signs();
+        rig.assert_signs();
     }
     for id in (1..=3).filter(|id| *id != leader) {
-        assert_eq!(unavailable(&region.cluster, id), None, "member {id} has its key");
+        assert_eq!(unavailable(&rig.cluster, id), None, "member {id} has its key");
     }
-    region.bring_back(leader, address);
-    region.cluster.wait_ready(leader);
-    region.signs();
-    region.cluster.assert_running();
+
+    rig.restart_kms(leader, address);
+    rig.cluster.wait_ready(leader);
+    rig.assert_signs();
+    rig.cluster.assert_running();
 }
 
 #[test]
-fn a_leader_without_its_kms_lets_others_sign_and_then_lead() {
-    others_sign_and_then_lead("unreachable", PACE, |region, leader| {
-        region.take_away(leader);
+fn leader_fails_over_when_its_kms_is_unreachable() {
+    assert_leader_fails_over("unreachable", VOTE_INTERVAL, |rig, leader| {
+        rig.stop_kms(leader);
     });
 }
 
 #[test]
-fn a_leader_whose_kms_hangs_lets_others_sign_and_then_lead() {
-    others_sign_and_then_lead("no_answer", PACE, |region, leader| {
-        let kms = region.kms[leader - 1].as_ref().unwrap();
+fn leader_fails_over_when_its_kms_hangs() {
+    assert_leader_fails_over("no_answer", VOTE_INTERVAL, |rig, leader| {
+        let kms = rig.kms[leader - 1].as_ref().unwrap();
         kms.answer(Answer::Slow(Duration::from_secs(3)));
     });
 }
 
-/// With pauses between the votes in which the key's public half can be read as ever.
+/// The votes are far enough apart for health checks to run between them. Those still succeed,
+/// because the public key stays readable.
 #[test]
-fn a_leader_whose_kms_signs_wrongly_lets_others_sign_and_then_lead() {
+fn leader_fails_over_when_its_kms_returns_invalid_signatures() {
     let pace = Duration::from_millis(1500);
-    others_sign_and_then_lead("bad_signature", pace, |region, leader| {
-        let kms = region.kms[leader - 1].as_ref().unwrap();
+    assert_leader_fails_over("bad_signature", pace, |rig, leader| {
+        let kms = rig.kms[leader - 1].as_ref().unwrap();
         kms.answer_to(Call::Sign, Answer::OtherBytes);
     });
 }
 
 #[test]
-fn a_cluster_without_any_kms_says_so_and_signs_when_one_is_back() {
-    let mut region = Region::new();
-    region.signs();
-    let addresses = [1, 2, 3].map(|id| region.take_away(id));
-    let begun = Instant::now();
-    let told = loop {
-        assert!(begun.elapsed() < SEEN, "no refusal since {begun:?}");
-        let mut told = Vec::new();
-        for ending in region.vote(PACE) {
+fn cluster_reports_a_total_kms_outage_and_signs_when_one_returns() {
+    let mut rig = KmsCluster::new();
+    rig.assert_signs();
+
+    let addresses = [1, 2, 3].map(|id| rig.stop_kms(id));
+    let started_at = Instant::now();
+    let refusals = loop {
+        assert!(started_at.elapsed() < DETECTION_TIMEOUT, "no refusal since {started_at:?}");
+        let mut refusals = Vec::new();
+        for ending in rig.vote(VOTE_INTERVAL) {
             match ending {
-                Ending::Refused(text) => told.push(text),
-                Ending::Silent => {}
+                SignOutcome::Refused(text) => refusals.push(text),
+                SignOutcome::Silent => {}
                 other => panic!("answered without a key: {other:?}"),
             }
         }
-        if told.len() == 3 {
-            break told;
+        if refusals.len() == 3 {
+            break refusals;
         }
     };
-    println!("the validators are told {told:?}");
-    for text in &told {
+
+    println!("the validators are told {refusals:?}");
+    for text in &refusals {
         assert!(text.contains("cannot be reached"), "{text}");
     }
     for id in 1..=3 {
-        let line = wait::some(SEEN, || format!("503 at {id}"), || unavailable(&region.cluster, id));
+        let line = wait::some(
+            DETECTION_TIMEOUT,
+            || format!("503 at {id}"),
+            || unavailable(&rig.cluster, id),
+        );
         assert!(line.contains(" unreachable: "), "{line}");
     }
-    // One of them is enough, whoever leads.
-    region.bring_back(2, addresses[1]);
-    let begun = Instant::now();
-    while region.vote(PACE).iter().any(|ending| !matches!(ending, Ending::Signed(_))) {
-        assert!(begun.elapsed() < BACK, "not signed with the key of member 2");
+
+    // One working KMS is enough, regardless of which cosigner is the leader.
+    rig.restart_kms(2, addresses[1]);
+    let started_at = Instant::now();
+    while rig.vote(VOTE_INTERVAL).iter().any(|ending| !matches!(ending, SignOutcome::Signed(_))) {
+        assert!(started_at.elapsed() < RECOVERY_TIMEOUT, "not signed with the key of member 2");
     }
-    println!("signs again after {:?}", begun.elapsed());
+    println!("signs again after {:?}", started_at.elapsed());
+
     for id in [1, 3] {
-        region.bring_back(id, addresses[id - 1]);
-        region.cluster.wait_ready(id);
+        rig.restart_kms(id, addresses[id - 1]);
+        rig.cluster.wait_ready(id);
     }
-    region.signs();
-    region.cluster.assert_running();
+    rig.assert_signs();
+    rig.cluster.assert_running();
 }

@@ -1,4 +1,4 @@
-//! The gRPC service of a real process, asked by a client of the same protocol.
+//! Tests the gRPC signing service of a real process with a gRPC client.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -17,8 +17,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use tonic::Code;
 
-/// Longest payload.
-const LONGEST: usize = 1 << 20;
+const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 const NOT_FOR_CALLER: &str = "there is no such key for this caller";
 
 fn public(seed: u8) -> VerifyingKey {
@@ -31,8 +30,8 @@ fn assert_ed25519(key: &VerifyingKey, message: &[u8], signature: &[u8]) {
     key.verify_strict(message, &signature).unwrap();
 }
 
-/// A home without chains and with a key of each scheme in files.
-fn of_all_schemes() -> Home {
+/// Creates a home directory with no chains, and a key file for each signature scheme.
+fn home_with_all_schemes() -> Home {
     let home = Home::bare();
     home.write("ed", &ed25519_file([1; 32]));
     home.write("k1", &STANDARD.encode([2; 32]));
@@ -47,13 +46,14 @@ fn of_all_schemes() -> Home {
 }
 
 #[tokio::test]
-async fn every_scheme_signs_in_its_own_form() {
-    let mut home = of_all_schemes();
+async fn service_signs_with_every_scheme_in_its_own_format() {
+    let mut home = home_with_all_schemes();
     home.start();
     let mut client = home.client().await;
-    let (message, digest) = (b"a payload that no log may show".as_slice(), [0x5a; 32]);
+    let message = b"a payload that no log may show".as_slice();
+    let digest = [0x5a; 32];
 
-    for message in [message, b"", &vec![7; LONGEST]] {
+    for message in [message, b"", &vec![7; MAX_PAYLOAD_BYTES]] {
         assert_ed25519(&public(1), message, &client.sign("zz", message).await.unwrap());
     }
 
@@ -77,8 +77,8 @@ async fn every_scheme_signs_in_its_own_form() {
         let signature = Ecdsa::from_slice(rs).unwrap();
         assert!(v <= 1 && signature.normalize_s() == signature);
         let v = RecoveryId::from_byte(v).unwrap();
-        let found = Secp256k1::recover_from_prehash(&digest, &signature, v).unwrap();
-        assert_eq!(found, verifier, "the digest itself is signed");
+        let recovered = Secp256k1::recover_from_prehash(&digest, &signature, v).unwrap();
+        assert_eq!(recovered, verifier, "the digest itself is signed");
     }
 
     let keys = client.keys().await.unwrap();
@@ -101,10 +101,11 @@ async fn every_scheme_signs_in_its_own_form() {
 }
 
 #[tokio::test]
-async fn refusals_have_the_codes_and_texts_that_clients_know() {
-    let mut home = of_all_schemes();
+async fn service_errors_use_the_codes_and_messages_that_clients_expect() {
+    let mut home = home_with_all_schemes();
     home.start();
     let mut client = home.client().await;
+
     assert_refused(client.key("x").await, Code::NotFound, "key \"x\" not found");
     assert_refused(client.sign("x", b"m").await, Code::NotFound, "key \"x\" not found");
     for length in [0, 31, 33, 64] {
@@ -112,32 +113,36 @@ async fn refusals_have_the_codes_and_texts_that_clients_know() {
         let text = "ECDSA_SECP256K1ETH payload must be a 32-byte digest";
         assert_refused(refused, Code::InvalidArgument, text);
     }
+
     let too_long = "payload is longer than the 1048576 bytes that are signed";
-    for length in [LONGEST + 1, 3 * LONGEST, 8 * LONGEST] {
+    for length in [MAX_PAYLOAD_BYTES + 1, 3 * MAX_PAYLOAD_BYTES, 8 * MAX_PAYLOAD_BYTES] {
         let refused = client.sign("zz", &vec![1; length]).await;
         assert_refused(refused, Code::InvalidArgument, too_long);
     }
+
     let missing = "payload is missing, or of a kind not known here";
     for payload in [None, Some(service::pb::Payload { kind: None })] {
         let refused = client.sign_payload("zz", payload).await;
         assert_refused(refused, Code::InvalidArgument, missing);
     }
+
     client.sign("zz", b"m").await.unwrap();
     assert_eq!(home.key_status("a")["counts"]["failed"], 4);
 }
 
 #[test]
-fn a_key_of_a_chain_is_refused_by_name_before_anything_starts() {
-    let home = Home::of_chain([1; 32]);
+fn service_refuses_a_consensus_key_at_startup() {
+    let home = Home::with_whole_key([1; 32]);
     home.write("copy", &STANDARD.encode([1; 32]));
     home.service(&file_key("oops", "copy", "ed25519"));
     for ended in [home.check(), home.start_refused()] {
-        assert_eq!(ended.code, 2, "{}", ended.said);
+        assert_eq!(ended.code, 2, "{}", ended.output);
         for word in ["service key \"oops\"", "consensus key of chain test-chain-1"] {
-            assert!(ended.said.contains(word), "{}", ended.said);
+            assert!(ended.output.contains(word), "{}", ended.output);
         }
     }
-    // Known by its pin alone, while nothing is there to be opened.
+
+    // The configured public key alone identifies a consensus key, even if the key file is missing.
     let pin = STANDARD.encode(public(1).to_bytes());
     let key = format!(
         "[[service.key]]\nid = \"oops\"\npublic_key = \"{pin}\"\n\
@@ -145,34 +150,42 @@ fn a_key_of_a_chain_is_refused_by_name_before_anything_starts() {
     );
     home.service(&key);
     let ended = home.check();
-    assert!(ended.code == 2 && ended.said.contains("test-chain-1"), "{}", ended.said);
+    assert!(ended.code == 2 && ended.output.contains("test-chain-1"), "{}", ended.output);
+
     home.write("copy", &STANDARD.encode([9; 32]));
     home.service(&file_key("fine", "copy", "ed25519"));
     let ended = home.check();
-    assert!(ended.code == 0 && ended.said.contains("service key fine: ed25519"), "{}", ended.said);
+    assert!(
+        ended.code == 0 && ended.output.contains("service key fine: ed25519"),
+        "{}",
+        ended.output
+    );
 }
 
 #[test]
-fn plain_text_off_loopback_and_callers_without_tls_are_refused() {
+fn service_requires_tls_for_remote_addresses_and_caller_lists() {
     let home = Home::bare();
     home.write("k", &STANDARD.encode([9; 32]));
     let key = file_key("a", "k", "ed25519");
     home.service(&format!("listen = \"0.0.0.0:1\"\n{key}callers = \"any\"\n"));
     let ended = home.check();
-    assert!(ended.code == 2 && ended.said.contains("needs TLS"), "{}", ended.said);
+    assert!(ended.code == 2 && ended.output.contains("needs TLS"), "{}", ended.output);
+
     home.service(&format!("{key}callers = [\"{}\"]\n", Certificate::new().pin()));
     let ended = home.start_refused();
     assert!(
-        ended.code == 2 && ended.said.contains("clients cannot be identified"),
+        ended.code == 2 && ended.output.contains("clients cannot be identified"),
         "{}",
-        ended.said
+        ended.output
     );
+
     home.service(&file_key("a", "k", "ml_dsa_65"));
     let ended = home.check();
-    assert!(ended.code == 2 && ended.said.contains("ml_dsa_65"), "{}", ended.said);
+    assert!(ended.code == 2 && ended.output.contains("ml_dsa_65"), "{}", ended.output);
 }
 
-/// Two keys with a caller each.
+/// Creates a home directory with TLS and two keys, each for one caller. `third` adds a key for any
+/// caller.
 fn with_tls(third: bool) -> (Home, [Certificate; 2]) {
     let home = Home::bare();
     let callers = [Certificate::new(), Certificate::new()];
@@ -190,7 +203,7 @@ fn with_tls(third: bool) -> (Home, [Certificate; 2]) {
 }
 
 #[tokio::test]
-async fn a_caller_uses_the_keys_that_name_its_certificate_and_learns_of_no_others() {
+async fn caller_can_use_and_list_only_keys_that_allow_its_certificate() {
     let (mut home, [first, second]) = with_tls(false);
     home.start();
     for version in [&TLS13, &TLS12] {
@@ -203,21 +216,25 @@ async fn a_caller_uses_the_keys_that_name_its_certificate_and_learns_of_no_other
                 assert_refused(client.key(id).await, Code::PermissionDenied, NOT_FOR_CALLER);
             }
         }
+
         let stranger = Certificate::new();
         for caller in [Some(&stranger), None] {
-            // With TLS 1.3 the client has finished before the server refuses: then its first call fails.
+            // With TLS 1.3 the client finishes its handshake before the server rejects it, so the
+            // first call fails instead.
             if let Ok(mut client) = home.tls_client(caller, version).await {
                 assert!(client.sign("one", b"m").await.is_err());
                 assert!(client.keys().await.is_err());
             }
         }
     }
+
     assert_eq!(home.key_status("one")["counts"]["signed"], 2);
     assert_eq!(home.log().matches("service signed").count(), 4);
 }
 
+/// A client that presents an allowed certificate without its private key can use no key.
 #[tokio::test]
-async fn a_certificate_without_its_private_key_is_nobodys() {
+async fn client_certificate_without_its_private_key_is_rejected() {
     for third in [false, true] {
         let (mut home, [first, _]) = with_tls(third);
         home.start();
@@ -231,24 +248,27 @@ async fn a_certificate_without_its_private_key_is_nobodys() {
     }
 }
 
+/// The service refuses a key file that a standalone signer on the same machine is using.
 #[test]
-fn a_key_file_that_another_node_alone_signs_with_is_not_offered() {
-    let mut node = Home::of_chain([1; 32]);
-    node.write("own", &STANDARD.encode([9; 32]));
-    node.service(&file_key("own", "own", "ed25519"));
-    node.start();
+fn service_refuses_a_key_file_used_by_another_standalone_signer() {
+    let mut standalone = Home::with_whole_key([1; 32]);
+    standalone.write("own", &STANDARD.encode([9; 32]));
+    standalone.service(&file_key("own", "own", "ed25519"));
+    standalone.start();
+
     let home = Home::bare();
-    let path = node.directory().join("priv_validator_key.json");
+    let path = standalone.directory().join("priv_validator_key.json");
     home.service(&file_key("oops", path.to_str().unwrap(), "ed25519"));
     let ended = home.check();
-    assert_eq!(ended.code, 3, "{}", ended.said);
-    assert!(ended.said.contains("another cosigner on this machine"), "{}", ended.said);
+    assert_eq!(ended.code, 3, "{}", ended.output);
+    assert!(ended.output.contains("another cosigner on this machine"), "{}", ended.output);
 }
 
 #[tokio::test]
-async fn a_key_for_any_caller_opens_none_of_the_others() {
+async fn key_open_to_any_caller_does_not_expose_other_keys() {
     let (mut home, [first, _]) = with_tls(true);
     home.start();
+
     let stranger = Certificate::new();
     for caller in [Some(&stranger), None] {
         let mut client = home.tls_client(caller, &TLS13).await.unwrap();
@@ -258,9 +278,11 @@ async fn a_key_for_any_caller_opens_none_of_the_others() {
             assert_refused(client.sign(id, b"m").await, Code::PermissionDenied, NOT_FOR_CALLER);
         }
     }
+
     let mut client = home.tls_client(Some(&first), &TLS13).await.unwrap();
     assert_eq!(client.ids().await, ["one", "open"]);
     client.sign("one", b"m").await.unwrap();
+
     let log = home.log();
     let warned = log.lines().filter(|line| line.contains("any client that can reach the port"));
     let warned: Vec<&str> = warned.collect();
@@ -268,35 +290,38 @@ async fn a_key_for_any_caller_opens_none_of_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hostile_bytes_and_idle_connections_do_not_hurt_a_good_caller() {
-    let mut plain = of_all_schemes();
+async fn malformed_input_and_idle_connections_do_not_block_valid_callers() {
+    let mut plain = home_with_all_schemes();
     let (mut pinned, [caller, _]) = with_tls(false);
     plain.start();
     pinned.start();
+
     let mut clients =
         [plain.client().await, pinned.tls_client(Some(&caller), &TLS13).await.unwrap()];
     let ids = ["zz", "one"];
     for (client, id) in clients.iter_mut().zip(ids) {
         client.sign(id, b"m").await.unwrap();
     }
+
     let mut held = Vec::new();
     for round in 0..40_u8 {
         for address in [plain.listen, pinned.listen] {
-            for bytes in hostile(round) {
+            for bytes in hostile_inputs(round) {
                 let mut stream = TcpStream::connect(address).unwrap();
-                // A server that has let go already is no fault.
+                // The server may already have closed the connection.
                 let _ = stream.write_all(&bytes);
                 held.push(stream);
             }
         }
         for (client, id) in clients.iter_mut().zip(ids) {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let signature = client.sign(id, &[round]).await.unwrap();
             assert_ed25519(&public(1), &[round], &signature);
-            assert!(begun.elapsed() < Duration::from_secs(5));
+            assert!(started_at.elapsed() < Duration::from_secs(5));
         }
     }
-    // New ones get in as well, though nobody has hung up.
+
+    // New clients can still connect while the hostile connections stay open.
     plain.client().await.sign("zz", b"m").await.unwrap();
     let mut client = pinned.tls_client(Some(&caller), &TLS13).await.unwrap();
     client.sign("one", b"m").await.unwrap();
@@ -304,8 +329,9 @@ async fn hostile_bytes_and_idle_connections_do_not_hurt_a_good_caller() {
     assert_eq!((plain.terminate(), pinned.terminate()), (0, 0));
 }
 
-/// Nothing, noise, HTTP/1, half a preface, a preface with a broken frame, half a TLS greeting.
-fn hostile(seed: u8) -> [Vec<u8>; 6] {
+/// Returns no bytes, noise, HTTP/1, half an HTTP/2 preface, a preface with a broken frame, and half
+/// a TLS hello.
+fn hostile_inputs(seed: u8) -> [Vec<u8>; 6] {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     [
         Vec::new(),
@@ -317,17 +343,20 @@ fn hostile(seed: u8) -> [Vec<u8>; 6] {
     ]
 }
 
+/// The gRPC port does not serve the HTTP status endpoints.
 #[test]
-fn nothing_else_is_served_there() {
-    let mut home = of_all_schemes();
+fn grpc_port_does_not_serve_http_status() {
+    let mut home = home_with_all_schemes();
     home.start();
+
     let mut stream = TcpStream::connect(home.listen).unwrap();
-    stream.set_read_timeout(Some(service::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(service::SERVICE_TIMEOUT)).unwrap();
     stream.write_all(b"GET /status HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
     let mut answer = Vec::new();
-    // A reset is an end, too.
+    // A connection reset also counts as the end of the reply.
     let _ = stream.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"HTTP/1"), "{}", String::from_utf8_lossy(&answer));
+
     let status: Value = serde_json::from_str(&home.get("/status").body).unwrap();
     assert_eq!(status["service"]["tls"], false);
 }

@@ -1,5 +1,6 @@
-//! Tokens, a KMS and clusters behind the gRPC service: what goes away comes back, and no chain's key is
-//! ever offered, however late it is known.
+//! Tests the gRPC service with keys in tokens and AWS KMS, and on cosigners of a cluster. A backend
+//! that goes offline recovers by itself. A consensus key is never offered, even if it is recognised
+//! only after the start.
 
 #![cfg(all(feature = "pkcs11", feature = "awskms"))]
 
@@ -8,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::Backend;
 use crate::support::kms::{Environment, SECRETS};
-use crate::support::kms_fault::{Answer, Call, KmsFault};
+use crate::support::kms_fault::{Answer, Call, MockKms};
 use crate::support::service::{
-    Client, Home, PATIENCE, assert_refused, backend_key, ed25519_file, file_key,
+    Client, Home, SERVICE_TIMEOUT, assert_refused, backend_key, ed25519_file, file_key,
 };
 use crate::support::softhsm::{PIN, SoftHsm};
 use base64::Engine as _;
@@ -35,20 +36,21 @@ fn assert_unusable(result: Result<Vec<u8>, Status>) -> String {
     text
 }
 
-/// Signs again by itself, within a bound.
-async fn signs_again(client: &mut Client, id: &str, key: &PublicKey) {
-    let begun = Instant::now();
+/// Waits until the key signs again without intervention.
+async fn wait_until_signing(client: &mut Client, id: &str, key: &PublicKey) {
+    let started_at = Instant::now();
     loop {
         match client.sign(id, b"again").await {
             Ok(signature) => return assert_signed(key, b"again", Ok(signature)),
-            Err(status) => assert!(begun.elapsed() < PATIENCE, "{status}"),
+            Err(status) => assert!(started_at.elapsed() < SERVICE_TIMEOUT, "{status}"),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// A home of a key behind `backend`, and of one in a file that is always there.
-fn home_of(id: &str, backend: &Backend) -> Home {
+/// Creates a home directory with two service keys: `id` in `backend`, and an always available key
+/// file.
+fn home_with_backend(id: &str, backend: &Backend) -> Home {
     let mut home = Home::bare();
     home.write("file", &ed25519_file([8; 32]));
     home.service(&(backend_key(id, backend) + &file_key("file", "file", "ed25519")));
@@ -60,25 +62,26 @@ fn file_public() -> PublicKey {
     PublicKey::ed25519(SigningKey::from_bytes(&[8; 32]).verifying_key().to_bytes())
 }
 
-/// Over the service secp256k1eth signs what it is given, and secp256k1 the hash of it.
+/// The service signs a secp256k1eth payload as it is, but hashes a secp256k1 payload first.
 #[tokio::test]
 #[ignore = "needs softhsm2 and opensc; step: tools"]
-async fn a_token_signs_with_keys_of_both_kinds_of_secp256k1() {
+async fn service_signs_with_secp256k1_and_secp256k1eth_token_keys() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
         let token = SoftHsm::generated_of(algorithm);
         let backend = token.backend();
-        let mut home = home_of("hsm", &backend);
+        let mut home = home_with_backend("hsm", &backend);
         home.start();
         let mut client = home.client().await;
         let key = &backend.public_key;
         assert_eq!(client.key("hsm").await.unwrap().pubkey, key.as_bytes());
+
         let digest: [u8; 32] = Sha256::digest(b"message").into();
         let payload: &[u8] = match algorithm {
             Algorithm::Secp256k1 => b"message",
             _ => &digest,
         };
-        let made = client.sign("hsm", payload).await.unwrap();
-        let signature = Signature::new(algorithm, made);
+        let bytes = client.sign("hsm", payload).await.unwrap();
+        let signature = Signature::new(algorithm, bytes);
         assert_eq!(signature.as_bytes().len(), algorithm.signature_bytes());
         assert!(Verifier::new(key).unwrap().accepts_digest(&digest, &signature));
     }
@@ -86,16 +89,17 @@ async fn a_token_signs_with_keys_of_both_kinds_of_secp256k1() {
 
 #[tokio::test]
 #[ignore = "needs softhsm2 and opensc; step: tools"]
-async fn a_token_signs_goes_away_and_signs_again() {
+async fn service_key_recovers_after_its_token_is_removed() {
     let token = SoftHsm::generated();
     let backend = token.backend();
-    let mut home = home_of("hsm", &backend);
+    let mut home = home_with_backend("hsm", &backend);
     let ended = home.check();
     assert!(
-        ended.code == 0 && ended.said.contains("hsm: ed25519 (pkcs11) is usable"),
+        ended.code == 0 && ended.output.contains("hsm: ed25519 (pkcs11) is usable"),
         "{}",
-        ended.said
+        ended.output
     );
+
     home.start();
     let mut client = home.client().await;
     assert_eq!(client.key("hsm").await.unwrap().pubkey, backend.public_key.as_bytes());
@@ -112,45 +116,51 @@ async fn a_token_signs_goes_away_and_signs_again() {
     assert_eq!(client.ids().await, ["file", "hsm"], "it is known all the same");
 
     token.bring_back();
-    signs_again(&mut client, "hsm", &backend.public_key).await;
+    wait_until_signing(&mut client, "hsm", &backend.public_key).await;
     home.wait_fault("hsm", None);
     assert!(!home.log().contains(PIN));
 }
 
 #[tokio::test]
 #[ignore = "needs softhsm2 and opensc; step: tools"]
-async fn a_token_that_is_away_at_the_start_is_found_later() {
+async fn service_finds_a_token_that_was_offline_at_startup() {
     let token = SoftHsm::generated();
     let backend = token.backend();
-    let mut home = home_of("hsm", &backend);
+    let mut home = home_with_backend("hsm", &backend);
     token.pull_out();
     let ended = home.check();
-    assert!(ended.code == 1 && ended.said.contains("service key \"hsm\""), "{}", ended.said);
+    assert!(ended.code == 1 && ended.output.contains("service key \"hsm\""), "{}", ended.output);
+
     home.start();
     let mut client = home.client().await;
     assert_unusable(client.sign("hsm", b"message").await);
     let text = "the key's backend has not been reached yet";
     assert_refused(client.key("hsm").await, Code::Unavailable, text);
     assert_eq!(client.ids().await, ["file"]);
+
     token.bring_back();
-    signs_again(&mut client, "hsm", &backend.public_key).await;
+    wait_until_signing(&mut client, "hsm", &backend.public_key).await;
     assert_eq!(client.ids().await, ["file", "hsm"]);
 }
 
+/// If a token that was offline at the start turns out to hold a consensus key, the service refuses
+/// that key before it signs anything.
 #[tokio::test]
 #[ignore = "needs softhsm2 and opensc; step: tools"]
-async fn a_chains_key_that_is_known_only_later_is_refused_before_it_signs() {
+async fn service_refuses_a_consensus_key_discovered_after_startup() {
     let token = SoftHsm::imported([1; 32]);
-    let mut home = Home::of_chain([1; 32]);
+    let mut home = Home::with_whole_key([1; 32]);
     home.write("file", &ed25519_file([8; 32]));
     home.service(&(backend_key("oops", &token.backend()) + &file_key("file", "file", "ed25519")));
     home.environment = token.backend().environment;
     let ended = home.check();
-    assert!(ended.code == 2 && ended.said.contains("chain test-chain-1"), "{}", ended.said);
+    assert!(ended.code == 2 && ended.output.contains("chain test-chain-1"), "{}", ended.output);
+
     token.pull_out();
     home.start();
     token.bring_back();
     home.wait_fault("oops", Some("consensus_key"));
+
     let mut client = home.client().await;
     for _ in 0..3 {
         let text = assert_unusable(client.sign("oops", b"message").await);
@@ -159,6 +169,7 @@ async fn a_chains_key_that_is_known_only_later_is_refused_before_it_signs() {
     assert!(client.key("oops").await.is_err());
     assert_eq!(client.ids().await, ["file"]);
     assert_eq!(home.key_status("oops")["counts"]["signed"], 0);
+
     let log = home.log();
     let error = log.lines().find(|line| line.contains(" ERROR ")).unwrap();
     assert!(error.contains("oops") && error.contains("test-chain-1"), "{error}");
@@ -166,14 +177,15 @@ async fn a_chains_key_that_is_known_only_later_is_refused_before_it_signs() {
 }
 
 #[tokio::test]
-async fn a_kms_has_its_own_limit_and_one_that_hangs_holds_up_no_other_key() {
-    let kms = KmsFault::start([5; 32]);
+async fn kms_key_has_its_own_size_limit_and_a_hang_blocks_no_other_key() {
+    let kms = MockKms::start([5; 32]);
     let environment = Environment::new();
-    let backend = environment.told(&kms);
-    let mut home = home_of("kms", &backend);
+    let backend = environment.mock_backend(&kms);
+    let mut home = home_with_backend("kms", &backend);
     home.start();
     let mut client = home.client().await;
     assert_signed(&backend.public_key, b"message", client.sign("kms", b"message").await);
+
     let calls = kms.calls(Call::Sign);
     let too_long = "payload is longer than the 4096 bytes that are signed";
     assert_refused(client.sign("kms", &[1; 4097]).await, Code::InvalidArgument, too_long);
@@ -185,42 +197,48 @@ async fn a_kms_has_its_own_limit_and_one_that_hangs_holds_up_no_other_key() {
 
     kms.answer(Answer::Slow(Duration::from_secs(3)));
     let mut other = client.clone();
-    let (hung, begun) = (client.sign("kms", b"message"), Instant::now());
-    let (hung, prompt) = tokio::join!(hung, async {
+    let hung = client.sign("kms", b"message");
+    let started_at = Instant::now();
+    let (hung, other_key_latency) = tokio::join!(hung, async {
         for _ in 0..20 {
             assert_signed(&file_public(), b"m", other.sign("file", b"m").await);
         }
-        begun.elapsed()
+        started_at.elapsed()
     });
-    assert!(prompt < Duration::from_secs(2), "{prompt:?}");
+    assert!(other_key_latency < Duration::from_secs(2), "{other_key_latency:?}");
     assert!(assert_unusable(hung).ends_with("no_answer"));
+
     kms.answer(Answer::Right);
-    signs_again(&mut client, "kms", &backend.public_key).await;
+    wait_until_signing(&mut client, "kms", &backend.public_key).await;
     let log = home.log();
     assert!(SECRETS.iter().all(|secret| !log.contains(secret)));
 }
 
+/// The service refuses the consensus key of any chain in the cluster, even a split key or one that
+/// this cosigner does not serve.
 #[test]
-fn a_key_that_is_split_or_another_members_chains_is_refused() {
-    let home = Home::of_shares([1; 32]);
+fn service_refuses_split_keys_and_keys_of_other_cluster_chains() {
+    let home = Home::with_share([1; 32]);
     home.write("copy", &STANDARD.encode([1; 32]));
     home.write("other", &STANDARD.encode([2; 32]));
     home.service(&file_key("oops", "copy", "ed25519"));
     for ended in [home.check(), home.start_refused()] {
-        assert_eq!(ended.code, 2, "{}", ended.said);
+        assert_eq!(ended.code, 2, "{}", ended.output);
         for word in ["service key \"oops\"", "consensus key of chain test-chain-1"] {
-            assert!(ended.said.contains(word), "{}", ended.said);
+            assert!(ended.output.contains(word), "{}", ended.output);
         }
     }
+
     home.service(&file_key("other", "other", "ed25519"));
     let ended = home.check();
-    assert_eq!(ended.code, 0, "{}", ended.said);
-    // A chain of the cluster that this node is not configured for.
+    assert_eq!(ended.code, 0, "{}", ended.output);
+
+    // Add a chain that the cluster knows, but that this cosigner is not configured for.
     let list = fs::read_to_string(home.path("cluster.toml")).unwrap();
     let public = SigningKey::from_bytes(&[2; 32]).verifying_key().to_bytes();
     let public = STANDARD.encode(public);
     let more = format!("\n[[key]]\nchain_id = \"other-chain-2\"\npublic_key = \"{public}\"\n");
     fs::write(home.path("cluster.toml"), list + &more).unwrap();
     let ended = home.check();
-    assert!(ended.code == 2 && ended.said.contains("chain other-chain-2"), "{}", ended.said);
+    assert!(ended.code == 2 && ended.output.contains("chain other-chain-2"), "{}", ended.output);
 }

@@ -1,25 +1,26 @@
-//! `begin` and `approve` compare the state of the old signer with the chain, until the key is active.
+//! `begin` and `approve` compare the old signer's state with the chain until the key is active.
 
 use std::time::{Duration, SystemTime};
 
-use crate::support::cli::{run, told};
-use crate::support::cluster::Shape;
+use crate::support::cli::{run, run_ok};
+use crate::support::cluster::ClusterSpec;
 use crate::support::rig::Rig;
 use crate::support::rpc::Chain;
 use crate::support::wait::{self, TIMEOUT};
 
 const STATE: &str = r#"{"height":"4","round":0,"step":3}"#;
 
-/// The key is staged, and the old signer's last vote is in block 4 of 5.
+/// Starts the cosigners with a staged key. The old signer's last vote is in block 4 of 5.
 fn staged(mut rig: Rig) -> Rig {
     rig.chain().commit(rig.foreign(4, 9));
     rig.start_all();
     rig.cluster.wait_leader();
-    let is_proven = |id| rig.cluster.try_status(id).is_some() && rig.cluster.fenced(id).is_none();
+    let has_recovered =
+        |id| rig.cluster.try_status(id).is_some() && rig.cluster.fenced(id).is_none();
     wait::until(
         TIMEOUT,
         || "state recovery".into(),
-        || rig.cluster.ids().into_iter().all(is_proven),
+        || rig.cluster.ids().into_iter().all(has_recovered),
     );
     rig
 }
@@ -29,8 +30,8 @@ fn begin(rig: &Rig, more: &[&str]) -> (i32, String) {
 }
 
 #[test]
-fn a_vote_of_the_old_signer_after_an_approval_withdraws_it() {
-    let rig = staged(Rig::without_rpc(Shape::new(2, 3).state_later()));
+fn vote_from_the_old_signer_withdraws_a_begin_approval() {
+    let rig = staged(Rig::without_rpc(ClusterSpec::new(2, 3).state_later()));
     assert_eq!(begin(&rig, &["--rpc", &rig.url]).0, 0);
 
     rig.chain().commit(rig.foreign(6, 9));
@@ -41,14 +42,14 @@ fn a_vote_of_the_old_signer_after_an_approval_withdraws_it() {
 }
 
 #[test]
-fn a_key_is_not_activated_while_its_rpc_answers_with_errors() {
-    let mut rig = staged(Rig::without_rpc(Shape::new(2, 3).state_later()));
+fn key_stays_staged_while_its_rpc_returns_errors() {
+    let mut rig = staged(Rig::without_rpc(ClusterSpec::new(2, 3).state_later()));
     assert_eq!(begin(&rig, &["--rpc", &rig.url]).0, 0);
     rig.chain().fails_with = Some(502);
     let is_waiting = || rig.cluster.log(1).contains("so the key is not activated yet");
     wait::until(TIMEOUT, || rig.cluster.log(1), is_waiting);
 
-    told(rig.cluster.home(2), &["approve", "--yes"], "");
+    run_ok(rig.cluster.home(2), &["approve", "--yes"], "");
     wait::until(TIMEOUT, || rig.cluster.log(2), || rig.status(2)["key_state"] == "active");
     assert!(rig.refuses(6).contains("handed over"));
     assert_eq!(rig.status(1)["key_state"], "staged");
@@ -58,9 +59,11 @@ fn a_key_is_not_activated_while_its_rpc_answers_with_errors() {
     rig.sign(6);
 }
 
+/// Activation is refused after an RPC error, after a vote at the open height, and at a height far
+/// ahead of the chain. `--far-ahead` overrides the last refusal.
 #[test]
-fn an_error_a_vote_at_the_open_height_and_a_far_height_are_refused() {
-    let mut rig = staged(Rig::new(Shape::file(1).state_later()));
+fn begin_refuses_rpc_errors_open_height_votes_and_far_ahead_heights() {
+    let mut rig = staged(Rig::new(ClusterSpec::file(1).state_later()));
     rig.chain().fails_with = Some(502);
     let (code, text) = begin(&rig, &[]);
     assert!(
@@ -77,14 +80,15 @@ fn an_error_a_vote_at_the_open_height_and_a_far_height_are_refused() {
     let (code, text) = run(rig.cluster.home(1), &far, "");
     assert!(code == 3 && text.contains("1001 blocks ahead"), "{text}");
     rig.wait_state("staged");
-    told(rig.cluster.home(1), &[&far[..], &["--far-ahead"]].concat(), "");
+    run_ok(rig.cluster.home(1), &[&far[..], &["--far-ahead"]].concat(), "");
     rig.sign(1007);
 }
 
 #[test]
-fn from_the_chain_a_key_begins_above_the_open_height_once_it_is_unused() {
-    let mut rig = staged(Rig::new(Shape::new(2, 3).state_later()));
-    let (home, url) = (rig.cluster.home(1).to_owned(), rig.url.clone());
+fn begin_from_chain_activates_above_the_open_height_once_the_key_is_idle() {
+    let mut rig = staged(Rig::new(ClusterSpec::new(2, 3).state_later()));
+    let home = rig.cluster.home(1).to_owned();
+    let url = rig.url.clone();
     let command =
         std::thread::spawn(move || run(&home, &["begin", "--from-chain", "--rpc", &url], ""));
 
@@ -93,6 +97,7 @@ fn from_the_chain_a_key_begins_above_the_open_height_once_it_is_unused() {
         rig.commit(rig.foreign(height, 9));
         assert!(!command.is_finished(), "{:?}", command.join());
     }
+
     let add_block = || {
         rig.chain().letters.push('a');
         let height = i64::try_from(rig.chain().letters.len()).unwrap();
@@ -103,16 +108,17 @@ fn from_the_chain_a_key_begins_above_the_open_height_once_it_is_unused() {
     let (code, text) = command.join().unwrap();
     assert!(code == 0 && text.contains("new blocks in a row"), "{text}");
 
-    told(rig.cluster.home(2), &["approve", "--yes"], "");
+    run_ok(rig.cluster.home(2), &["approve", "--yes"], "");
     rig.wait_state("active");
+
     let above = rig.watermark();
     assert!(above > 19 + 5 + 1, "{above}");
     rig.sign(above + 1);
 }
 
 #[test]
-fn a_node_that_is_behind_or_of_another_chain_does_not_stand_in_for_one_that_fails() {
-    let rig = staged(Rig::without_rpc(Shape::file(1).state_later()));
+fn lagging_or_wrong_chain_node_does_not_replace_a_failing_rpc() {
+    let rig = staged(Rig::without_rpc(ClusterSpec::file(1).state_later()));
     let behind = rig.another_node(Chain { letters: "a".repeat(4), ..Chain::default() });
     let other =
         rig.another_node(Chain { letters: "a".repeat(50), id: Some("other"), ..Chain::default() });
@@ -128,22 +134,23 @@ fn a_node_that_is_behind_or_of_another_chain_does_not_stand_in_for_one_that_fail
 }
 
 #[test]
-fn an_rpc_that_hangs_does_not_count_as_one_without_a_later_vote() {
-    let rig = staged(Rig::new(Shape::file(1).state_later()));
+fn begin_fails_when_the_rpc_hangs() {
+    let rig = staged(Rig::new(ClusterSpec::file(1).state_later()));
     rig.chain().hangs = true;
     let (code, text) = begin(&rig, &[]);
     assert!(code == 1 && text.contains("no response within"), "{text}");
 }
 
 #[test]
-fn old_blocks_of_a_lagging_node_do_not_show_that_a_key_is_unused() {
-    let rig = staged(Rig::without_rpc(Shape::file(1).state_later()));
+fn begin_from_chain_ignores_old_blocks_of_a_lagging_node() {
+    let rig = staged(Rig::without_rpc(ClusterSpec::file(1).state_later()));
     rig.chain().block_time = Some(SystemTime::now() - Duration::from_secs(10));
-    let (home, url) = (rig.cluster.home(1).to_owned(), rig.url.clone());
+    let home = rig.cluster.home(1).to_owned();
+    let url = rig.url.clone();
     let command =
         std::thread::spawn(move || run(&home, &["begin", "--from-chain", "--rpc", &url], ""));
 
-    // Only the command reads blocks here. It would end after five, if they were new.
+    // Only the command reads blocks here. It would exit after five blocks if they were recent.
     let reads = || {
         let mut chain = rig.chain();
         chain.letters.push('a');
@@ -154,7 +161,7 @@ fn old_blocks_of_a_lagging_node_do_not_show_that_a_key_is_unused() {
         read = wait::some(
             TIMEOUT,
             || "the command to read on".into(),
-            || Some(reads()).filter(|it| *it > read + 5),
+            || Some(reads()).filter(|count| *count > read + 5),
         );
     }
 
@@ -164,8 +171,8 @@ fn old_blocks_of_a_lagging_node_do_not_show_that_a_key_is_unused() {
 }
 
 #[test]
-fn a_node_that_is_waiting_for_the_old_signer_suffices_only_in_the_settings() {
-    let rig = staged(Rig::new(Shape::file(1).state_later()));
+fn begin_accepts_a_node_waiting_for_a_signature_only_if_configured() {
+    let rig = staged(Rig::new(ClusterSpec::file(1).state_later()));
     rig.chain().is_busy = true;
     let (code, text) = begin(&rig, &["--rpc", &rig.url]);
     assert!(code == 1 && text.contains("waiting for a signature"), "{text}");

@@ -1,19 +1,19 @@
-//! The look at the chain before the first signature.
+//! The chain check that a starting cosigner runs before its first signature.
 
 use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::support::asker::{Ask, Ending, Kind};
-use crate::support::cli::told;
-use crate::support::cluster::{CHAIN, Shape, edit};
+use crate::support::asker::{Kind, NodeRequest, SignOutcome};
+use crate::support::cli::run_ok;
+use crate::support::cluster::{CHAIN, ClusterSpec, edit};
 use crate::support::disk;
-use crate::support::findings::found;
+use crate::support::findings::wait_finding;
 use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, set_rpc};
 use crate::support::wait::{self, TIMEOUT};
 
-/// Makes images of all disks, runs `meanwhile`, and restores and reboots all machines.
+/// Snapshots all disks, runs `meanwhile`, and then restores and reboots all machines.
 fn restore_after(rig: &mut Rig, meanwhile: impl FnOnce(&mut Rig)) {
     let ids = rig.cluster.ids();
     let image = |id: &usize| disk::snapshot(&mut rig.cluster, *id, "state", &format!("image-{id}"));
@@ -22,17 +22,18 @@ fn restore_after(rig: &mut Rig, meanwhile: impl FnOnce(&mut Rig)) {
 
     ids.iter().for_each(|id| rig.cluster.kill(*id));
     for (id, image) in ids.into_iter().zip(images) {
-        disk::put_back(&rig.cluster, id, &image);
+        disk::restore_state(&rig.cluster, id, &image);
         rig.cluster.reboot(id);
     }
 }
 
+/// A new home does not sign if a recent block has a vote from the old signer.
 #[test]
-fn a_new_home_signs_nothing_beside_its_old_signer() {
-    for shape in [Shape::new(2, 3), Shape::file(1)] {
+fn new_home_does_not_sign_after_a_recent_vote_from_the_old_signer() {
+    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut rig = Rig::new(shape);
         rig.chain().commit(rig.foreign(30, 9));
-        // Only the look finds this vote: its block is older than the one at which following begins.
+        // Only the startup check finds this vote, because watching begins at a later block.
         rig.chain().letters.push_str("aaa");
         rig.start_all();
         rig.refuses(35);
@@ -41,15 +42,17 @@ fn a_new_home_signs_nothing_beside_its_old_signer() {
 }
 
 #[test]
-fn a_restore_of_all_disks_is_noticed_by_the_votes_that_they_have_lost() {
-    for shape in [Shape::new(2, 3), Shape::file(1)] {
+fn chain_check_detects_a_rollback_of_all_disks() {
+    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut rig = Rig::new(shape).started();
         restore_after(&mut rig, |rig| {
             let vote = rig.sign(3);
             rig.chain().commit(vote);
         });
+
         // The validator has been absent for longer than the search of recent blocks reaches.
         rig.chain().letters.push_str(&"a".repeat(100));
+
         rig.start_all();
         rig.refuses(3);
         rig.wait_all(|chain| chain["key_state"] != "active");
@@ -57,8 +60,8 @@ fn a_restore_of_all_disks_is_noticed_by_the_votes_that_they_have_lost() {
 }
 
 #[test]
-fn a_cosigner_that_had_fallen_behind_searches_above_the_recovered_watermark() {
-    let mut rig = Rig::without_rpc(Shape::new(2, 3));
+fn lagging_cosigner_searches_above_the_recovered_watermark() {
+    let mut rig = Rig::without_rpc(ClusterSpec::new(2, 3));
     rig.start_all();
     rig.cluster.wait_all_ready();
     let behind = disk::snapshot(&mut rig.cluster, 1, "state", "behind");
@@ -72,9 +75,10 @@ fn a_cosigner_that_had_fallen_behind_searches_above_the_recovered_watermark() {
     let lost = rig.sign(11);
     rig.chain().commit(lost);
     rig.chain().letters.push_str(&"a".repeat(100));
+
     [2, 3].into_iter().for_each(|id| rig.cluster.kill(id));
     for (id, image) in (1..).zip([&behind, &images[0], &images[1]]) {
-        disk::put_back(&rig.cluster, id, image);
+        disk::restore_state(&rig.cluster, id, image);
         rig.cluster.reboot(id);
     }
 
@@ -87,25 +91,25 @@ fn a_cosigner_that_had_fallen_behind_searches_above_the_recovered_watermark() {
 }
 
 #[test]
-fn a_lost_vote_at_the_open_height_holds_back_only_that_height() {
-    for shape in [Shape::new(2, 3), Shape::file(1)] {
+fn lost_vote_at_the_open_height_blocks_only_that_height() {
+    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut rig = Rig::new(shape).started();
         restore_after(&mut rig, |rig| {
-            let ending = rig.asker.ask(&Ask::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
-            assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+            let ending = rig.asker.ask(&NodeRequest::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
+            assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
         });
         rig.chain().open_prevote = Some((4, 0));
         rig.start_all();
 
         assert!(rig.refuses(4).contains("not signing at height 4:"));
-        assert!(found(&rig.cluster, 1, "height_held").contains("docs/chain-halts.md"));
+        assert!(wait_finding(&rig.cluster, 1, "height_held").contains("docs/chain-halts.md"));
         rig.sign(5);
     }
 }
 
 #[test]
-fn no_error_and_no_other_node_hides_a_lost_vote_at_the_open_height() {
-    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required")).started();
+fn rpc_errors_and_other_nodes_do_not_hide_a_lost_open_height_vote() {
+    let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "required")).started();
     rig.sign_and_commit(9);
     restore_after(&mut rig, |_| {});
 
@@ -118,10 +122,11 @@ fn no_error_and_no_other_node_hides_a_lost_vote_at_the_open_height() {
     rig.chain().fails_with = Some(502);
     rig.start_all();
 
-    // First only the stuck node answers, and then the good one fails to show the open height.
-    let is_unchecked = |why: &'static str| {
+    // At first only the stuck node answers. Then the current node answers too, but fails to report
+    // the open height.
+    let is_unchecked = |reason: &'static str| {
         move |chain: &Value| {
-            chain["chain_check"]["unchecked"].as_str().is_some_and(|it| it.contains(why))
+            chain["chain_check"]["unchecked"].as_str().is_some_and(|text| text.contains(reason))
         }
     };
     rig.wait_all(is_unchecked("the node is at height 3"));
@@ -134,27 +139,28 @@ fn no_error_and_no_other_node_hides_a_lost_vote_at_the_open_height() {
 }
 
 #[test]
-fn a_cosigner_that_starts_first_waits_for_the_others_to_judge_a_lost_vote() {
-    let mut rig = Rig::new(Shape::new(2, 3));
+fn first_cosigner_to_start_waits_for_peers_to_evaluate_a_lost_vote() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3));
     let without_vote = rig.another_node(Chain { letters: "a".to_owned(), ..Chain::default() });
     let urls = format!(r#"["{}", "{without_vote}"]"#, rig.url);
     edit(&rig.cluster, 1, |text| text.replace(&format!("\"{}\"", rig.url), &urls));
+
     rig.chain().open_prevote = Some((2, 0));
     rig.cluster.start(1);
     rig.wait_all(|chain| {
-        chain["chain_check"]["unchecked"].as_str().is_some_and(|it| it.contains("too few"))
+        chain["chain_check"]["unchecked"].as_str().is_some_and(|text| text.contains("too few"))
     });
 
-    // Its node asks, but nothing could be signed yet.
-    assert!(rig.asker.is_told_to_ask_again(&Ask::new(Kind::Prevote, 2, [2; 32])));
+    // The node requests a vote, but the cosigner cannot sign yet.
+    assert!(rig.asker.is_asked_to_retry(&NodeRequest::new(Kind::Prevote, 2, [2; 32])));
     assert_eq!(rig.status(1)["chain_check"]["is_waiting"], true);
     [2, 3].into_iter().for_each(|id| rig.cluster.start(id));
     assert!(rig.refuses(2).contains("not signing at height 2:"));
 }
 
 #[test]
-fn a_lost_vote_at_the_initial_height_of_a_chain_is_noticed() {
-    let mut rig = Rig::new(Shape::file(1));
+fn lost_vote_at_the_initial_chain_height_is_detected() {
+    let mut rig = Rig::new(ClusterSpec::file(1));
     rig.chain().letters.clear();
     rig.chain().open_prevote = Some((5001, 0));
     rig.start_all();
@@ -162,14 +168,14 @@ fn a_lost_vote_at_the_initial_height_of_a_chain_is_noticed() {
 }
 
 #[test]
-fn a_node_that_is_waiting_for_its_signature_gets_it_once_its_blocks_are_checked() {
-    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required"));
+fn node_waiting_for_a_signature_gets_it_after_its_blocks_are_checked() {
+    let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "required"));
     rig.chain().is_busy = true;
     rig.start_all();
     rig.sign(2);
     assert!(rig.cluster.log(1).contains("cannot see votes at the current height"));
 
-    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required"));
+    let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "required"));
     rig.chain().is_busy = true;
     rig.chain().commit(rig.foreign(3, 9));
     rig.chain().letters.push_str("aaa");
@@ -178,12 +184,12 @@ fn a_node_that_is_waiting_for_its_signature_gets_it_once_its_blocks_are_checked(
 }
 
 #[test]
-fn a_halted_chain_with_a_current_state_resumes_after_a_power_cut() {
-    let mut rig = Rig::new(Shape::new(2, 3)).started();
-    // Member 3 takes no part, so its watermark lags.
+fn halted_chain_with_current_state_resumes_after_a_power_cut() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    // Cosigner 3 takes no part, so its watermark lags.
     rig.cluster.kill(3);
-    let prevote = Ask::new(Kind::Prevote, 4, [1; 32]);
-    assert!(matches!(rig.asker.ask(&prevote, TIMEOUT), Ending::Signed(_)));
+    let prevote = NodeRequest::new(Kind::Prevote, 4, [1; 32]);
+    assert!(matches!(rig.asker.ask(&prevote, TIMEOUT), SignOutcome::Signed(_)));
     rig.chain().open_prevote = Some((4, 0));
 
     [1, 2].into_iter().for_each(|id| rig.cluster.kill(id));
@@ -195,11 +201,11 @@ fn a_halted_chain_with_a_current_state_resumes_after_a_power_cut() {
 }
 
 #[test]
-fn votes_of_the_chain_before_a_reset_suspend_nothing() {
-    let mut rig = Rig::new(Shape::file(1)).started();
+fn votes_from_before_a_state_reset_do_not_suspend_the_key() {
+    let mut rig = Rig::new(ClusterSpec::file(1)).started();
     rig.sign_and_commit(50);
     rig.cluster.terminate(1);
-    told(rig.cluster.home(1), &["state", "reset", "--chain-id", CHAIN], CHAIN);
+    run_ok(rig.cluster.home(1), &["state", "reset", "--chain-id", CHAIN], CHAIN);
 
     rig.chain().open_prevote = Some((52, 0));
     rig.start_all();
@@ -213,13 +219,14 @@ fn votes_of_the_chain_before_a_reset_suspend_nothing() {
 }
 
 #[test]
-fn without_an_answer_of_the_rpc_a_start_signs_and_warns() {
-    let mut rig = Rig::new(Shape::file(1));
+fn cosigner_signs_and_warns_if_the_rpc_hangs_at_startup() {
+    let mut rig = Rig::new(ClusterSpec::file(1));
     rig.chain().hangs = true;
     rig.start_all();
     rig.sign(2);
     assert!(
-        found(&rig.cluster, 1, "chain_unchecked").contains("is signing without having checked")
+        wait_finding(&rig.cluster, 1, "chain_unchecked")
+            .contains("is signing without having checked")
     );
 
     rig.chain().hangs = false;
@@ -227,26 +234,28 @@ fn without_an_answer_of_the_rpc_a_start_signs_and_warns() {
 }
 
 #[test]
-fn with_required_a_start_gives_the_public_key_but_no_vote_before_the_check() {
-    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required"));
+fn required_chain_check_blocks_votes_but_not_public_key_requests() {
+    let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "required"));
     rig.chain().fails_with = Some(503);
     rig.start_all();
     assert_eq!(rig.asker.ask_public_key(TIMEOUT), Some(rig.cluster.public_key()));
 
-    assert!(rig.asker.is_told_to_ask_again(&Ask::new(Kind::Prevote, 2, [1; 32])));
-    assert!(found(&rig.cluster, 1, "chain_unchecked").contains("is not signing"));
+    assert!(rig.asker.is_asked_to_retry(&NodeRequest::new(Kind::Prevote, 2, [1; 32])));
+    assert!(wait_finding(&rig.cluster, 1, "chain_unchecked").contains("is not signing"));
 
     rig.chain().fails_with = None;
     rig.sign(2);
 }
 
+/// A restarted cosigner whose RPC fails accepts the chain check of a running peer.
 #[test]
-fn a_running_cosigner_vouches_for_one_that_restarts() {
-    let rig = Rig::new(Shape::new(2, 3));
+fn restarted_cosigner_accepts_the_chain_check_of_a_running_peer() {
+    let rig = Rig::new(ClusterSpec::new(2, 3));
     let require = |text: String| text.replace("[[chain]]", "[[chain]]\nchain_check = \"required\"");
     rig.cluster.ids().into_iter().for_each(|id| edit(&rig.cluster, id, require));
     let mut rig = rig.started();
     rig.wait_all(|chain| chain["chain_check"]["is_checked"] == true);
+
     rig.chain().fails_with = Some(503);
     rig.cluster.restart(2);
     let is_checked = || rig.status(2)["chain_check"]["is_checked"] == true;

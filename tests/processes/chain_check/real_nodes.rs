@@ -6,8 +6,8 @@ use std::{env, fs};
 use cosigner::config::parse_cluster;
 use serde_json::Value;
 
-use crate::support::cli::told;
-use crate::support::cluster::{Cluster, Shape, edit};
+use crate::support::cli::run_ok;
+use crate::support::cluster::{Cluster, ClusterSpec, edit};
 use crate::support::comet::{Comet, Signer};
 use crate::support::wait::{self, TIMEOUT};
 use crate::support::{disk, holders, ports};
@@ -30,13 +30,16 @@ fn wait_state(cluster: &Cluster, state: &str) {
     }
 }
 
-/// A cluster whose homes are images of another's. Only its addresses differ.
-fn cloned(original: &mut Cluster, shape: Shape) -> Cluster {
+/// Builds a cluster from disk images of `original`. Only its addresses differ.
+fn clone_cluster(original: &mut Cluster, shape: ClusterSpec) -> Cluster {
     let clone = Cluster::new(shape);
     let path = clone.home(1).join("cluster.toml");
     let list = parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
-    let addresses: toml::Table =
-        list.members().iter().map(|(id, it)| (id.to_string(), it.address.clone().into())).collect();
+    let addresses: toml::Table = list
+        .members()
+        .iter()
+        .map(|(id, member)| (id.to_string(), member.address.clone().into()))
+        .collect();
 
     for id in clone.ids() {
         for part in ["keys", "state"] {
@@ -45,9 +48,10 @@ fn cloned(original: &mut Cluster, shape: Shape) -> Cluster {
         }
         fs::copy(original.home(id).join("cluster.toml"), clone.home(id).join("cluster.toml"))
             .unwrap();
+
         let line = format!("[node]\naddresses = {}\n", toml::Value::from(addresses.clone()));
         edit(&clone, id, |text| text.replacen("[node]\n", &line, 1));
-        // On another machine, the place of the original's boot record would not exist.
+        // On another machine, the directory of the original's boot record would not exist.
         fs::remove_file(clone.home(id).join("state/witness_dir")).unwrap();
         clone.reboot(id);
     }
@@ -56,14 +60,17 @@ fn cloned(original: &mut Cluster, shape: Shape) -> Cluster {
 
 #[test]
 #[ignore = "needs Go; step: node"]
-fn a_clone_signs_nothing_and_a_second_signer_stops_the_cluster_within_two_blocks() {
+fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
     let mut nodes: Vec<Comet> = (0..4).map(|_| Comet::init(false)).collect();
     Comet::join(&nodes);
-    let (mut standby, mut clones_node) = (nodes[1].follower(), nodes[1].follower());
+    let mut standby = nodes[1].follower();
+    let mut clones_node = nodes[1].follower();
     nodes.iter().chain([&standby, &clones_node]).for_each(|node| node.set_timeout_commit("1s"));
-    let (key, rpc) = (nodes[0].take_key(), nodes[1].rpc_url());
+
+    let key = nodes[0].take_key();
+    let rpc = nodes[1].rpc_url();
     let shape = |address: &str| {
-        Shape::new(2, 3)
+        ClusterSpec::new(2, 3)
             .key_file(key.clone())
             .validator_of_all(address)
             .chain_setting("rpc", rpc.clone())
@@ -74,6 +81,7 @@ fn a_clone_signs_nothing_and_a_second_signer_stops_the_cluster_within_two_blocks
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     nodes[0].start(&Signer::Remote(address));
     nodes[1..].iter_mut().for_each(|node| node.start(&Signer::Own));
+
     let has_voted = |cluster: &Cluster, node: &Comet| {
         let last = node.height() - 1;
         last > 0 && !node.missed(&cluster.public_key(), last).contains(&last)
@@ -82,10 +90,11 @@ fn a_clone_signs_nothing_and_a_second_signer_stops_the_cluster_within_two_blocks
 
     // A second cluster is started from images of the disks, with a node of its own.
     let address = free_address();
-    let mut clone = cloned(&mut cluster, shape(&address));
+    let mut clone = clone_cluster(&mut cluster, shape(&address));
     nodes[1].wait_blocks(2, TIMEOUT);
     clone.ids().into_iter().for_each(|id| clone.start(id));
     clones_node.start(&Signer::Remote(address));
+
     let is_refused = |id| chain_status(&clone, id)["counts"]["denied"].as_u64() > Some(0);
     wait::until(TIMEOUT, || clone.log(1), || clone.ids().into_iter().any(is_refused));
     assert!(clone.ids().into_iter().all(|id| chain_status(&clone, id)["counts"]["signed"] == 0));
@@ -113,16 +122,16 @@ fn a_clone_signs_nothing_and_a_second_signer_stops_the_cluster_within_two_blocks
     assert!(stopped_at <= visible + 2);
 
     standby.kill();
-    told(cluster.home(2), &["resume"], "");
+    run_ok(cluster.home(2), &["resume"], "");
     wait_state(&cluster, "active");
 }
 
-/// A validator with two nodes, whose cluster is never left in peace.
+/// A validator with two nodes, whose cluster is disrupted repeatedly.
 struct Soak {
     cluster: Cluster,
     nodes: [Comet; 2],
     addresses: [String; 2],
-    troubles: usize,
+    disruptions: usize,
 }
 
 impl Soak {
@@ -138,11 +147,14 @@ impl Soak {
                 && check["held_height"].is_null();
             assert!(is_calm, "member {id}: {status}");
         }
-        self.troubles += 1;
+        self.disruptions += 1;
     }
 
-    fn trouble(&mut self, round: usize) {
-        let (cluster, ids) = (&mut self.cluster, [1, 2, 3]);
+    /// Applies the disruption for this round: a restart, reboot, reload, reshare, rollback, power
+    /// cut, or change of members or threshold.
+    fn disrupt(&mut self, round: usize) {
+        let cluster = &mut self.cluster;
+        let ids = [1, 2, 3];
         let id = ids[round / 7 % 3];
         match round % 7 {
             0 => cluster.restart(id),
@@ -155,8 +167,8 @@ impl Soak {
                 let line = format!("[[chain]]\nbech32_prefix = \"round{round}\"\n");
                 let unset = |text: String| {
                     text.lines()
-                        .filter(|it| !it.starts_with("bech32_prefix"))
-                        .map(|it| format!("{it}\n"))
+                        .filter(|setting| !setting.starts_with("bech32_prefix"))
+                        .map(|setting| format!("{setting}\n"))
                         .collect::<String>()
                 };
                 edit(cluster, id, |text| unset(text).replacen("[[chain]]\n", &line, 1));
@@ -167,7 +179,7 @@ impl Soak {
                 let image = disk::snapshot(cluster, id, "state", "image");
                 self.nodes[0].wait_blocks(20, TIMEOUT);
                 cluster.kill(id);
-                disk::put_back(cluster, id, &image);
+                disk::restore_state(cluster, id, &image);
                 cluster.start(id);
             }
             5 => {
@@ -175,7 +187,8 @@ impl Soak {
                 ids.into_iter().for_each(|id| cluster.reboot(id));
                 ids.into_iter().for_each(|id| cluster.start(id));
             }
-            // Only once: the next one would get the same member ID, which `Cluster` cannot reuse.
+            // Join only once: a second joiner would get the same member ID, which `Cluster` cannot
+            // reuse.
             _ if round == 6 => {
                 let (new, _) = holders::join(cluster, &self.addresses[0]);
                 self.observe();
@@ -191,9 +204,10 @@ impl Soak {
     }
 }
 
+/// Upgrades, restarts, rollbacks and reshares never cause a false suspension.
 #[test]
 #[ignore = "needs Go, an earlier release and minutes; step: soak"]
-fn no_trouble_of_a_cluster_suspends_its_key() {
+fn cluster_disruptions_never_cause_a_false_suspension() {
     let blocks: i64 =
         env::var("COSIGNER_TEST_BLOCKS").map_or(2000, |blocks| blocks.parse().unwrap());
     let released: PathBuf =
@@ -207,8 +221,9 @@ fn no_trouble_of_a_cluster_suspends_its_key() {
         // Otherwise the second node falls behind, and never asks for the same votes.
         node.set_consensus("peer_gossip_sleep_duration", "3ms");
     }
+
     let addresses = [free_address(), free_address()];
-    let shape = Shape::new(2, 3).made_by(&released).key_file(nodes[0].take_key());
+    let shape = ClusterSpec::new(2, 3).made_by(&released).key_file(nodes[0].take_key());
     let shape = shape.chain_setting("rpc", nodes[0].rpc_url());
     let mut cluster =
         Cluster::new(shape.validator_of_all(&addresses[0]).validator_of_all(&addresses[1]));
@@ -217,17 +232,18 @@ fn no_trouble_of_a_cluster_suspends_its_key() {
         node.start(&Signer::Remote(address.clone()));
     }
 
-    let mut soak = Soak { cluster, nodes, addresses, troubles: 0 };
+    let mut soak = Soak { cluster, nodes, addresses, disruptions: 0 };
     for id in [3, 1, 2] {
         soak.observe();
         soak.cluster.terminate(id);
         soak.cluster.start(id);
     }
+
     for round in 0.. {
         if soak.nodes[0].height() >= blocks {
             break;
         }
-        soak.trouble(round);
+        soak.disrupt(round);
         let next = soak.nodes[0].height() + blocks / 100;
         while soak.nodes[0].height() < next {
             soak.nodes[0].wait_blocks(10, TIMEOUT);
@@ -241,7 +257,7 @@ fn no_trouble_of_a_cluster_suspends_its_key() {
     soak.nodes.iter_mut().for_each(Comet::assert_healthy);
     println!(
         "{height} blocks, {} troubles, no suspension; the second node is at {}",
-        soak.troubles,
+        soak.disruptions,
         soak.nodes[1].height()
     );
 }

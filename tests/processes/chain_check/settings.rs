@@ -1,4 +1,4 @@
-//! How `rpc` gets into the settings of every cosigner, and stays out of everything that is shown.
+//! The `rpc` setting reaches every cosigner, and its credentials never appear in any output.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -9,28 +9,29 @@ use std::thread;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::support::cli::{run, said, told};
-use crate::support::cluster::{CHAIN, Cluster, Shape, command};
-use crate::support::findings::{found, get};
+use crate::support::cli::{output_of, run, run_ok};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use crate::support::findings::{get, wait_finding};
 use crate::support::holders;
 use crate::support::rig::Rig;
 use crate::support::rpc::set_rpc;
 
 /// Nothing listens on port 1.
-const WITH_SECRETS: &str = "http://user:s3cret@127.0.0.1:1/s3cret?key=s3cret";
+const URL_WITH_SECRETS: &str = "http://user:s3cret@127.0.0.1:1/s3cret?key=s3cret";
 
 fn has_rpc(cluster: &Cluster, id: usize) -> bool {
     let settings = fs::read_to_string(cluster.home(id).join("cosigner.toml")).unwrap();
-    settings.contains(&format!("rpc = \"{WITH_SECRETS}\""))
+    settings.contains(&format!("rpc = \"{URL_WITH_SECRETS}\""))
 }
 
 #[test]
-fn a_generated_key_and_a_new_cosigner_get_the_rpc_and_nothing_shows_its_secrets() {
-    let mut cluster = Cluster::new(Shape::without_key(3));
+fn rpc_url_reaches_dkg_keys_and_new_cosigners_without_leaking_secrets() {
+    let mut cluster = Cluster::new(ClusterSpec::without_key(3));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.wait_all_linked();
-    let keygen = ["keygen", "--chain-id", CHAIN, "--threshold", "2", "--rpc", WITH_SECRETS];
-    let mut shown = vec![told(cluster.home(2), &keygen, "")];
+
+    let keygen = ["keygen", "--chain-id", CHAIN, "--threshold", "2", "--rpc", URL_WITH_SECRETS];
+    let mut shown = vec![run_ok(cluster.home(2), &keygen, "")];
     cluster.wait_all_ready();
     cluster.wait_all_linked();
 
@@ -38,13 +39,13 @@ fn a_generated_key_and_a_new_cosigner_get_the_rpc_and_nothing_shows_its_secrets(
     shown.push(holders::all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]));
     assert!(cluster.ids().into_iter().all(|id| has_rpc(&cluster, id)));
 
-    shown.push(found(&cluster, 1, "rpc_silent"));
+    shown.push(wait_finding(&cluster, 1, "rpc_silent"));
     assert!(shown[2].contains("http://127.0.0.1:1/…"), "{}", shown[2]);
     for id in cluster.ids() {
         shown.extend([
             cluster.log(id),
             get(&cluster, id, "/status"),
-            said(&cluster, id, &["config", "show"]),
+            output_of(&cluster, id, &["config", "show"]),
         ]);
     }
     shown.push(run(cluster.home(1), &["doctor"], "").1);
@@ -54,8 +55,10 @@ fn a_generated_key_and_a_new_cosigner_get_the_rpc_and_nothing_shows_its_secrets(
 #[test]
 fn split_key_writes_the_rpc_into_every_home() {
     let directory = tempfile::tempdir().unwrap();
-    let (key, out) = (directory.path().join("key.json"), directory.path().join("out"));
+    let key = directory.path().join("key.json");
+    let out = directory.path().join("out");
     crate::support::key::write_throwaway(&key);
+
     let mut split = command();
     split.args(["split-key", "--chain-id", CHAIN, "--threshold", "2", "--never-signed"]);
     split.args(["--rpc", "https://a.example", "--rpc", "tcp://10.0.0.2:26657"]);
@@ -64,33 +67,33 @@ fn split_key_writes_the_rpc_into_every_home() {
         split.arg("--key-file").arg(key).arg("--out").arg(&out).output().unwrap().status.success()
     );
 
-    let shown = told(&out.join("cosigner-3"), &["config", "show"], "");
+    let shown = run_ok(&out.join("cosigner-3"), &["config", "show"], "");
     assert!(shown.contains(r#"["https://a.example", "http://10.0.0.2:26657"]"#), "{shown}");
 }
 
 #[test]
-fn doctor_recommends_an_rpc_and_required_needs_one() {
-    let rig = Rig::without_rpc(Shape::file(1));
+fn doctor_recommends_an_rpc_and_required_chain_check_needs_one() {
+    let rig = Rig::without_rpc(ClusterSpec::file(1));
     assert!(run(rig.cluster.home(1), &["doctor"], "").1.contains("has no `rpc`"));
     set_rpc(&rig.cluster, 1, &rig.url);
     assert!(!run(rig.cluster.home(1), &["doctor"], "").1.contains("has no `rpc`"));
 
-    let rig = Rig::without_rpc(Shape::file(1).chain_setting("chain_check", "required"));
+    let rig = Rig::without_rpc(ClusterSpec::file(1).chain_setting("chain_check", "required"));
     let (code, text) = run(rig.cluster.home(1), &["config", "check"], "");
     assert!(code == 2 && text.contains("could never sign"), "{text}");
 }
 
 #[test]
-fn https_is_used_only_with_a_trusted_certificate() {
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der());
+fn https_rpc_requires_a_trusted_certificate() {
+    let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let key = PrivatePkcs8KeyDer::from(certified.signing_key.serialize_der());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap();
     let tls = Arc::new(
         tls.with_no_client_auth()
-            .with_single_cert(vec![made.cert.der().clone()], key.into())
+            .with_single_cert(vec![certified.cert.der().clone()], key.into())
             .unwrap(),
     );
 
@@ -110,7 +113,7 @@ fn https_is_used_only_with_a_trusted_certificate() {
         }
     });
 
-    let cluster = Cluster::new(Shape::file(1));
+    let cluster = Cluster::new(ClusterSpec::file(1));
     let roots = cluster.directory().join("roots.pem");
     let doctor = |trusted: &[u8]| {
         use base64::Engine as _;
@@ -127,7 +130,8 @@ fn https_is_used_only_with_a_trusted_certificate() {
         )
         .unwrap()
     };
-    let text = doctor(made.cert.der());
+
+    let text = doctor(certified.cert.der());
     assert!(text.contains("is at height 77"), "{text}");
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let text = doctor(other.cert.der());

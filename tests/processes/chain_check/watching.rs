@@ -1,29 +1,29 @@
 //! Running cosigners follow the chain, and suspend a key that another signer uses.
 
-use crate::support::cli::{run, said, told};
-use crate::support::cluster::{Shape, edit};
-use crate::support::findings::{found, get};
+use crate::support::cli::{output_of, run, run_ok};
+use crate::support::cluster::{ClusterSpec, edit};
+use crate::support::findings::{get, wait_finding};
 use crate::support::rig::Rig;
 use crate::support::rpc::{SignedVote, set_rpc};
-use crate::support::second_chain::Second;
+use crate::support::second_chain::SecondChain;
 use crate::support::votes::signs;
 use crate::support::wait::{self, TIMEOUT};
 use crate::support::{disk, holders};
 
 #[test]
-fn a_foreign_vote_suspends_the_key_until_one_command_resumes_it() {
+fn foreign_vote_suspends_the_key_until_resume() {
     // Only one cosigner reads the chain. The others verify what it has found.
-    let rig = Rig::without_rpc(Shape::new(2, 3));
+    let rig = Rig::without_rpc(ClusterSpec::new(2, 3));
     set_rpc(&rig.cluster, 1, &rig.url);
     let mut rig = rig.started();
     let (code, text) = run(rig.cluster.home(1), &["resume"], "");
     assert!(code == 2 && text.contains("is not suspended"), "{text}");
 
-    // Both have signed the same block, so only the timestamp differs.
+    // Both signers have signed the same block, so only the timestamp differs.
     rig.sign(3);
     rig.commit(rig.foreign(3, 1));
     rig.wait_state("suspended");
-    let finding = found(&rig.cluster, 2, "key_suspended");
+    let finding = wait_finding(&rig.cluster, 2, "key_suspended");
     assert!(
         finding.contains("block 3 contains a vote") && finding.contains("cosigner resume"),
         "{finding}"
@@ -32,24 +32,26 @@ fn a_foreign_vote_suspends_the_key_until_one_command_resumes_it() {
     assert!(get(&rig.cluster, 3, "/metrics").contains("cosigner_foreign_vote_height{"));
     assert!(rig.refuses(4).contains("suspended"));
 
-    // Neither restarts nor a power cut end it, although the RPC no longer shows the vote.
+    // The suspension survives a power cut, although the RPC no longer shows the vote.
     rig.chain().votes.clear();
     rig.cluster.ids().into_iter().for_each(|id| rig.cluster.kill(id));
     rig.cluster.ids().into_iter().for_each(|id| rig.cluster.reboot(id));
-    assert!(said(&rig.cluster, 2, &["state", "show"]).contains("suspended at height 3"));
+    assert!(output_of(&rig.cluster, 2, &["state", "show"]).contains("suspended at height 3"));
     rig.start_all();
     rig.cluster.wait_leader();
     rig.refuses(5);
 
     let (code, text) = run(rig.cluster.home(1), &["resume", "--height", "4"], "");
     assert!(code == 3 && text.contains("the chain has reached height 5"), "{text}");
+
     rig.cluster.wait_all_linked();
-    let is_proven = |id| rig.cluster.fenced(id).is_none();
+    let has_recovered = |id| rig.cluster.fenced(id).is_none();
     wait::until(
         TIMEOUT,
         || "state recovery".into(),
-        || rig.cluster.ids().into_iter().all(is_proven),
+        || rig.cluster.ids().into_iter().all(has_recovered),
     );
+
     let (code, text) = rig.run_with_blocks(1, &["resume"]);
     assert!(code == 0 && text.contains("is resumed"), "{text}");
     rig.wait_state("active");
@@ -59,46 +61,49 @@ fn a_foreign_vote_suspends_the_key_until_one_command_resumes_it() {
     rig.sign(above + 1);
 }
 
+/// A cosigner that was offline during `resume` can be resumed later, while its peers sign.
 #[test]
-fn a_cosigner_that_missed_the_resumption_joins_those_that_sign() {
-    let mut rig = Rig::new(Shape::new(2, 3)).started();
+fn cosigner_offline_during_resume_can_be_resumed_later() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     rig.commit(rig.foreign(5, 9));
     rig.wait_state("suspended");
     rig.cluster.terminate(3);
-    let text = told(rig.cluster.home(1), &["resume", "--height", "8"], "");
+    let text = run_ok(rig.cluster.home(1), &["resume", "--height", "8"], "");
     assert!(text.contains("no answer from cosigner 3"), "{text}");
     rig.sign_and_commit(9);
 
     // New blocks now have the cluster's own votes, so the command must not wait for quiet ones.
     rig.cluster.start(3);
-    assert!(found(&rig.cluster, 1, "key_suspended").contains("on cosigner 3"));
-    told(rig.cluster.home(3), &["resume"], "");
+    assert!(wait_finding(&rig.cluster, 1, "key_suspended").contains("on cosigner 3"));
+    run_ok(rig.cluster.home(3), &["resume"], "");
     rig.wait_state("active");
     rig.cluster.terminate(1);
     rig.sign(10);
 }
 
 #[test]
-fn a_restored_disk_does_not_forget_a_suspension() {
-    let mut rig = Rig::new(Shape::new(2, 3)).started();
+fn suspension_survives_a_disk_restore() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     let image = disk::snapshot(&mut rig.cluster, 3, "state", "image");
     rig.commit(rig.foreign(5, 9));
     rig.wait_state("suspended");
 
     rig.cluster.kill(3);
-    disk::put_back(&rig.cluster, 3, &image);
+    disk::restore_state(&rig.cluster, 3, &image);
     rig.cluster.start(3);
     wait::until(TIMEOUT, || rig.cluster.log(3), || rig.status(3)["key_state"] == "suspended");
 
-    // Too few are left for member 3 to follow them, so the command has to reach it.
+    // Too few peers remain for cosigner 3 to follow them, so the command has to reach it.
     rig.cluster.terminate(2);
-    told(rig.cluster.home(1), &["resume", "--height", "8"], "");
+    run_ok(rig.cluster.home(1), &["resume", "--height", "8"], "");
     rig.sign(9);
 }
 
+/// Cosigners with the chain check on read the blocks themselves, even if a peer with the check off
+/// counts the missed votes.
 #[test]
-fn a_cosigner_that_checks_reads_the_blocks_also_if_another_one_counts_them() {
-    let rig = Rig::new(Shape::new(2, 3));
+fn cosigners_check_blocks_even_if_a_peer_has_the_chain_check_off() {
+    let rig = Rig::new(ClusterSpec::new(2, 3));
     edit(&rig.cluster, 1, |text| text.replace("[[chain]]", "[[chain]]\nchain_check = \"off\""));
     let mut rig = rig.started();
     let is_checked = |id| rig.status(id)["chain_check"]["is_checked"] == true;
@@ -111,8 +116,8 @@ fn a_cosigner_that_checks_reads_the_blocks_also_if_another_one_counts_them() {
 }
 
 #[test]
-fn a_suspended_key_allows_no_new_member_and_no_resumption_below_the_vote() {
-    let rig = Rig::new(Shape::new(2, 3)).started();
+fn suspended_key_refuses_new_members_and_resuming_below_the_vote() {
+    let rig = Rig::new(ClusterSpec::new(2, 3)).started();
     rig.commit(rig.foreign(5, 9));
     rig.wait_state("suspended");
 
@@ -125,8 +130,8 @@ fn a_suspended_key_allows_no_new_member_and_no_resumption_below_the_vote() {
 }
 
 #[test]
-fn no_replayed_or_forged_vote_suspends_a_key() {
-    let mut rig = Rig::new(Shape::new(2, 3)).started();
+fn replayed_or_forged_votes_do_not_suspend_a_key() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     let mut votes: Vec<SignedVote> = vec![rig.sign(3)];
     for id in rig.cluster.ids() {
         rig.cluster.restart(id);
@@ -136,7 +141,7 @@ fn no_replayed_or_forged_vote_suspends_a_key() {
     holders::reshare(&rig.cluster, 1, &[]).unwrap();
     votes.push(rig.sign(7));
 
-    // The RPC has lagged, and now shows them all. Then it makes votes up.
+    // The RPC has lagged, and now shows all these votes. Then it shows two forged votes.
     let moved =
         SignedVote { fields: rig.foreign(8, 1).fields, signature: votes[0].signature.clone() };
     let invalid = SignedVote { signature: vec![7; 64], ..rig.foreign(9, 1) };
@@ -156,9 +161,9 @@ fn no_replayed_or_forged_vote_suspends_a_key() {
 }
 
 #[test]
-fn votes_above_a_ceiling_are_expected() {
-    let mut rig = Rig::new(Shape::file(1));
-    told(rig.cluster.home(1), &["state", "ceiling", "--height", "6"], "");
+fn foreign_votes_above_the_ceiling_do_not_suspend_the_key() {
+    let mut rig = Rig::new(ClusterSpec::file(1));
+    run_ok(rig.cluster.home(1), &["state", "ceiling", "--height", "6"], "");
     rig.start_all();
     rig.sign_and_commit(2);
     rig.commit(rig.foreign(7, 9));
@@ -167,9 +172,9 @@ fn votes_above_a_ceiling_are_expected() {
 
 #[test]
 fn a_suspension_stops_only_its_own_chain() {
-    let rig = Rig::new(Shape::new(2, 3)).started();
+    let rig = Rig::new(ClusterSpec::new(2, 3)).started();
     rig.cluster.wait_all_linked();
-    let mut second = Second::new(&rig.cluster);
+    let mut second = SecondChain::new(&rig.cluster);
     second.split(&rig.cluster, &["--never-signed"]);
     second.import_all(&rig.cluster);
     signs(&mut second.asker, 1);
@@ -180,9 +185,10 @@ fn a_suspension_stops_only_its_own_chain() {
 }
 
 #[test]
-fn with_warn_a_foreign_vote_and_evidence_are_reported_and_signing_continues() {
-    let mut rig = Rig::new(Shape::new(2, 3).chain_setting("chain_check", "warn")).started();
-    let (own, foreign) = (rig.sign(3), rig.foreign(3, 9));
+fn warn_mode_reports_foreign_votes_and_evidence_but_keeps_signing() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3).chain_setting("chain_check", "warn")).started();
+    let own = rig.sign(3);
+    let foreign = rig.foreign(3, 9);
     rig.commit(own.clone());
     assert!(rig.status(1)["chain_check"]["foreign_height"].is_null());
 
@@ -190,14 +196,14 @@ fn with_warn_a_foreign_vote_and_evidence_are_reported_and_signing_continues() {
     chain.evidence.insert(4, [own, foreign]);
     chain.letters.push('a');
     drop(chain);
-    assert!(found(&rig.cluster, 2, "double_sign_evidence").contains("at height 3"));
-    assert!(found(&rig.cluster, 2, "foreign_vote").contains("is not suspended"));
+    assert!(wait_finding(&rig.cluster, 2, "double_sign_evidence").contains("at height 3"));
+    assert!(wait_finding(&rig.cluster, 2, "foreign_vote").contains("is not suspended"));
     rig.sign(6);
 }
 
 #[test]
-fn with_off_only_missed_votes_are_counted() {
-    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "off")).started();
+fn off_mode_ignores_foreign_votes() {
+    let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "off")).started();
     rig.commit(rig.foreign(4, 9));
     rig.sign(5);
     assert!(rig.status(1)["chain_check"]["foreign_height"].is_null());

@@ -1,5 +1,6 @@
-//! Faults beside the signing: readers of the log that hang and end, signals, full memory and log disks, and paths that lose large
-//! packets. None of them costs a vote that two healthy members can sign.
+//! Faults outside the signing path: log readers that hang or exit, signals, a full log disk, full
+//! memory for the boot record, and network paths that drop large packets. None of them may cost a
+//! vote that two healthy cosigners can sign.
 
 use std::fs::{self, OpenOptions};
 use std::io::Read as _;
@@ -15,22 +16,23 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::figures::Figures;
 use super::full_disk::SmallDisk;
-use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::Cluster;
 use crate::support::delay::Mesh;
 use crate::support::rng::Rng;
 use crate::support::wait;
 
-/// After which a vote counts as lost. A member lets a validator go after 4 s, and CometBFT's next one begins anew.
-const LOST_AFTER: Duration = Duration::from_secs(12);
+/// After this time a vote counts as lost. It allows for a cosigner that disconnects from the node
+/// after 4 s, and for CometBFT to start over with the next cosigner.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A member lets the same validator go only so often.
-const BETWEEN_HOLES: Duration = Duration::from_secs(30);
+/// A cosigner disconnects from the same node at most once in this interval.
+const MIN_PACKET_LOSS_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Heights while a fault lasts. Together they have more log lines than a pipe holds.
-const HEIGHTS: i64 = 100;
+/// These heights produce more log lines than a pipe holds.
+const HEIGHTS_PER_FAULT: i64 = 100;
 
-/// More than fits into one packet.
+/// Too large for one packet.
 const EXTENSION_BYTES: usize = 3000;
 
 const SIGNALS: [Signal; 10] = [
@@ -81,33 +83,38 @@ impl Fault {
     }
 }
 
-/// A pipe that a member logs into, and who reads it.
-struct Reader(Arc<AtomicU8>);
+/// A thread that reads a cosigner's log from a named pipe. The shared value selects its behaviour.
+struct LogReader(Arc<AtomicU8>);
 
 const READS: u8 = 0;
 const HANGS: u8 = 1;
-const HAS_ENDED: u8 = 2;
-const IS_OVER: u8 = 3;
+/// The reader closes the pipe, but can reopen it later.
+const CLOSES_PIPE: u8 = 2;
+/// The thread exits.
+const EXITS: u8 = 3;
 
-impl Reader {
-    fn of(pipe: &Path) -> Self {
+impl LogReader {
+    fn spawn(pipe: &Path) -> Self {
         mknodat(CWD, pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let open = |pipe: &Path| {
             let nonblocking = i32::try_from(OFlags::NONBLOCK.bits()).unwrap();
             OpenOptions::new().read(true).custom_flags(nonblocking).open(pipe).unwrap()
         };
-        let does = Arc::new(AtomicU8::new(READS));
-        let (pipe, told) = (pipe.to_owned(), Arc::clone(&does));
+
+        let mode = Arc::new(AtomicU8::new(READS));
+        let pipe = pipe.to_owned();
+        let thread_mode = Arc::clone(&mode);
         let mut file = Some(open(&pipe));
+
         thread::spawn(move || {
             let mut lines = [0; 65536];
             loop {
-                match told.load(Ordering::Relaxed) {
-                    IS_OVER => return,
-                    HAS_ENDED => file = None,
-                    does => {
+                match thread_mode.load(Ordering::Relaxed) {
+                    EXITS => return,
+                    CLOSES_PIPE => file = None,
+                    current => {
                         let file = file.get_or_insert_with(|| open(&pipe));
-                        if does == READS && file.read(&mut lines).is_ok_and(|bytes| bytes > 0) {
+                        if current == READS && file.read(&mut lines).is_ok_and(|bytes| bytes > 0) {
                             continue;
                         }
                     }
@@ -115,97 +122,111 @@ impl Reader {
                 thread::sleep(Duration::from_millis(5));
             }
         });
-        Self(does)
+        Self(mode)
     }
 
-    fn now(&self, does: u8) {
-        self.0.store(does, Ordering::Relaxed);
+    fn set_mode(&self, mode: u8) {
+        self.0.store(mode, Ordering::Relaxed);
     }
 }
 
-impl Drop for Reader {
+impl Drop for LogReader {
     fn drop(&mut self) {
-        self.now(IS_OVER);
+        self.set_mode(EXITS);
     }
 }
 
-/// What can be done to a cluster.
-pub struct Beside {
+/// A running cluster, with the means to inject each [`Fault`].
+pub struct PeripheralFaults {
     cluster: Cluster,
     mesh: Mesh,
-    readers: Vec<Reader>,
+    readers: Vec<LogReader>,
     log_disk: SmallDisk,
     memories: Vec<SmallDisk>,
-    last_hole: Option<Instant>,
+    last_packet_loss: Option<Instant>,
 }
 
-impl Beside {
-    /// Starts the cluster: the last member logs to a small disk, the others into pipes. `None` where nothing may be mounted.
+impl PeripheralFaults {
+    /// Starts the cluster. The last cosigner logs to a small disk, and the others log to pipes.
+    /// Returns `None` if mounting is not permitted.
     pub fn start(mut cluster: Cluster) -> Option<Self> {
         let mesh = Mesh::between(&cluster, Duration::ZERO);
         let log = |id: usize| cluster.directory().join(format!("cosigner-{id}.log"));
         let ids = cluster.ids();
         let (last, others) = ids.split_last().unwrap();
+
         let disk = cluster.directory().join("log-disk");
         fs::create_dir(&disk).unwrap();
         let log_disk = SmallDisk::in_memory(&disk)?;
         symlink(disk.join("log"), log(*last)).unwrap();
-        let readers = others.iter().map(|id| Reader::of(&log(*id))).collect();
+
+        let readers = others.iter().map(|id| LogReader::spawn(&log(*id))).collect();
         let memories =
             ids.iter().map_while(|id| SmallDisk::in_memory(cluster.memory(*id))).collect();
+
         cluster.start_all();
-        Some(Self { cluster, mesh, readers, log_disk, memories, last_hole: None })
+        Some(Self { cluster, mesh, readers, log_disk, memories, last_packet_loss: None })
     }
 
-    /// All faults, one after the other in any order, until so much time is over.
-    pub fn try_out(mut self, asker: &mut Asker, lasting: Duration, rng: &mut Rng) -> Figures {
-        let mut figures = Figures::of("beside");
-        let (began, mut heights) = (Instant::now(), 2..);
-        let mut waiting = Vec::new();
-        // The validator takes a member when it asks for the first time.
-        let first = asker.ask(&Ask::new(Kind::Prevote, 1, [7; 32]), LOST_AFTER);
-        assert!(matches!(first, Ending::Signed(_)), "{first:?}");
-        while began.elapsed() < lasting || !waiting.is_empty() {
-            if waiting.is_empty() {
-                waiting = FAULTS.to_vec();
+    /// Injects every fault in random order, and repeats that until `lasting` has elapsed. Every
+    /// vote must be signed.
+    pub fn run(mut self, asker: &mut MockNode, lasting: Duration, rng: &mut Rng) -> Figures {
+        let mut figures = Figures::new("beside");
+        let started_at = Instant::now();
+        let mut heights = 2..;
+        let mut remaining = Vec::new();
+
+        // The node accepts a cosigner's connection only on its first request.
+        let first = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [7; 32]), VOTE_TIMEOUT);
+        assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
+
+        while started_at.elapsed() < lasting || !remaining.is_empty() {
+            if remaining.is_empty() {
+                remaining = FAULTS.to_vec();
             }
-            let fault = waiting.swap_remove(rng.below(u32::try_from(waiting.len()).unwrap()));
-            // Only a member that somebody asks can fail him.
+            let fault = remaining.swap_remove(rng.below(u32::try_from(remaining.len()).unwrap()));
+
+            // Target the cosigner that the node is connected to, because only that one can fail it.
             let holder = || self.cluster.holder();
-            let member = wait::some(LOST_AFTER, || "who has the validator".into(), holder);
+            let member = wait::some(VOTE_TIMEOUT, || "who has the validator".into(), holder);
             if !self.begin(fault, member) {
                 continue;
             }
-            figures.count(fault.name());
-            for height in heights.by_ref().take(usize::try_from(HEIGHTS).unwrap()) {
+            figures.increment(fault.name());
+
+            for height in heights.by_ref().take(usize::try_from(HEIGHTS_PER_FAULT).unwrap()) {
                 if matches!(fault, Fault::Signals) {
-                    self.signal(rng);
+                    self.send_random_signal(rng);
                 }
                 for kind in [Kind::Prevote, Kind::Precommit] {
-                    let mut ask = Ask::new(kind, height, [7; 32]);
+                    let mut ask = NodeRequest::new(kind, height, [7; 32]);
                     ask.extension = (kind == Kind::Precommit).then(|| vec![7; EXTENSION_BYTES]);
-                    let ending = asker.ask(&ask, LOST_AFTER);
-                    let is_signed = matches!(ending, Ending::Signed(_));
+                    let ending = asker.ask(&ask, VOTE_TIMEOUT);
+                    let is_signed = matches!(ending, SignOutcome::Signed(_));
                     assert!(is_signed, "{fault:?}, member {member}, {kind:?} {height}: {ending:?}");
-                    figures.count("votes signed");
+                    figures.increment("votes signed");
                     let took = u64::try_from(asker.took().as_millis()).unwrap();
-                    figures.highest("longest vote in ms", took);
+                    figures.record_max("longest vote in ms", took);
                 }
             }
+
             self.end(fault, member);
             self.cluster.assert_running();
         }
+
         for id in self.cluster.ids() {
             self.cluster.terminate(id);
         }
         figures
     }
 
-    /// `false` if it is too early for this one.
+    /// Returns `false` if it is too soon to repeat this fault.
     fn begin(&mut self, fault: Fault, member: usize) -> bool {
         match fault {
-            Fault::ReadersHang => self.readers.iter().for_each(|reader| reader.now(HANGS)),
-            Fault::ReadersEnd => self.readers.iter().for_each(|reader| reader.now(HAS_ENDED)),
+            Fault::ReadersHang => self.readers.iter().for_each(|reader| reader.set_mode(HANGS)),
+            Fault::ReadersEnd => {
+                self.readers.iter().for_each(|reader| reader.set_mode(CLOSES_PIPE))
+            }
             Fault::LogDiskFull => self.log_disk.fill(),
             Fault::MemoryFull => self.memories.iter().for_each(SmallDisk::fill),
             Fault::MemoryFullAndEmptied => {
@@ -218,7 +239,10 @@ impl Beside {
             }
             Fault::Signals => {}
             Fault::LargePacketsLost => {
-                if self.last_hole.is_some_and(|last| last.elapsed() < BETWEEN_HOLES) {
+                if self
+                    .last_packet_loss
+                    .is_some_and(|last| last.elapsed() < MIN_PACKET_LOSS_INTERVAL)
+                {
                     return false;
                 }
                 self.mesh.lose_large(member, true);
@@ -230,7 +254,7 @@ impl Beside {
     fn end(&mut self, fault: Fault, member: usize) {
         match fault {
             Fault::ReadersHang | Fault::ReadersEnd => {
-                self.readers.iter().for_each(|reader| reader.now(READS));
+                self.readers.iter().for_each(|reader| reader.set_mode(READS));
             }
             Fault::LogDiskFull => self.log_disk.free(),
             Fault::MemoryFull | Fault::MemoryFullAndEmptied => {
@@ -239,13 +263,13 @@ impl Beside {
             Fault::Signals => {}
             Fault::LargePacketsLost => {
                 self.mesh.lose_large(member, false);
-                self.last_hole = Some(Instant::now());
+                self.last_packet_loss = Some(Instant::now());
                 self.cluster.wait_all_linked();
             }
         }
     }
 
-    fn signal(&self, rng: &mut Rng) {
+    fn send_random_signal(&self, rng: &mut Rng) {
         let id = rng.pick(&self.cluster.ids());
         let pid = Pid::from_raw(i32::try_from(self.cluster.pid(id)).unwrap()).unwrap();
         kill_process(pid, rng.pick(&SIGNALS)).unwrap();

@@ -1,8 +1,9 @@
-//! A disk as a power cut may leave it.
+//! A model of a disk that replays a system call trace and produces the states that a power cut may
+//! leave.
 //!
-//! What was synced is there. Of what was written since, each sector of 512 bytes holds what stood in it
-//! after any number of those writes, in their order, other sectors regardless. Names that were made,
-//! changed or removed since their directory was synced are there up to some instant.
+//! Synced data always survives. Each 512-byte sector keeps some prefix of the unsynced writes to
+//! it, independently of the other sectors. Unsynced directory changes (create, rename, remove)
+//! survive in order, up to some point.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -11,28 +12,26 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::support::rng::Rng;
-use crate::support::trace::{Act, Moment, Trace};
+use crate::support::trace::{FileOperation, Trace, TraceEvent};
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
-/// How much of what was not synced a power cut leaves.
+/// How much of the unsynced data survives a power cut.
 #[derive(Clone, Copy, Debug)]
 pub enum Cut {
-    /// Nothing.
     Nothing,
-    /// All.
     All,
-    /// Each sector by itself.
+    /// Each sector keeps a random prefix of its writes.
     Torn,
 }
 
-/// What the drive may lose.
+/// A change to a file that is not durable yet.
 #[derive(Clone, Debug)]
-struct Pending {
+struct PendingChange {
     call: usize,
     change: Change,
     returned: bool,
-    /// Syncs that have begun after it had returned.
+    /// The sync calls that began after this call returned. Only they make the change durable.
     syncs: Vec<usize>,
 }
 
@@ -45,20 +44,22 @@ enum Change {
 #[derive(Clone, Debug, Default)]
 struct File {
     durable: Vec<u8>,
-    pending: Vec<Pending>,
+    pending: Vec<PendingChange>,
 }
 
+/// A change to a directory.
 #[derive(Clone, Debug)]
-enum Naming {
+enum NameChange {
     Link(PathBuf, usize),
-    /// Both at once, as every file system of today does it.
+    /// Atomic, as in every current file system.
     Rename(PathBuf, PathBuf),
     Unlink(PathBuf),
 }
 
+/// Maps each path to an index into [`Drive::files`].
 type Names = BTreeMap<PathBuf, usize>;
 
-/// The files of one directory tree, by a trace of what was done to them.
+/// The files of one directory tree, as the traced system calls change them.
 #[derive(Clone, Debug)]
 pub struct Drive {
     root: PathBuf,
@@ -66,15 +67,15 @@ pub struct Drive {
     files: Vec<File>,
     names: Names,
     durable_names: Names,
-    namings: Vec<Naming>,
-    /// Position of each open file.
+    pending_names: Vec<NameChange>,
+    /// The offset of each open file descriptor.
     positions: BTreeMap<u32, usize>,
-    /// Nothing becomes durable, whatever the process does: a drive that lies.
-    lies: bool,
+    /// Models a drive that acknowledges syncs but never makes anything durable.
+    ignores_syncs: bool,
 }
 
 impl Drive {
-    /// Holds what is below `root` now, `as_root` being where the trace has seen it.
+    /// Loads the current files under `root`. `as_root` is the path of that directory in the trace.
     pub fn load(root: &Path, as_root: &Path, lies: bool) -> Self {
         let mut drive = Self {
             root: as_root.to_owned(),
@@ -82,25 +83,27 @@ impl Drive {
             files: Vec::new(),
             names: Names::new(),
             durable_names: Names::new(),
-            namings: Vec::new(),
+            pending_names: Vec::new(),
             positions: BTreeMap::new(),
-            lies,
+            ignores_syncs: lies,
         };
-        drive.read(root, as_root);
+
+        drive.load_directory(root, as_root);
         drive.durable_names = drive.names.clone();
         drive
     }
 
-    fn read(&mut self, from: &Path, to: &Path) {
+    fn load_directory(&mut self, from: &Path, to: &Path) {
         self.directories.push(to.to_owned());
         for entry in fs::read_dir(from).unwrap() {
             let entry = entry.unwrap();
-            let (from, to) = (entry.path(), to.join(entry.file_name()));
+            let from = entry.path();
+            let to = to.join(entry.file_name());
             let kind = entry.file_type().unwrap();
             if kind.is_dir() {
-                self.read(&from, &to);
+                self.load_directory(&from, &to);
             } else if kind.is_file() {
-                // A socket has nothing on the disk.
+                // Other kinds of entry, such as sockets, have no content on the disk.
                 let file = File { durable: fs::read(from).unwrap(), pending: Vec::new() };
                 self.names.insert(to, self.files.len());
                 self.files.push(file);
@@ -112,94 +115,102 @@ impl Drive {
         self.names.get(path).map(|&file| &mut self.files[file])
     }
 
-    /// What happened next.
-    pub fn goes_on(&mut self, trace: &Trace, moment: Moment) {
+    /// Applies the next event of the trace: the start or the end of a system call.
+    pub fn replay(&mut self, trace: &Trace, moment: TraceEvent) {
         match moment {
-            Moment::Begin(call) => self.begin(call, &trace.acts[call]),
-            Moment::End(call, returned) => self.end(call, &trace.acts[call], returned),
+            TraceEvent::Begin(call) => self.begin(call, &trace.operations[call]),
+            TraceEvent::End(call, returned) => self.end(call, &trace.operations[call], returned),
         }
     }
 
-    fn begin(&mut self, call: usize, act: &Act) {
+    fn begin(&mut self, call: usize, act: &FileOperation) {
         match act {
-            Act::Write { fd, path, at, data, .. } if path.starts_with(&self.root) => {
+            FileOperation::Write { fd, path, at, data, .. } if path.starts_with(&self.root) => {
                 let position = self.positions.get(fd).copied().unwrap_or_default();
                 let at = at.map_or(position, |at| usize::try_from(at).unwrap());
                 let change = Change::Write { at, data: data.clone() };
-                self.send(call, path, change);
+                self.add_pending(call, path, change);
             }
-            Act::Truncate { path, length } => {
-                self.send(call, path, Change::Length(usize::try_from(*length).unwrap()));
+            FileOperation::Truncate { path, length } => {
+                self.add_pending(call, path, Change::Length(usize::try_from(*length).unwrap()));
             }
-            Act::Sync { path } => {
-                let returned = |it: &&mut Pending| it.returned;
+            FileOperation::Sync { path } => {
+                let has_returned = |pending: &&mut PendingChange| pending.returned;
                 if let Some(file) = self.file(path) {
-                    file.pending.iter_mut().filter(returned).for_each(|it| it.syncs.push(call));
+                    file.pending
+                        .iter_mut()
+                        .filter(has_returned)
+                        .for_each(|pending| pending.syncs.push(call));
                 }
             }
             _ => {}
         }
     }
 
-    fn send(&mut self, call: usize, path: &Path, change: Change) {
+    fn add_pending(&mut self, call: usize, path: &Path, change: Change) {
         if let Some(file) = self.file(path) {
-            file.pending.push(Pending { call, change, returned: false, syncs: Vec::new() });
+            file.pending.push(PendingChange { call, change, returned: false, syncs: Vec::new() });
         }
     }
 
-    fn end(&mut self, call: usize, act: &Act, returned: i64) {
+    fn end(&mut self, call: usize, act: &FileOperation, returned: i64) {
         let failed = returned < 0;
         match act {
-            Act::Write { path, fd, at, durable, .. } => {
+            FileOperation::Write { path, fd, at, durable, .. } => {
                 if at.is_none() && !failed {
                     *self.positions.entry(*fd).or_default() += usize::try_from(returned).unwrap();
                 }
-                self.returned(call, path, failed, *durable);
+                self.finish_change(call, path, failed, *durable);
             }
-            Act::Truncate { path, .. } => self.returned(call, path, failed, false),
+            FileOperation::Truncate { path, .. } => self.finish_change(call, path, failed, false),
             _ if failed => {}
-            Act::Open { path, creates, truncates, appends } => {
+            FileOperation::Open { path, creates, truncates, appends } => {
                 let fd = u32::try_from(returned).unwrap();
                 if path.starts_with(&self.root) {
                     self.opened(call, path, *creates, *truncates);
                 }
-                let length = self.file(path).map_or(0, |file| file.now().len());
+                let length = self.file(path).map_or(0, |file| file.current_content().len());
                 self.positions.insert(fd, if *appends { length } else { 0 });
             }
-            Act::Close { fd } => drop(self.positions.remove(fd)),
-            Act::Seek { fd } => {
+            FileOperation::Close { fd } => drop(self.positions.remove(fd)),
+            FileOperation::Seek { fd } => {
                 self.positions.insert(*fd, usize::try_from(returned).unwrap());
             }
-            Act::Sync { path } => self.synced(call, path),
-            Act::Rename { from, to } => {
+            FileOperation::Sync { path } => self.synced(call, path),
+            FileOperation::Rename { from, to } => {
                 if self.names.contains_key(from) {
-                    self.name(Naming::Rename(from.clone(), to.clone()));
+                    self.change_name(NameChange::Rename(from.clone(), to.clone()));
                 }
             }
-            Act::Remove { path } => {
+            FileOperation::Remove { path } => {
                 if self.names.contains_key(path) {
-                    self.name(Naming::Unlink(path.clone()));
+                    self.change_name(NameChange::Unlink(path.clone()));
                 }
             }
-            Act::MakeDirectory { path } if path.starts_with(&self.root) => {
+            FileOperation::MakeDirectory { path } if path.starts_with(&self.root) => {
                 panic!("a running member has made the directory {}", path.display())
             }
-            Act::MakeDirectory { .. } => {}
+            FileOperation::MakeDirectory { .. } => {}
         }
     }
 
-    fn name(&mut self, naming: Naming) {
+    fn change_name(&mut self, naming: NameChange) {
         naming.clone().apply(&mut self.names);
-        self.namings.push(naming);
+        self.pending_names.push(naming);
     }
 
-    fn returned(&mut self, call: usize, path: &Path, failed: bool, durable: bool) {
-        let lies = self.lies;
+    /// Handles the return of a write or truncation. A failed call changes nothing, and a durable
+    /// write needs no later sync.
+    fn finish_change(&mut self, call: usize, path: &Path, failed: bool, durable: bool) {
+        let ignores_syncs = self.ignores_syncs;
         let Some(file) = self.file(path) else { return };
-        let Some(index) = file.pending.iter().position(|it| it.call == call) else { return };
+        let Some(index) = file.pending.iter().position(|pending| pending.call == call) else {
+            return;
+        };
+
         if failed {
             file.pending.remove(index);
-        } else if durable && !lies {
+        } else if durable && !ignores_syncs {
             let done = file.pending.remove(index);
             done.change.apply(&mut file.durable, |_| true);
         } else {
@@ -209,102 +220,109 @@ impl Drive {
 
     fn opened(&mut self, call: usize, path: &Path, creates: bool, truncates: bool) {
         if creates && !self.names.contains_key(path) {
-            self.name(Naming::Link(path.to_owned(), self.files.len()));
+            self.change_name(NameChange::Link(path.to_owned(), self.files.len()));
             self.files.push(File::default());
         } else if truncates {
-            self.send(call, path, Change::Length(0));
-            self.returned(call, path, false, false);
+            self.add_pending(call, path, Change::Length(0));
+            self.finish_change(call, path, false, false);
         }
     }
 
     fn synced(&mut self, call: usize, path: &Path) {
-        if self.lies {
+        if self.ignores_syncs {
             return;
         }
+
         if let Some(file) = self.file(path) {
-            let (done, left) = std::mem::take(&mut file.pending)
+            let (done, remaining) = std::mem::take(&mut file.pending)
                 .into_iter()
-                .partition::<Vec<_>, _>(|it| it.syncs.contains(&call));
-            file.pending = left;
-            done.into_iter().for_each(|it| it.change.apply(&mut file.durable, |_| true));
+                .partition::<Vec<_>, _>(|pending| pending.syncs.contains(&call));
+            file.pending = remaining;
+            done.into_iter().for_each(|pending| pending.change.apply(&mut file.durable, |_| true));
             return;
         }
-        // A directory: its names, and by the order of the journal all that came before them.
-        let in_it = |naming: &Naming| naming.path().parent() == Some(path);
-        let count = self.namings.iter().rposition(in_it).map_or(0, |last| last + 1);
-        let durable: Vec<Naming> = self.namings.drain(..count).collect();
+
+        // Syncing a directory makes its name changes durable. The journal is ordered, so all
+        // earlier name changes become durable too.
+        let is_in_directory = |naming: &NameChange| naming.path().parent() == Some(path);
+        let count = self.pending_names.iter().rposition(is_in_directory).map_or(0, |last| last + 1);
+        let durable: Vec<NameChange> = self.pending_names.drain(..count).collect();
         durable.into_iter().for_each(|naming| naming.apply(&mut self.durable_names));
     }
 
-    /// Whether a write is on its way that may be torn.
+    /// Whether any file has an unsynced change that a power cut could tear.
     pub fn has_pending(&self) -> bool {
         self.files.iter().any(|file| !file.pending.is_empty())
     }
 
-    /// Writes what is there after a power cut now.
+    /// Writes to `to` the files that a power cut at this instant leaves.
     pub fn cut(&self, cut: Cut, rng: &mut Rng, to: &Path) {
         let mut names = self.durable_names.clone();
-        let most = u32::try_from(self.namings.len()).unwrap();
+        let pending_count = u32::try_from(self.pending_names.len()).unwrap();
         let kept: usize = match cut {
             Cut::Nothing => 0,
-            Cut::All => self.namings.len(),
-            Cut::Torn => rng.below(most + 1),
+            Cut::All => self.pending_names.len(),
+            Cut::Torn => rng.below(pending_count + 1),
         };
-        self.namings[..kept].iter().for_each(|naming| naming.clone().apply(&mut names));
+        self.pending_names[..kept].iter().for_each(|naming| naming.clone().apply(&mut names));
+
         self.make_directories(to);
         for (path, file) in names {
-            write(&self.in_copy(&path, to), &self.files[file].cut(cut, rng));
+            write(&self.path_in_copy(&path, to), &self.files[file].cut(cut, rng));
         }
     }
 
-    fn in_copy(&self, path: &Path, to: &Path) -> PathBuf {
+    fn path_in_copy(&self, path: &Path, to: &Path) -> PathBuf {
         to.join(path.strip_prefix(&self.root).unwrap())
     }
 
     fn make_directories(&self, to: &Path) {
         for path in &self.directories {
-            let path = self.in_copy(path, to);
+            let path = self.path_in_copy(path, to);
             DirBuilder::new().recursive(true).mode(0o700).create(path).unwrap();
         }
     }
 
-    /// What is there if the machine has power all the time; of calls that have not returned, some.
-    pub fn keep(&self, rng: &mut Rng, to: &Path) {
+    /// Writes to `to` the files as they are without a power loss. Each call that has not returned
+    /// is applied or not at random.
+    pub fn snapshot(&self, rng: &mut Rng, to: &Path) {
         self.make_directories(to);
         for (path, &file) in &self.names {
             let file = &self.files[file];
             let mut content = file.durable.clone();
-            for it in &file.pending {
-                if it.returned || rng.below::<u8>(2) == 0 {
-                    it.change.apply(&mut content, |_| true);
+            for pending in &file.pending {
+                if pending.returned || rng.below::<u8>(2) == 0 {
+                    pending.change.apply(&mut content, |_| true);
                 }
             }
-            write(&self.in_copy(path, to), &content);
+            write(&self.path_in_copy(path, to), &content);
         }
     }
 }
 
 impl File {
-    fn now(&self) -> Vec<u8> {
+    /// The content with all pending changes applied.
+    fn current_content(&self) -> Vec<u8> {
         let mut content = self.durable.clone();
-        self.pending.iter().for_each(|it| it.change.apply(&mut content, |_| true));
+        self.pending.iter().for_each(|pending| pending.change.apply(&mut content, |_| true));
         content
     }
 
     fn cut(&self, cut: Cut, rng: &mut Rng) -> Vec<u8> {
         match cut {
             Cut::Nothing => self.durable.clone(),
-            Cut::All => self.now(),
+            Cut::All => self.current_content(),
             Cut::Torn => {
-                let most = u32::try_from(self.pending.len()).unwrap();
-                // Of each sector, how many of the writes it has seen.
-                let mut seen: BTreeMap<usize, usize> = BTreeMap::new();
+                let pending_count = u32::try_from(self.pending.len()).unwrap();
+                // For each sector, the number of pending changes that reached it.
+                let mut kept_writes: BTreeMap<usize, usize> = BTreeMap::new();
                 let mut content = self.durable.clone();
-                for (index, it) in self.pending.iter().enumerate() {
+                for (index, pending) in self.pending.iter().enumerate() {
                     let keeps = |sector: usize| {
-                        *seen.entry(sector).or_insert_with(|| rng.below(most + 1)) > index
+                        *kept_writes.entry(sector).or_insert_with(|| rng.below(pending_count + 1))
+                            > index
                     };
-                    it.change.apply(&mut content, keeps);
+                    pending.change.apply(&mut content, keeps);
                 }
                 content
             }
@@ -313,7 +331,8 @@ impl File {
 }
 
 impl Change {
-    /// In those sectors that keep it; a length is a sector of its own.
+    /// Applies the change to the sectors for which `keeps` returns true. The file length counts as
+    /// a sector of its own.
     fn apply(&self, content: &mut Vec<u8>, mut keeps: impl FnMut(usize) -> bool) {
         match self {
             Self::Length(length) => {
@@ -324,8 +343,9 @@ impl Change {
             Self::Write { at, data } => {
                 let mut begin = *at;
                 while begin < at + data.len() {
-                    let end = (begin / SECTOR * SECTOR + SECTOR).min(at + data.len());
-                    if keeps(begin / SECTOR) {
+                    let end =
+                        (begin / SECTOR_BYTES * SECTOR_BYTES + SECTOR_BYTES).min(at + data.len());
+                    if keeps(begin / SECTOR_BYTES) {
                         if content.len() < end {
                             content.resize(end, 0);
                         }
@@ -338,7 +358,7 @@ impl Change {
     }
 }
 
-impl Naming {
+impl NameChange {
     fn path(&self) -> &Path {
         match self {
             Self::Link(path, _) | Self::Rename(_, path) | Self::Unlink(path) => path,

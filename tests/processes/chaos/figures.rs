@@ -1,44 +1,42 @@
-//! What was done and seen, as `scripts/chaos` shows it.
+//! The statistics of a chaos run, which `scripts/chaos` displays.
 
 use std::collections::BTreeMap;
 
-/// Counts of one run, by name.
+/// The named counters of one run.
 pub struct Figures {
-    of: &'static str,
+    title: &'static str,
     counts: BTreeMap<&'static str, u64>,
 }
 
 impl Figures {
-    /// Of a run with this title.
-    pub fn of(title: &'static str) -> Self {
-        Self { of: title, counts: BTreeMap::new() }
+    /// Creates empty counters for the run with this title.
+    pub fn new(title: &'static str) -> Self {
+        Self { title, counts: BTreeMap::new() }
     }
 
-    /// One more.
-    pub fn count(&mut self, name: &'static str) {
+    pub fn increment(&mut self, name: &'static str) {
         self.add(name, 1);
     }
 
-    /// So many more.
-    pub fn add(&mut self, name: &'static str, more: u64) {
-        *self.counts.entry(name).or_default() += more;
+    pub fn add(&mut self, name: &'static str, amount: u64) {
+        *self.counts.entry(name).or_default() += amount;
     }
 
-    /// The highest of what it was and this.
-    pub fn highest(&mut self, name: &'static str, value: u64) {
+    /// Raises a counter to `value` if it is lower.
+    pub fn record_max(&mut self, name: &'static str, value: u64) {
         let highest = self.counts.entry(name).or_default();
         *highest = value.max(*highest);
     }
 
-    /// How many there are.
+    /// Returns a counter, or 0 if it was never set.
     pub fn get(&self, name: &str) -> u64 {
         self.counts.get(name).copied().unwrap_or_default()
     }
 
-    /// A line for each, which `scripts/chaos` makes its table of.
+    /// Prints one line per counter. `scripts/chaos` builds its table from these lines.
     pub fn print(&self) {
         for (name, count) in &self.counts {
-            println!("figure|{}|{name}|{count}", self.of);
+            println!("figure|{}|{name}|{count}", self.title);
         }
     }
 }

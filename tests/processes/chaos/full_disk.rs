@@ -1,4 +1,4 @@
-//! A file system of a few megabytes for a member's state, that can be filled.
+//! Small file systems that a test can fill completely.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Write as _};
@@ -9,44 +9,50 @@ use std::process::Command;
 use crate::support::cluster::Cluster;
 use crate::support::disk;
 
-const BYTES: u64 = 24 << 20;
+const DISK_BYTES: u64 = 24 << 20;
 
-/// Mounted where a member has its state. Unmounted when dropped.
+/// A mounted file system, which is unmounted on drop.
 pub struct SmallDisk {
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
 impl SmallDisk {
-    /// Moves the state of a member that does not run onto a file system of its own. `None`, and says so,
-    /// where nothing may be mounted.
-    pub fn under(cluster: &Cluster, id: usize) -> Option<Self> {
+    /// Moves the state of a stopped cosigner onto its own file system. Prints a notice and returns
+    /// `None` if mounting is not permitted.
+    pub fn for_state(cluster: &Cluster, id: usize) -> Option<Self> {
         let at = cluster.home(id).join("state");
         let image = cluster.directory().join(format!("disk-{id}"));
-        let kept = cluster.directory().join(format!("state-{id}"));
-        disk::copy(&at, &kept);
-        File::create(&image).unwrap().set_len(BYTES).unwrap();
-        let made = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
-        let mounted = made && run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&at));
+        let backup = cluster.directory().join(format!("state-{id}"));
+        disk::copy(&at, &backup);
+
+        File::create(&image).unwrap().set_len(DISK_BYTES).unwrap();
+        let formatted = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
+        let mounted =
+            formatted && run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&at));
         if !mounted {
             println!("LEFT OUT: full disks, because nothing can be mounted here: that needs root");
             return None;
         }
-        let small = Self { at };
-        fs::remove_dir(small.at.join("lost+found")).unwrap();
-        fs::set_permissions(&small.at, fs::metadata(&kept).unwrap().permissions()).unwrap();
-        for entry in fs::read_dir(&kept).unwrap() {
+
+        let small_disk = Self { mount_point: at };
+        fs::remove_dir(small_disk.mount_point.join("lost+found")).unwrap();
+        fs::set_permissions(&small_disk.mount_point, fs::metadata(&backup).unwrap().permissions())
+            .unwrap();
+        for entry in fs::read_dir(&backup).unwrap() {
             let entry = entry.unwrap();
-            let (from, to) = (entry.path(), small.at.join(entry.file_name()));
+            let from = entry.path();
+            let to = small_disk.mount_point.join(entry.file_name());
             if entry.file_type().unwrap().is_dir() {
                 disk::copy(&from, &to);
             } else {
                 fs::copy(from, to).unwrap();
             }
         }
-        Some(small)
+
+        Some(small_disk)
     }
 
-    /// Mounts a quarter of a megabyte of memory. `None`, and says so, where nothing may be mounted.
+    /// Mounts a 256 KiB tmpfs. Prints a notice and returns `None` if mounting is not permitted.
     pub fn in_memory(at: &Path) -> Option<Self> {
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=256k,mode=0700", "tmpfs"]).arg(at);
@@ -54,19 +60,20 @@ impl SmallDisk {
         if !mounted {
             println!("LEFT OUT: full memory, because nothing can be mounted here: that needs root");
         }
-        mounted.then(|| Self { at: at.to_owned() })
+        mounted.then(|| Self { mount_point: at.to_owned() })
     }
 
     fn filler(&self) -> PathBuf {
-        self.at.join("filler")
+        self.mount_point.join("filler")
     }
 
-    /// Until not one byte more fits.
+    /// Fills the file system to the last byte.
     pub fn fill(&self) {
-        // For nobody else, as everything in a state.
+        // Every file in `state/` must be private to its owner.
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
         let mut filler = options.open(self.filler()).unwrap();
+
         for size in [1 << 20, 4096, 1] {
             let block = vec![7; size];
             let error = loop {
@@ -78,7 +85,7 @@ impl SmallDisk {
         }
     }
 
-    /// There is room again.
+    /// Undoes [`Self::fill`].
     pub fn free(&self) {
         fs::remove_file(self.filler()).unwrap();
     }
@@ -86,8 +93,8 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a member that runs still has files open there.
-        run(Command::new("umount").arg("--lazy").arg(&self.at));
+        // Unmount lazily, because a running cosigner may still have files open.
+        run(Command::new("umount").arg("--lazy").arg(&self.mount_point));
     }
 }
 
@@ -105,7 +112,7 @@ fn run(command: &mut Command) -> bool {
     }
 }
 
-/// Whether a start on a full disk has said that this is what is wrong.
-pub fn says_full(log: &str) -> bool {
+/// Whether the log names a full disk as the cause, and gives the remedy.
+pub fn reports_full_disk(log: &str) -> bool {
     log.contains("the disk is full") && log.contains("Free up disk space")
 }

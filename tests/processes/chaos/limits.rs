@@ -1,29 +1,30 @@
-//! How long a run is: short by itself, as long as `scripts/chaos` says otherwise.
+//! The length of a chaos run. It is short by default, and `scripts/chaos` extends it through
+//! environment variables.
 
 use std::env;
 use std::time::Duration;
 
-/// When a run ends.
-pub struct Limits {
-    seconds: Duration,
-    kills: u64,
+/// A run ends when it has reached both minimums.
+pub struct RunLimits {
+    min_duration: Duration,
+    min_kills: u64,
 }
 
-impl Limits {
-    /// `COSIGNER_CHAOS_SECONDS` for each cluster, 6 if absent, and at least `COSIGNER_CHAOS_KILLS` kills.
+impl RunLimits {
+    /// Reads `COSIGNER_CHAOS_SECONDS` (default 6) and `COSIGNER_CHAOS_KILLS` (default 0). Both
+    /// apply to each cluster.
     pub fn from_environment() -> Self {
-        let seconds = Duration::from_secs(number("COSIGNER_CHAOS_SECONDS", 6));
-        Self { seconds, kills: number("COSIGNER_CHAOS_KILLS", 0) }
+        let seconds = Duration::from_secs(env_number("COSIGNER_CHAOS_SECONDS", 6));
+        Self { min_duration: seconds, min_kills: env_number("COSIGNER_CHAOS_KILLS", 0) }
     }
 
-    /// Whether this is enough.
-    pub fn reached(&self, elapsed: Duration, kills: u64) -> bool {
-        elapsed >= self.seconds && kills >= self.kills
+    pub fn are_reached(&self, elapsed: Duration, kills: u64) -> bool {
+        elapsed >= self.min_duration && kills >= self.min_kills
     }
 }
 
-/// A number of the environment.
-pub fn number(name: &str, default: u64) -> u64 {
+/// Reads a number from an environment variable.
+pub fn env_number(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| {
         text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}"))
     })

@@ -1,4 +1,5 @@
-//! Validators that ask for blocks in conflict, at the pace of a fast chain, whatever befalls the cosigners.
+//! Mock nodes that request signatures for conflicting blocks at the rate of a fast chain,
+//! regardless of what happens to the cosigners.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,49 +10,49 @@ use std::time::{Duration, Instant};
 use cosigner::privval::{BlockId, Fields, VoteKind};
 use cosigner::types::Timestamp;
 
-use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::node::content;
 use crate::support::rng::Rng;
 
-/// Validators of one cluster, all with the same key. The last one asks for what the first asks for.
-pub const VALIDATORS: usize = 3;
+/// The number of nodes, all with the same key. The last node votes for the same block as the first.
+pub const NODE_COUNT: usize = 3;
 
-/// A validator waits this long for an answer, then goes on as if it had none.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a node waits for a reply before it continues without one.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Height, round and step.
-pub type Place = (i64, i32, u8);
+pub type Position = (i64, i32, u8);
 
-/// What was asked, and what came back.
+/// The requests of all nodes, by outcome.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
-    /// Requests.
+pub struct LoadResults {
+    /// The total number of requests.
     pub asked: u64,
     /// Answered with a signature that verifies.
     pub signed: u64,
     /// Refused by the double-sign rule.
     pub denied: u64,
-    /// Refused because too few members could sign.
+    /// Refused for any other reason, such as a missing quorum.
     pub failed: u64,
-    /// Not answered within a second.
-    pub silent: u64,
-    /// The contents of all signatures that came back. More than one at one place is a double sign.
-    pub contents: BTreeMap<Place, Vec<String>>,
+    /// Not answered within [`REPLY_TIMEOUT`].
+    pub timed_out: u64,
+    /// The signed contents at each position. More than one at a position is a double sign.
+    pub contents: BTreeMap<Position, Vec<String>>,
     /// Signatures that do not verify.
     pub invalid: Vec<String>,
 }
 
-impl Seen {
-    /// Places with signatures of two contents.
-    pub fn double_signs(&self) -> Vec<(&Place, &Vec<String>)> {
+impl LoadResults {
+    /// Returns the positions at which more than one content was signed.
+    pub fn double_signs(&self) -> Vec<(&Position, &Vec<String>)> {
         self.contents.iter().filter(|(_, contents)| contents.len() > 1).collect()
     }
 
-    fn note(&mut self, place: Place, fields: &Fields, ending: Ending) {
+    fn record(&mut self, place: Position, fields: &Fields, ending: SignOutcome) {
         self.asked += 1;
         match ending {
-            Ending::Signed(_) => {
+            SignOutcome::Signed(_) => {
                 self.signed += 1;
                 let contents = self.contents.entry(place).or_default();
                 let content = content_of(fields);
@@ -59,15 +60,16 @@ impl Seen {
                     contents.push(content);
                 }
             }
-            Ending::Refused(why) if is_denial(&why) => self.denied += 1,
-            Ending::Refused(_) => self.failed += 1,
-            Ending::Invalid(why) => self.invalid.push(format!("{place:?}: {why}")),
-            Ending::Silent => self.silent += 1,
+            SignOutcome::Refused(reason) if is_denial(&reason) => self.denied += 1,
+            SignOutcome::Refused(_) => self.failed += 1,
+            SignOutcome::Invalid(reason) => self.invalid.push(format!("{place:?}: {reason}")),
+            SignOutcome::Silent => self.timed_out += 1,
         }
     }
 }
 
-/// All that may not differ between two signatures at one place: of a vote all but the time.
+/// Returns the part that two signatures at one position must share. Votes may differ in their
+/// timestamp, but proposals may not.
 fn content_of(fields: &Fields) -> String {
     match fields {
         Fields::Vote(vote) => format!("{:?}", vote.block_id),
@@ -75,43 +77,43 @@ fn content_of(fields: &Fields) -> String {
     }
 }
 
-fn is_denial(why: &str) -> bool {
+fn is_denial(reason: &str) -> bool {
     let words = ["regression", "conflicting data", "no SignBytes", "ahead"];
-    words.iter().any(|word| why.contains(word))
+    words.iter().any(|word| reason.contains(word))
 }
 
 struct Shared {
-    began: Instant,
-    pace: Duration,
+    started_at: Instant,
+    block_interval: Duration,
     stop: AtomicBool,
-    seen: Mutex<Seen>,
+    results: Mutex<LoadResults>,
 }
 
 impl Shared {
-    /// The height of the chain: it goes on whether it gets signatures or not.
+    /// The current height. The chain advances whether or not this validator signs.
     fn height(&self) -> i64 {
-        let heights = self.began.elapsed().as_millis() / self.pace.as_millis();
+        let heights = self.started_at.elapsed().as_millis() / self.block_interval.as_millis();
         i64::try_from(heights).unwrap() + 1
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        // Whoever panicked while looking at it has changed nothing.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn results(&self) -> MutexGuard<'_, LoadResults> {
+        // A thread that panics while it reads the results leaves them intact.
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn stopped(&self) -> bool {
+    fn is_stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 }
 
-/// Validators that listen, and do not ask yet.
-pub struct Validators(Vec<Asker>);
+/// Nodes that are listening, but not sending requests yet.
+pub struct IdleNodes(Vec<MockNode>);
 
-impl Validators {
-    /// Adds them to a cluster that is to be made: the first is dialled by all members, each other one by
-    /// half of them.
-    pub fn of(mut shape: Shape) -> (Self, Shape) {
-        let askers: Vec<Asker> = (0..VALIDATORS).map(|_| Asker::listen()).collect();
+impl IdleNodes {
+    /// Creates the nodes and adds them to the description of a cluster. Every cosigner dials the
+    /// first node, and half of the cosigners dial each other node.
+    pub fn for_cluster(mut shape: ClusterSpec) -> (Self, ClusterSpec) {
+        let askers: Vec<MockNode> = (0..NODE_COUNT).map(|_| MockNode::listen()).collect();
         for (number, asker) in askers.iter().enumerate() {
             for id in 1..=shape.members {
                 if number == 0 || id % 2 == number % 2 {
@@ -122,44 +124,46 @@ impl Validators {
         (Self(askers), shape)
     }
 
-    /// From here on they ask, one height in each `pace`.
-    pub fn ask_on(self, cluster: &Cluster, rng: &mut Rng, pace: Duration) -> Load {
+    /// Starts the nodes, which advance by one height per `pace`.
+    pub fn start_load(self, cluster: &Cluster, rng: &mut Rng, pace: Duration) -> Load {
         let shared = Arc::new(Shared {
-            began: Instant::now(),
-            pace,
+            started_at: Instant::now(),
+            block_interval: pace,
             stop: AtomicBool::new(false),
-            seen: Mutex::default(),
+            results: Mutex::default(),
         });
+
         let threads = self.0.into_iter().enumerate().map(|(number, mut asker)| {
             asker.verify_with(cluster.public_key());
-            let block = [u8::try_from(number % (VALIDATORS - 1)).unwrap() + 1; 32];
-            let (shared, rng) = (Arc::clone(&shared), rng.fork());
-            thread::spawn(move || Validator { asker, block, shared, rng }.run())
+            let block = [u8::try_from(number % (NODE_COUNT - 1)).unwrap() + 1; 32];
+            let shared = Arc::clone(&shared);
+            let rng = rng.fork();
+            thread::spawn(move || LoadNode { asker, block, shared, rng }.run())
         });
         Load { threads: threads.collect(), shared }
     }
 }
 
-/// Validators that ask until they are told to stop.
+/// Nodes that send requests until they are stopped.
 pub struct Load {
     threads: Vec<JoinHandle<()>>,
     shared: Arc<Shared>,
 }
 
 impl Load {
-    /// What has come back so far.
-    pub fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.shared.seen()
+    /// The results so far.
+    pub fn results(&self) -> MutexGuard<'_, LoadResults> {
+        self.shared.results()
     }
 
-    /// Ends the asking.
-    pub fn finish(mut self) -> Seen {
+    /// Stops the nodes and returns the final results.
+    pub fn finish(mut self) -> LoadResults {
         self.shared.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             thread.join().unwrap();
         }
-        let seen = self.seen();
-        seen.clone()
+        let results = self.results();
+        results.clone()
     }
 }
 
@@ -169,35 +173,37 @@ impl Drop for Load {
     }
 }
 
-struct Validator {
-    asker: Asker,
+struct LoadNode {
+    asker: MockNode,
     block: [u8; 32],
     shared: Arc<Shared>,
     rng: Rng,
 }
 
-impl Validator {
+impl LoadNode {
     fn run(mut self) {
-        let mut last = 0;
-        while !self.shared.stopped() {
+        let mut last_height = 0;
+        while !self.shared.is_stopped() {
             let height = self.shared.height();
-            if height == last {
-                thread::sleep(self.shared.pace / 10);
+            if height == last_height {
+                thread::sleep(self.shared.block_interval / 10);
                 continue;
             }
-            last = height;
+            last_height = height;
+
             for kind in KINDS {
                 self.ask(kind, height, 0, Some(self.block));
             }
+
             match self.rng.below::<u8>(10) {
-                // The same once more, at another time, as after a lost answer.
+                // Repeat the precommit with a new timestamp, as after a lost reply.
                 0..3 => self.ask(Kind::Precommit, height, 0, Some(self.block)),
-                // A round that decides nothing.
+                // Vote nil in an extra round.
                 3 => {
                     self.ask(Kind::Prevote, height, 1, None);
                     self.ask(Kind::Precommit, height, 1, None);
                 }
-                // Its log is replayed after a crash, or it has changed its mind.
+                // Request a recent height again, as in a WAL replay, possibly for another block.
                 4 => {
                     let back: i64 = self.rng.below(20);
                     let kind = self.rng.pick(&KINDS);
@@ -210,20 +216,23 @@ impl Validator {
     }
 
     fn ask(&mut self, kind: Kind, height: i64, round: i32, block: Option<[u8; 32]>) {
-        if self.shared.stopped() {
+        if self.shared.is_stopped() {
             return;
         }
+
         let block = block.and_then(|hash| BlockId::new(Some(hash), 1, Some(hash)));
         let fields = match kind {
-            // Asked for again it has the same bytes: with another time it would get the old signature.
+            // Use a fixed timestamp, so that a repeated proposal has the same bytes. With a new
+            // timestamp it would get the old signature.
             Kind::Proposal => content::proposal(height, round, block)
                 .with_timestamp(Timestamp::new(1_700_000_000 + height, 0).unwrap()),
             Kind::Prevote => content::vote(VoteKind::Prevote, height, round, block),
             Kind::Precommit => content::vote(VoteKind::Precommit, height, round, block),
         };
-        let ask = Ask { fields, extension: None, non_rp: None };
-        let ending = self.asker.ask(&ask, PATIENCE);
-        let mut seen = self.shared.seen();
-        seen.note((height, round, kind.step()), &ask.fields, ending);
+
+        let ask = NodeRequest { fields, extension: None, non_rp: None };
+        let ending = self.asker.ask(&ask, REPLY_TIMEOUT);
+        let mut results = self.shared.results();
+        results.record((height, round, kind.step()), &ask.fields, ending);
     }
 }

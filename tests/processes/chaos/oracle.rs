@@ -1,4 +1,9 @@
-//! What must hold at the end, by the members' logs and watermark files and by what the validators got.
+//! The safety oracle of the chaos tests.
+//!
+//! At the end of a run, it compares the shares and approvals in the cosigners' logs with the
+//! signatures that the nodes received and with the watermark files. A disk rollback erases a
+//! cosigner's record, so each log is split into *eras* at the rollbacks. The oracle sees only what
+//! was logged, so it also checks that the logs account for every signature.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,76 +12,93 @@ use cosigner::types::{Hrs, Timestamp};
 use cosigner::watermark::{self, Mark, Stored};
 use sha2::{Digest as _, Sha256};
 
-use crate::chaos::load::{Place, Seen};
+use crate::chaos::load::{LoadResults, Position};
 use crate::support::cluster::Cluster;
-use crate::support::gave::{self, Gave};
+use crate::support::gave::{self, ReleasedShare};
 
-/// Where in a member's log its disk went back in time: lengths in bytes.
+/// For each member ID, the byte offsets in its log at which its disk was rolled back.
 pub type Eras = BTreeMap<usize, Vec<usize>>;
 
-/// A share or approval, and how often its member's disk had gone back before.
-pub(super) struct Given {
-    pub(super) gave: Gave,
-    /// Counts from 0.
+/// A released share or approval, with the era in which it was released.
+pub(super) struct ReleaseInEra {
+    pub(super) gave: ReleasedShare,
+    /// The number of times that the cosigner's disk had been rolled back before.
     pub(super) era: usize,
     pub(super) is_last_era: bool,
 }
 
-/// Every promise, or panics. Returns how many shares and approvals were given.
-pub fn judge(cluster: &Cluster, eras: &Eras, seen: &Seen) -> usize {
-    assert!(seen.invalid.is_empty(), "signatures that do not verify: {:#?}", seen.invalid);
-    let double = seen.double_signs();
+/// Panics unless every safety property holds. Returns the number of released shares and approvals.
+pub fn assert_safety(cluster: &Cluster, eras: &Eras, results: &LoadResults) -> usize {
+    assert!(results.invalid.is_empty(), "signatures that do not verify: {:#?}", results.invalid);
+    let double_signs = results.double_signs();
     assert!(
-        double.is_empty(),
-        "DOUBLE SIGN: validators got signatures of two contents: {double:#?}"
+        double_signs.is_empty(),
+        "DOUBLE SIGN: validators got signatures of two contents: {double_signs:#?}"
     );
-    let given = collect(cluster, eras);
-    one_content_per_member(&given);
-    let complete = one_complete_content(&given, cluster.quorum());
-    every_signature_was_given(seen, &complete);
+
+    let releases = collect_releases(cluster, eras);
+    assert_one_content_per_era(&releases);
+    let complete = assert_one_complete_content(&releases, cluster.quorum());
+    assert_signatures_are_logged(results, &complete);
+
     for id in cluster.ids() {
-        let own: Vec<&Given> = given.iter().filter(|it| it.gave.member == id).collect();
-        watermark_covers(cluster, id, &own, &complete);
+        let own: Vec<&ReleaseInEra> =
+            releases.iter().filter(|release| release.gave.member == id).collect();
+        assert_watermark_covers(cluster, id, &own, &complete);
     }
-    given.len()
+
+    releases.len()
 }
 
-fn collect(cluster: &Cluster, eras: &Eras) -> Vec<Given> {
-    let mut given = Vec::new();
+fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
+    let mut releases = Vec::new();
     for id in cluster.ids() {
         let log = cluster.log(id);
         let mut rest = log.as_str();
-        let cuts = eras.get(&id).map(Vec::as_slice).unwrap_or_default();
+        let rollbacks = eras.get(&id).map(Vec::as_slice).unwrap_or_default();
         let mut begin = 0;
-        for (era, end) in cuts.iter().chain([&log.len()]).enumerate() {
+
+        for (era, end) in rollbacks.iter().chain([&log.len()]).enumerate() {
             let (piece, after) = rest.split_at(end - begin);
             (rest, begin) = (after, *end);
-            let is_last_era = era == cuts.len();
-            let of_member = |gave| Given { gave: Gave { member: id, ..gave }, era, is_last_era };
-            given.extend(gave::collect(&[piece.to_owned()]).into_iter().map(of_member));
+            let is_last_era = era == rollbacks.len();
+            let of_member = |gave| ReleaseInEra {
+                gave: ReleasedShare { member: id, ..gave },
+                era,
+                is_last_era,
+            };
+            releases.extend(gave::collect(&[piece.to_owned()]).into_iter().map(of_member));
         }
     }
-    given
+
+    releases
 }
 
-/// I1, but for what was lost when a disk went back: that can never be completed, which is looked at next.
-pub(super) fn one_content_per_member(given: &[Given]) {
+/// Checks I1 within each era. A rollback may make a cosigner forget a share, but that share must
+/// never complete a second signature, which [`assert_one_complete_content`] checks.
+pub(super) fn assert_one_content_per_era(releases: &[ReleaseInEra]) {
     let mut contents: BTreeMap<(usize, usize, &str), BTreeSet<&str>> = BTreeMap::new();
-    for it in given {
-        let place = (it.gave.member, it.era, it.gave.hrs.as_str());
-        contents.entry(place).or_default().insert(&it.gave.content);
+    for release in releases {
+        let place = (release.gave.member, release.era, release.gave.hrs.as_str());
+        contents.entry(place).or_default().insert(&release.gave.content);
     }
-    let broken: Vec<_> = contents.iter().filter(|(_, contents)| contents.len() > 1).collect();
-    assert!(broken.is_empty(), "(member, era, h/r/s) with two contents: {broken:#?}");
+
+    let violations: Vec<_> = contents.iter().filter(|(_, contents)| contents.len() > 1).collect();
+    assert!(violations.is_empty(), "(member, era, h/r/s) with two contents: {violations:#?}");
 }
 
-/// At each place the content that some session has completed; never two.
-pub(super) fn one_complete_content(given: &[Given], quorum: usize) -> BTreeMap<String, String> {
+/// Panics if sessions reached a quorum for two contents at one height, round and step. Returns the
+/// completed content at each position.
+pub(super) fn assert_one_complete_content(
+    releases: &[ReleaseInEra],
+    quorum: usize,
+) -> BTreeMap<String, String> {
     let mut sessions: BTreeMap<(&str, &str, &str, u64), BTreeSet<usize>> = BTreeMap::new();
-    for Given { gave, .. } in given {
+    for ReleaseInEra { gave, .. } in releases {
         let session = (gave.hrs.as_str(), gave.content.as_str(), gave.session.as_str(), gave.set);
         sessions.entry(session).or_default().insert(gave.member);
     }
+
     let mut complete: BTreeMap<String, String> = BTreeMap::new();
     for ((hrs, content, ..), members) in sessions {
         if members.len() < quorum {
@@ -85,58 +107,63 @@ pub(super) fn one_complete_content(given: &[Given], quorum: usize) -> BTreeMap<S
         let first = complete.entry(hrs.to_owned()).or_insert_with(|| content.to_owned());
         assert_eq!(first, content, "DOUBLE SIGN: two contents were completed at {hrs}");
     }
+
     complete
 }
 
-/// Else the logs do not show everything, and the rest of this oracle is worth nothing.
-fn every_signature_was_given(seen: &Seen, complete: &BTreeMap<String, String>) {
-    for (height, round, step) in seen.contents.keys() {
+/// Checks that the logs account for every signature. Otherwise the other checks prove nothing.
+fn assert_signatures_are_logged(results: &LoadResults, complete: &BTreeMap<String, String>) {
+    for (height, round, step) in results.contents.keys() {
         let hrs = format!("{height}/{round}/{step}");
         assert!(complete.contains_key(&hrs), "a signature at {hrs} that no session has completed");
     }
 }
 
-/// The watermark of a member now.
+/// Reads the current watermark of a cosigner from its disk.
 pub fn watermark(cluster: &Cluster, id: usize) -> Option<Stored> {
     let found = watermark::list(&cluster.home(id).join("state/watermarks")).ok()?;
     found.into_iter().next()?.ok()
 }
 
-/// As the tests' places are ordered.
-pub fn place(hrs: Hrs) -> Place {
+/// Converts to the tuple by which these tests order requests.
+pub fn position(hrs: Hrs) -> Position {
     (hrs.height.get(), hrs.round.get(), hrs.step.number())
 }
 
-/// I2 and I3: on the disk is what was given since the disk last went back, and what was completed ever.
-fn watermark_covers(
+/// Checks I2 and I3: the watermark covers every release since the last rollback, and every earlier
+/// release for a content that was completed.
+fn assert_watermark_covers(
     cluster: &Cluster,
     id: usize,
-    own: &[&Given],
+    own: &[&ReleaseInEra],
     complete: &BTreeMap<String, String>,
 ) {
     let stored = watermark(cluster, id).unwrap_or_else(|| panic!("no watermark of member {id}"));
     let mark = stored.record.mark();
-    let now = mark.map(Mark::hrs).map(place);
-    for it in own {
-        let counts = it.is_last_era || complete.get(&it.gave.hrs) == Some(&it.gave.content);
-        let at = parse(&it.gave.hrs);
-        if counts && now < Some(at) {
-            panic!("member {id} gave {:?} and its watermark is {now:?}", it.gave);
+    let current = mark.map(Mark::hrs).map(position);
+
+    for release in own {
+        let must_be_covered =
+            release.is_last_era || complete.get(&release.gave.hrs) == Some(&release.gave.content);
+        let released_at = parse(&release.gave.hrs);
+        if must_be_covered && current < Some(released_at) {
+            panic!("member {id} gave {:?} and its watermark is {current:?}", release.gave);
         }
-        // At the watermark itself the bytes tell, too.
+
+        // A release at the watermark itself must also match the recorded content.
         if let Some(fields) = mark.and_then(Mark::fields)
-            && it.is_last_era
-            && now == Some(at)
+            && release.is_last_era
+            && current == Some(released_at)
         {
             let bytes = sign_bytes(&stored.chain, &fields.with_timestamp(Timestamp::GO_ZERO));
             let content = hex::encode(Sha256::digest(bytes));
-            assert_eq!(it.gave.content, content, "member {id} at its watermark {now:?}");
+            assert_eq!(release.gave.content, content, "member {id} at its watermark {current:?}");
         }
     }
 }
 
-/// `height/round/step`.
-pub fn parse(hrs: &str) -> Place {
+/// Parses `height/round/step`.
+pub fn parse(hrs: &str) -> Position {
     let mut parts = hrs.split('/');
     let mut next = || parts.next().unwrap();
     (next().parse().unwrap(), next().parse().unwrap(), next().parse().unwrap())

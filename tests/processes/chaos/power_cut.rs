@@ -1,5 +1,5 @@
-//! Power cuts, modelled from what a member under load did to its files: images of its disk as a cut at any
-//! instant may leave them, and the real binary started on each.
+//! Simulates power cuts. The test traces the file operations of a cosigner under load, builds the
+//! disk images that a cut at any instant may leave, and starts the real binary on each image.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,178 +12,217 @@ use tempfile::TempDir;
 
 use crate::chaos::drive::{Cut, Drive};
 use crate::chaos::figures::Figures;
-use crate::chaos::load::{Place, Validators};
+use crate::chaos::load::{IdleNodes, Position};
 use crate::chaos::oracle;
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::process::{Process, tail};
 use crate::support::rng::Rng;
-use crate::support::trace::{Act, Moment, Trace, traced};
+use crate::support::trace::{FileOperation, Trace, TraceEvent, traced};
 use crate::support::{disk, gave, wait};
 
-/// The member that is traced. It leads sometimes.
+/// The member ID of the traced cosigner, which is sometimes the leader.
 const TRACED: usize = 1;
 
-/// One height in so much time.
-const PACE: Duration = Duration::from_millis(50);
+/// The block time of the simulated chain.
+const BLOCK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A start on an image that is not up by then hangs.
-const STARTS_WITHIN: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The line of a member that is up.
-const UP: &str = "\"message\":\"started\"";
+/// Marks the log line of a cosigner that has finished starting.
+const STARTED_MESSAGE: &str = "\"message\":\"started\"";
 
-/// What is needed to make images.
+/// A trace of one cosigner, from which disk images are built.
 pub struct Recording {
-    /// Keeps homes, ports and keys; nobody runs any more.
+    /// Keeps the home directories, ports and keys alive. All its processes have exited.
     cluster: Cluster,
     trace: Trace,
-    /// Disk and memory when the trace began.
+    /// The disk when the trace began.
     disk: Drive,
-    lying_disk: Drive,
+    /// The same disk on a drive that ignores syncs.
+    disk_ignoring_syncs: Drive,
+    /// The directory of the boot record when the trace began.
     memory: Drive,
-    /// For each moment the highest that was given before it.
-    given: Vec<Place>,
-    /// The moment at which the member was up.
-    up: usize,
+    /// For each moment of the trace, the highest position released before it.
+    released: Vec<Position>,
+    /// The moment at which the cosigner finished starting.
+    started_at: usize,
     images: TempDir,
 }
 
-/// One instant at which the power was cut.
+/// The disk and the boot record at the instant of one power cut.
 struct Image {
     home: PathBuf,
     memory: PathBuf,
-    given: Place,
+    released: Position,
     moment: usize,
 }
 
 impl Recording {
-    /// Has a member sign for so long while the others are killed and rebooted: it votes in Raft, and records
-    /// their incarnations.
-    pub fn make(shape: Shape, lasting: Duration, rng: &mut Rng) -> Self {
-        let (validators, shape) = Validators::of(shape.log_level(gave::LOG_LEVEL));
+    /// Traces a cosigner that signs for `lasting` while its peers are killed and rebooted. This
+    /// makes it also vote in Raft and record its peers' incarnations.
+    pub fn record(shape: ClusterSpec, lasting: Duration, rng: &mut Rng) -> Self {
+        let (validators, shape) = IdleNodes::for_cluster(shape.log_level(gave::LOG_LEVEL));
         let mut cluster = Cluster::new(shape);
         cluster.start_all();
         cluster.kill(TRACED);
-        let (home, memory) = (cluster.home(TRACED).to_owned(), cluster.memory(TRACED).to_owned());
+
+        let home = cluster.home(TRACED).to_owned();
+        let memory = cluster.memory(TRACED).to_owned();
         let disk = Drive::load(&home, &home, false);
         let lying_disk = Drive::load(&home, &home, true);
         let memory = Drive::load(&memory, &memory, false);
 
         let file = cluster.directory().join("trace");
-        let log = cluster.log(TRACED).len();
+        let log_offset = cluster.log(TRACED).len();
         let start = traced(&cluster.start_command(TRACED, &home), &file);
         cluster.start_by(TRACED, start);
         cluster.wait_ready(TRACED);
-        let load = validators.ask_on(&cluster, rng, PACE);
-        let began = Instant::now();
-        while began.elapsed() < lasting {
-            let pause: u64 = rng.below(900);
-            thread::sleep(Duration::from_millis(pause));
+
+        let load = validators.start_load(&cluster, rng, BLOCK_INTERVAL);
+        let started_at = Instant::now();
+        while started_at.elapsed() < lasting {
+            let delay: u64 = rng.below(900);
+            thread::sleep(Duration::from_millis(delay));
             let id = rng.pick(&cluster.ids()[1..]);
             cluster.kill(id);
             if rng.below::<u8>(2) == 0 {
                 cluster.reboot(id);
             }
             cluster.start(id);
-            let unfenced = || cluster.fenced(id).is_none();
-            wait::until(Duration::from_secs(60), || format!("member {id} to be proven"), unfenced);
+            let is_recovered = || cluster.fenced(id).is_none();
+            wait::until(
+                Duration::from_secs(60),
+                || format!("member {id} to be proven"),
+                is_recovered,
+            );
         }
-        let seen = load.finish();
-        assert!(seen.double_signs().is_empty() && seen.invalid.is_empty(), "{seen:?}");
-        let said = cluster.log(TRACED).split_off(log);
+
+        let results = load.finish();
+        assert!(results.double_signs().is_empty() && results.invalid.is_empty(), "{results:?}");
+        let traced_log = cluster.log(TRACED).split_off(log_offset);
         for id in cluster.ids() {
             cluster.kill(id);
         }
-        let ended = || fs::read_to_string(&file).unwrap().contains("+++ killed by SIGKILL");
-        wait::until(Duration::from_secs(10), || "the end of the trace".into(), ended);
+
+        let has_ended = || fs::read_to_string(&file).unwrap().contains("+++ killed by SIGKILL");
+        wait::until(Duration::from_secs(10), || "the end of the trace".into(), has_ended);
         let trace = Trace::parse(&fs::read_to_string(&file).unwrap());
-        let said_by = |moment: &Moment| said_at(&trace, *moment, cluster.directory());
-        let is_up = |moment: &Moment| said_by(moment).is_some_and(|text| text.contains(UP));
-        let up = trace.moments.iter().position(is_up).expect("the traced member has started");
-        let given = given_before(&trace, cluster.directory());
-        let highest = gave::collect(&[said]).iter().map(|it| oracle::parse(&it.hrs)).max();
+
+        let logged_by = |moment: &TraceEvent| logged_at(&trace, *moment, cluster.directory());
+        let is_up = |moment: &TraceEvent| {
+            logged_by(moment).is_some_and(|text| text.contains(STARTED_MESSAGE))
+        };
+        let up = trace.events.iter().position(is_up).expect("the traced member has started");
+        let given = released_before(&trace, cluster.directory());
+        let highest =
+            gave::collect(&[traced_log]).iter().map(|release| oracle::parse(&release.hrs)).max();
         assert_eq!(given.last().copied(), highest, "the trace does not show every share");
+
         let images = tempfile::Builder::new().prefix("cosigner-test.").tempdir_in("/dev/shm");
         let images = images.unwrap();
-        Self { cluster, trace, disk, lying_disk, memory, given, up, images }
+        Self {
+            cluster,
+            trace,
+            disk,
+            disk_ignoring_syncs: lying_disk,
+            memory,
+            released: given,
+            started_at: up,
+            images,
+        }
     }
 
-    /// Cuts the power at so many instants, and starts the member on what is left. A third of them any, a
-    /// third just after a change was sent to the disk, a third the same during the start.
-    pub fn cut(&self, images: u64, rng: &mut Rng, figures: &mut Figures) {
+    /// Cuts the power at `images` instants, and starts the cosigner on each image. A third of the
+    /// instants are arbitrary, a third follow a change to the disk, and a third follow a change
+    /// during startup.
+    pub fn check_power_cuts(&self, images: u64, rng: &mut Rng, figures: &mut Figures) {
         let mut moments: BTreeMap<usize, usize> = BTreeMap::new();
         let changes: Vec<usize> = self.changes();
-        let begin: Vec<usize> = changes.iter().copied().filter(|it| *it < self.up).collect();
+        let startup_changes: Vec<usize> =
+            changes.iter().copied().filter(|moment| *moment < self.started_at).collect();
         for _ in 0..images {
-            let count = u32::try_from(self.trace.moments.len()).unwrap();
-            let choices = [rng.below(count), rng.pick(&changes), rng.pick(&begin)];
+            let count = u32::try_from(self.trace.events.len()).unwrap();
+            let choices = [rng.below(count), rng.pick(&changes), rng.pick(&startup_changes)];
             *moments.entry(rng.pick(&choices)).or_default() += 1;
         }
-        let (mut disk, mut memory) = (self.disk.clone(), self.memory.clone());
-        for (index, moment) in self.trace.moments.iter().enumerate() {
+
+        let mut disk = self.disk.clone();
+        let mut memory = self.memory.clone();
+        for (index, moment) in self.trace.events.iter().enumerate() {
             for number in 0..moments.get(&index).copied().unwrap_or_default() {
                 let image = self.image(&disk, &memory, index, number, rng);
-                figures.count("power cuts");
+                figures.increment("power cuts");
                 if disk.has_pending() {
-                    figures.count("with unsynced writes");
+                    figures.increment("with unsynced writes");
                 }
-                self.try_out(&image, rng, figures);
+                self.check_image(&image, rng, figures);
                 fs::remove_dir_all(image.home.parent().unwrap()).unwrap();
             }
-            disk.goes_on(&self.trace, *moment);
-            memory.goes_on(&self.trace, *moment);
+            disk.replay(&self.trace, *moment);
+            memory.replay(&self.trace, *moment);
         }
-        figures.add("calls traced", u64::try_from(self.trace.acts.len()).unwrap());
+
+        figures.add("calls traced", u64::try_from(self.trace.operations.len()).unwrap());
     }
 
-    /// I3, at every share or approval of the trace: before the line that says so, what covers it was durable.
-    pub fn look_at_every_share(&self, rng: &mut Rng, figures: &mut Figures) {
-        let (mut disk, mut highest) = (self.disk.clone(), (0, 0, 0));
-        for (index, moment) in self.trace.moments.iter().enumerate() {
-            if self.given[index] > highest {
-                highest = self.given[index];
+    /// Checks I3 for every share or approval in the trace: a watermark that covers it was durable
+    /// before it was logged.
+    pub fn assert_durable_before_release(&self, rng: &mut Rng, figures: &mut Figures) {
+        let mut disk = self.disk.clone();
+        let mut highest = (0, 0, 0);
+        for (index, moment) in self.trace.events.iter().enumerate() {
+            if self.released[index] > highest {
+                highest = self.released[index];
                 let to = self.images.path().join("durable");
                 disk.cut(Cut::Nothing, rng, &to);
                 let durable = watermark_of(&to);
                 assert!(durable >= Some(highest), "gave at {highest:?}, durable was {durable:?}");
                 fs::remove_dir_all(to).unwrap();
-                figures.count("places given at, durable before");
+                figures.increment("places given at, durable before");
             }
-            disk.goes_on(&self.trace, *moment);
+            disk.replay(&self.trace, *moment);
         }
     }
 
-    /// How many of these cuts lose a watermark on a drive that keeps nothing when it is told to: else the
-    /// model could not see a missing sync.
-    pub fn lost_by_a_lying_drive(&self, images: u32, rng: &mut Rng) -> u32 {
-        let (mut disk, mut lost) = (self.lying_disk.clone(), 0);
-        let every = self.trace.moments.len() / usize::try_from(images).unwrap() + 1;
-        for (index, moment) in self.trace.moments.iter().enumerate() {
-            if index % every == 0 && self.given[index] > (0, 0, 0) {
+    /// Counts the power cuts that lose a watermark on a drive that ignores syncs. This shows that
+    /// the model can detect a missing sync.
+    pub fn count_losses_without_sync(&self, images: u32, rng: &mut Rng) -> u32 {
+        let mut disk = self.disk_ignoring_syncs.clone();
+        let mut lost = 0;
+        let stride = self.trace.events.len() / usize::try_from(images).unwrap() + 1;
+
+        for (index, moment) in self.trace.events.iter().enumerate() {
+            if index % stride == 0 && self.released[index] > (0, 0, 0) {
                 let to = self.images.path().join("lied");
                 disk.cut(Cut::Nothing, rng, &to);
-                lost += u32::from(watermark_of(&to).is_none_or(|it| it < self.given[index]));
+                lost += u32::from(
+                    watermark_of(&to).is_none_or(|durable| durable < self.released[index]),
+                );
                 fs::remove_dir_all(to).unwrap();
             }
-            disk.goes_on(&self.trace, *moment);
+            disk.replay(&self.trace, *moment);
         }
+
         lost
     }
 
-    /// Moments just after a change was sent to the disk.
+    /// Returns the moments just after a change was sent to the disk.
     fn changes(&self) -> Vec<usize> {
         let home = self.cluster.home(TRACED);
-        let is_change = |moment: &Moment| match moment {
-            Moment::Begin(call) => match &self.trace.acts[*call] {
-                Act::Write { path, .. } | Act::Truncate { path, .. } => path.starts_with(home),
-                Act::Rename { .. } | Act::Remove { .. } => true,
+        let is_change = |moment: &TraceEvent| match moment {
+            TraceEvent::Begin(call) => match &self.trace.operations[*call] {
+                FileOperation::Write { path, .. } | FileOperation::Truncate { path, .. } => {
+                    path.starts_with(home)
+                }
+                FileOperation::Rename { .. } | FileOperation::Remove { .. } => true,
                 _ => false,
             },
-            Moment::End(..) => false,
+            TraceEvent::End(..) => false,
         };
-        let moments = self.trace.moments.iter().enumerate();
-        let changes = moments.filter(|(_, it)| is_change(it)).map(|(index, _)| index + 1);
-        changes.filter(|index| *index < self.trace.moments.len()).collect()
+
+        let moments = self.trace.events.iter().enumerate();
+        let changes = moments.filter(|(_, moment)| is_change(moment)).map(|(index, _)| index + 1);
+        changes.filter(|index| *index < self.trace.events.len()).collect()
     }
 
     fn image(
@@ -195,58 +234,70 @@ impl Recording {
         rng: &mut Rng,
     ) -> Image {
         let directory = self.images.path().join(format!("{moment}-{number}"));
-        let (to, to_memory) = (directory.join("home"), directory.join("memory"));
+        let to = directory.join("home");
+        let to_memory = directory.join("memory");
         let cut = rng.pick(&[Cut::Nothing, Cut::All, Cut::Torn, Cut::Torn]);
         disk.cut(cut, rng, &to);
-        memory.keep(rng, &to_memory);
+        memory.snapshot(rng, &to_memory);
+
+        // Point the image's settings at its own copy of the boot record.
         let settings = to.join("cosigner.toml");
         let text = fs::read_to_string(&settings).unwrap();
         let old = self.cluster.memory(TRACED).display().to_string();
         fs::write(settings, text.replace(&old, &to_memory.display().to_string())).unwrap();
-        Image { home: to, memory: to_memory, given: self.given[moment], moment }
+        Image { home: to, memory: to_memory, released: self.released[moment], moment }
     }
 
-    /// It starts, and its disk holds what was given. A boot record that survived the cut must not contradict
-    /// it: each write goes to the disk first.
-    fn try_out(&self, image: &Image, rng: &mut Rng, figures: &mut Figures) {
+    /// Checks that the cosigner starts on the image, and that its watermark covers every release. A
+    /// surviving boot record must not be ahead of the disk, because each write goes to the disk
+    /// first.
+    fn check_image(&self, image: &Image, rng: &mut Rng, figures: &mut Figures) {
         let found = disk::watermark(&image.home);
-        let given = image.given;
+        let released = image.released;
         let place = (found.0, i32::try_from(found.1).unwrap(), u8::try_from(found.2).unwrap());
         let at = image.moment;
-        assert!(place >= given, "power cut at {at}: gave at {given:?}, the disk says {place:?}");
+        assert!(
+            place >= released,
+            "power cut at {at}: gave at {released:?}, the disk says {place:?}"
+        );
 
-        let witnessed = rng.below::<u8>(3) > 0;
-        if !witnessed {
+        let has_boot_record = rng.below::<u8>(3) > 0;
+        if !has_boot_record {
             fs::remove_dir_all(&image.memory).unwrap();
             disk::make_private(&image.memory);
         }
+
         let log = image.home.with_file_name("log");
         let start = self.cluster.start_command(TRACED, &image.home);
         let mut process = Process::start(start, &log);
-        let said = || fs::read_to_string(&log).unwrap_or_default();
-        let up = || said().contains(UP);
+        let output = || fs::read_to_string(&log).unwrap_or_default();
+        let has_started = || output().contains(STARTED_MESSAGE);
         wait::until(
-            STARTS_WITHIN,
+            START_TIMEOUT,
             || format!("a start after a power cut at {at}:\n{}", tail(&log, 20)),
-            || up() || process.ended().is_some(),
+            || has_started() || process.ended().is_some(),
         );
-        let said = said();
-        assert!(process.ended().is_none(), "power cut at {at}: it does not start:\n{said}");
-        let is_fenced = said.contains("to answer before signing");
-        assert!(is_fenced || witnessed, "power cut at {at}: proven by nothing:\n{said}");
-        // A start writes its tag on the disk first, and asks if it is cut short before the boot record has it.
+
+        let output = output();
+        assert!(process.ended().is_none(), "power cut at {at}: it does not start:\n{output}");
+        let is_fenced = output.contains("to answer before signing");
+        assert!(is_fenced || has_boot_record, "power cut at {at}: proven by nothing:\n{output}");
+
+        // A starting cosigner writes its tag to the disk before the boot record. A cut between the
+        // two writes leads to state recovery.
         let is_behind =
-            said.contains("rolled back from write") || said.contains("had reached write");
-        let is_beginning = at < self.up && !is_behind;
+            output.contains("rolled back from write") || output.contains("had reached write");
+        let is_cut_during_startup = at < self.started_at && !is_behind;
         assert!(
-            !is_fenced || !witnessed || is_beginning,
-            "power cut at {at}: the disk is behind its witness:\n{said}"
+            !is_fenced || !has_boot_record || is_cut_during_startup,
+            "power cut at {at}: the disk is behind its witness:\n{output}"
         );
-        figures.count(if is_fenced {
+        figures.increment(if is_fenced {
             "starts that ask the others"
         } else {
             "starts that ask nobody"
         });
+
         process.kill();
         let after = watermark_of(&image.home);
         assert!(
@@ -256,32 +307,33 @@ impl Recording {
     }
 }
 
-/// For each moment of a trace the highest place of which a share or approval was given before it: the log line
-/// that says so is written before anything is sent.
-fn given_before(trace: &Trace, logs: &Path) -> Vec<Place> {
+/// Returns, for each moment of the trace, the highest position for which a share or approval was
+/// released before it. A cosigner logs each release before it sends anything.
+fn released_before(trace: &Trace, logs: &Path) -> Vec<Position> {
     let mut highest = (0, 0, 0);
-    let mut given = Vec::new();
-    for moment in &trace.moments {
-        given.push(highest);
-        if let Some(text) = said_at(trace, *moment, logs) {
-            for it in gave::collect(&[text]) {
-                highest = highest.max(oracle::parse(&it.hrs));
+    let mut released = Vec::new();
+    for moment in &trace.events {
+        released.push(highest);
+        if let Some(text) = logged_at(trace, *moment, logs) {
+            for release in gave::collect(&[text]) {
+                highest = highest.max(oracle::parse(&release.hrs));
             }
         }
     }
-    given.push(highest);
-    given
+    released.push(highest);
+    released
 }
 
-/// What the member begins to log at this moment.
-fn said_at(trace: &Trace, moment: Moment, logs: &Path) -> Option<String> {
-    let Moment::Begin(call) = moment else { return None };
-    let Act::Write { path, data, .. } = &trace.acts[call] else { return None };
-    let is_log = path.parent() == Some(logs) && path.extension().is_some_and(|it| it == "log");
+/// Returns the text if this moment is the start of a write to the log.
+fn logged_at(trace: &Trace, moment: TraceEvent, logs: &Path) -> Option<String> {
+    let TraceEvent::Begin(call) = moment else { return None };
+    let FileOperation::Write { path, data, .. } = &trace.operations[call] else { return None };
+    let is_log =
+        path.parent() == Some(logs) && path.extension().is_some_and(|extension| extension == "log");
     is_log.then(|| String::from_utf8_lossy(data).into_owned())
 }
 
-fn watermark_of(home: &Path) -> Option<Place> {
+fn watermark_of(home: &Path) -> Option<Position> {
     let stored = watermark::list(&home.join("state/watermarks")).ok()?.into_iter().next()?.ok()?;
-    Some(stored.record.hrs().map_or((0, 0, 0), oracle::place))
+    Some(stored.record.hrs().map_or((0, 0, 0), oracle::position))
 }

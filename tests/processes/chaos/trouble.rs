@@ -1,5 +1,5 @@
-//! What befalls the members of one cluster while validators ask: death, sleep, reboots, disks of the past,
-//! wrong clocks. All of it drawn from one seed; what the runbook forbids is never done.
+//! Injects faults into a cluster under load: kills, pauses, reboots, disk rollbacks and wrong
+//! clocks. All choices come from one seed. The injector never does what the runbook forbids.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use crate::chaos::figures::Figures;
-use crate::chaos::limits::Limits;
-use crate::chaos::load::{Load, Place};
+use crate::chaos::limits::RunLimits;
+use crate::chaos::load::{Load, Position};
 use crate::chaos::oracle::{self, Eras};
 use crate::support::clock::Clocks;
 use crate::support::cluster::Cluster;
@@ -16,29 +16,32 @@ use crate::support::rng::Rng;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, wait};
 
-/// After all trouble validators have signatures again within this time, on a busy machine, too.
-const SIGNS_AGAIN: Duration = Duration::from_secs(30);
+/// How soon signing must resume after the faults end, even on a busy machine.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Half a day: no clock is further off.
-const FURTHEST_CLOCK_SECONDS: u32 = 12 * 3600;
+const MAX_CLOCK_OFFSET_SECONDS: u32 = 12 * 3600;
 
-/// A cluster in trouble.
-pub struct Trouble<'l> {
+/// Owns a running cluster and injects random faults into it.
+pub struct FaultInjector<'l> {
     pub cluster: Cluster,
     pub figures: Figures,
-    /// Where each member's disk went back.
+    /// The points in each log at which the cosigner's disk was rolled back.
     pub eras: Eras,
     rng: Rng,
     load: &'l Load,
     clocks: Option<Clocks>,
-    asleep: Vec<(Instant, usize)>,
-    dead: Vec<(Instant, usize)>,
-    copies: BTreeMap<usize, PathBuf>,
-    highest: BTreeMap<usize, Place>,
+    /// The paused cosigners, each with the time at which it resumes.
+    paused: Vec<(Instant, usize)>,
+    /// The killed cosigners, each with the time at which it restarts.
+    killed: Vec<(Instant, usize)>,
+    /// The latest snapshot of each cosigner's `state/`.
+    snapshots: BTreeMap<usize, PathBuf>,
+    /// The highest watermark of each cosigner since its last rollback.
+    highest_watermarks: BTreeMap<usize, Position>,
 }
 
-impl<'l> Trouble<'l> {
-    /// Of a cluster that runs and is asked.
+impl<'l> FaultInjector<'l> {
+    /// The cluster must already be running and under `load`.
     pub fn new(cluster: Cluster, load: &'l Load, figures: Figures, rng: Rng) -> Self {
         let clocks = Clocks::new(cluster.directory());
         Self {
@@ -48,55 +51,58 @@ impl<'l> Trouble<'l> {
             rng,
             load,
             clocks,
-            asleep: Vec::new(),
-            dead: Vec::new(),
-            copies: BTreeMap::new(),
-            highest: BTreeMap::new(),
+            paused: Vec::new(),
+            killed: Vec::new(),
+            snapshots: BTreeMap::new(),
+            highest_watermarks: BTreeMap::new(),
         }
     }
 
-    /// Until the limits are reached; ends with all members running and signing.
-    pub fn run(&mut self, limits: &Limits) {
-        let began = Instant::now();
-        let mut calm_at = began;
-        while !limits.reached(began.elapsed(), self.figures.get("kills")) {
-            self.one();
-            self.look();
-            if calm_at.elapsed() > Duration::from_secs(10) {
-                self.calm();
-                calm_at = Instant::now();
+    /// Injects faults until the limits are reached. On return, all cosigners are running and
+    /// signing.
+    pub fn run(&mut self, limits: &RunLimits) {
+        let started_at = Instant::now();
+        let mut last_recovery = started_at;
+
+        while !limits.are_reached(started_at.elapsed(), self.figures.get("kills")) {
+            self.inject_random_fault();
+            self.check_invariants();
+            if last_recovery.elapsed() > Duration::from_secs(10) {
+                self.assert_signing_resumes();
+                last_recovery = Instant::now();
             }
-            let pause: u64 = self.rng.below(120);
-            thread::sleep(Duration::from_millis(pause));
+            let delay: u64 = self.rng.below(120);
+            thread::sleep(Duration::from_millis(delay));
         }
-        self.calm();
-        self.figures.add("seconds", began.elapsed().as_secs());
+
+        self.assert_signing_resumes();
+        self.figures.add("seconds", started_at.elapsed().as_secs());
+
         if let Some(clocks) = &self.clocks {
-            let wrong = |log: &String| clocks.lines_of_wrong_clocks(log);
-            let lines = self.cluster.logs().iter().map(wrong).sum();
+            let count_skewed_lines = |log: &String| clocks.lines_of_wrong_clocks(log);
+            let lines = self.cluster.logs().iter().map(count_skewed_lines).sum();
             self.figures.add("log lines by a wrong clock", lines);
-            let few = self.figures.get("clocks set") < 5;
-            assert!(few || lines > 0, "the clocks of the members were not set");
+            let few_clocks_set = self.figures.get("clocks set") < 5;
+            assert!(few_clocks_set || lines > 0, "the clocks of the members were not set");
         }
     }
 
-    /// One thing that happens.
-    fn one(&mut self) {
+    fn inject_random_fault(&mut self) {
         match self.rng.below::<u8>(100) {
             0..37 => self.kill_one(),
-            37..45 => self.kill_as_it_starts(),
+            37..45 => self.kill_during_startup(),
             45..53 => self.kill_several(),
             53..57 => self.kill_all(),
-            57..78 => self.stop_one(),
+            57..78 => self.pause_one(),
             78..83 => self.reboot(),
-            83..85 => self.power_cut(),
-            85..89 => self.keep_a_copy(),
-            89..93 => self.put_a_copy_back(),
-            _ => self.set_a_clock(),
+            83..85 => self.reboot_all(),
+            85..89 => self.take_snapshot(),
+            89..93 => self.restore_snapshot(),
+            _ => self.skew_clock(),
         }
     }
 
-    // ---- death and sleep ---------------------------------------------------------------------------
+    // ---- Kills and pauses ----
 
     fn start(&mut self, id: usize) {
         let mut start = self.cluster.start_command(id, self.cluster.home(id));
@@ -109,41 +115,44 @@ impl<'l> Trouble<'l> {
         }
     }
 
-    /// `kill -9`, also of one that sleeps.
+    /// Sends SIGKILL, which also ends a paused process.
     fn kill(&mut self, id: usize) {
-        self.asleep.retain(|(_, asleep)| *asleep != id);
+        self.paused.retain(|(_, paused_id)| *paused_id != id);
         self.cluster.kill(id);
-        self.figures.count("kills");
+        self.figures.increment("kills");
     }
 
+    /// Kills a cosigner and restarts it after `down`.
     fn kill_for(&mut self, id: usize, down: Duration) {
         self.kill(id);
         if down.is_zero() {
-            if !self.asleep.is_empty() {
-                self.figures.count("restarts while another sleeps");
+            if !self.paused.is_empty() {
+                self.figures.increment("restarts while another sleeps");
             }
             self.start(id);
         } else {
-            self.dead.push((Instant::now() + down, id));
+            self.killed.push((Instant::now() + down, id));
         }
     }
 
-    /// Mostly of interest are the leader and the one that a validator is connected to.
-    fn victim(&mut self) -> Option<usize> {
+    /// Picks a running cosigner, preferring the leader and a cosigner that a node is connected to.
+    fn pick_victim(&mut self) -> Option<usize> {
         let running = self.cluster.running();
         if running.is_empty() {
             return None;
         }
-        let any = self.rng.pick(&running);
-        let of_interest = match self.rng.below::<u8>(4) {
-            0 => self.cluster.leader_seen_by(any).filter(|id| running.contains(id)),
+
+        let random_id = self.rng.pick(&running);
+        let preferred = match self.rng.below::<u8>(4) {
+            0 => self.cluster.leader_seen_by(random_id).filter(|id| running.contains(id)),
             1 => self.cluster.holder(),
             _ => None,
         };
-        if of_interest.is_some() {
-            self.figures.count("leaders and holders hit");
+
+        if preferred.is_some() {
+            self.figures.increment("leaders and holders hit");
         }
-        Some(of_interest.unwrap_or(any))
+        Some(preferred.unwrap_or(random_id))
     }
 
     fn down_time(&mut self) -> Duration {
@@ -156,19 +165,20 @@ impl<'l> Trouble<'l> {
     }
 
     fn kill_one(&mut self) {
-        let (victim, down) = (self.victim(), self.down_time());
+        let victim = self.pick_victim();
+        let down = self.down_time();
         if let Some(id) = victim {
             self.kill_for(id, down);
         }
     }
 
-    fn kill_as_it_starts(&mut self) {
-        let Some(id) = self.victim() else { return };
+    fn kill_during_startup(&mut self) {
+        let Some(id) = self.pick_victim() else { return };
         for _ in 0..=self.rng.below::<u8>(3) {
             self.kill_for(id, Duration::ZERO);
-            let pause: u64 = self.rng.below(60);
-            thread::sleep(Duration::from_millis(pause));
-            self.figures.count("kills as it starts");
+            let delay: u64 = self.rng.below(60);
+            thread::sleep(Duration::from_millis(delay));
+            self.figures.increment("kills as it starts");
         }
         self.kill_for(id, Duration::ZERO);
     }
@@ -183,97 +193,107 @@ impl<'l> Trouble<'l> {
     }
 
     fn kill_all(&mut self) {
-        self.figures.count("all killed at once");
+        self.figures.increment("all killed at once");
         let running = self.cluster.ids();
-        let alive = |id: &usize| !self.dead.iter().any(|(_, dead)| dead == id);
+        let alive = |id: &usize| !self.killed.iter().any(|(_, killed_id)| killed_id == id);
         for id in running.into_iter().filter(alive).collect::<Vec<_>>() {
             self.kill(id);
-            self.dead.push((Instant::now(), id));
+            self.killed.push((Instant::now(), id));
         }
     }
 
-    fn stop_one(&mut self) {
-        let Some(id) = self.victim() else { return };
-        // From 10 ms to 5 s, short ones as often as long ones.
+    fn pause_one(&mut self) {
+        let Some(id) = self.pick_victim() else { return };
+        // From 10 ms to 5 s, on a logarithmic scale.
         let doublings: u32 = self.rng.below(9);
         let millis = (10_u64 << doublings) + self.rng.below::<u64>(10 << doublings);
-        let slept = Duration::from_millis(millis.min(5000));
+        let duration = Duration::from_millis(millis.min(5000));
+
         self.cluster.stop(id);
-        self.asleep.push((Instant::now() + slept, id));
-        self.figures.count("stops");
-        self.figures.highest("longest stop, ms", millis.min(5000));
+        self.paused.push((Instant::now() + duration, id));
+        self.figures.increment("stops");
+        self.figures.record_max("longest stop, ms", millis.min(5000));
     }
 
-    /// Whose time has come wakes up, or is started.
-    fn due(&mut self, now: Instant) {
-        for (at, id) in std::mem::take(&mut self.asleep) {
+    /// Resumes or restarts every cosigner whose time has come by `now`.
+    fn revive_due(&mut self, now: Instant) {
+        for (at, id) in std::mem::take(&mut self.paused) {
             if at <= now {
                 self.cluster.cont(id);
             } else {
-                self.asleep.push((at, id));
+                self.paused.push((at, id));
             }
         }
-        for (at, id) in std::mem::take(&mut self.dead) {
+
+        for (at, id) in std::mem::take(&mut self.killed) {
             if at <= now {
-                if !self.asleep.is_empty() {
-                    self.figures.count("restarts while another sleeps");
+                if !self.paused.is_empty() {
+                    self.figures.increment("restarts while another sleeps");
                 }
                 self.start(id);
             } else {
-                self.dead.push((at, id));
+                self.killed.push((at, id));
             }
         }
     }
 
-    /// Nobody has ended by itself, nothing was signed twice, no watermark has gone down.
-    fn look(&mut self) {
-        self.due(Instant::now());
+    /// Checks that no cosigner has exited by itself, nothing was double-signed, and no watermark
+    /// has decreased. Revives the cosigners that are due first.
+    fn check_invariants(&mut self) {
+        self.revive_due(Instant::now());
         self.cluster.assert_running();
+
         {
-            let seen = self.load.seen();
-            assert!(seen.invalid.is_empty(), "signatures that do not verify: {:#?}", seen.invalid);
-            let double = seen.double_signs();
-            assert!(double.is_empty(), "DOUBLE SIGN: {double:#?}");
+            let results = self.load.results();
+            assert!(
+                results.invalid.is_empty(),
+                "signatures that do not verify: {:#?}",
+                results.invalid
+            );
+            let double_signs = results.double_signs();
+            assert!(double_signs.is_empty(), "DOUBLE SIGN: {double_signs:#?}");
         }
+
         for id in self.cluster.ids() {
             let Some(stored) = oracle::watermark(&self.cluster, id) else { continue };
-            let now = stored.record.hrs().map_or((0, 0, 0), oracle::place);
-            let highest = self.highest.entry(id).or_insert(now);
+            let current = stored.record.hrs().map_or((0, 0, 0), oracle::position);
+            let highest = self.highest_watermarks.entry(id).or_insert(current);
             assert!(
-                now >= *highest,
-                "the watermark of member {id} went down, {highest:?} to {now:?}"
+                current >= *highest,
+                "the watermark of member {id} went down, {highest:?} to {current:?}"
             );
-            *highest = now;
+            *highest = current;
         }
     }
 
-    // ---- reboots and disks of the past -------------------------------------------------------------
+    // ---- Reboots and rollbacks ----
 
-    /// All run and are proven: only then may another one be rebooted or go back in time.
+    /// Revives all cosigners and waits for their state recovery. Only then may another cosigner be
+    /// rebooted or rolled back.
     fn settle(&mut self) {
         let later = Instant::now() + TIMEOUT;
-        self.due(later);
-        self.wait_proven();
+        self.revive_due(later);
+        self.wait_for_state_recovery();
     }
 
-    fn wait_proven(&mut self) {
+    fn wait_for_state_recovery(&mut self) {
         for id in self.cluster.ids() {
-            let unfenced = || self.cluster.fenced(id).is_none();
-            wait::until(TIMEOUT, || format!("member {id} to be proven"), unfenced);
+            let is_recovered = || self.cluster.fenced(id).is_none();
+            wait::until(TIMEOUT, || format!("member {id} to be proven"), is_recovered);
         }
-        self.look();
+        self.check_invariants();
     }
 
-    /// While one asks the others what it has signed, it and they may still die.
-    fn prove(&mut self) {
+    /// Kills up to two random cosigners during a state recovery, then waits for it to finish.
+    fn disturb_state_recovery(&mut self) {
         for _ in 0..self.rng.below::<u8>(3) {
-            let pause: u64 = self.rng.below(150);
-            thread::sleep(Duration::from_millis(pause));
+            let delay: u64 = self.rng.below(150);
+            thread::sleep(Duration::from_millis(delay));
             let id = self.rng.pick(&self.cluster.ids());
             self.kill_for(id, Duration::ZERO);
-            self.figures.count("kills while one asks the others");
+            self.figures.increment("kills while one asks the others");
         }
-        self.wait_proven();
+        self.wait_for_state_recovery();
     }
 
     fn reboot(&mut self) {
@@ -282,71 +302,81 @@ impl<'l> Trouble<'l> {
         self.kill(id);
         self.cluster.reboot(id);
         self.start(id);
-        self.figures.count("reboots");
-        self.prove();
+        self.figures.increment("reboots");
+        self.disturb_state_recovery();
     }
 
-    /// All machines reboot at once, as far as their memory goes; what it does to disks is `power_cut`'s.
-    fn power_cut(&mut self) {
+    /// Reboots all machines at once, which erases their boot records. The `reboot_all` module tests
+    /// the effect on disks.
+    fn reboot_all(&mut self) {
         self.settle();
         for id in self.cluster.ids() {
             self.kill(id);
             self.cluster.reboot(id);
         }
+
         for id in self.cluster.ids() {
-            let pause: u64 = self.rng.below(200);
-            thread::sleep(Duration::from_millis(pause));
+            let delay: u64 = self.rng.below(200);
+            thread::sleep(Duration::from_millis(delay));
             self.start(id);
         }
-        self.figures.count("all rebooted at once");
-        self.prove();
+
+        self.figures.increment("all rebooted at once");
+        self.disturb_state_recovery();
     }
 
-    fn keep_a_copy(&mut self) {
-        let Some(id) = self.victim() else { return };
+    fn take_snapshot(&mut self) {
+        let Some(id) = self.pick_victim() else { return };
         let copy = disk::snapshot(&mut self.cluster, id, "state", &format!("copy-{id}"));
-        self.copies.insert(id, copy);
+        self.snapshots.insert(id, copy);
     }
 
-    fn put_a_copy_back(&mut self) {
-        let kept: Vec<usize> = self.copies.keys().copied().collect();
-        if kept.is_empty() {
-            return self.keep_a_copy();
+    fn restore_snapshot(&mut self) {
+        let candidates: Vec<usize> = self.snapshots.keys().copied().collect();
+        if candidates.is_empty() {
+            return self.take_snapshot();
         }
+
         self.settle();
-        let id = self.rng.pick(&kept);
+        let id = self.rng.pick(&candidates);
         self.kill(id);
-        disk::put_back(&self.cluster, id, &self.copies[&id]);
+        disk::restore_state(&self.cluster, id, &self.snapshots[&id]);
+
+        // Start a new era for the oracle, because the watermark has legitimately decreased.
         let log = self.cluster.directory().join(format!("cosigner-{id}.log"));
         let length = usize::try_from(fs::metadata(log).unwrap().len()).unwrap();
         self.eras.entry(id).or_default().push(length);
-        self.highest.remove(&id);
+        self.highest_watermarks.remove(&id);
+
         if self.rng.below::<u8>(2) == 0 {
             self.cluster.reboot(id);
         }
         self.start(id);
-        self.figures.count("disks that went back");
-        self.prove();
+        self.figures.increment("disks that went back");
+        self.disturb_state_recovery();
     }
 
-    fn set_a_clock(&mut self) {
+    fn skew_clock(&mut self) {
         let Some(clocks) = &self.clocks else { return };
         let id = self.rng.pick(&self.cluster.ids());
-        let off: i64 = self.rng.below(2 * FURTHEST_CLOCK_SECONDS);
-        clocks.set(id, off - i64::from(FURTHEST_CLOCK_SECONDS));
-        self.figures.count("clocks set");
+        let offset: i64 = self.rng.below(2 * MAX_CLOCK_OFFSET_SECONDS);
+        clocks.set(id, offset - i64::from(MAX_CLOCK_OFFSET_SECONDS));
+        self.figures.increment("clocks set");
     }
 
-    // ---- calm --------------------------------------------------------------------------------------
+    // ---- Recovery ----
 
-    /// All is well for a moment: then votes are signed.
-    fn calm(&mut self) {
+    /// Ends all kills and pauses, and checks that signing resumes.
+    fn assert_signing_resumes(&mut self) {
         self.settle();
         self.cluster.wait_all_ready();
-        let (began, before) = (Instant::now(), self.load.seen().signed);
-        let signs = || self.load.seen().signed >= before + 3;
-        wait::until(SIGNS_AGAIN, || "signatures after the trouble".into(), signs);
-        let took = u64::try_from(began.elapsed().as_millis()).unwrap();
-        self.figures.highest("longest wait for 3 signatures in calm, ms", took);
+
+        let started_at = Instant::now();
+        let before = self.load.results().signed;
+        let has_signed = || self.load.results().signed >= before + 3;
+        wait::until(RECOVERY_TIMEOUT, || "signatures after the trouble".into(), has_signed);
+
+        let took = u64::try_from(started_at.elapsed().as_millis()).unwrap();
+        self.figures.record_max("longest wait for 3 signatures in calm, ms", took);
     }
 }

@@ -1,5 +1,5 @@
-//! Files and values as people, Windows and other programs save or type them: read as they are meant, or refused
-//! with the cause and what to do.
+//! Files and values in the forms that people, Windows and other programs produce. Each is either
+//! read as intended, or refused with the cause and a remedy.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,13 +9,14 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 
 use crate::support::ceremony::{
-    ADDRESS, CHAIN, Ceremony, Ended, alone, and, cosigner, key_file, run, split, with, without,
+    ADDRESS, CHAIN, Ceremony, CommandOutput, and, cosigner, key_file, run, split, standalone_home,
+    with, without,
 };
 
-const MARK: &str = "\u{feff}";
+const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// `init` with this as its key file; nothing is left of the home.
-fn init_key(ceremony: &Ceremony, content: &str) -> Ended {
+/// Runs `init` with `content` as the key file, and then removes the home.
+fn init_key(ceremony: &Ceremony, content: &str) -> CommandOutput {
     ceremony.write("other.key", content);
     let ended = run(&with(ceremony.init_args(0), "--path", &ceremony.path("other.key")));
     let _ = fs::remove_dir_all(ceremony.path("home"));
@@ -23,163 +24,180 @@ fn init_key(ceremony: &Ceremony, content: &str) -> Ended {
 }
 
 /// The 64 bytes of the private key in the key file.
-fn private() -> Vec<u8> {
+fn private_key() -> Vec<u8> {
     let file: Value = serde_json::from_str(&key_file()).unwrap();
     BASE64.decode(file["priv_key"]["value"].as_str().unwrap()).unwrap()
 }
 
 #[test]
-fn a_key_is_read_from_every_form_in_which_programs_keep_it() {
+fn key_files_are_accepted_with_line_wraps_crlf_bom_and_escapes() {
     let ceremony = Ceremony::new();
-    let base64 = BASE64.encode(private());
+    let base64 = BASE64.encode(private_key());
     let (first, second) = base64.split_at(76);
     for content in [
         format!("{first}\n{second}\n"),
-        format!("{MARK}{first}\r\n{second}\r\n"),
-        format!("{MARK}{}", key_file().replace('\n', "\r\n")),
+        format!("{BYTE_ORDER_MARK}{first}\r\n{second}\r\n"),
+        format!("{BYTE_ORDER_MARK}{}", key_file().replace('\n', "\r\n")),
         key_file().replace('/', "\\/").replace('=', "\\u003D"),
     ] {
-        let report = init_key(&ceremony, &content).done();
+        let report = init_key(&ceremony, &content).assert_success();
         assert!(report.contains(ADDRESS), "{report}");
     }
-    ceremony.write("key.json", &format!("{MARK}{}", key_file().replace('/', "\\/")));
-    ceremony.split().done();
+
+    ceremony.write("key.json", &format!("{BYTE_ORDER_MARK}{}", key_file().replace('/', "\\/")));
+    ceremony.split().assert_success();
 }
 
+/// A file that is not a validator key is refused with the cause, and its content is not printed.
 #[test]
-fn what_is_no_validators_key_is_refused_by_its_cause_and_never_shown() {
+fn invalid_key_file_is_refused_without_printing_its_content() {
     let ceremony = Ceremony::new();
-    let base64 = BASE64.encode(private());
+    let base64 = BASE64.encode(private_key());
     let node_key =
         format!(r#"{{"priv_key":{{"type":"tendermint/PrivKeyEd25519","value":"{base64}"}}}}"#);
-    for (content, says) in [("", "is empty"), (&node_key, "pub_key"), (&base64[4..], "bytes")] {
+
+    for (content, expected) in [("", "is empty"), (&node_key, "pub_key"), (&base64[4..], "bytes")] {
         let refused = init_key(&ceremony, content);
-        refused.refused(2, &["other.key", says]);
+        refused.assert_fails(2, &["other.key", expected]);
         assert!(!refused.stderr.contains(&base64[4..20]), "{}", refused.stderr);
     }
-    // Where the public key is known, it says whose key that is.
-    let public = BASE64.encode(&private()[32..]);
+
+    // A key file without `pub_key` is accepted if it matches `--public-key`.
+    let public = BASE64.encode(&private_key()[32..]);
     ceremony.write("node.key", &node_key);
     let args = with(ceremony.init_args(0), "--path", &ceremony.path("node.key"));
     let other = BASE64.encode([7; 32]);
     assert_ne!(run(&and(args.clone(), &["--public-key", &other])).code, 0);
-    ceremony.nothing_written();
-    run(&and(args, &["--public-key", &public])).done();
+    ceremony.assert_nothing_written();
+    run(&and(args, &["--public-key", &public])).assert_success();
 }
 
 #[test]
-fn a_chain_id_that_is_copied_with_something_around_it_is_refused_where_it_is_typed() {
+fn chain_id_with_quotes_whitespace_or_lookalike_characters_is_refused() {
     let ceremony = Ceremony::new();
-    for (id, says) in [
+    for (id, expected) in [
         ("\"test-chain-1\"", "quotes"),
         ("test-chain-1 ", "whitespace"),
         (" test-chain-1", "whitespace"),
         ("test-chain-1\u{200b}", "U+200B"),
         ("test-chain\u{2011}1", "U+2011"),
     ] {
-        run(&with(ceremony.init_args(0), "--chain-id", id)).refused(2, &[says, "genesis"]);
-        ceremony.split_with("--chain-id", id).refused(2, &[says, "genesis"]);
+        run(&with(ceremony.init_args(0), "--chain-id", id)).assert_fails(2, &[expected, "genesis"]);
+        ceremony.split_with("--chain-id", id).assert_fails(2, &[expected, "genesis"]);
     }
-    ceremony.nothing_written();
+    ceremony.assert_nothing_written();
 }
 
+/// Typos in the settings are reported, while a byte order mark and CRLF are accepted.
 #[test]
-fn a_slip_in_the_settings_is_named_and_what_windows_adds_is_none() {
+fn settings_typos_are_reported_but_bom_and_crlf_are_accepted() {
     let ceremony = split();
     let file = ceremony.home(1).join("cosigner.toml");
     let base = fs::read_to_string(&file).unwrap();
     let listen = ceremony.address(0);
-    for (from, to, says) in [
+
+    for (from, to, expected) in [
         (format!("\"{listen}\""), listen, "in quotes"),
         ("id = 1".to_owned(), "id =\u{a0}1".to_owned(), "U+00A0"),
         (format!("id = \"{CHAIN}\""), format!("id = \u{201c}{CHAIN}\u{201d}"), "U+201C"),
         (format!("id = \"{CHAIN}\""), format!("id = \"{CHAIN} \""), "whitespace"),
     ] {
         ceremony.edit(1, "cosigner.toml", &from, &to);
-        ceremony.check(1).refused(2, &["cosigner.toml:", says]);
+        ceremony.check(1).assert_fails(2, &["cosigner.toml:", expected]);
         fs::write(&file, &base).unwrap();
     }
-    fs::write(&file, format!("{MARK}{}", base.replace('\n', "\r\n"))).unwrap();
-    ceremony.check(1).done();
+
+    fs::write(&file, format!("{BYTE_ORDER_MARK}{}", base.replace('\n', "\r\n"))).unwrap();
+    ceremony.check(1).assert_success();
 }
 
 #[test]
-fn files_that_are_far_too_long_are_not_read_whole_nor_shown_whole() {
-    let ceremony = alone();
+fn oversized_files_are_refused_and_long_values_are_truncated_in_errors() {
+    let ceremony = standalone_home();
     let file = ceremony.home(1).join("cosigner.toml");
     let base = fs::read_to_string(&file).unwrap();
     let level = format!("level = \"{}\"", "x".repeat(3_000_000));
     fs::write(&file, base.replace("level = \"info\"", &level)).unwrap();
     let refused = ceremony.check(1);
-    refused.refused(2, &["`level`", "use error, warn, info"]);
+    refused.assert_fails(2, &["`level`", "use error, warn, info"]);
     assert!(refused.stderr.len() < 50_000, "{} bytes", refused.stderr.len());
+
     fs::write(&file, format!("{base}{}", "\n".repeat(5_000_000))).unwrap();
-    ceremony.check(1).refused(2, &["cosigner.toml", "larger than 4194304 bytes"]);
+    ceremony.check(1).assert_fails(2, &["cosigner.toml", "larger than 4194304 bytes"]);
+
     let long = fs::File::create(ceremony.path("state.json")).unwrap();
     long.set_len(1 << 30).unwrap();
     let split = ceremony.split_with("--out", &ceremony.path("new"));
-    split.refused(2, &["--state-file", "larger than 4194304 bytes"]);
+    split.assert_fails(2, &["--state-file", "larger than 4194304 bytes"]);
 }
 
 #[test]
-fn state_files_of_older_programs_are_read_and_a_round_in_quotes_names_them() {
-    let ceremony = alone();
+fn legacy_state_files_are_read_and_a_quoted_round_suggests_other_formats() {
+    let ceremony = standalone_home();
     let block = r#"{"hash":"AA","part_set_header":{"total":1,"hash":"BB"}}"#;
-    let older = format!(r#"{MARK}{{"height":"13000","round":"0","step":2,"block_id":{block}}}"#);
+    let older =
+        format!(r#"{BYTE_ORDER_MARK}{{"height":"13000","round":"0","step":2,"block_id":{block}}}"#);
     ceremony.write("older.json", &older);
     let path = ceremony.path("older.json");
-    let done = ceremony.state(1, &["import", "--from", "tmkms", &path]).done();
-    assert!(done.contains("13000/0/3"), "{done}");
+    let output = ceremony.state(1, &["import", "--from", "tmkms", &path]).assert_success();
+    assert!(output.contains("13000/0/3"), "{output}");
+
     ceremony.write("state.json", r#"{"height": "13001", "round": "0", "step": 3}"#);
     let new = ceremony.path("new");
     for args in [with(ceremony.args(), "--out", &new), with(ceremony.init_args(0), "--home", &new)]
     {
-        run(&args).refused(2, &["--state-file", "--from tmkms", "--from horcrux", "--state-later"]);
+        run(&args)
+            .assert_fails(2, &["--state-file", "--from tmkms", "--from horcrux", "--state-later"]);
     }
+
     ceremony.write("state.json", r#"{"height": "13001", "round": 99999999999, "step": 3}"#);
-    ceremony.split_with("--out", &new).refused(2, &["\"99999999999\" is not a valid round"]);
+    ceremony.split_with("--out", &new).assert_fails(2, &["\"99999999999\" is not a valid round"]);
 }
 
 #[test]
-fn a_share_file_that_was_copied_as_text_says_so_and_a_passphrase_has_no_line_end() {
+fn share_file_copied_as_text_is_reported_and_passphrase_is_trimmed() {
     let ceremony = split();
-    ceremony.write("passphrase", &format!("{MARK}correct horse battery\r\n\n"));
+    ceremony.write("passphrase", &format!("{BYTE_ORDER_MARK}correct horse battery\r\n\n"));
     let passphrase = ceremony.path("passphrase");
-    let (home, share) = (ceremony.home(1).display().to_string(), ceremony.path("1.share"));
+    let home = ceremony.home(1).display().to_string();
+    let share = ceremony.path("1.share");
     let export = ["share", "export", "--home", &home, "--chain-id", CHAIN, "--out", &share];
-    cosigner(&[export.as_slice(), &["--passphrase-file", &passphrase]].concat()).done();
+    cosigner(&[export.as_slice(), &["--passphrase-file", &passphrase]].concat()).assert_success();
+
     let bytes = fs::read(&share).unwrap();
     let text: Vec<u8> = bytes
         .iter()
         .flat_map(|&byte| if byte == b'\n' { vec![b'\r', b'\n'] } else { vec![byte] })
         .collect();
-    let marked = [MARK.as_bytes(), &bytes].concat();
+    let marked = [BYTE_ORDER_MARK.as_bytes(), &bytes].concat();
     for damaged in [text, marked] {
         fs::write(&share, damaged).unwrap();
         let import = ["share", "import", "--home", &home, "--passphrase-file", &passphrase, &share];
-        cosigner(&import).refused(2, &["copied as text", "in binary mode"]);
+        cosigner(&import).assert_fails(2, &["copied as text", "in binary mode"]);
     }
 }
 
+/// `--bech32-prefix` also accepts the longer and upper-case forms that other programs use.
 #[test]
-fn a_prefix_as_other_programs_are_told_it_is_the_chains_own() {
+fn bech32_prefix_accepts_suffixed_and_uppercase_forms() {
     let ceremony = Ceremony::new();
     for prefix in ["osmovalconspub", "osmovalcons", "osmopub", "OSMO"] {
         let args = and(without(ceremony.init_args(0), "--validator"), &["--bech32-prefix", prefix]);
-        let report = run(&args).done();
+        let report = run(&args).assert_success();
         assert!(report.contains(" osmovalcons1"), "{report}");
         fs::remove_dir_all(ceremony.path("home")).unwrap();
     }
 }
 
 #[test]
-fn an_identity_with_a_byte_order_mark_and_escapes_is_the_same_one() {
-    let ceremony = alone();
+fn identity_file_with_bom_and_escapes_gives_the_same_peer_id() {
+    let ceremony = standalone_home();
     let home = ceremony.home(1);
-    let id = || cosigner(&["peer-id", "--home", &home.display().to_string()]).done();
-    let (before, file) = (id(), home.join("identity.json"));
+    let id = || cosigner(&["peer-id", "--home", &home.display().to_string()]).assert_success();
+    let before = id();
+    let file = home.join("identity.json");
     let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, format!("{MARK}{}", text.replace('/', "\\/"))).unwrap();
+    fs::write(&file, format!("{BYTE_ORDER_MARK}{}", text.replace('/', "\\/"))).unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(id(), before);
 }

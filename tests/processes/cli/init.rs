@@ -1,4 +1,4 @@
-//! `init` as an operator meets it: the real binary, real directories, a key file.
+//! `cosigner init`, with the real binary, real directories and a key file.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::support::ceremony;
 use crate::support::ceremony::{
-    ADDRESS, CHAIN, Ceremony, Ended, VALCONS, and, cosigner, modes, run, with, without,
+    ADDRESS, CHAIN, Ceremony, CommandOutput, VALCONS, and, cosigner, modes, run, with, without,
 };
 
 const PUBLIC_KEY: &str = "A6EHv/POEL4dcN0Y50vAmWfk1jCbpQ1fHdyGZBJVMbg=";
@@ -22,22 +22,23 @@ fn home(ceremony: &Ceremony) -> Home {
     Home::new(Path::new(&ceremony.path("home")))
 }
 
-/// A command on the home of a node alone.
-fn at_home(ceremony: &Ceremony, args: &[&str]) -> Ended {
+/// Runs a command on the standalone signer's home.
+fn at_home(ceremony: &Ceremony, args: &[&str]) -> CommandOutput {
     cosigner(&[args, &["--home", &ceremony.path("home")]].concat())
 }
 
-fn check(ceremony: &Ceremony) -> Ended {
+fn check(ceremony: &Ceremony) -> CommandOutput {
     at_home(ceremony, &["config", "check", "--ops-listen", ""])
 }
 
-fn names(path: &Path) -> BTreeSet<String> {
+fn file_names(path: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(path).unwrap();
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
+/// Asserts that `path` has at least `at_least` entries, and that only the owner can access them.
 #[track_caller]
-fn private(path: &Path, at_least: usize) {
+fn assert_private(path: &Path, at_least: usize) {
     let found = modes(path);
     assert!(found.len() >= at_least, "{found:?}");
     for (path, directory, mode) in found {
@@ -47,10 +48,10 @@ fn private(path: &Path, at_least: usize) {
 }
 
 #[test]
-fn makes_the_home_of_a_node_alone_that_is_fit_to_start_as_it_is() {
+fn init_creates_a_standalone_home_that_is_ready_to_start() {
     let ceremony = Ceremony::new();
-    let report = run(&ceremony.init_args(0)).done();
-    for says in [
+    let report = run(&ceremony.init_args(0)).assert_success();
+    for expected in [
         ADDRESS,
         VALCONS,
         PUBLIC_KEY,
@@ -58,37 +59,42 @@ fn makes_the_home_of_a_node_alone_that_is_fit_to_start_as_it_is() {
         "standalone signer",
         "Permanently stop the old signer",
     ] {
-        assert!(report.contains(says), "no {says} in {report}");
+        assert!(report.contains(expected), "no {expected} in {report}");
     }
+
     let inside = ["cosigner.toml", "identity.json", "state"];
-    assert_eq!(names(home(&ceremony).root()), inside.map(str::to_owned).into());
+    assert_eq!(file_names(home(&ceremony).root()), inside.map(str::to_owned).into());
     assert_eq!(
-        names(&home(&ceremony).state()),
+        file_names(&home(&ceremony).state()),
         ["last_start", "watermarks"].map(str::to_owned).into()
     );
-    private(home(&ceremony).root(), 4);
-    let summary = check(&ceremony).done();
-    for says in ["standalone signer", "whole key (file) is usable", "watermark 12345/2/3"] {
-        assert!(summary.contains(says), "no {says} in {summary}");
+    assert_private(home(&ceremony).root(), 4);
+
+    let summary = check(&ceremony).assert_success();
+    for expected in ["standalone signer", "whole key (file) is usable", "watermark 12345/2/3"] {
+        assert!(summary.contains(expected), "no {expected} in {summary}");
     }
-    private(home(&ceremony).root(), 5);
-    let address = at_home(&ceremony, &["address"]).done();
+    assert_private(home(&ceremony).root(), 5);
+
+    let address = at_home(&ceremony, &["address"]).assert_success();
     assert!(address.contains(VALCONS) && address.contains(PUBLIC_KEY), "{address}");
-    let shown = at_home(&ceremony, &["config", "show"]).done();
+    let shown = at_home(&ceremony, &["config", "show"]).assert_success();
     let key = format!("{{ backend = \"file\", path = \"{}\" }}", ceremony.path("key.json"));
     assert!(shown.contains(&key) && shown.contains(PUBLIC_KEY), "{shown}");
+
     let shown: Value =
-        serde_json::from_str(&at_home(&ceremony, &["state", "show", "--json"]).done()).unwrap();
+        serde_json::from_str(&at_home(&ceremony, &["state", "show", "--json"]).assert_success())
+            .unwrap();
     assert_eq!(shown[0]["chain_id"], CHAIN);
     assert_eq!(shown[0]["address"], ADDRESS);
     assert_eq!(shown[0]["watermark"]["height"], 12345);
 }
 
 #[test]
-fn makes_a_home_for_each_member_of_a_cluster_around_one_key() {
+fn init_creates_a_home_for_each_cosigner_of_a_whole_key_cluster() {
     let ceremony = Ceremony::new();
-    let report = run(&ceremony.init_args(3)).done();
-    for says in [
+    let report = run(&ceremony.init_args(3)).assert_success();
+    for expected in [
         ADDRESS,
         PUBLIC_KEY,
         "2 of 3 cosigners agree",
@@ -96,31 +102,39 @@ fn makes_a_home_for_each_member_of_a_cluster_around_one_key() {
         "has access to the whole key",
         "0600",
     ] {
-        assert!(report.contains(says), "no {says} in {report}");
+        assert!(report.contains(expected), "no {expected} in {report}");
     }
-    assert_eq!(names(Path::new(&ceremony.path("out"))).len(), 3, "nothing but the homes is left");
-    private(Path::new(&ceremony.path("out")), 30);
+
+    assert_eq!(
+        file_names(Path::new(&ceremony.path("out"))).len(),
+        3,
+        "nothing but the homes is left"
+    );
+    assert_private(Path::new(&ceremony.path("out")), 30);
     let lists: BTreeSet<String> = (1..=3)
         .map(|id| fs::read_to_string(ceremony.home(id).join("cluster.toml")).unwrap())
         .collect();
     assert_eq!(lists.len(), 1, "the member list is the same everywhere");
     assert!(!lists.first().unwrap().contains("verifying_shares"));
+
     for id in 1..=3 {
-        let summary = ceremony.check(id).done();
-        for says in [&format!("cosigner {id} of 3"), "is usable, 2 of 3 must agree", "12345/2/3"] {
-            assert!(summary.contains(says), "no {says} in {summary}");
+        let summary = ceremony.check(id).assert_success();
+        for expected in
+            [&format!("cosigner {id} of 3"), "is usable, 2 of 3 must agree", "12345/2/3"]
+        {
+            assert!(summary.contains(expected), "no {expected} in {summary}");
         }
-        assert!(ceremony.state(id, &["show"]).done().contains("watermark 12345/2/3"));
+        assert!(ceremony.state(id, &["show"]).assert_success().contains("watermark 12345/2/3"));
         let home = ceremony.home(id).display().to_string();
-        assert!(cosigner(&["address", "--home", &home]).done().contains(VALCONS));
+        assert!(cosigner(&["address", "--home", &home]).assert_success().contains(VALCONS));
     }
 }
 
 #[test]
-fn a_member_of_a_cluster_loads_with_the_approvals_of_a_majority() {
+fn whole_key_cluster_requires_a_majority_of_approvals() {
     for (cosigners, needed) in [(2, 2), (3, 2)] {
         let ceremony = Ceremony::new();
-        run(&ceremony.init_args(cosigners)).done();
+        run(&ceremony.init_args(cosigners)).assert_success();
         let loaded = load(&Home::new(&ceremony.home(1)), &Overrides::default()).unwrap();
         let chain = &loaded.chains[&ChainId::new(CHAIN).unwrap()];
         let LoadedKey::Whole { approvals, .. } = &chain.key else { panic!("a share") };
@@ -130,10 +144,11 @@ fn a_member_of_a_cluster_loads_with_the_approvals_of_a_majority() {
 }
 
 #[test]
-fn the_key_is_nowhere_in_what_it_writes() {
+fn init_never_writes_the_private_key() {
     let ceremony = Ceremony::new();
-    run(&ceremony.init_args(0)).done();
-    run(&ceremony.init_args(3)).done();
+    run(&ceremony.init_args(0)).assert_success();
+    run(&ceremony.init_args(3)).assert_success();
+
     let seed: Vec<u8> = (0..32).collect();
     for root in ["home", "out"] {
         for (path, directory, _) in modes(Path::new(&ceremony.path(root))) {
@@ -143,37 +158,44 @@ fn the_key_is_nowhere_in_what_it_writes() {
     }
 }
 
+/// The path of a key file inside the home is stored as relative, so the home can be moved.
 #[test]
-fn a_key_file_inside_the_home_is_named_without_it() {
+fn init_stores_a_relative_path_for_a_key_file_inside_the_home() {
     let ceremony = Ceremony::new();
     fs::create_dir(ceremony.path("home")).unwrap();
     fs::copy(ceremony.path("key.json"), ceremony.path("home/key.json")).unwrap();
-    run(&with(ceremony.init_args(0), "--path", &ceremony.path("home/key.json"))).done();
+    run(&with(ceremony.init_args(0), "--path", &ceremony.path("home/key.json"))).assert_success();
+
     let text = fs::read_to_string(home(&ceremony).cosigner_toml()).unwrap();
     assert!(text.contains("path = \"key.json\""), "{text}");
     fs::rename(ceremony.path("home"), ceremony.path("moved")).unwrap();
-    cosigner(&["config", "check", "--ops-listen", "", "--home", &ceremony.path("moved")]).done();
+    cosigner(&["config", "check", "--ops-listen", "", "--home", &ceremony.path("moved")])
+        .assert_success();
 }
 
+/// `init` requires exactly one source for the initial watermark, and uses it.
 #[test]
-fn begins_where_it_is_told_and_only_there() {
+fn init_requires_exactly_one_initial_watermark_source() {
     let ceremony = Ceremony::new();
     let bare = without(ceremony.init_args(0), "--state-file");
-    run(&bare).refused(2, &["--state-file", "--state-height", "--never-signed"]);
-    run(&and(ceremony.init_args(0), &["--never-signed"])).refused(2, &["cannot be used with"]);
-    run(&and(ceremony.init_args(0), &["--state-height", "5"])).refused(2, &["cannot be used with"]);
-    run(&and(bare.clone(), &["--state-height", "0"])).refused(2, &["a number from 1"]);
-    ceremony.nothing_written();
-    let report = run(&and(bare.clone(), &["--state-height", "777"])).done();
+    run(&bare).assert_fails(2, &["--state-file", "--state-height", "--never-signed"]);
+    run(&and(ceremony.init_args(0), &["--never-signed"])).assert_fails(2, &["cannot be used with"]);
+    run(&and(ceremony.init_args(0), &["--state-height", "5"]))
+        .assert_fails(2, &["cannot be used with"]);
+    run(&and(bare.clone(), &["--state-height", "0"])).assert_fails(2, &["a number from 1"]);
+    ceremony.assert_nothing_written();
+
+    let report = run(&and(bare.clone(), &["--state-height", "777"])).assert_success();
     assert!(report.contains("777: nothing at or below"), "{report}");
-    assert!(check(&ceremony).done().contains("watermark 777/max"));
+    assert!(check(&ceremony).assert_success().contains("watermark 777/max"));
+
     fs::remove_dir_all(ceremony.path("home")).unwrap();
-    assert!(run(&and(bare, &["--never-signed"])).done().contains("never signed"));
-    assert!(check(&ceremony).done().contains("never signed"));
+    assert!(run(&and(bare, &["--never-signed"])).assert_success().contains("never signed"));
+    assert!(check(&ceremony).assert_success().contains("never signed"));
 }
 
 #[test]
-fn refuses_state_files_that_are_wrong_empty_or_of_another_chain() {
+fn init_refuses_invalid_empty_or_wrong_chain_state_files() {
     let ceremony = Ceremony::new();
     // A precommit of test-chain-1 at 12345/2/3, made by CometBFT v0.38.25.
     let bytes = format!(
@@ -185,22 +207,25 @@ fn refuses_state_files_that_are_wrong_empty_or_of_another_chain() {
     let signed = format!(r#"{{"height":"12345","round":2,"step":3,"signbytes":"{bytes}"}}"#);
     ceremony.write("signed.json", &signed);
     let args = with(ceremony.init_args(0), "--state-file", &ceremony.path("signed.json"));
+
     let other = with(args.clone(), "--chain-id", "other-1");
-    run(&other).refused(2, &["--state-file", "for chain test-chain-1, not other-1"]);
-    for (text, says) in [
+    run(&other).assert_fails(2, &["--state-file", "for chain test-chain-1, not other-1"]);
+
+    for (text, expected) in [
         ("{}", "not a valid CometBFT state file (priv_validator_state.json)"),
         (r#"{"height":"0","round":0,"step":0}"#, "--never-signed"),
     ] {
         ceremony.write("bad.json", text);
         let args = with(ceremony.init_args(0), "--state-file", &ceremony.path("bad.json"));
-        run(&args).refused(2, &["--state-file", says]);
+        run(&args).assert_fails(2, &["--state-file", expected]);
     }
-    ceremony.nothing_written();
-    run(&args).done();
+    ceremony.assert_nothing_written();
+
+    run(&args).assert_success();
 }
 
 #[test]
-fn never_overwrites_what_a_home_has() {
+fn init_never_overwrites_an_existing_home() {
     let ceremony = Ceremony::new();
     for (name, directory) in
         [("cosigner.toml", false), ("cluster.toml", false), ("state", true), ("keys", true)]
@@ -210,46 +235,50 @@ fn never_overwrites_what_a_home_has() {
         if !directory {
             fs::write(&path, "theirs").unwrap();
         }
-        run(&ceremony.init_args(0)).refused(3, &[name, "will not be overwritten", "--home"]);
-        assert_eq!(names(home(&ceremony).root()), [name.to_owned()].into());
+        run(&ceremony.init_args(0)).assert_fails(3, &[name, "will not be overwritten", "--home"]);
+        assert_eq!(file_names(home(&ceremony).root()), [name.to_owned()].into());
         fs::remove_dir_all(ceremony.path("home")).unwrap();
     }
-    run(&ceremony.init_args(0)).done();
+
+    run(&ceremony.init_args(0)).assert_success();
     let before = fs::read(home(&ceremony).cosigner_toml()).unwrap();
-    run(&ceremony.init_args(0)).refused(3, &["cosigner.toml", "will not be overwritten"]);
+    run(&ceremony.init_args(0)).assert_fails(3, &["cosigner.toml", "will not be overwritten"]);
     assert_eq!(fs::read(home(&ceremony).cosigner_toml()).unwrap(), before);
+
     fs::create_dir_all(ceremony.home(9)).unwrap();
-    run(&ceremony.init_args(2)).refused(3, &["cosigner-9", "will not be overwritten", "--out"]);
-    assert_eq!(names(Path::new(&ceremony.path("out"))), ["cosigner-9".to_owned()].into());
+    run(&ceremony.init_args(2))
+        .assert_fails(3, &["cosigner-9", "will not be overwritten", "--out"]);
+    assert_eq!(file_names(Path::new(&ceremony.path("out"))), ["cosigner-9".to_owned()].into());
 }
 
 #[test]
-fn refuses_one_cosigner_too_many_and_two_at_one_place() {
+fn init_refuses_invalid_cluster_sizes_and_duplicate_addresses() {
     let ceremony = Ceremony::new();
     run(&ceremony.init_args(1))
-        .refused(2, &["omit the flag", "Three cosigners keep signing", "even number"]);
+        .assert_fails(2, &["omit the flag", "Three cosigners keep signing", "even number"]);
     let many: Vec<String> =
         (0..16).flat_map(|n| ["--cosigner".to_owned(), format!("10.0.0.{}:2222", n + 1)]).collect();
-    run(&[ceremony.init_args(0), many].concat()).refused(2, &["16", "15"]);
+    run(&[ceremony.init_args(0), many].concat()).assert_fails(2, &["16", "15"]);
+
     let twice = ceremony.address(0);
     let args = and(ceremony.init_args(2), &["--cosigner", &twice]);
-    run(&args).refused(2, &[&twice, "listed twice"]);
+    run(&args).assert_fails(2, &[&twice, "listed twice"]);
     let args = and(ceremony.init_args(0), &["--validator", "tcp://127.0.0.1:26659"]);
-    run(&args).refused(2, &["--validator", "listed twice"]);
-    run(&and(ceremony.init_args(0), &["--out", "x"])).refused(2, &["--out", "--home"]);
-    ceremony.nothing_written();
+    run(&args).assert_fails(2, &["--validator", "listed twice"]);
+    run(&and(ceremony.init_args(0), &["--out", "x"])).assert_fails(2, &["--out", "--home"]);
+    ceremony.assert_nothing_written();
 }
 
 #[test]
-fn an_even_number_of_cosigners_says_what_it_survives() {
+fn init_reports_that_two_cosigners_must_both_be_online() {
     let ceremony = Ceremony::new();
-    let report = run(&ceremony.init_args(2)).done();
+    let report = run(&ceremony.init_args(2)).assert_success();
     assert!(report.contains("2 of 2 cosigners agree"), "{report}");
     assert!(report.contains("all must be online"), "{report}");
 }
 
 #[test]
-fn refuses_flags_of_another_backend_by_name() {
+fn init_refuses_flags_of_another_backend() {
     let ceremony = Ceremony::new();
     for (flag, value) in [
         ("--module", "/m.so"),
@@ -264,61 +293,65 @@ fn refuses_flags_of_another_backend_by_name() {
         ("--endpoint", "https://a"),
     ] {
         let args = and(ceremony.init_args(0), &[flag, value]);
-        run(&args).refused(2, &["the file backend does not accept", flag, "it takes --path"]);
+        run(&args).assert_fails(2, &["the file backend does not accept", flag, "it takes --path"]);
     }
+
     for backend in ["pkcs11", "awskms"] {
         let args = with(ceremony.init_args(0), "--backend", backend);
-        run(&args).refused(2, &[backend, "does not accept --path"]);
+        run(&args).assert_fails(2, &[backend, "does not accept --path"]);
     }
-    ceremony.nothing_written();
+    ceremony.assert_nothing_written();
 }
 
 #[test]
-fn refuses_backends_that_do_not_exist_and_fields_that_are_missing_or_wrong() {
+fn init_refuses_unknown_backends_and_missing_or_invalid_fields() {
     let ceremony = Ceremony::new();
     let backend = |name: &str| with(ceremony.init_args(0), "--backend", name);
-    run(&backend("vault")).refused(2, &["vault", "file, pkcs11 or awskms"]);
+    run(&backend("vault")).assert_fails(2, &["vault", "file, pkcs11 or awskms"]);
     let bare = |name: &str| without(backend(name), "--path");
-    run(&bare("threshold")).refused(2, &["split-key"]);
-    run(&bare("file")).refused(2, &["needs --path"]);
-    run(&bare("awskms")).refused(2, &["needs --key-id"]);
-    run(&bare("pkcs11")).refused(2, &["needs --module"]);
+    run(&bare("threshold")).assert_fails(2, &["split-key"]);
+    run(&bare("file")).assert_fails(2, &["needs --path"]);
+    run(&bare("awskms")).assert_fails(2, &["needs --key-id"]);
+    run(&bare("pkcs11")).assert_fails(2, &["needs --module"]);
+
     let token = and(bare("pkcs11"), &["--module", "/m.so"]);
-    run(&token).refused(2, &["exactly one of --token-label and --slot", "found none"]);
+    run(&token).assert_fails(2, &["exactly one of --token-label and --slot", "found none"]);
     let token = and(token, &["--slot", "0"]);
-    run(&token).refused(2, &["needs --key-label or --key-id"]);
+    run(&token).assert_fails(2, &["needs --key-label or --key-id"]);
     let token = and(token, &["--key-label", "k"]);
-    run(&token).refused(2, &["exactly one of --pin-env and --pin-file", "found none"]);
+    run(&token).assert_fails(2, &["exactly one of --pin-env and --pin-file", "found none"]);
     let both = and(token.clone(), &["--pin-env", "A", "--pin-file", "b"]);
-    run(&both).refused(2, &["found --pin-env and --pin-file"]);
+    run(&both).assert_fails(2, &["found --pin-env and --pin-file"]);
     let refused = run(&and(token.clone(), &["--pin-env", "98765"]));
-    refused.refused(2, &["--pin-env", "name of an environment variable"]);
+    refused.assert_fails(2, &["--pin-env", "name of an environment variable"]);
     assert!(!refused.stderr.contains("98765"), "{}", refused.stderr);
-    run(&and(token, &["--pin", "98765"])).refused(2, &["--pin"]);
+    run(&and(token, &["--pin", "98765"])).assert_fails(2, &["--pin"]);
+
     let plain = and(bare("awskms"), &["--key-id", "k", "--endpoint", "http://kms.example"]);
-    run(&plain).refused(2, &["--endpoint", "not encrypted"]);
-    run(&with(ceremony.init_args(0), "--path", "")).refused(2, &["--path: must not be empty"]);
-    ceremony.nothing_written();
+    run(&plain).assert_fails(2, &["--endpoint", "not encrypted"]);
+    run(&with(ceremony.init_args(0), "--path", "")).assert_fails(2, &["--path: must not be empty"]);
+    ceremony.assert_nothing_written();
 }
 
 #[test]
-fn refuses_another_key_than_was_named() {
+fn key_that_differs_from_the_pinned_public_key_is_refused() {
     let ceremony = Ceremony::new();
     let named = |key: &str| and(ceremony.init_args(0), &["--public-key", key]);
     let refused = run(&named(OTHER_KEY));
-    refused.refused(3, &[]);
-    run(&named("CQkJ")).refused(2, &["--public-key", "have 32 bytes, not 3"]);
-    ceremony.nothing_written();
-    run(&named(PUBLIC_KEY)).done();
+    refused.assert_fails(3, &[]);
+    run(&named("CQkJ")).assert_fails(2, &["--public-key", "have 32 bytes, not 3"]);
+    ceremony.assert_nothing_written();
+
+    run(&named(PUBLIC_KEY)).assert_success();
     let path = home(&ceremony).cosigner_toml();
     let text = fs::read_to_string(&path).unwrap().replace(PUBLIC_KEY, OTHER_KEY);
     fs::write(&path, text).unwrap();
-    // Another key than the pinned one is never used.
-    check(&ceremony).refused(3, &[CHAIN]);
+    // A key that differs from the pinned key is never used.
+    check(&ceremony).assert_fails(3, &[CHAIN]);
 }
 
 #[test]
-fn refuses_a_key_file_that_is_none() {
+fn init_refuses_an_invalid_or_missing_key_file() {
     let ceremony = Ceremony::new();
     ceremony.write("bad.json", "{}");
     for name in ["bad.json", "absent.json"] {
@@ -327,73 +360,82 @@ fn refuses_a_key_file_that_is_none() {
         let refused = run(&with(ceremony.init_args(3), "--path", &ceremony.path(name)));
         assert_ne!(refused.code, 0);
     }
-    ceremony.nothing_written();
+    ceremony.assert_nothing_written();
 }
 
 #[test]
-fn leaves_nothing_where_it_cannot_write() {
+fn init_leaves_nothing_behind_when_it_cannot_write() {
     let ceremony = Ceremony::new();
     let below = ceremony.path("state.json/home");
     assert_eq!(run(&with(ceremony.init_args(0), "--home", &below)).code, 1);
     let below = ceremony.path("state.json/out");
     assert_eq!(run(&with(ceremony.init_args(2), "--out", &below)).code, 1);
-    ceremony.nothing_written();
+    ceremony.assert_nothing_written();
 }
 
+/// A cluster member whose `[node]` table is missing does not start as a standalone signer.
 #[test]
-fn a_member_that_lost_its_node_table_is_not_a_node_alone() {
+fn cosigner_without_its_node_table_does_not_start_as_standalone() {
     let ceremony = Ceremony::new();
-    run(&ceremony.init_args(3)).done();
+    run(&ceremony.init_args(3)).assert_success();
+
     let path = ceremony.home(1).join("cosigner.toml");
     let text = fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once("[node]").unwrap();
     let (_, after) = rest.split_once("[ops]").unwrap();
     fs::write(&path, format!("{before}[ops]{after}")).unwrap();
-    let says = ["has no [node]", "belongs to a cluster member", "--state-height"];
-    ceremony.check(1).refused(2, &says);
-    ceremony.start(1, &[]).refused(2, &says);
-    // Nor when the member list is gone, too: what it signed alone could contradict the others.
+
+    let expected = ["has no [node]", "belongs to a cluster member", "--state-height"];
+    ceremony.check(1).assert_fails(2, &expected);
+    ceremony.start(1, &[]).assert_fails(2, &expected);
+
+    // Also without the member list: as a standalone signer, it could contradict its peers.
     fs::remove_file(ceremony.home(1).join("cluster.toml")).unwrap();
-    ceremony.start(1, &[]).refused(2, &says);
+    ceremony.start(1, &[]).assert_fails(2, &expected);
     fs::remove_dir_all(ceremony.home(1).join("keys")).unwrap();
-    ceremony.start(1, &[]).refused(2, &says);
+    ceremony.start(1, &[]).assert_fails(2, &expected);
 }
 
+/// A cosigner that holds a share refuses settings that declare the same key a whole key.
 #[test]
-fn a_member_with_a_share_does_not_take_the_key_for_whole() {
+fn cosigner_with_a_share_refuses_whole_key_settings_for_that_key() {
     let ceremony = Ceremony::new();
-    ceremony.split().done();
+    ceremony.split().assert_success();
     let path = ceremony.home(1).join("cluster.toml");
     let mut list: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
     let key = list["key"].as_array_mut().unwrap()[0].as_table_mut().unwrap();
-    for of_shares in ["threshold", "generation", "verifying_shares"] {
-        key.remove(of_shares);
+    for share_field in ["threshold", "generation", "verifying_shares"] {
+        key.remove(share_field);
     }
     fs::write(&path, toml::to_string(&list).unwrap()).unwrap();
+
     let whole = format!("backend = \"file\", path = \"{}\"", ceremony.path("key.json"));
     ceremony.edit(1, "cosigner.toml", "backend = \"threshold\"", &whole);
-    ceremony.check(1).refused(3, &["holds a share", CHAIN, "Restore the cluster.toml"]);
+
+    ceremony.check(1).assert_fails(3, &["holds a share", CHAIN, "Restore the cluster.toml"]);
 }
 
 #[test]
-fn two_nodes_alone_do_not_use_one_key_file() {
+fn two_standalone_signers_cannot_share_a_key_file() {
     let ceremony = Ceremony::new();
-    run(&ceremony.init_args(0)).done();
-    run(&with(ceremony.init_args(0), "--home", &ceremony.path("second"))).done();
+    run(&ceremony.init_args(0)).assert_success();
+    run(&with(ceremony.init_args(0), "--home", &ceremony.path("second"))).assert_success();
     let loaded = load(&home(&ceremony), &Overrides::default()).unwrap();
     let path = ceremony.path("second");
     let second = ["config", "check", "--ops-listen", "", "--home", path.as_str()];
-    cosigner(&second).refused(3, &["key.json", "another cosigner on this machine"]);
+    cosigner(&second).assert_fails(3, &["key.json", "another cosigner on this machine"]);
     drop(loaded);
-    cosigner(&second).done();
+    cosigner(&second).assert_success();
 }
 
+/// Two chains of a standalone signer cannot share a key file, even through links.
 #[test]
-fn two_chains_of_a_node_alone_do_not_use_one_key_file_but_each_its_own() {
+fn two_chains_of_a_standalone_signer_cannot_share_a_key_file() {
     let ceremony = Ceremony::new();
-    let report = run(&ceremony.init_args(0)).done();
+    let report = run(&ceremony.init_args(0)).assert_success();
     assert!(report.contains("nothing below this is signed\n"), "nobody else is there: {report}");
     let file = home(&ceremony).cosigner_toml();
+
     let first = fs::read_to_string(&file).unwrap();
     let second = |path: &str| {
         let path = ceremony.path(path);
@@ -407,81 +449,94 @@ fn two_chains_of_a_node_alone_do_not_use_one_key_file_but_each_its_own() {
         "chain test-chain-1 already uses this key file",
         "Give chain second-1 its own key",
     ];
+
     std::os::unix::fs::symlink(ceremony.path("key.json"), ceremony.path("soft.json")).unwrap();
     fs::hard_link(ceremony.path("key.json"), ceremony.path("hard.json")).unwrap();
     fs::write(&file, second("key.json")).unwrap();
-    at_home(&ceremony, &["state", "init", "--chain-id", "second-1", "--never-signed"]).done();
+    at_home(&ceremony, &["state", "init", "--chain-id", "second-1", "--never-signed"])
+        .assert_success();
     for path in ["key.json", "soft.json", "hard.json"] {
         fs::write(&file, second(path)).unwrap();
         let ended = check(&ceremony);
-        ended.refused(3, &refused);
+        ended.assert_fails(3, &refused);
         assert!(!ended.stderr.contains("another cosigner"), "{}", ended.stderr);
     }
-    // Not there yet, it would be found out when it comes, by which one is faster.
+
+    // Also while the file is missing. Otherwise the chains would race for it when it appears.
     fs::rename(ceremony.path("key.json"), ceremony.path("away.json")).unwrap();
     fs::write(&file, second("key.json")).unwrap();
-    check(&ceremony).refused(3, &refused);
+    check(&ceremony).assert_fails(3, &refused);
     fs::rename(ceremony.path("away.json"), ceremony.path("key.json")).unwrap();
-    // The chain id is in the sign bytes, so another file is the operator's decision.
+
+    // The chain ID is part of the sign bytes, so the operator may use a copy of the key.
     fs::copy(ceremony.path("key.json"), ceremony.path("own.json")).unwrap();
     fs::write(&file, second("own.json")).unwrap();
-    check(&ceremony).done();
+    check(&ceremony).assert_success();
 }
 
 #[test]
-fn a_key_file_that_is_not_there_is_waited_for_if_its_public_key_is_given() {
+fn init_accepts_a_missing_key_file_if_the_public_key_is_given() {
     let ceremony = Ceremony::new();
-    let away = |cosigners| with(ceremony.init_args(cosigners), "--path", &ceremony.path("later"));
-    let says = ["later: not found", "or correct --path", "pass --public-key"];
+    let missing_key_args =
+        |cosigners| with(ceremony.init_args(cosigners), "--path", &ceremony.path("later"));
+    let expected = ["later: not found", "or correct --path", "pass --public-key"];
+
     for cosigners in [0, 3] {
-        let ended = run(&away(cosigners));
-        ended.refused(2, &says);
+        let ended = run(&missing_key_args(cosigners));
+        ended.assert_fails(2, &expected);
         assert!(!ended.stderr.contains("cosigner.toml"), "{}", ended.stderr);
-        ceremony.nothing_written();
+        ceremony.assert_nothing_written();
     }
+
     for cosigners in [0, 3] {
-        let made = run(&and(away(cosigners), &["--public-key", PUBLIC_KEY]));
-        assert_eq!(made.code, 0, "{}", made.stderr);
-        for says in ["warning: ", "later: not found", "Using --public-key without verifying it"] {
-            assert!(made.stderr.contains(says), "no {says} in {}", made.stderr);
+        let output = run(&and(missing_key_args(cosigners), &["--public-key", PUBLIC_KEY]));
+        assert_eq!(output.code, 0, "{}", output.stderr);
+        for expected in ["warning: ", "later: not found", "Using --public-key without verifying it"]
+        {
+            assert!(output.stderr.contains(expected), "no {expected} in {}", output.stderr);
         }
-        assert!(made.stdout.contains(ADDRESS), "{}", made.stdout);
+        assert!(output.stdout.contains(ADDRESS), "{}", output.stdout);
     }
-    check(&ceremony).refused(1, &["later: not found"]);
+
+    check(&ceremony).assert_fails(1, &["later: not found"]);
     ceremony.write("later", &ceremony::key_file().replace(PUBLIC_KEY, OTHER_KEY));
-    check(&ceremony).refused(2, &["later"]);
+    check(&ceremony).assert_fails(2, &["later"]);
     ceremony.write("later", &ceremony::key_file());
-    check(&ceremony).done();
+    check(&ceremony).assert_success();
 }
 
+/// The error for a wrong key prints both public keys in base64.
 #[test]
-fn another_key_is_told_in_base64_as_everywhere() {
+fn wrong_key_error_prints_both_public_keys_in_base64() {
     let ceremony = Ceremony::new();
     let other = and(ceremony.init_args(0), &["--public-key", OTHER_KEY]);
-    run(&other).refused(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
-    run(&ceremony.init_args(0)).done();
+    run(&other).assert_fails(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
+    run(&ceremony.init_args(0)).assert_success();
     let path = home(&ceremony).cosigner_toml();
     let text = fs::read_to_string(&path).unwrap().replace(PUBLIC_KEY, OTHER_KEY);
     fs::write(&path, text).unwrap();
-    check(&ceremony).refused(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
+    check(&ceremony).assert_fails(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
 }
 
+/// The printed next steps fit in 100 columns, except for lines that are meant to be copied.
 #[test]
-fn steps_with_a_noise_validator_fit_a_terminal_but_for_the_setting() {
+fn init_next_steps_fit_100_columns_except_for_copyable_lines() {
     let ceremony = Ceremony::new();
     let noise = "noise://12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB@10.0.0.1:26659";
     for cosigners in [0, 3] {
         let args = with(ceremony.init_args(cosigners), "--validator", noise);
         let args = with(args, if cosigners == 0 { "--home" } else { "--out" }, &ceremony.path("n"));
-        let made = run(&args);
-        assert_eq!(made.code, 0, "{}", made.stderr);
-        let (_, steps) = made.stdout.split_once("Next:\n").unwrap();
+        let output = run(&args);
+        assert_eq!(output.code, 0, "{}", output.stderr);
+
+        let (_, steps) = output.stdout.split_once("Next:\n").unwrap();
         let mut settings = 0;
         for line in steps.lines() {
-            let set = line.trim_start();
-            settings += usize::from(set.starts_with("priv_validator_laddr = \"noise://"));
-            let whole = set.starts_with("priv_validator_laddr") || set.starts_with("scp");
-            assert!(whole || line.chars().count() <= 100, "{steps}");
+            let trimmed = line.trim_start();
+            settings += usize::from(trimmed.starts_with("priv_validator_laddr = \"noise://"));
+            let may_be_long =
+                trimmed.starts_with("priv_validator_laddr") || trimmed.starts_with("scp");
+            assert!(may_be_long || line.chars().count() <= 100, "{steps}");
         }
         assert_eq!(settings, 1, "{steps}");
         fs::remove_dir_all(ceremony.path("n")).unwrap();
@@ -489,38 +544,39 @@ fn steps_with_a_noise_validator_fit_a_terminal_but_for_the_setting() {
 }
 
 #[test]
-fn refuses_a_pinned_key_that_the_member_list_does_not_have() {
+fn pinned_key_that_differs_from_the_member_list_is_refused() {
     let ceremony = Ceremony::new();
-    run(&ceremony.init_args(2)).done();
+    run(&ceremony.init_args(2)).assert_success();
     let pinned = |key: &str| format!("[[chain]]\npublic_key = \"{key}\"");
     ceremony.edit(1, "cosigner.toml", "[[chain]]", &pinned(PUBLIC_KEY));
-    ceremony.check(1).done();
+    ceremony.check(1).assert_success();
     ceremony.edit(1, "cosigner.toml", PUBLIC_KEY, OTHER_KEY);
-    ceremony.check(1).refused(2, &[PUBLIC_KEY, OTHER_KEY, "cluster.toml"]);
+    ceremony.check(1).assert_fails(2, &[PUBLIC_KEY, OTHER_KEY, "cluster.toml"]);
 }
 
 #[test]
-fn a_member_list_with_fewer_members_is_refused() {
+fn whole_key_cluster_refuses_a_shortened_member_list() {
     let ceremony = Ceremony::new();
-    run(&ceremony.init_args(3)).done();
+    run(&ceremony.init_args(3)).assert_success();
     let path = ceremony.home(1).join("cluster.toml");
     let text = fs::read_to_string(&path).unwrap();
     let (kept, rest) = text.split_once("[[member]]\nid = 3").unwrap();
     let (_, key) = rest.split_once("[[key]]").unwrap();
     fs::write(&path, format!("{kept}[[key]]{key}")).unwrap();
-    // With two of two members the approvals of one more would be missing, with one it would sign alone.
-    ceremony.check(1).refused(3, &["cluster.toml"]);
+
+    // With fewer members, fewer approvals would suffice, and a single member would sign alone.
+    ceremony.check(1).assert_fails(3, &["cluster.toml"]);
 }
 
 #[test]
-fn an_existing_directory_keeps_its_mode_and_its_files() {
+fn init_preserves_permissions_and_files_of_an_existing_directory() {
     let ceremony = Ceremony::new();
     fs::create_dir(ceremony.path("home")).unwrap();
     fs::set_permissions(ceremony.path("home"), fs::Permissions::from_mode(0o750)).unwrap();
     fs::write(ceremony.path("home/notes"), "theirs").unwrap();
-    run(&ceremony.init_args(0)).done();
+    run(&ceremony.init_args(0)).assert_success();
     let found = modes(home(&ceremony).root());
     assert_eq!(found[0].2, 0o750);
     assert_eq!(fs::read_to_string(ceremony.path("home/notes")).unwrap(), "theirs");
-    check(&ceremony).done();
+    check(&ceremony).assert_success();
 }

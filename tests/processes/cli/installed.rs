@@ -1,5 +1,5 @@
-//! Installed as its users do: from the repository's address, and from a package. The program then runs where there is
-//! no checkout.
+//! Installs the binary as users do, from the Git repository and from a package, and runs it outside
+//! the checkout.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,8 @@ use tempfile::TempDir;
 
 use crate::support::code::root;
 
-/// Run without what cargo tells this test, which would name the programs of the working tree.
+/// Runs `command` without the variables that Cargo sets for this test, because they refer to the
+/// binaries of the working tree.
 fn run(command: &mut Command) -> String {
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -18,13 +19,14 @@ fn run(command: &mut Command) -> String {
             command.env_remove(&name);
         }
     }
-    let done = command.output().unwrap();
-    let said = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success(), "{command:?}: {}\n{said}", done.status);
-    String::from_utf8_lossy(&done.stdout).into_owned()
+
+    let output = command.output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {}\n{stderr}", output.status);
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// `cargo`, which finds dependencies that are built already.
+/// A `cargo` command with a persistent target directory, so that dependencies are reused.
 fn cargo(arguments: &[&str]) -> Command {
     let mut cargo = Command::new(env!("CARGO"));
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
@@ -32,43 +34,44 @@ fn cargo(arguments: &[&str]) -> Command {
     cargo
 }
 
-/// Installs, quickly built, and lets the result show some blocks.
+/// Installs a debug build, and checks that it signs five blocks with `localnet`.
 fn install_and_try(from: &[&str]) {
-    let place = TempDir::new().unwrap();
+    let install_root = TempDir::new().unwrap();
     let mut install = cargo(&["install", "--locked", "--debug", "--root"]);
-    run(install.arg(place.path()).args(from));
-    let elsewhere = TempDir::new().unwrap();
-    let program = place.path().join("bin/cosigner");
+    run(install.arg(install_root.path()).args(from));
+
+    let working_dir = TempDir::new().unwrap();
+    let program = install_root.path().join("bin/cosigner");
     let mut localnet = Command::new(program);
     localnet.args(["localnet", "--blocks", "5", "--interval", "50"]);
-    let said = run(localnet.current_dir(elsewhere.path()).env("HOME", elsewhere.path()));
-    assert!(said.contains("blocks=5 "), "{said}");
+    let output = run(localnet.current_dir(working_dir.path()).env("HOME", working_dir.path()));
+    assert!(output.contains("blocks=5 "), "{output}");
 }
 
 #[test]
 #[ignore = "builds the program anew; step: install"]
-fn from_the_repository_without_naming_a_package() {
+fn cargo_install_from_git_needs_no_package_name() {
     install_and_try(&["--git", &format!("file://{}", root().display())]);
 }
 
-/// The files below a directory, by their paths there.
-fn files(of: &Path) -> BTreeSet<PathBuf> {
+/// The relative paths of all files below `base`.
+fn files(base: &Path) -> BTreeSet<PathBuf> {
     let mut found = BTreeSet::new();
-    let mut waiting = vec![of.to_owned()];
-    while let Some(directory) = waiting.pop() {
+    let mut pending = vec![base.to_owned()];
+    while let Some(directory) = pending.pop() {
         for entry in fs::read_dir(directory).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                waiting.push(path);
+                pending.push(path);
             } else {
-                found.insert(path.strip_prefix(of).unwrap().to_owned());
+                found.insert(path.strip_prefix(base).unwrap().to_owned());
             }
         }
     }
     found
 }
 
-/// Links of a page to files, without anchors.
+/// The local link targets of a Markdown page, without anchors.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let ends = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     ends.filter_map(|link| link.split('#').next())
@@ -77,8 +80,8 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 #[ignore = "builds the program anew; step: install"]
-fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
-    // This verifies both, too: each is built from its package alone.
+fn cargo_install_works_from_the_packaged_crate() {
+    // `cargo package` also verifies both crates, by building each from its package alone.
     run(&mut cargo(&[
         "package",
         "--locked",
@@ -87,6 +90,7 @@ fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
         "--exclude",
         "cosigner-agreement",
     ]));
+
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
     let name = format!("cosigner-{}", env!("CARGO_PKG_VERSION"));
     let unpacked = TempDir::new().unwrap();
@@ -95,6 +99,7 @@ fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
         let archive = target.join(format!("installed/package/{name}.crate"));
         run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(unpacked.path()));
     }
+
     let package = unpacked.path().join(name);
     let files = files(&package);
     let kinds: BTreeSet<&str> =
@@ -117,14 +122,18 @@ fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
         "tests",
     ];
     assert_eq!(kinds, expected.into());
-    for page in files.iter().filter(|file| file.extension().is_some_and(|it| it == "md")) {
+
+    for page in
+        files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "md"))
+    {
         let text = fs::read_to_string(package.join(page)).unwrap();
         for link in links(&text) {
-            let there = package.join(page).parent().unwrap().join(link).exists()
+            let exists = package.join(page).parent().unwrap().join(link).exists()
                 || link.ends_with("core/README.md");
-            assert!(there, "{}: {link} is not in the package", page.display());
+            assert!(exists, "{}: {link} is not in the package", page.display());
         }
     }
+
     // No registry has this version of the core yet.
     let patch = format!("patch.crates-io.cosigner-core.path={:?}", unpacked.path().join(core));
     fs::copy(root().join("Cargo.lock"), package.join("Cargo.lock")).unwrap();

@@ -1,4 +1,4 @@
-//! `cosigner localnet`, from the program alone.
+//! `cosigner localnet`, which needs nothing but the binary.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::support::cluster::command;
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
-/// Started where there is nothing else, with a directory of its own for temporary files.
+/// A `localnet` command whose working, home and temporary directory is `temporary`.
 fn localnet(arguments: &[&str], temporary: &TempDir) -> Command {
     let mut localnet = command();
     localnet.arg("localnet").args(arguments).current_dir(temporary.path());
@@ -36,20 +36,22 @@ fn processes_of(directory: &Path) -> Vec<String> {
 }
 
 fn assert_nothing_is_left(temporary: &TempDir) {
-    let left: Vec<_> = fs::read_dir(temporary).unwrap().map(|it| it.unwrap().path()).collect();
+    let left: Vec<_> =
+        fs::read_dir(temporary).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(left.is_empty(), "{left:?}");
     assert_eq!(processes_of(temporary.path()), Vec::<String>::new());
 }
 
 #[test]
-fn shows_blocks_while_the_leader_is_killed_and_leaves_nothing_behind() {
+fn localnet_makes_blocks_through_a_leader_kill_and_cleans_up() {
     let temporary = tempfile::tempdir().unwrap();
     let arguments = ["--blocks", "12", "--interval", "50", "--kill-leader"];
-    let done = localnet(&arguments, &temporary).output().unwrap();
-    let said = text(&done);
-    assert!(done.status.success(), "{said}");
-    let heights = said.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
-    assert_eq!(heights.collect::<Vec<u64>>(), (1..=12).collect::<Vec<_>>(), "{said}");
+    let result = localnet(&arguments, &temporary).output().unwrap();
+    let output = text(&result);
+    assert!(result.status.success(), "{output}");
+
+    let heights = output.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
+    assert_eq!(heights.collect::<Vec<u64>>(), (1..=12).collect::<Vec<_>>(), "{output}");
     for part in [
         "killed the leader, cosigner",
         "(kill -9)",
@@ -57,34 +59,38 @@ fn shows_blocks_while_the_leader_is_killed_and_leaves_nothing_behind() {
         "blocks=12 failovers=1",
         "not a benchmark",
     ] {
-        assert!(said.contains(part), "{part}: {said}");
+        assert!(output.contains(part), "{part}: {output}");
     }
-    // Two of three signed each block, and who they were is known.
-    let first = said.lines().find(|line| line.trim_start().starts_with("1 ")).unwrap();
+
+    // The line of a block shows its latency and the two cosigners that signed it.
+    let first = output.lines().find(|line| line.trim_start().starts_with("1 ")).unwrap();
     assert!(first.contains(" ms") && first.split_whitespace().count() >= 6, "{first}");
     assert_nothing_is_left(&temporary);
 }
 
+/// SIGINT and SIGTERM stop `localnet` cleanly, and its cosigners exit even after SIGKILL.
 #[test]
-fn a_signal_ends_it_cleanly_and_its_death_ends_the_cosigners() {
+fn localnet_cosigners_exit_on_sigint_sigterm_and_sigkill() {
     for signal in [Signal::INT, Signal::TERM, Signal::KILL] {
         let temporary = tempfile::tempdir().unwrap();
         let mut start = localnet(&["--interval", "100"], &temporary);
         let mut running = start.process_group(0).stdout(Stdio::null()).spawn().unwrap();
         let members = || processes_of(temporary.path()).len();
         wait::until(TIMEOUT, || "three cosigners".into(), || members() == 3);
+
         kill_process(Pid::from_child(&running), signal).unwrap();
-        let ended = running.wait().unwrap();
+        let status = running.wait().unwrap();
         wait::until(TIMEOUT, || "the cosigners to end".into(), || members() == 0);
         if signal != Signal::KILL {
-            assert!(ended.success(), "{signal:?}: {ended}");
+            assert!(status.success(), "{signal:?}: {status}");
             assert_nothing_is_left(&temporary);
         }
     }
 }
 
+/// `localnet` exits and cleans up when its standard output is closed.
 #[test]
-fn a_reader_that_goes_away_ends_it() {
+fn localnet_exits_and_cleans_up_when_stdout_closes() {
     let temporary = tempfile::tempdir().unwrap();
     let mut start = localnet(&["--interval", "20"], &temporary);
     let mut running = start.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();

@@ -1,20 +1,20 @@
-//! `state import`: files of every program, the highest of several, and what is refused.
+//! `state import`: the formats of all supported signers, imports of several files, and refusals.
 
 use std::fs;
 
 use cosigner::home::Home;
 use serde_json::Value;
 
-use crate::support::ceremony::{CHAIN, Ceremony, Ended, shown, split};
-use crate::support::lone::Lone;
+use crate::support::ceremony::{CHAIN, Ceremony, CommandOutput, split, state_show_json};
+use crate::support::lone::StandaloneHome;
 use crate::support::states::{Precommit, tmkms};
 
 fn height(ceremony: &Ceremony) -> i64 {
-    shown(ceremony)["watermark"]["height"].as_i64().unwrap()
+    state_show_json(ceremony)["watermark"]["height"].as_i64().unwrap()
 }
 
-/// Imports texts, each as a file of this name, into home 1.
-fn import(ceremony: &Ceremony, from: &str, files: &[(&str, String)]) -> Ended {
+/// Writes each `(name, text)` pair as a file, and imports the files into home 1.
+fn import(ceremony: &Ceremony, from: &str, files: &[(&str, String)]) -> CommandOutput {
     let paths: Vec<String> = files
         .iter()
         .map(|(name, text)| {
@@ -27,12 +27,12 @@ fn import(ceremony: &Ceremony, from: &str, files: &[(&str, String)]) -> Ended {
     ceremony.state(1, &args)
 }
 
-fn one(ceremony: &Ceremony, from: &str, text: String) -> Ended {
+fn import_one(ceremony: &Ceremony, from: &str, text: String) -> CommandOutput {
     import(ceremony, from, &[("priv_validator_state.json", text)])
 }
 
 #[test]
-fn every_programs_file_raises_the_watermark_and_brings_its_sign_bytes() {
+fn state_import_raises_the_watermark_from_every_supported_format() {
     let ceremony = split();
     let signed = |height| Precommit::new(CHAIN, height, 1);
     let files = [
@@ -42,45 +42,49 @@ fn every_programs_file_raises_the_watermark_and_brings_its_sign_bytes() {
         ("cometkms", signed(13_003).cometkms(), signed(13_003).signbytes()),
         ("cometkms", signed(13_004).cometbft(), signed(13_004).signbytes()),
     ];
+
     let mut last = "12345/2/3".to_owned();
     for (from, text, signbytes) in files {
-        let done = one(&ceremony, from, text).done();
+        let output = import_one(&ceremony, from, text).assert_success();
         let now = format!("{}/0/3", height(&ceremony));
-        assert!(done.contains(&format!("before: watermark {last}")), "{from}: {done}");
-        assert!(done.contains(&format!("now: watermark {now}\n")), "{from}: {done}");
-        assert!(done.contains("into every other cosigner"), "{done}");
-        assert_eq!(shown(&ceremony)["signbytes"], signbytes, "{from}");
+        assert!(output.contains(&format!("before: watermark {last}")), "{from}: {output}");
+        assert!(output.contains(&format!("now: watermark {now}\n")), "{from}: {output}");
+        assert!(output.contains("into every other cosigner"), "{output}");
+        assert_eq!(state_show_json(&ceremony)["signbytes"], signbytes, "{from}");
         last = now;
     }
-    assert!(ceremony.check(1).done().contains("watermark 13004/0/3"));
-    // tmkms knows no sign bytes, and counts steps from 0.
-    let done = one(&ceremony, "tmkms", tmkms(13_005, 1)).done();
-    assert!(done.contains("now: watermark 13005/0/2, signed content unknown"), "{done}");
-    assert_eq!(shown(&ceremony)["signbytes"], Value::Null);
+    assert!(ceremony.check(1).assert_success().contains("watermark 13004/0/3"));
+
+    // tmkms stores no sign bytes, and counts steps from 0.
+    let output = import_one(&ceremony, "tmkms", tmkms(13_005, 1)).assert_success();
+    assert!(output.contains("now: watermark 13005/0/2, signed content unknown"), "{output}");
+    assert_eq!(state_show_json(&ceremony)["signbytes"], Value::Null);
 }
 
 #[test]
-fn the_watermark_is_never_lowered_and_equal_files_change_nothing() {
+fn state_import_never_lowers_the_watermark_and_is_idempotent() {
     let ceremony = split();
     let newest = Precommit::new(CHAIN, 13_000, 1);
-    one(&ceremony, "cometbft", newest.cometbft()).done();
+    import_one(&ceremony, "cometbft", newest.cometbft()).assert_success();
     let before = fs::read(ceremony.watermark(1)).unwrap();
+
     let lower = [
         ("cometbft", Precommit::new(CHAIN, 12_999, 1).cometbft(), "12999/0/3"),
         ("tmkms", tmkms(13_000, 1), "13000/0/2"),
         ("cometbft", r#"{"height":"0","round":0,"step":0}"#.to_owned(), "never signed"),
     ];
-    for (from, text, says) in lower {
-        let refused = one(&ceremony, from, text);
-        refused.refused(3, &[CHAIN, "13000/0/3", says, "is never lowered"]);
+    for (from, text, expected) in lower {
+        let refused = import_one(&ceremony, from, text);
+        refused.assert_fails(3, &[CHAIN, "13000/0/3", expected, "is never lowered"]);
     }
-    let done = one(&ceremony, "cometbft", newest.cometbft()).done();
-    assert!(done.contains("nothing to raise: watermark 13000/0/3\n"), "{done}");
+
+    let output = import_one(&ceremony, "cometbft", newest.cometbft()).assert_success();
+    assert!(output.contains("nothing to raise: watermark 13000/0/3\n"), "{output}");
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), before, "nothing was written");
 }
 
 #[test]
-fn of_several_files_the_highest_counts() {
+fn state_import_uses_the_highest_of_several_files() {
     let ceremony = split();
     let files = [
         ("c_priv_validator_state.json", Precommit::new(CHAIN, 13_000, 1).horcrux()),
@@ -88,69 +92,84 @@ fn of_several_files_the_highest_counts() {
         ("2_share_sign_state.json", Precommit::new(CHAIN, 13_002, 1).share()),
         ("3_share_sign_state.json", Precommit::new(CHAIN, 12_000, 1).share()),
     ];
-    let done = import(&ceremony, "horcrux", &files).done();
+    let output = import(&ceremony, "horcrux", &files).assert_success();
     for line in ["1_share_sign_state.json: watermark 13001/0/3", "now: watermark 13002/0/3\n"] {
-        assert!(done.contains(line), "{done}");
+        assert!(output.contains(line), "{output}");
     }
-    assert_eq!(shown(&ceremony)["signbytes"], Precommit::new(CHAIN, 13_002, 1).signbytes());
+    assert_eq!(
+        state_show_json(&ceremony)["signbytes"],
+        Precommit::new(CHAIN, 13_002, 1).signbytes()
+    );
 }
 
 #[test]
-fn where_files_or_the_home_disagree_on_one_step_its_content_is_not_known() {
+fn state_import_drops_sign_bytes_that_conflict_at_the_same_step() {
     let ceremony = split();
-    let (one_block, other) = (Precommit::new(CHAIN, 13_000, 1), Precommit::new(CHAIN, 13_000, 2));
+    let one_block = Precommit::new(CHAIN, 13_000, 1);
+    let other = Precommit::new(CHAIN, 13_000, 2);
     let files = [
         ("1_share_sign_state.json", one_block.share()),
         ("2_share_sign_state.json", other.share()),
     ];
-    let done = import(&ceremony, "horcrux", &files).done();
-    assert!(done.contains("now: watermark 13000/0/3, signed content unknown"), "{done}");
-    // Neither of them brings it back.
-    let done = one(&ceremony, "cometbft", one_block.cometbft()).done();
-    assert!(done.contains("nothing to raise"), "{done}");
-    assert_eq!(shown(&ceremony)["signbytes"], Value::Null);
-    // What this home has and what comes in, too.
-    one(&ceremony, "cometbft", Precommit::new(CHAIN, 13_001, 1).cometbft()).done();
-    one(&ceremony, "cometbft", Precommit::new(CHAIN, 13_001, 2).cometbft()).done();
-    assert_eq!((height(&ceremony), shown(&ceremony)["signbytes"].clone()), (13_001, Value::Null));
+    let output = import(&ceremony, "horcrux", &files).assert_success();
+    assert!(output.contains("now: watermark 13000/0/3, signed content unknown"), "{output}");
+
+    // Importing one of the two again does not make the content known.
+    let output = import_one(&ceremony, "cometbft", one_block.cometbft()).assert_success();
+    assert!(output.contains("nothing to raise"), "{output}");
+    assert_eq!(state_show_json(&ceremony)["signbytes"], Value::Null);
+
+    // The same applies if the home and the imported file disagree.
+    import_one(&ceremony, "cometbft", Precommit::new(CHAIN, 13_001, 1).cometbft()).assert_success();
+    import_one(&ceremony, "cometbft", Precommit::new(CHAIN, 13_001, 2).cometbft()).assert_success();
+    assert_eq!(
+        (height(&ceremony), state_show_json(&ceremony)["signbytes"].clone()),
+        (13_001, Value::Null)
+    );
 }
 
 #[test]
-fn another_chain_and_another_key_are_refused() {
+fn state_import_refuses_another_chain_or_key() {
     let ceremony = split();
     let before = fs::read(ceremony.watermark(1)).unwrap();
+
     let foreign = Precommit::new("other-1", 13_000, 1);
-    let refused = one(&ceremony, "cometbft", foreign.cometbft());
-    refused.refused(3, &["priv_validator_state.json", "other-1", CHAIN, "state raise"]);
+    let refused = import_one(&ceremony, "cometbft", foreign.cometbft());
+    refused.assert_fails(3, &["priv_validator_state.json", "other-1", CHAIN, "state raise"]);
     let refused = import(&ceremony, "horcrux", &[("1_share_sign_state.json", foreign.share())]);
-    refused.refused(3, &["other-1", CHAIN]);
-    let theirs = Precommit::by([7; 32], CHAIN, 13_000, 1);
+    refused.assert_fails(3, &["other-1", CHAIN]);
+
+    let theirs = Precommit::from_seed([7; 32], CHAIN, 13_000, 1);
     for (from, text) in [("cometbft", theirs.cometbft()), ("horcrux", theirs.horcrux())] {
-        let refused = one(&ceremony, from, text);
-        refused.refused(3, &["13000/0/3", "another key"]);
+        let refused = import_one(&ceremony, from, text);
+        refused.assert_fails(3, &["13000/0/3", "another key"]);
     }
-    // One bad file among good ones spoils all.
+
+    // One invalid file fails the whole import.
     let files =
         [("a.json", Precommit::new(CHAIN, 13_000, 1).cometbft()), ("b.json", theirs.cometbft())];
-    import(&ceremony, "cometbft", &files).refused(3, &["b.json", "another key"]);
+    import(&ceremony, "cometbft", &files).assert_fails(3, &["b.json", "another key"]);
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), before, "nothing was written");
 }
 
 #[test]
-fn a_file_without_sign_bytes_is_refused_if_its_path_names_another_chain() {
+fn state_import_checks_the_file_name_if_there_are_no_sign_bytes() {
     let ceremony = split();
     let refused = import(&ceremony, "tmkms", &[("other-1-consensus.json", tmkms(13_000, 2))]);
-    refused.refused(3, &["is for chain other-1", &format!("copy it to {CHAIN}.json")]);
+    refused.assert_fails(3, &["is for chain other-1", &format!("copy it to {CHAIN}.json")]);
     assert_eq!(height(&ceremony), 12_345);
-    import(&ceremony, "tmkms", &[(&format!("{CHAIN}.json"), tmkms(13_000, 2))]).done();
-    // Sign bytes count more than a name.
+    import(&ceremony, "tmkms", &[(&format!("{CHAIN}.json"), tmkms(13_000, 2))]).assert_success();
+
+    // The chain ID in the sign bytes takes precedence over the file name.
     let signed = Precommit::new(CHAIN, 13_001, 1).cometbft();
-    import(&ceremony, "cometbft", &[("other-1_priv_validator_state.json", signed)]).done();
+    import(&ceremony, "cometbft", &[("other-1_priv_validator_state.json", signed)])
+        .assert_success();
     assert_eq!(height(&ceremony), 13_001);
 }
 
+/// An invalid state file is refused, and the error suggests `state raise` instead.
 #[test]
-fn what_is_no_state_file_is_refused_with_another_way() {
+fn state_import_refuses_an_invalid_file_and_suggests_state_raise() {
     let ceremony = split();
     let cases = [
         ("cometbft", tmkms(13_000, 2), "CometBFT state file (priv_validator_state.json)"),
@@ -171,67 +190,76 @@ fn what_is_no_state_file_is_refused_with_another_way() {
         ),
         ("kms", r#"{"height":"5","round":0,"step":7}"#.to_owned(), "step 7"),
     ];
-    for (from, text, says) in cases {
-        one(&ceremony, from, text).refused(2, &[says, "state raise --height H"]);
+    for (from, text, expected) in cases {
+        import_one(&ceremony, from, text).assert_fails(2, &[expected, "state raise --height H"]);
     }
+
     let state = Precommit::new(CHAIN, 13_000, 1).horcrux();
-    import(&ceremony, "horcrux", &[("state.json", state)]).refused(2, &["_share_sign_state.json"]);
-    import(&ceremony, "kms", &[("long.json", " ".repeat(70_000))]).refused(2, &["65536 bytes"]);
+    import(&ceremony, "horcrux", &[("state.json", state)])
+        .assert_fails(2, &["_share_sign_state.json"]);
+    import(&ceremony, "kms", &[("long.json", " ".repeat(70_000))])
+        .assert_fails(2, &["65536 bytes"]);
     let nowhere = ceremony.path("nowhere.json");
-    ceremony.state(1, &["import", "--from", "kms", &nowhere]).refused(2, &["nowhere.json"]);
-    ceremony.state(1, &["import", "--from", "kms"]).refused(2, &["FILE"]);
-    ceremony.state(1, &["import", "--from", "vault", &nowhere]).refused(2, &["tmkms"]);
+    ceremony.state(1, &["import", "--from", "kms", &nowhere]).assert_fails(2, &["nowhere.json"]);
+    ceremony.state(1, &["import", "--from", "kms"]).assert_fails(2, &["FILE"]);
+    ceremony.state(1, &["import", "--from", "vault", &nowhere]).assert_fails(2, &["tmkms"]);
     assert_eq!(height(&ceremony), 12_345);
 }
 
 #[test]
-fn a_home_without_a_watermark_begins_with_the_import_but_never_from_nothing() {
+fn state_import_creates_a_missing_watermark_unless_the_file_is_unused() {
     let ceremony = split();
     fs::remove_file(ceremony.watermark(1)).unwrap();
     let fresh = r#"{"height":"0","round":0,"step":0}"#.to_owned();
-    one(&ceremony, "cometbft", fresh).refused(3, &["never signed", "init --never-signed"]);
-    ceremony.check(1).refused(3, &["does not exist"]);
-    let done = one(&ceremony, "tmkms", tmkms(13_000, 2)).done();
-    assert!(done.contains("created watermark 13000/0/3"), "{done}");
-    assert!(ceremony.check(1).done().contains("watermark 13000/0/3"));
+    import_one(&ceremony, "cometbft", fresh)
+        .assert_fails(3, &["never signed", "init --never-signed"]);
+    ceremony.check(1).assert_fails(3, &["does not exist"]);
+
+    let output = import_one(&ceremony, "tmkms", tmkms(13_000, 2)).assert_success();
+    assert!(output.contains("created watermark 13000/0/3"), "{output}");
+    assert!(ceremony.check(1).assert_success().contains("watermark 13000/0/3"));
 }
 
 #[test]
-fn a_damaged_watermark_is_not_imported_into() {
+fn state_import_refuses_a_damaged_watermark() {
     let ceremony = split();
     fs::write(ceremony.watermark(1), b"short").unwrap();
-    let refused = one(&ceremony, "tmkms", tmkms(13_000, 2));
-    refused.refused(3, &["has 5 bytes", "state raise", "Full command: cosigner state raise"]);
+    let refused = import_one(&ceremony, "tmkms", tmkms(13_000, 2));
+    refused.assert_fails(3, &["has 5 bytes", "state raise", "Full command: cosigner state raise"]);
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), b"short");
 }
 
 #[test]
-fn an_import_keeps_the_ceiling_and_needs_the_home_for_itself() {
+fn state_import_keeps_the_ceiling_and_refuses_a_home_in_use() {
     let ceremony = split();
-    ceremony.state(1, &["ceiling", "--height", "14000"]).done();
-    one(&ceremony, "tmkms", tmkms(13_000, 2)).done();
-    ceremony.state(1, &["raise", "--height", "13500"]).done();
-    assert_eq!(shown(&ceremony)["ceiling"], 14_000);
+    ceremony.state(1, &["ceiling", "--height", "14000"]).assert_success();
+    import_one(&ceremony, "tmkms", tmkms(13_000, 2)).assert_success();
+    ceremony.state(1, &["raise", "--height", "13500"]).assert_success();
+    assert_eq!(state_show_json(&ceremony)["ceiling"], 14_000);
+
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
-    one(&ceremony, "tmkms", tmkms(13_600, 2)).refused(3, &["another process is using this home"]);
+    import_one(&ceremony, "tmkms", tmkms(13_600, 2))
+        .assert_fails(3, &["another process is using this home"]);
     drop(held);
     assert_eq!(height(&ceremony), 13_500);
 }
 
 #[test]
-fn a_node_alone_begins_with_an_import_and_is_never_lowered() {
-    let lone = Lone::new();
+fn standalone_state_import_creates_but_never_lowers_the_watermark() {
+    let lone = StandaloneHome::new();
     let import = |text: &str| {
         let path = lone.write("priv_validator_state.json", text);
         lone.state(&["import", "--from", "cometbft", &path])
     };
-    let theirs = Precommit::by([7; 32], CHAIN, 100, 1);
-    import(&theirs.cometbft()).refused(3, &["another key"]);
-    let done = import(&Precommit::new(CHAIN, 100, 1).cometbft()).done();
-    assert!(done.contains("created watermark 100/0/3"), "{done}");
-    assert!(!done.contains("other cosigner"), "{done}");
+
+    let theirs = Precommit::from_seed([7; 32], CHAIN, 100, 1);
+    import(&theirs.cometbft()).assert_fails(3, &["another key"]);
+    let output = import(&Precommit::new(CHAIN, 100, 1).cometbft()).assert_success();
+    assert!(output.contains("created watermark 100/0/3"), "{output}");
+    assert!(!output.contains("other cosigner"), "{output}");
+
     let refused = import(&Precommit::new(CHAIN, 99, 1).cometbft());
-    refused.refused(3, &["99/0/3", "100/0/3", "is never lowered"]);
-    let done = import(&Precommit::new(CHAIN, 101, 1).cometbft()).done();
-    assert!(done.contains("now: watermark 101/0/3"), "{done}");
+    refused.assert_fails(3, &["99/0/3", "100/0/3", "is never lowered"]);
+    let output = import(&Precommit::new(CHAIN, 101, 1).cometbft()).assert_success();
+    assert!(output.contains("now: watermark 101/0/3"), "{output}");
 }

@@ -1,5 +1,5 @@
-//! A cluster that signs while its members are replaced, one after the other, by the program of this
-//! checkout, and then again by that of the release before it.
+//! A cluster keeps signing during a rolling upgrade to the binary of this checkout, and during a
+//! rolling downgrade to the previous release.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -8,26 +8,26 @@ use std::thread;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
+use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::run;
-use crate::support::cluster::{Cluster, Shape, binary, command};
-use crate::support::second_chain::Second;
+use crate::support::cluster::{Cluster, ClusterSpec, binary, command};
+use crate::support::second_chain::SecondChain;
 use crate::support::votes::signs;
 use crate::support::wait::TIMEOUT;
 use crate::support::{gave, wait};
 
-/// Time between two heights. Faster ones would reach the limit of a height jump.
-const PACE: Duration = Duration::from_millis(50);
-/// CometBFT gives a vote one second before it goes on to the next round.
-const IN_TIME: Duration = Duration::from_secs(1);
-/// Heights that each mix of programs signs, and more while a member is replaced.
-const HEIGHTS: usize = 20;
-/// The member whose machine is rebooted meanwhile: it asks the others what it has signed.
-const REBOOTED: usize = 2;
-/// So often somebody asks for another block at a height that is signed.
-const EVERY: i64 = 5;
+/// The delay between two heights. A shorter one would reach the height jump limit.
+const HEIGHT_INTERVAL: Duration = Duration::from_millis(50);
+/// CometBFT waits one second for a vote before it continues with the next round.
+const MAX_VOTE_LATENCY: Duration = Duration::from_secs(1);
+/// The minimum number of heights that each mix of binaries signs under each leader.
+const HEIGHTS_PER_LEADER: usize = 20;
+/// The cosigner whose machine is also rebooted, so that it runs state recovery.
+const REBOOTED_MEMBER: usize = 2;
+/// At every multiple of this height, the node also requests a conflicting vote.
+const CONFLICT_INTERVAL: i64 = 5;
 
-/// A program of a member.
+/// The binary that a cosigner runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Program {
     Released,
@@ -45,7 +45,7 @@ impl Program {
     }
 }
 
-/// What a validator has waited for each vote, in order.
+/// The latency of each vote, in order.
 #[derive(Default)]
 struct Votes(Mutex<Vec<Duration>>);
 
@@ -58,55 +58,61 @@ impl Votes {
         self.0.lock().unwrap()[first..].iter().copied().max().unwrap_or_default()
     }
 
-    /// Waits for so many more.
+    /// Waits for `more` further votes.
     fn wait(&self, more: usize) {
         let count = self.count() + more;
         wait::until(TIMEOUT, || format!("{count} votes"), || self.count() >= count);
     }
 
-    /// Three votes for each height, until told to stop. All must be signed in time.
-    fn cast(&self, asker: &mut Asker, finished: &AtomicBool) {
+    /// Requests three signatures per height until `finished` is set. Each request must be signed.
+    fn cast(&self, asker: &mut MockNode, finished: &AtomicBool) {
         let mut height = 0;
         while height == 0 || !finished.load(Ordering::SeqCst) {
             height += 1;
             for kind in KINDS {
-                let mut ask = Ask::new(kind, height, [7; 32]);
+                let mut ask = NodeRequest::new(kind, height, [7; 32]);
                 ask.extension = (kind == Kind::Precommit).then(|| vec![0xe7; 100]);
                 let ending = asker.ask(&ask, TIMEOUT);
-                assert!(matches!(ending, Ending::Signed(_)), "{kind:?} {height}: {ending:?}");
+                assert!(matches!(ending, SignOutcome::Signed(_)), "{kind:?} {height}: {ending:?}");
                 self.0.lock().unwrap().push(asker.took());
             }
-            if height % EVERY == 0 {
-                let other = asker.ask(&Ask::new(Kind::Precommit, height, [8; 32]), TIMEOUT);
-                assert!(matches!(other, Ending::Refused(_)), "two blocks at {height}: {other:?}");
+            if height % CONFLICT_INTERVAL == 0 {
+                let other = asker.ask(&NodeRequest::new(Kind::Precommit, height, [8; 32]), TIMEOUT);
+                assert!(
+                    matches!(other, SignOutcome::Refused(_)),
+                    "two blocks at {height}: {other:?}"
+                );
             }
-            thread::sleep(PACE);
+            thread::sleep(HEIGHT_INTERVAL);
         }
     }
 }
 
-/// Ends the votes when it is dropped, also by a panic.
-struct Finished<'a>(&'a AtomicBool);
+/// Stops the voting when dropped, including during a panic.
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Finished<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }
 }
 
-/// A cluster, and which program each member runs.
-struct Mix<'a> {
+/// A cluster, and the binary that each cosigner runs.
+struct MixedCluster<'a> {
     cluster: &'a mut Cluster,
     programs: [Program; 3],
     votes: &'a Votes,
 }
 
-impl Mix<'_> {
-    /// Stops a member as the manual says, and starts its home with the other program.
+impl MixedCluster<'_> {
+    /// Stops a cosigner as the manual describes, and restarts it with the other binary.
     fn replace(&mut self, id: usize) {
-        let (votes, first, began) = (self.votes, self.votes.count(), Instant::now());
+        let votes = self.votes;
+        let first = self.votes.count();
+        let began = Instant::now();
+
         let next = match self.programs[id - 1] {
-            // It does not know `drain`.
+            // Not every earlier release has `drain`.
             Program::Released => {
                 self.cluster.terminate(id);
                 Program::Present
@@ -120,21 +126,26 @@ impl Mix<'_> {
                 Program::Released
             }
         };
-        // One of them may have been asked for before.
+
+        // The first of these votes may have been requested before the stop.
         votes.wait(2);
-        let (stopped, longest_of_stop) = (votes.count(), votes.longest_since(first));
-        if id == REBOOTED {
+        let stopped = votes.count();
+        let longest_of_stop = votes.longest_since(first);
+
+        if id == REBOOTED_MEMBER {
             self.cluster.reboot(id);
         }
         self.cluster.start_as(id, &next.path());
         self.programs[id - 1] = next;
         self.cluster.wait_ready(id);
         self.cluster.wait_all_linked();
-        // Whoever leads coordinates the votes: each program has its turn.
+
+        // The leader coordinates signing, so each binary gets a turn as the leader.
         for leader in [id, id % 3 + 1] {
-            self.lead(leader);
-            votes.wait(HEIGHTS * KINDS.len());
+            self.make_leader(leader);
+            votes.wait(HEIGHTS_PER_LEADER * KINDS.len());
         }
+
         println!(
             "member {id} replaced, now {:?}: {} votes in {:?}, the longest took {longest_of_stop:?} during the stop, {:?} \
              after it",
@@ -144,18 +155,18 @@ impl Mix<'_> {
             votes.longest_since(stopped),
         );
         let longest = votes.longest_since(first);
-        assert!(longest <= IN_TIME, "a vote took {longest:?}");
+        assert!(longest <= MAX_VOTE_LATENCY, "a vote took {longest:?}");
     }
 
-    /// Transfers leadership until this member leads: on a busy machine another one may be elected.
-    fn lead(&self, to: usize) {
+    /// Transfers leadership until `to` leads. On a busy machine, another cosigner may be elected.
+    fn make_leader(&self, to: usize) {
         let leads = || {
             let leading = self.cluster.wait_leader();
             if leading != to {
                 let mut transfer = command();
                 transfer.args(["leader", "transfer", "--to", &to.to_string(), "--home"]);
-                let done = transfer.arg(self.cluster.home(leading)).output().unwrap();
-                assert!(matches!(done.status.code(), Some(0 | 1)), "{done:?}");
+                let output = transfer.arg(self.cluster.home(leading)).output().unwrap();
+                assert!(matches!(output.status.code(), Some(0 | 1)), "{output:?}");
             }
             leading == to
         };
@@ -163,30 +174,34 @@ impl Mix<'_> {
     }
 }
 
-/// At first all members run the release before this one.
-fn replaces_every_member_and_goes_back(shape: Shape, homes_of: Program) {
+/// Starts all cosigners on the previous release, and then upgrades and downgrades each in turn.
+fn upgrade_and_downgrade(shape: ClusterSpec, homes_of: Program) {
     let released = Program::Released.path();
-    let mut asker = Asker::listen();
-    let shape = shape.made_by(&homes_of.path()).asking().log_level(gave::LOG_LEVEL);
+    let mut asker = MockNode::listen();
+    let shape = shape.made_by(&homes_of.path()).with_state_recovery().log_level(gave::LOG_LEVEL);
     let mut cluster = Cluster::new(shape.validator_of_all(&asker.address()));
+
     for id in cluster.ids() {
         cluster.start_as(id, &released);
     }
     cluster.wait_all_ready();
     cluster.wait_all_linked();
     asker.verify_with(cluster.public_key());
-    let (votes, finished) = (Votes::default(), AtomicBool::new(false));
+
+    let votes = Votes::default();
+    let finished = AtomicBool::new(false);
     thread::scope(|scope| {
         let casting = scope.spawn(|| votes.cast(&mut asker, &finished));
-        let finishing = Finished(&finished);
+        let finishing = StopOnDrop(&finished);
         let programs = [Program::Released; 3];
-        let mut mix = Mix { cluster: &mut cluster, programs, votes: &votes };
+        let mut mix = MixedCluster { cluster: &mut cluster, programs, votes: &votes };
         for id in [1, 2, 3, 1, 2, 3] {
             mix.replace(id);
         }
         drop(finishing);
         casting.join().unwrap();
     });
+
     let given = gave::collect(&cluster.logs());
     gave::assert_one_content_per_member(&given);
     gave::assert_one_complete_content(&given, cluster.quorum());
@@ -195,49 +210,56 @@ fn replaces_every_member_and_goes_back(shape: Shape, homes_of: Program) {
 
 #[test]
 #[ignore = "needs the program of an earlier release; step: upgrade"]
-fn every_vote_is_signed_while_the_members_are_upgraded_and_downgraded() {
-    replaces_every_member_and_goes_back(Shape::new(2, 3), Program::Released);
+fn threshold_cluster_signs_every_vote_during_upgrade_and_downgrade() {
+    upgrade_and_downgrade(ClusterSpec::new(2, 3), Program::Released);
+}
+
+/// A cluster with a whole key also signs every vote during an upgrade and a downgrade.
+#[test]
+#[ignore = "needs the program of an earlier release; step: upgrade"]
+fn whole_key_cluster_signs_every_vote_during_upgrade_and_downgrade() {
+    upgrade_and_downgrade(ClusterSpec::file(3), Program::Present);
 }
 
 #[test]
 #[ignore = "needs the program of an earlier release; step: upgrade"]
-fn every_vote_is_signed_while_the_members_around_a_whole_key_are() {
-    replaces_every_member_and_goes_back(Shape::file(3), Program::Present);
-}
-
-#[test]
-#[ignore = "needs the program of an earlier release; step: upgrade"]
-fn what_an_earlier_release_does_not_know_is_refused_before_anything_is_stored() {
-    let (released, mut asker) = (Program::Released.path(), Asker::listen());
+fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
+    let released = Program::Released.path();
+    let mut asker = MockNode::listen();
     let mut cluster = Cluster::new(
-        Shape::new(2, 3).made_by(&released).asking().validator_of_all(&asker.address()),
+        ClusterSpec::new(2, 3)
+            .made_by(&released)
+            .with_state_recovery()
+            .validator_of_all(&asker.address()),
     );
     asker.verify_with(cluster.public_key());
     [1, 2].into_iter().for_each(|id| cluster.start(id));
     cluster.start_as(3, &released);
     cluster.wait_all_ready();
     cluster.wait_all_linked();
+
     let stored = |id| {
         ["cluster.toml", "cosigner.toml"].map(|file| fs::read(cluster.home(id).join(file)).unwrap())
     };
     let before = [1, 2, 3].map(stored);
 
-    let (code, said) = run(cluster.home(1), &["propose", "--threshold", "3", "--yes"], "");
-    assert!(code == 2 && said.contains("upgrade cosigner 3 first"), "{said}");
+    let (code, output) = run(cluster.home(1), &["propose", "--threshold", "3", "--yes"], "");
+    assert!(code == 2 && output.contains("upgrade cosigner 3 first"), "{output}");
     assert_eq!(run(cluster.home(2), &["approve", "--yes"], "").0, 2, "there is nothing to approve");
-    let second = Second::new(&cluster);
+
+    let second = SecondChain::new(&cluster);
     second.split(&cluster, &["--state-later"]);
-    let said = [1, 2, 3].map(|id| second.import(&cluster, id));
+    let output = [1, 2, 3].map(|id| second.import(&cluster, id));
     assert!(
-        said[1].1.contains("cosigner 3")
-            && said.iter().any(|it| it.1.contains("release"))
-            && said[2].0 != 0,
-        "{said:?}"
+        output[1].1.contains("cosigner 3")
+            && output.iter().any(|result| result.1.contains("release"))
+            && output[2].0 != 0,
+        "{output:?}"
     );
 
     let keygen = ["keygen", "--chain-id", "bls-1", "--threshold", "2", "--algorithm", "bls12_381"];
-    let (code, said) = run(cluster.home(1), &keygen, "");
-    assert!(code != 0 && said.contains("cosigner 3") && said.contains("release"), "{said}");
+    let (code, output) = run(cluster.home(1), &keygen, "");
+    assert!(code != 0 && output.contains("cosigner 3") && output.contains("release"), "{output}");
 
     assert!([1, 2, 3].map(stored) == before);
     cluster.kill(2);

@@ -1,4 +1,5 @@
-//! A key waits while its old signer signs, and begins when enough operators have said where that one has stopped.
+//! A key stays staged while the old signer runs. It is activated when enough operators have
+//! approved the old signer's last state.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -7,303 +8,353 @@ use std::time::Duration;
 
 use cosigner::custody::LastSigned;
 use cosigner::home::Home;
-use cosigner::node::{BeginRequest, ControlReply, ControlRequest, NodeCall};
+use cosigner::node::{BeginRequest, ControlCall, ControlReply, ControlRequest};
 use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::{run, told};
-use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
-use crate::support::findings::found;
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cli::{run, run_ok};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, all_reshare};
 use crate::support::rpc::{Chain, serve, set_rpc};
-use crate::support::staged::{wait_proven, waits};
+use crate::support::staged::{has_staged_key, wait_recovered};
 use crate::support::states::Precommit;
 use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, key, ports, wait};
 
-/// A cosigner that dials has reached its validator by then, and one that may begin has begun.
-const SOON: Duration = Duration::from_secs(2);
+/// Long enough for a cosigner to activate an approved key and to dial its node.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The last height of the old signer.
-const LAST: i64 = 21_000_000;
+const LAST_HEIGHT: i64 = 21_000_000;
 
-/// Cosigners that hold a key, their validator, and the state file of the old signer.
-struct Move {
+/// Cosigners with a staged key, their node, and the old signer's state file.
+struct Migration {
     cluster: Cluster,
-    asker: Asker,
+    asker: MockNode,
     state: String,
 }
 
-impl Move {
-    fn prepared(shape: Shape) -> Self {
-        let (mut asker, directory) = (Asker::listen(), tempfile::tempdir().unwrap());
+impl Migration {
+    fn new(shape: ClusterSpec) -> Self {
+        let mut asker = MockNode::listen();
+        let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("key.json");
         let seed = key::write_with_seed(&file);
         let shape = if shape.is_split() { shape.key_file(file) } else { shape };
         let state = if shape.is_split() {
-            Precommit::by(seed, CHAIN, LAST, 1).cometbft()
+            Precommit::from_seed(seed, CHAIN, LAST_HEIGHT, 1).cometbft()
         } else {
             String::new()
         };
+
         let mut cluster = Cluster::new(shape.state_later().validator_of_all(&asker.address()));
         asker.verify_with(cluster.public_key());
         cluster.ids().into_iter().for_each(|id| cluster.start(id));
-        cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+        cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
         Self { cluster, asker, state }
     }
 
     fn begin(&self, id: usize) -> String {
-        told(self.cluster.home(id), &["begin", "--state-file", "-"], &self.state)
+        run_ok(self.cluster.home(id), &["begin", "--state-file", "-"], &self.state)
     }
 
     #[track_caller]
-    fn assert_waits(&mut self) {
-        assert!(self.asker.ask_public_key(SOON).is_none(), "a cosigner has dialled the validator");
-        assert!(self.cluster.ids().into_iter().all(|id| waits(self.cluster.home(id))));
+    fn assert_staged(&mut self) {
+        assert!(
+            self.asker.ask_public_key(DIAL_TIMEOUT).is_none(),
+            "a cosigner has dialled the validator"
+        );
+        assert!(self.cluster.ids().into_iter().all(|id| has_staged_key(self.cluster.home(id))));
         assert_eq!(self.cluster.status(1)["chains"][0]["key_state"], "staged");
     }
 
     #[track_caller]
-    fn assert_begun(&mut self) {
-        let ending = self.asker.ask(&Ask::new(Kind::Precommit, LAST, [2; 32]), TIMEOUT);
-        assert!(matches!(&ending, Ending::Refused(why) if !why.contains("ceiling")), "{ending:?}");
-        signs(&mut self.asker, LAST + 1);
+    fn assert_active(&mut self) {
+        let ending =
+            self.asker.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [2; 32]), TIMEOUT);
+        assert!(
+            matches!(&ending, SignOutcome::Refused(reason) if !reason.contains("ceiling")),
+            "{ending:?}"
+        );
+        signs(&mut self.asker, LAST_HEIGHT + 1);
     }
 }
 
-fn wait_begun(cluster: &Cluster, id: usize) {
-    wait::until(TIMEOUT, || cluster.log(id), || !waits(cluster.home(id)));
+fn wait_active(cluster: &Cluster, id: usize) {
+    wait::until(TIMEOUT, || cluster.log(id), || !has_staged_key(cluster.home(id)));
 }
 
-/// What `begin` and `approve --withdraw` send, while the node is stalled.
-fn queued(cluster: &Cluster, id: usize, request: BeginRequest) -> NodeCall {
-    NodeCall::begin(&Home::new(cluster.home(id)), &ControlRequest::Begin(request)).unwrap()
+/// Sends a request as `begin` and `approve --withdraw` do, without waiting for the reply.
+fn send_request(cluster: &Cluster, id: usize, request: BeginRequest) -> ControlCall {
+    ControlCall::send(&Home::new(cluster.home(id)), &ControlRequest::Begin(request)).unwrap()
 }
 
 fn approval() -> BeginRequest {
-    let floor = Record::floor(Height::new(LAST).unwrap(), UnixMillis(1));
+    let floor = Record::floor(Height::new(LAST_HEIGHT).unwrap(), UnixMillis(1));
     let chain = ChainId::new(CHAIN).unwrap();
-    let last = LastSigned::of(&chain, floor.mark().unwrap());
+    let last = LastSigned::from_mark(&chain, floor.mark().unwrap());
     BeginRequest::Approve(chain, last)
 }
 
+/// An approval is discarded if its command has exited before the cosigner handles it.
 #[test]
-fn a_state_whose_command_has_ended_is_not_approved_afterwards() {
-    let mut it = Move::prepared(Shape::file(1));
-    it.cluster.stop(1);
-    drop(queued(&it.cluster, 1, approval()));
-    it.cluster.cont(1);
-    let log = || it.cluster.log(1);
+fn begin_approval_is_discarded_if_its_command_has_exited() {
+    let mut migration = Migration::new(ClusterSpec::file(1));
+    migration.cluster.stop(1);
+    drop(send_request(&migration.cluster, 1, approval()));
+    migration.cluster.cont(1);
+    let log = || migration.cluster.log(1);
     wait::until(TIMEOUT, log, || log().contains("approved"));
-    it.assert_waits();
+    migration.assert_staged();
 }
 
+/// If `begin` gets no reply, it warns against restarting the old signer without a withdrawal.
 #[test]
-fn a_begin_without_an_answer_does_not_let_the_old_signer_go_on() {
-    let mut it = Move::prepared(Shape::file(1));
-    it.cluster.terminate(1);
-    // A node that dies with the request in its hands.
-    let socket = Home::new(it.cluster.home(1)).control_socket();
-    let node = UnixListener::bind(socket).unwrap();
-    let dies = std::thread::spawn(move || drop(node.accept()));
-    let (code, said) = run(it.cluster.home(1), &["begin", "--state-height", "7"], "");
+fn begin_without_a_reply_warns_against_restarting_the_old_signer() {
+    let mut migration = Migration::new(ClusterSpec::file(1));
+    migration.cluster.terminate(1);
+
+    // A mock cosigner that dies after it has accepted the request.
+    let socket = Home::new(migration.cluster.home(1)).control_socket();
+    let listener = UnixListener::bind(socket).unwrap();
+    let dies = std::thread::spawn(move || drop(listener.accept()));
+
+    let (code, output) = run(migration.cluster.home(1), &["begin", "--state-height", "7"], "");
     assert!(
-        code == 1 && said.contains("old signer unless `cosigner approve --withdraw`"),
-        "{said}"
+        code == 1 && output.contains("old signer unless `cosigner approve --withdraw`"),
+        "{output}"
     );
     dies.join().unwrap();
 }
 
 #[test]
-fn a_withdrawal_takes_back_an_approval_that_is_still_on_its_way() {
-    let mut it = Move::prepared(Shape::new(2, 3));
-    // The approval waits for the answer of this one, and the withdrawal overtakes it.
-    it.cluster.stop(3);
-    it.cluster.stop(1);
-    let calls = [approval(), BeginRequest::Withdraw].map(|request| queued(&it.cluster, 1, request));
-    it.cluster.cont(1);
+fn withdrawal_cancels_an_in_flight_begin_approval() {
+    let mut migration = Migration::new(ClusterSpec::new(2, 3));
+    // The approval waits for a reply from cosigner 3, so the withdrawal overtakes it.
+    migration.cluster.stop(3);
+    migration.cluster.stop(1);
+    let calls = [approval(), BeginRequest::Withdraw]
+        .map(|request| send_request(&migration.cluster, 1, request));
+    migration.cluster.cont(1);
+
     let [approved, _] = calls.map(|mut call| call.next(TIMEOUT).unwrap().unwrap());
     assert!(
-        matches!(&approved, ControlReply::Unfit { why } if why.contains("withdrawn")),
+        matches!(&approved, ControlReply::Unfit { why: reason } if reason.contains("withdrawn")),
         "{approved:?}"
     );
-    it.cluster.cont(3);
-    let again = queued(&it.cluster, 1, approval()).next(TIMEOUT).unwrap();
+
+    migration.cluster.cont(3);
+    let again = send_request(&migration.cluster, 1, approval()).next(TIMEOUT).unwrap();
     assert!(matches!(again, Some(ControlReply::Beginning(_))), "{again:?}");
 }
 
+/// A cosigner with a staged key completes a restart while a peer is offline.
 #[test]
-fn a_restart_beside_a_key_that_waits_needs_no_member_that_is_away() {
-    let mut it = Move::prepared(Shape::new(2, 3));
-    it.cluster.kill(3);
-    it.cluster.restart(1);
-    wait_proven(&it.cluster, 1);
-    it.assert_waits();
+fn cosigner_with_a_staged_key_restarts_while_a_peer_is_offline() {
+    let mut migration = Migration::new(ClusterSpec::new(2, 3));
+    migration.cluster.kill(3);
+    migration.cluster.restart(1);
+    wait_recovered(&migration.cluster, 1);
+    migration.assert_staged();
 }
 
+/// A key stays staged until a threshold of operators has approved the same state.
 #[test]
-fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
-    let mut it = Move::prepared(Shape::new(2, 3));
-    let finding = found(&it.cluster, 3, "ceiling_reached");
+fn key_stays_staged_until_a_threshold_approves_the_same_state() {
+    let mut migration = Migration::new(ClusterSpec::new(2, 3));
+    let finding = wait_finding(&migration.cluster, 3, "ceiling_reached");
     assert!(
         finding.contains("the key is staged") && finding.contains("run `cosigner begin`"),
         "{finding}"
     );
-    let (_, said) = run(it.cluster.home(1), &["doctor"], "");
-    assert!(said.contains("key is staged until `cosigner begin`"), "{said}");
-    let never = it.cluster.directory().join("never.json");
+
+    let (_, output) = run(migration.cluster.home(1), &["doctor"], "");
+    assert!(output.contains("key is staged until `cosigner begin`"), "{output}");
+
+    let never = migration.cluster.directory().join("never.json");
     fs::write(&never, r#"{"height":"0","round":0,"step":0}"#).unwrap();
-    let (code, said) =
-        run(it.cluster.home(1), &["begin", "--state-file", never.to_str().unwrap()], "");
-    assert!(code == 3 && said.contains("never signed"), "{said}");
+    let (code, output) =
+        run(migration.cluster.home(1), &["begin", "--state-file", never.to_str().unwrap()], "");
+    assert!(code == 3 && output.contains("never signed"), "{output}");
 
-    // One operator alone, one who says no, and one with another state.
-    assert!(it.begin(1).contains("`cosigner approve` on one more cosigner"));
-    let (code, said) = run(it.cluster.home(2), &["approve"], "n\n");
+    // None of these activates the key: one approval, a declined prompt, or a different state.
+    assert!(migration.begin(1).contains("`cosigner approve` on one more cosigner"));
+    let (code, output) = run(migration.cluster.home(2), &["approve"], "n\n");
     assert!(
         code == 3
-            && said.contains("cosigner 1 has approved")
-            && said.contains("after 21000000/0/3"),
-        "{said}"
+            && output.contains("cosigner 1 has approved")
+            && output.contains("after 21000000/0/3"),
+        "{output}"
     );
-    let (code, said) = run(it.cluster.home(3), &["begin", "--state-height", "7"], "");
-    assert!(code == 2 && said.contains("cosigner 1 has approved a later state"), "{said}");
-    told(it.cluster.home(3), &["begin", "--state-height", &LAST.to_string()], "");
-    it.assert_waits();
+    let (code, output) = run(migration.cluster.home(3), &["begin", "--state-height", "7"], "");
+    assert!(code == 2 && output.contains("cosigner 1 has approved a later state"), "{output}");
+    run_ok(migration.cluster.home(3), &["begin", "--state-height", &LAST_HEIGHT.to_string()], "");
+    migration.assert_staged();
+
     let withdraw = |cluster: &Cluster, id| run(cluster.home(id), &["approve", "--withdraw"], "");
-    let (code, said) = withdraw(&it.cluster, 1);
+    let (code, output) = withdraw(&migration.cluster, 1);
     assert!(
         code == 3
-            && said.contains("DO NOT START")
-            && said.contains("cosigner 3 has a pending approval"),
-        "{said}"
+            && output.contains("DO NOT START")
+            && output.contains("cosigner 3 has a pending approval"),
+        "{output}"
     );
-    let (code, said) = withdraw(&it.cluster, 3);
-    assert!(code == 0 && said.contains("may be started again"), "{said}");
-    assert_eq!(run(it.cluster.home(2), &["approve"], "y\n").0, 2, "there is nothing to approve");
+    let (code, output) = withdraw(&migration.cluster, 3);
+    assert!(code == 0 && output.contains("may be started again"), "{output}");
+    assert_eq!(
+        run(migration.cluster.home(2), &["approve"], "y\n").0,
+        2,
+        "there is nothing to approve"
+    );
 
-    // Member 3 follows by itself, also if it leads.
-    let leader = it.cluster.wait_leader();
+    // The third cosigner activates the key without its own approval, even as the leader.
+    let leader = migration.cluster.wait_leader();
     let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];
-    it.begin(first);
+    migration.begin(first);
     assert!(
-        told(it.cluster.home(second), &["approve"], "y")
+        run_ok(migration.cluster.home(second), &["approve"], "y")
             .contains("is being activated. Start the node")
     );
-    it.assert_begun();
-    it.cluster.wait_all_ready();
-    assert!(it.begin(leader).contains("is already active on this cosigner"));
-    let (code, said) = withdraw(&it.cluster, first);
-    assert!(code == 3 && said.contains("too late"), "{said}");
-    assert!(withdraw(&it.cluster, leader).1.contains("no other signer"), "it has only followed");
+    migration.assert_active();
+    migration.cluster.wait_all_ready();
+
+    assert!(migration.begin(leader).contains("is already active on this cosigner"));
+    let (code, output) = withdraw(&migration.cluster, first);
+    assert!(code == 3 && output.contains("too late"), "{output}");
+    assert!(
+        withdraw(&migration.cluster, leader).1.contains("no other signer"),
+        "it has only followed"
+    );
 }
 
 #[test]
-fn an_approval_ends_with_its_process_and_a_member_that_was_down_follows() {
-    let mut it = Move::prepared(Shape::new(2, 3));
-    it.begin(1);
-    it.cluster.restart(1);
-    wait_proven(&it.cluster, 1);
-    it.begin(2);
-    it.assert_waits();
-    it.cluster.kill(3);
-    let (code, said) = run(it.cluster.home(1), &["approve", "--withdraw"], "");
-    assert!(code == 3 && said.contains("cosigner 3 is not responding"), "{said}");
-    let (code, said) = run(it.cluster.home(1), &["begin", "--state-file", "-"], &it.state);
-    assert!(code == 0 && said.contains("WARNING: cosigner 3 is not responding"), "{said}");
-    it.assert_begun();
-    // However far the chain is from the height at which it has waited.
-    it.cluster.start(3);
-    it.cluster.wait_ready(3);
-    it.cluster.kill(1);
-    signs(&mut it.asker, LAST + 2);
+fn restart_drops_a_begin_approval_and_an_offline_cosigner_catches_up() {
+    let mut migration = Migration::new(ClusterSpec::new(2, 3));
+    migration.begin(1);
+    migration.cluster.restart(1);
+    wait_recovered(&migration.cluster, 1);
+    migration.begin(2);
+    migration.assert_staged();
+
+    migration.cluster.kill(3);
+    let (code, output) = run(migration.cluster.home(1), &["approve", "--withdraw"], "");
+    assert!(code == 3 && output.contains("cosigner 3 is not responding"), "{output}");
+    let (code, output) =
+        run(migration.cluster.home(1), &["begin", "--state-file", "-"], &migration.state);
+    assert!(code == 0 && output.contains("WARNING: cosigner 3 is not responding"), "{output}");
+    migration.assert_active();
+
+    // Cosigner 3 catches up, however far the chain is above its staged watermark.
+    migration.cluster.start(3);
+    migration.cluster.wait_ready(3);
+    migration.cluster.kill(1);
+    signs(&mut migration.asker, LAST_HEIGHT + 2);
 }
 
+/// A start that fails on invalid settings still records that the disk was rolled back to before the
+/// activation, so a start after a reboot is refused.
 #[test]
-fn a_start_that_fails_early_notes_an_image_from_before_the_begin() {
-    let mut it = Move::prepared(Shape::file(1));
-    let image = disk::snapshot(&mut it.cluster, 1, "state", "image");
-    told(it.cluster.home(1), &["begin", "--state-height", &LAST.to_string()], "");
-    it.assert_begun();
-    let cluster = &mut it.cluster;
+fn failed_start_still_records_a_rollback_to_before_activation() {
+    let mut migration = Migration::new(ClusterSpec::file(1));
+    let image = disk::snapshot(&mut migration.cluster, 1, "state", "image");
+    run_ok(migration.cluster.home(1), &["begin", "--state-height", &LAST_HEIGHT.to_string()], "");
+    migration.assert_active();
+
+    let cluster = &mut migration.cluster;
     cluster.terminate(1);
-    disk::put_back(cluster, 1, &image);
+    disk::restore_state(cluster, 1, &image);
     edit(cluster, 1, |text| format!("misspelt = 1\n{text}"));
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(2));
     edit(cluster, 1, |text| text.replace("misspelt = 1\n", ""));
+
     cluster.reboot(1);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3));
 }
 
-/// Its start cannot tell such a home from an image, and advises `state raise`. The old signer may still run.
+/// At startup, a staged home looks the same as an image from before the activation, and the error
+/// advises `state raise`. That must not activate the key, because the old signer may still be
+/// running.
 #[test]
-fn a_key_that_waits_is_not_begun_by_the_repair_of_an_older_disk() {
-    let mut it = Move::prepared(Shape::file(1));
-    let cluster = &mut it.cluster;
+fn repairing_a_rolled_back_disk_does_not_activate_a_staged_key() {
+    let mut migration = Migration::new(ClusterSpec::file(1));
+    let cluster = &mut migration.cluster;
     let image = disk::snapshot(cluster, 1, "state", "image");
     cluster.restart(1);
-    wait_proven(cluster, 1);
+    wait_recovered(cluster, 1);
     cluster.terminate(1);
-    disk::put_back(cluster, 1, &image);
+    disk::restore_state(cluster, 1, &image);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3));
-    let (_, said) = run(cluster.home(1), &["state", "show"], "");
-    assert!(said.contains("WARNING: this disk was rolled back"), "{said}");
-    let said = told(cluster.home(1), &["state", "raise", "--height", "20"], "");
-    assert!(said.contains("is still not active"), "{said}");
+
+    let (_, output) = run(cluster.home(1), &["state", "show"], "");
+    assert!(output.contains("WARNING: this disk was rolled back"), "{output}");
+    let output = run_ok(cluster.home(1), &["state", "raise", "--height", "20"], "");
+    assert!(output.contains("is still not active"), "{output}");
+
     cluster.start(1);
-    wait_proven(cluster, 1);
-    told(cluster.home(1), &["begin", "--state-height", &LAST.to_string()], "");
-    // The command returns at the approval, and after `state raise` the node is already connected.
+    wait_recovered(cluster, 1);
+    run_ok(cluster.home(1), &["begin", "--state-height", &LAST_HEIGHT.to_string()], "");
+    // The command returns at the approval, and after `state raise` the cosigner is already
+    // connected.
     let is_lifted = || !cluster.get(1, "/readyz").unwrap().body.contains("ceiling_reached");
     wait::until(TIMEOUT, || cluster.log(1), is_lifted);
-    it.assert_begun();
+    migration.assert_active();
 }
 
 #[test]
-fn whole_keys_wait_too_alone_and_in_a_cluster() {
+fn whole_keys_can_be_staged_standalone_and_in_a_cluster() {
     for members in [1, 3] {
-        let mut it = Move::prepared(Shape::file(members));
-        it.assert_waits();
+        let mut migration = Migration::new(ClusterSpec::file(members));
+        migration.assert_staged();
         if members == 1 {
-            let said = told(it.cluster.home(1), &["approve", "--withdraw"], "");
-            assert!(said.contains("its old signer may be started again"), "{said}");
+            let output = run_ok(migration.cluster.home(1), &["approve", "--withdraw"], "");
+            assert!(output.contains("its old signer may be started again"), "{output}");
         }
-        for id in 1..=it.cluster.quorum() {
-            told(it.cluster.home(id), &["begin", "--state-height", &LAST.to_string()], "");
+
+        for id in 1..=migration.cluster.quorum() {
+            run_ok(
+                migration.cluster.home(id),
+                &["begin", "--state-height", &LAST_HEIGHT.to_string()],
+                "",
+            );
         }
-        it.assert_begun();
+        migration.assert_active();
     }
 }
 
+/// A cosigner that joins while the key is staged gets a staged key too.
 #[test]
-fn a_machine_that_joins_while_the_key_waits_waits_too() {
-    let mut it = Move::prepared(Shape::new(2, 3));
+fn key_stays_staged_when_a_new_cosigner_joins() {
+    let mut migration = Migration::new(ClusterSpec::new(2, 3));
     let line = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
-    let (code, said) = run(it.cluster.home(1), &["propose", "--add", &line], "");
-    assert!(code == 2 && said.contains("is waiting for `cosigner begin`"), "{said}");
-    // The commands of the release before do not refuse.
-    let (new, _) = admit(&mut it.cluster);
-    all_reshare(&it.cluster, &[1, 2, 3, new], &["--add", &new.to_string()]);
-    it.assert_waits();
+    let (code, output) = run(migration.cluster.home(1), &["propose", "--add", &line], "");
+    assert!(code == 2 && output.contains("is waiting for `cosigner begin`"), "{output}");
+
+    // The low-level commands of the previous release do not refuse.
+    let (new, _) = admit(&mut migration.cluster);
+    all_reshare(&migration.cluster, &[1, 2, 3, new], &["--add", &new.to_string()]);
+    migration.assert_staged();
 }
 
 #[test]
-fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
-    let mut cluster = Cluster::new(Shape::file(1).state_later());
+fn begin_refuses_a_state_older_than_a_vote_on_chain() {
+    let mut cluster = Cluster::new(ClusterSpec::file(1).state_later());
     cluster.start(1);
-    wait_proven(&cluster, 1);
+    wait_recovered(&cluster, 1);
     let chain = Arc::<Mutex<Chain>>::default();
     let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
+
     let begin = |height: &str, url: &str| {
         let file = format!(r#"{{"height":"{height}","round":0,"step":3}}"#);
         run(cluster.home(1), &["begin", "--state-file", "-", "--rpc", url], &file)
     };
-    // The old signer still runs, has stopped long ago, or was started again for a while.
+
+    // The old signer is still running, stopped long ago, or was restarted for a while.
     let absent = "a".repeat(100);
     for (letters, vote) in [
         ("ccccaaan".to_owned(), 8),
@@ -311,32 +362,38 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
         (format!("{absent}c{absent}"), 101),
     ] {
         chain.lock().unwrap().letters = letters;
-        let (code, said) = begin("3", &url);
+        let (code, output) = begin("3", &url);
         assert!(
-            code == 3 && said.contains(&format!("block {vote} has a vote from this validator")),
-            "{said}"
+            code == 3 && output.contains(&format!("block {vote} has a vote from this validator")),
+            "{output}"
         );
     }
+
     chain.lock().unwrap().letters = absent.repeat(11);
-    let (code, said) = begin("3", &url);
-    assert!(code == 3 && said.contains("to height 99 are too old to search"), "{said}");
+    let (code, output) = begin("3", &url);
+    assert!(code == 3 && output.contains("to height 99 are too old to search"), "{output}");
+
     chain.lock().unwrap().letters = format!("cccc{absent}");
-    let (code, said) = begin("106", &url);
-    assert!(code == 1 && said.contains("the node is at height 104"), "{said}");
+    let (code, output) = begin("106", &url);
+    assert!(code == 1 && output.contains("the node is at height 104"), "{output}");
+
     // The old signer has voted above the newest block.
-    let (code, said) = run(cluster.home(1), &["begin", "--state-height", "104", "--rpc", &url], "");
-    assert!(code == 3 && said.contains("the chain has reached height 105"), "{said}");
+    let (code, output) =
+        run(cluster.home(1), &["begin", "--state-height", "104", "--rpc", &url], "");
+    assert!(code == 3 && output.contains("the chain has reached height 105"), "{output}");
+
     assert_eq!(begin("4", &format!("http://127.0.0.1:{}", ports::free())).0, 1, "nobody listens");
     chain.lock().unwrap().is_catching_up = true;
-    let (code, said) = begin("4", &url);
-    assert!(code == 1 && said.contains("still catching up"), "{said}");
+    let (code, output) = begin("4", &url);
+    assert!(code == 1 && output.contains("still catching up"), "{output}");
     chain.lock().unwrap().is_catching_up = false;
-    assert!(waits(cluster.home(1)));
-    let (code, said) = begin("4", &url);
-    assert!(code == 0 && said.contains("found no later vote"), "{said}");
+    assert!(has_staged_key(cluster.home(1)));
+
+    let (code, output) = begin("4", &url);
+    assert!(code == 0 && output.contains("found no later vote"), "{output}");
 }
 
-/// Names a node with these blocks in the settings of a member.
+/// Serves a mock RPC with these blocks, and adds it to the settings of cosigner `id`.
 fn with_rpc(cluster: &Cluster, id: usize, letters: &str) -> Arc<Mutex<Chain>> {
     let chain = Arc::<Mutex<Chain>>::default();
     letters.clone_into(&mut chain.lock().unwrap().letters);
@@ -346,102 +403,117 @@ fn with_rpc(cluster: &Cluster, id: usize, letters: &str) -> Arc<Mutex<Chain>> {
 }
 
 fn wait_compared(cluster: &Cluster, height: i64) {
-    let has_seen =
-        || cluster.try_status(1).is_some_and(|it| it["chains"][0]["compared_height"] == height);
+    let has_seen = || {
+        cluster.try_status(1).is_some_and(|status| status["chains"][0]["compared_height"] == height)
+    };
     wait::until(TIMEOUT, || cluster.log(1), has_seen);
 }
 
 #[test]
-fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
-    let mut cluster = Cluster::new(Shape::file(1).state_later());
+fn observed_votes_still_block_activation_after_the_rpc_falls_behind() {
+    let mut cluster = Cluster::new(ClusterSpec::file(1).state_later());
     let chain = with_rpc(&cluster, 1, "cccccc");
     cluster.start(1);
     wait_compared(&cluster, 5);
-    // What is left to ask is far behind.
+
+    // The RPC now shows a chain that is far behind.
     chain.lock().unwrap().letters = "c".to_owned();
     let unchecked = ["begin", "--state-file", "-", "--skip-chain-check"];
-    let (code, said) = run(cluster.home(1), &unchecked, &state_at(4));
-    assert!(code == 2 && said.contains("a vote from this validator in block 5"), "{said}");
-    let (home, prevote) = (cluster.home(1).to_owned(), r#"{"height":"5","round":0,"step":2}"#);
+    let (code, output) = run(cluster.home(1), &unchecked, &state_at(4));
+    assert!(code == 2 && output.contains("a vote from this validator in block 5"), "{output}");
+    let home = cluster.home(1).to_owned();
+    let prevote = r#"{"height":"5","round":0,"step":2}"#;
     assert_eq!(run(&home, &unchecked, prevote).0, 2);
 
     cluster.terminate(1);
     for args in
         [&["state", "import", "--from", "cometbft", "-"][..], &["state", "raise", "--height", "4"]]
     {
-        let (code, said) = run(&home, args, prevote);
-        assert!(code == 3 && said.contains("block 5 has a vote from this validator"), "{said}");
+        let (code, output) = run(&home, args, prevote);
+        assert!(code == 3 && output.contains("block 5 has a vote from this validator"), "{output}");
     }
+
     cluster.start(1);
-    wait_proven(&cluster, 1);
+    wait_recovered(&cluster, 1);
     assert_eq!(run(&home, &unchecked, &state_at(7)).0, 0);
 }
 
 #[test]
-fn a_ceiling_is_not_lifted_below_votes_that_were_seen_in_the_blocks() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
+fn ceiling_cannot_be_cleared_below_votes_observed_on_chain() {
+    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
     signs(&mut asker, 2);
     cluster.terminate(1);
     let home = cluster.home(1).to_owned();
-    told(&home, &["state", "ceiling", "--height", "3"], "");
+    run_ok(&home, &["state", "ceiling", "--height", "3"], "");
+
     let _chain = with_rpc(&cluster, 1, "cccccc");
     cluster.start(1);
     wait_compared(&cluster, 5);
     cluster.terminate(1);
-    let (code, said) = run(&home, &["state", "ceiling", "--clear"], "");
-    assert!(code == 3 && said.contains("block 5 has a vote from this validator"), "{said}");
-    told(&home, &["state", "raise", "--height", "8"], "");
-    let said = told(&home, &["state", "ceiling", "--clear"], "");
-    assert!(said.contains("even if it has not signed yet"), "{said}");
+
+    let (code, output) = run(&home, &["state", "ceiling", "--clear"], "");
+    assert!(code == 3 && output.contains("block 5 has a vote from this validator"), "{output}");
+    run_ok(&home, &["state", "raise", "--height", "8"], "");
+    let output = run_ok(&home, &["state", "ceiling", "--clear"], "");
+    assert!(output.contains("even if it has not signed yet"), "{output}");
 }
 
 /// A 2-of-3 cluster that has signed height 5, is stopped, and has exported its state.
-fn handed_over() -> (Cluster, Asker) {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn handed_over() -> (Cluster, MockNode) {
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
     signs(&mut asker, 5);
     cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
     for id in cluster.ids() {
-        told(cluster.home(id), &["state", "export", "--disk-is-never-restored"], "");
+        run_ok(cluster.home(id), &["state", "export", "--disk-is-never-restored"], "");
     }
     (cluster, asker)
 }
 
+/// If a later state is given to an inactive cosigner, the command names the peers that were
+/// activated below it.
 #[test]
-fn a_later_state_on_a_member_that_still_waits_names_those_that_have_begun_below_it() {
+fn begin_with_a_later_state_names_peers_activated_below_it() {
     let (mut cluster, mut asker) = handed_over();
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+    cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
+
     let homes = [1, 2, 3].map(|id| cluster.home(id).to_owned());
     let begin =
         |id: usize, height| run(&homes[id - 1], &["begin", "--state-file", "-"], &state_at(height));
     [1, 2].into_iter().for_each(|id| assert_eq!(begin(id, 10).0, 0));
     [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
-    let (code, said) = begin(3, 13);
-    assert!(code == 3 && said.contains("cosigners 1 and 2 can still double-sign"), "{said}");
+
+    let (code, output) = begin(3, 13);
+    assert!(code == 3 && output.contains("cosigners 1 and 2 can still double-sign"), "{output}");
     assert_eq!([1, 2].map(|id| begin(id, 13).0).last(), Some(&0));
-    let ending = asker.ask(&Ask::new(Kind::Precommit, 13, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+
+    let ending = asker.ask(&NodeRequest::new(Kind::Precommit, 13, [2; 32]), TIMEOUT);
+    assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
     signs(&mut asker, 14);
 }
 
 #[test]
-fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() {
+fn handed_over_chain_needs_approval_on_each_cosigner_to_reactivate() {
     let (mut cluster, mut asker) = handed_over();
     let chain = with_rpc(&cluster, 3, "a");
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
-    let (code, said) = run(cluster.home(1), &["begin", "--state-height", "3"], "");
-    assert!(code == 2 && said.contains("knows of a later signature"), "{said}");
-    told(cluster.home(1), &["begin", "--state-height", "40"], "");
-    told(cluster.home(2), &["approve"], "y");
+    cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
+
+    let (code, output) = run(cluster.home(1), &["begin", "--state-height", "3"], "");
+    assert!(code == 2 && output.contains("knows of a later signature"), "{output}");
+    run_ok(cluster.home(1), &["begin", "--state-height", "40"], "");
+    run_ok(cluster.home(2), &["approve"], "y");
     [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
-    assert!(told(cluster.home(3), &["state", "show"], "").contains("handed over"));
-    // It neither counts among those that can sign, nor denies what the others sign.
+    assert!(run_ok(cluster.home(3), &["state", "show"], "").contains("handed over"));
+
+    // Cosigner 3 does not count towards the threshold, and does not deny what its peers sign.
     assert!(
-        found(&cluster, 1, "member_unable").contains("has the chain marked as another signer's")
+        wait_finding(&cluster, 1, "member_unable")
+            .contains("has the chain marked as another signer's")
     );
-    let (code, said) = run(cluster.home(1), &["drain"], "");
-    assert!(code != 0 && said.contains("Cosigner 3 cannot sign"), "{said}");
+    let (code, output) = run(cluster.home(1), &["drain"], "");
+    assert!(code != 0 && output.contains("Cosigner 3 cannot sign"), "{output}");
+
     let third_leads = || {
         let leader = cluster.wait_leader();
         run(cluster.home(leader), &["leader", "transfer", "--to", "3"], "");
@@ -449,165 +521,189 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     };
     wait::until(TIMEOUT, || cluster.log(3), third_leads);
     (41..=44).for_each(|height| signs(&mut asker, height));
+
     // These votes are the cluster's own.
     chain.lock().unwrap().letters = "c".repeat(42);
-    assert!(told(cluster.home(3), &["approve"], "y").contains("above height 40"));
+    assert!(run_ok(cluster.home(3), &["approve"], "y").contains("above height 40"));
     cluster.wait_all_ready();
-    let ending = asker.ask(&Ask::new(Kind::Precommit, 40, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+
+    let ending = asker.ask(&NodeRequest::new(Kind::Precommit, 40, [2; 32]), TIMEOUT);
+    assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
     signs(&mut asker, 45);
 }
 
 #[test]
-fn a_ceiling_from_before_a_handover_is_shown_and_can_be_removed() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn ceiling_set_before_a_handover_is_shown_and_can_be_cleared() {
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
     signs(&mut asker, 5);
     cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
     for id in cluster.ids() {
-        told(cluster.home(id), &["state", "ceiling", "--height", "10"], "");
-        told(cluster.home(id), &["state", "export", "--disk-is-never-restored"], "");
+        run_ok(cluster.home(id), &["state", "ceiling", "--height", "10"], "");
+        run_ok(cluster.home(id), &["state", "export", "--disk-is-never-restored"], "");
     }
-    let shown = told(cluster.home(1), &["state", "show"], "");
+    let shown = run_ok(cluster.home(1), &["state", "show"], "");
     assert!(shown.contains("handed over") && shown.contains("ceiling 10"), "{shown}");
 
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
-    let output = told(cluster.home(1), &["begin", "--state-height", "40"], "");
+    cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
+    let output = run_ok(cluster.home(1), &["begin", "--state-height", "40"], "");
     assert!(output.contains("has a ceiling of 10"), "{output}");
     let (_, status) = run(cluster.home(1), &["status"], "");
     assert!(status.contains("2-of-3  handed over  watermark "), "{status}");
 
     cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
     for id in cluster.ids() {
-        told(cluster.home(id), &["state", "ceiling", "--clear"], "");
-        let shown = told(cluster.home(id), &["state", "show"], "");
+        run_ok(cluster.home(id), &["state", "ceiling", "--clear"], "");
+        let shown = run_ok(cluster.home(id), &["state", "show"], "");
         assert!(shown.contains("handed over") && !shown.contains("ceiling"), "{shown}");
         let (code, output) = run(cluster.home(id), &["state", "ceiling", "--clear"], "");
         assert_eq!(code, 3, "clearing a ceiling does not end a handover: {output}");
     }
 
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+    cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
     for id in cluster.ids() {
-        let output = told(cluster.home(id), &["begin", "--state-height", "40"], "");
+        let output = run_ok(cluster.home(id), &["begin", "--state-height", "40"], "");
         assert!(!output.contains("ceiling"), "{output}");
     }
     cluster.wait_all_ready();
     signs(&mut asker, 41);
 }
 
-/// Of a precommit, without sign bytes.
+/// A state file for a precommit at `height`, without sign bytes.
 fn state_at(height: i64) -> String {
     format!(r#"{{"height":"{height}","round":0,"step":3}}"#)
 }
 
 #[test]
-fn a_later_state_raises_a_chain_that_has_begun_and_names_who_is_still_below() {
+fn later_state_raises_an_active_key_and_names_cosigners_still_below() {
     for members in [1, 3] {
-        let mut it = Move::prepared(Shape::file(members));
-        let begin =
-            |id, state: &str| run(it.cluster.home(id), &["begin", "--state-file", "-"], state);
-        (1..=it.cluster.quorum()).for_each(|id| assert_eq!(begin(id, &state_at(LAST - 3)).0, 0));
-        it.cluster.ids().into_iter().for_each(|id| wait_begun(&it.cluster, id));
-        // It may be that of another chain.
-        let (code, said) = begin(1, &state_at(LAST + 1000));
-        assert!(code == 2 && said.contains("is already active on this cosigner"), "{said}");
-        for id in it.cluster.ids() {
-            let (code, said) = begin(id, &state_at(LAST));
-            assert!(said.contains("was already activated from an earlier state"), "{said}");
+        let mut migration = Migration::new(ClusterSpec::file(members));
+        let begin = |id, state: &str| {
+            run(migration.cluster.home(id), &["begin", "--state-file", "-"], state)
+        };
+        (1..=migration.cluster.quorum())
+            .for_each(|id| assert_eq!(begin(id, &state_at(LAST_HEIGHT - 3)).0, 0));
+        migration.cluster.ids().into_iter().for_each(|id| wait_active(&migration.cluster, id));
+
+        // A state that is far ahead may belong to another chain.
+        let (code, output) = begin(1, &state_at(LAST_HEIGHT + 1000));
+        assert!(code == 2 && output.contains("is already active on this cosigner"), "{output}");
+
+        for id in migration.cluster.ids() {
+            let (code, output) = begin(id, &state_at(LAST_HEIGHT));
+            assert!(output.contains("was already activated from an earlier state"), "{output}");
             assert_eq!(
-                code == 3 && said.contains("3 can still double-sign"),
+                code == 3 && output.contains("3 can still double-sign"),
                 id < members,
-                "{said}"
+                "{output}"
             );
-            assert_eq!(begin(id, &state_at(LAST)).0, code, "the same once more");
+            assert_eq!(begin(id, &state_at(LAST_HEIGHT)).0, code, "the same once more");
         }
-        it.assert_begun();
+        migration.assert_active();
     }
 }
 
-/// Each command waits a second for the member that hangs, and the chain begins meanwhile.
+/// Each command waits one second for the hung cosigner, and the key is activated meanwhile.
 #[test]
-fn a_later_state_counts_while_the_chain_is_just_beginning() {
-    let mut it = Move::prepared(Shape::file(3));
-    it.cluster.stop(3);
-    let homes = [1, 2].map(|id| it.cluster.home(id));
-    for height in [LAST - 3, LAST] {
+fn later_state_is_applied_during_activation() {
+    let mut migration = Migration::new(ClusterSpec::file(3));
+    migration.cluster.stop(3);
+    let homes = [1, 2].map(|id| migration.cluster.home(id));
+    for height in [LAST_HEIGHT - 3, LAST_HEIGHT] {
         let begin = move |home| run(home, &["begin", "--state-file", "-"], &state_at(height));
         std::thread::scope(|both| drop(homes.map(|home| both.spawn(move || begin(home)))));
     }
-    let have_both = || homes.iter().all(|home| disk::watermark(home) == (LAST, 0, 3));
-    wait::until(TIMEOUT, || it.cluster.log(1), have_both);
+    let have_both = || homes.iter().all(|home| disk::watermark(home) == (LAST_HEIGHT, 0, 3));
+    wait::until(TIMEOUT, || migration.cluster.log(1), have_both);
 }
 
+/// A later state is not confirmed unless it has been written to the watermark file.
 #[test]
-fn a_late_state_is_not_confirmed_before_the_file_has_it() {
-    let it = Move::prepared(Shape::file(1));
+fn later_state_is_not_confirmed_until_written_to_disk() {
+    let migration = Migration::new(ClusterSpec::file(1));
     let begin =
-        |height| run(it.cluster.home(1), &["begin", "--state-file", "-"], &state_at(height));
-    assert_eq!(begin(LAST - 3).0, 0);
-    wait_begun(&it.cluster, 1);
-    // No write of the process reaches the file of this name any more.
-    let (file, copy) =
-        (disk::watermark_file(it.cluster.home(1)), it.cluster.directory().join("copy"));
+        |height| run(migration.cluster.home(1), &["begin", "--state-file", "-"], &state_at(height));
+    assert_eq!(begin(LAST_HEIGHT - 3).0, 0);
+    wait_active(&migration.cluster, 1);
+
+    // Replace the file, so that the process's writes no longer reach the file at this path.
+    let file = disk::watermark_file(migration.cluster.home(1));
+    let copy = migration.cluster.directory().join("copy");
     fs::copy(&file, &copy).and_then(|_| fs::rename(&copy, &file)).unwrap();
+
     for _ in 0..2 {
-        let (code, said) = begin(LAST);
-        assert!(code != 0 && said.contains("was NOT written to disk"), "{said}");
+        let (code, output) = begin(LAST_HEIGHT);
+        assert!(code != 0 && output.contains("was NOT written to disk"), "{output}");
     }
 }
 
+/// If a later state file leaves the content of the last step uncertain, nothing is signed at that
+/// step.
 #[test]
-fn a_late_state_with_another_block_leaves_none_to_sign_at_its_step() {
-    let mut it = Move::prepared(Shape::new(2, 3));
-    [1, 2].into_iter().for_each(|id| drop(it.begin(id)));
-    it.cluster.ids().into_iter().for_each(|id| wait_begun(&it.cluster, id));
+fn later_state_with_uncertain_content_blocks_signing_at_its_step() {
+    let mut migration = Migration::new(ClusterSpec::new(2, 3));
+    [1, 2].into_iter().for_each(|id| drop(migration.begin(id)));
+    migration.cluster.ids().into_iter().for_each(|id| wait_active(&migration.cluster, id));
     // This file does not say which block it was.
-    let begin = |id| run(it.cluster.home(id), &["begin", "--state-file", "-"], &state_at(LAST));
+    let begin = |id| {
+        run(migration.cluster.home(id), &["begin", "--state-file", "-"], &state_at(LAST_HEIGHT))
+    };
     assert_eq!([1, 2, 3].map(|id| begin(id).0), [3, 3, 0]);
-    let ending = it.asker.ask(&Ask::new(Kind::Precommit, LAST, [1; 32]), TIMEOUT);
-    assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+    let ending =
+        migration.asker.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [1; 32]), TIMEOUT);
+    assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
 }
 
 #[test]
-fn a_chain_does_not_come_back_with_its_own_export_of_a_raised_watermark() {
-    let (mut cluster, _asker) = started(Shape::file(1));
+fn begin_refuses_its_own_export_of_a_raised_watermark() {
+    let (mut cluster, _asker) = started(ClusterSpec::file(1));
     cluster.terminate(1);
-    told(cluster.home(1), &["state", "raise", "--height", "20"], "");
+    run_ok(cluster.home(1), &["state", "raise", "--height", "20"], "");
     let file = cluster.directory().join("state.json").display().to_string();
-    told(cluster.home(1), &["state", "export", "--out", &file], "");
+    run_ok(cluster.home(1), &["state", "export", "--out", &file], "");
+
     cluster.start(1);
-    wait_proven(&cluster, 1);
-    let (code, said) = run(cluster.home(1), &["begin", "--state-file", &file], "");
-    assert!(code == 2 && said.contains("may be the cosigners' own export"), "{said}");
-    told(cluster.home(1), &["begin", "--state-height", "20"], "");
+    wait_recovered(&cluster, 1);
+    let (code, output) = run(cluster.home(1), &["begin", "--state-file", &file], "");
+    assert!(code == 2 && output.contains("may be the cosigners' own export"), "{output}");
+    run_ok(cluster.home(1), &["begin", "--state-height", "20"], "");
 }
 
 #[test]
-fn a_chain_does_not_come_back_with_its_own_export() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
+fn begin_refuses_its_own_export_of_a_signed_state() {
+    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
     signs(&mut asker, 5);
     cluster.terminate(1);
     let out = cluster.directory().join("state.json").display().to_string();
-    told(cluster.home(1), &["state", "export", "--disk-is-never-restored", "--out", &out], "");
+    run_ok(cluster.home(1), &["state", "export", "--disk-is-never-restored", "--out", &out], "");
+
     cluster.start(1);
-    wait_proven(&cluster, 1);
-    let (code, said) = run(cluster.home(1), &["begin", "--state-file", &out], "");
-    assert!(code == 2 && said.contains("it may be the cosigners' own export"), "{said}");
+    wait_recovered(&cluster, 1);
+    let (code, output) = run(cluster.home(1), &["begin", "--state-file", &out], "");
+    assert!(code == 2 && output.contains("it may be the cosigners' own export"), "{output}");
 }
 
 #[test]
-fn a_key_that_waits_has_no_state_to_export_or_to_reset() {
-    let mut it = Move::prepared(Shape::new(2, 3));
-    it.cluster.terminate(1);
-    let out = it.cluster.directory().join("exported.json");
+fn staged_key_cannot_be_exported_or_reset() {
+    let mut migration = Migration::new(ClusterSpec::new(2, 3));
+    migration.cluster.terminate(1);
+
+    let out = migration.cluster.directory().join("exported.json");
     for export in [&["state", "export"][..], &["share", "export", "--to", "horcrux"]] {
         let flags =
             ["--chain-id", CHAIN, "--disk-is-never-restored", "--out", out.to_str().unwrap()];
-        let (code, said) = run(it.cluster.home(1), &[export, &flags].concat(), "");
-        assert!(code == 3 && said.contains("the key is still staged"), "{said}");
+        let (code, output) = run(migration.cluster.home(1), &[export, &flags].concat(), "");
+        assert!(code == 3 && output.contains("the key is still staged"), "{output}");
         assert!(!out.exists());
     }
-    let (code, said) = run(it.cluster.home(1), &["state", "reset", "--chain-id", CHAIN], CHAIN);
-    assert!(code == 3 && said.contains("nothing to reset") && waits(it.cluster.home(1)), "{said}");
+
+    let (code, output) =
+        run(migration.cluster.home(1), &["state", "reset", "--chain-id", CHAIN], CHAIN);
+    assert!(
+        code == 3
+            && output.contains("nothing to reset")
+            && has_staged_key(migration.cluster.home(1)),
+        "{output}"
+    );
 }

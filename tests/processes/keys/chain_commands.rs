@@ -4,23 +4,23 @@ use std::fs;
 use std::thread;
 
 use cosigner::home::Home;
-use cosigner::node::{ChainRequest, ControlRequest, ask_node};
+use cosigner::node::{ChainRequest, ControlRequest, ask_cosigner};
 use cosigner::types::ChainId;
 use serde_json::Value;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::{run, told};
-use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
-use crate::support::findings::found;
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cli::{run, run_ok};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use crate::support::findings::wait_finding;
 use crate::support::rig::Rig;
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
 
 /// A 2-of-3 cluster with two chains, and the node of each. Height 1 of both is signed.
-fn two_chains() -> (Cluster, Asker, Asker) {
-    let mut first = Asker::listen();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&first.address()));
+fn two_chains() -> (Cluster, MockNode, MockNode) {
+    let mut first = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&first.address()));
     first.verify_with(cluster.public_key());
     let mut second = add_chains(&cluster, &[SECOND]).remove(0);
 
@@ -32,19 +32,19 @@ fn two_chains() -> (Cluster, Asker, Asker) {
 }
 
 #[track_caller]
-fn refuses(node: &mut Asker, height: i64) {
-    let ending = node.ask(&Ask::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, Ending::Refused(_)), "height {height}: {ending:?}");
+fn assert_vote_refused(node: &mut MockNode, height: i64) {
+    let ending = node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+    assert!(matches!(ending, SignOutcome::Refused(_)), "height {height}: {ending:?}");
 }
 
 #[track_caller]
-fn fails(cluster: &Cluster, id: usize, args: &[&str], code: i32, says: &str) {
-    let (found, said) = run(cluster.home(id), args, "y\n");
-    assert!(found == code && said.contains(says), "{found}: {said}");
+fn assert_fails(cluster: &Cluster, id: usize, args: &[&str], code: i32, expected: &str) {
+    let (actual, output) = run(cluster.home(id), args, "y\n");
+    assert!(actual == code && output.contains(expected), "{actual}: {output}");
 }
 
 fn state_on_disk(cluster: &Cluster, id: usize) -> String {
-    told(cluster.home(id), &["state", "show"], "")
+    run_ok(cluster.home(id), &["state", "show"], "")
 }
 
 fn listed_chains(cluster: &Cluster, id: usize) -> Option<Vec<String>> {
@@ -60,35 +60,39 @@ fn wait_removed(cluster: &Cluster) {
     }
 }
 
-/// Exports on member 1, and approves on member 2. Returns the state file and what the command said.
+/// Exports on cosigner 1, and approves on cosigner 2. Returns the state file and the output.
 fn export(cluster: &Cluster, chain: &str, before_approval: impl FnOnce()) -> (Value, String) {
-    let (home, file) = (cluster.home(1), cluster.directory().join("state.json"));
+    let home = cluster.home(1);
+    let file = cluster.directory().join("state.json");
     let args = ["chain", "export", "--chain-id", chain, "--out", file.to_str().unwrap()];
-    let said = thread::scope(|scope| {
-        let exporting = scope.spawn(|| told(home, &args, ""));
-        assert!(found(cluster, 2, "action_pending").contains("`cosigner chain export`"));
+    let output = thread::scope(|scope| {
+        let exporting = scope.spawn(|| run_ok(home, &args, ""));
+        assert!(wait_finding(cluster, 2, "action_pending").contains("`cosigner chain export`"));
         before_approval();
         assert!(!file.exists());
-        assert!(told(cluster.home(2), &["approve"], "y").contains("handed over on all"));
+        assert!(run_ok(cluster.home(2), &["approve"], "y").contains("handed over on all"));
         exporting.join().unwrap()
     });
-    (serde_json::from_slice(&fs::read(file).unwrap()).unwrap(), said)
+    (serde_json::from_slice(&fs::read(file).unwrap()).unwrap(), output)
 }
 
 #[test]
-fn a_chain_moves_out_in_three_commands_and_the_other_one_loses_no_vote() {
+fn chain_is_exported_and_removed_while_another_chain_keeps_signing() {
     let (mut cluster, mut first, mut second) = two_chains();
     let height = while_voting(&mut first, || {
-        // One operator alone stops nothing, and the file has what was signed until the last approval.
-        let (state, said) = export(&cluster, SECOND, || signs(&mut second, 7));
-        assert!(said.contains("next signer may start now") && !said.contains("WARNING"), "{said}");
+        // One approval stops nothing. The file includes what was signed until the last approval.
+        let (state, output) = export(&cluster, SECOND, || signs(&mut second, 7));
+        assert!(
+            output.contains("next signer may start now") && !output.contains("WARNING"),
+            "{output}"
+        );
         assert_eq!((&state["height"], &state["step"]), (&"7".into(), &3.into()), "{state}");
-        refuses(&mut second, 8);
+        assert_vote_refused(&mut second, 8);
         for id in cluster.ids() {
             assert!(state_on_disk(&cluster, id).contains("handed over"));
         }
 
-        told(cluster.home(3), &["chain", "remove", "--chain-id", SECOND], "");
+        run_ok(cluster.home(3), &["chain", "remove", "--chain-id", SECOND], "");
         wait_removed(&cluster);
     });
 
@@ -100,98 +104,101 @@ fn a_chain_moves_out_in_three_commands_and_the_other_one_loses_no_vote() {
 }
 
 #[test]
-fn an_exported_chain_stays_stopped_after_reboots_until_begin_takes_it_back() {
-    let (mut cluster, mut node) = started(Shape::new(2, 3));
+fn exported_chain_stays_stopped_across_reboots_until_begin() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     export(&cluster, CHAIN, || ());
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     cluster.ids().into_iter().for_each(|id| cluster.reboot(id));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    refuses(&mut node, 2);
+    assert_vote_refused(&mut node, 2);
 
     let export_again = || run(cluster.home(3), &["chain", "export"], "");
     wait::until(TIMEOUT, || export_again().1, || export_again().0 == 0);
     assert!(export_again().1.contains("If another signer has signed since"));
-    fails(&cluster, 1, &["resume", "--no-other-signer"], 2, "not suspended or paused");
+    assert_fails(&cluster, 1, &["resume", "--no-other-signer"], 2, "not suspended or paused");
 
     for id in cluster.ids() {
-        told(cluster.home(id), &["begin", "--state-height", "9"], "");
+        run_ok(cluster.home(id), &["begin", "--state-height", "9"], "");
     }
     cluster.wait_all_ready();
-    refuses(&mut node, 9);
+    assert_vote_refused(&mut node, 9);
     signs(&mut node, 10);
 }
 
 #[test]
-fn nothing_is_exported_while_a_cosigner_is_offline_or_after_a_withdrawal() {
-    let (mut cluster, mut node) = started(Shape::new(2, 3));
+fn chain_export_fails_after_a_withdrawal_or_with_a_cosigner_offline() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     let home = cluster.home(1).to_owned();
     thread::scope(|scope| {
         let exporting = scope.spawn(|| run(&home, &["chain", "export"], ""));
-        found(&cluster, 2, "action_pending");
-        // A script that approves changes of members does not approve this.
-        fails(
+        wait_finding(&cluster, 2, "action_pending");
+        // A script that approves membership changes does not approve an export.
+        assert_fails(
             &cluster,
             2,
             &["approve", "--yes"],
             2,
             "no reachable cosigner has a pending proposal",
         );
-        assert!(told(&home, &["approve", "--withdraw"], "").contains("withdrawn: stop signing"));
+        assert!(run_ok(&home, &["approve", "--withdraw"], "").contains("withdrawn: stop signing"));
 
-        let (code, said) = exporting.join().unwrap();
-        assert!(code == 1 && said.contains("DO NOT START") && !said.contains("height"), "{said}");
+        let (code, output) = exporting.join().unwrap();
+        assert!(
+            code == 1 && output.contains("DO NOT START") && !output.contains("height"),
+            "{output}"
+        );
     });
-    fails(&cluster, 2, &["approve"], 2, "no reachable cosigner has a pending proposal");
+    assert_fails(&cluster, 2, &["approve"], 2, "no reachable cosigner has a pending proposal");
 
     cluster.kill(3);
-    fails(&cluster, 1, &["chain", "export"], 1, "no answer from cosigner 3");
-    fails(&cluster, 1, &["chain", "remove"], 1, "cosigner 3 is not responding");
+    assert_fails(&cluster, 1, &["chain", "export"], 1, "no answer from cosigner 3");
+    assert_fails(&cluster, 1, &["chain", "remove"], 1, "cosigner 3 is not responding");
     signs(&mut node, 2);
 }
 
 #[test]
-fn nothing_is_exported_if_a_cosigner_cannot_write_its_handover() {
-    let (cluster, _node) = started(Shape::new(2, 3));
+fn chain_export_fails_if_a_cosigner_cannot_persist_the_handover() {
+    let (cluster, _node) = started(ClusterSpec::new(2, 3));
     let home = cluster.home(1);
     thread::scope(|scope| {
         let exporting = scope.spawn(|| run(home, &["chain", "export"], ""));
-        found(&cluster, 2, "action_pending");
-        // A write fails if its file is no longer in its place.
+        wait_finding(&cluster, 2, "action_pending");
+        // A write fails if its file has been moved.
         let watermarks = cluster.home(3).join("state/watermarks");
         fs::rename(&watermarks, watermarks.with_extension("moved")).unwrap();
 
-        fails(&cluster, 2, &["approve"], 1, "no answer from cosigner 3");
-        let (code, said) = exporting.join().unwrap();
+        assert_fails(&cluster, 2, &["approve"], 1, "no answer from cosigner 3");
+        let (code, output) = exporting.join().unwrap();
         assert!(
-            code == 1 && said.contains("DO NOT START") && !said.contains("\"height\""),
-            "{said}"
+            code == 1 && output.contains("DO NOT START") && !output.contains("\"height\""),
+            "{output}"
         );
     });
 }
 
 #[test]
-fn a_pause_needs_a_threshold_holds_on_all_and_ends_with_resume() {
+fn pause_needs_a_threshold_and_applies_to_all_cosigners_until_resume() {
     let (mut cluster, mut first, mut second) = two_chains();
     let pause = |height| ["chain", "pause", "--chain-id", SECOND, "--at-height", height];
     signs(&mut second, 3);
-    fails(&cluster, 1, &pause("2"), 3, "already signed up to height 3");
+    assert_fails(&cluster, 1, &pause("2"), 3, "already signed up to height 3");
 
-    assert!(told(cluster.home(1), &pause("5"), "").contains("approved (1 of 2)"));
+    assert!(run_ok(cluster.home(1), &pause("5"), "").contains("approved (1 of 2)"));
     assert!(cluster.ids().into_iter().all(|id| !state_on_disk(&cluster, id).contains("ceiling")));
-    // As a script does it.
-    assert!(told(cluster.home(3), &pause("5"), "").contains("paused on all cosigners"));
+    // A script approves by running the same command on another cosigner.
+    assert!(run_ok(cluster.home(3), &pause("5"), "").contains("paused on all cosigners"));
     assert!(cluster.ids().into_iter().all(|id| state_on_disk(&cluster, id).contains("ceiling 5")));
     signs(&mut second, 5);
-    refuses(&mut second, 6);
+    assert_vote_refused(&mut second, 6);
     signs(&mut first, 2);
-    fails(&cluster, 1, &pause("9"), 3, "has a ceiling of 5");
+    assert_fails(&cluster, 1, &pause("9"), 3, "has a ceiling of 5");
 
     let resume = ["chain", "resume", "--chain-id", SECOND];
-    fails(&cluster, 2, &resume, 2, "another signer may have signed above it");
-    told(cluster.home(2), &[&resume[..], &["--height", "8"]].concat(), "");
-    refuses(&mut second, 9);
-    assert!(told(cluster.home(1), &["approve"], "y").contains("is resumed above height 8"));
-    refuses(&mut second, 8);
+    assert_fails(&cluster, 2, &resume, 2, "another signer may have signed above it");
+    run_ok(cluster.home(2), &[&resume[..], &["--height", "8"]].concat(), "");
+    assert_vote_refused(&mut second, 9);
+    assert!(run_ok(cluster.home(1), &["approve"], "y").contains("is resumed above height 8"));
+    assert_vote_refused(&mut second, 8);
     signs(&mut second, 9);
 
     cluster.ids().into_iter().for_each(|id| cluster.restart(id));
@@ -199,41 +206,41 @@ fn a_pause_needs_a_threshold_holds_on_all_and_ends_with_resume() {
 }
 
 #[test]
-fn a_pause_that_is_approved_too_late_or_misses_a_cosigner_says_so() {
-    let (mut cluster, mut node) = started(Shape::new(2, 3));
-    told(cluster.home(1), &["chain", "pause", "--at-height", "2"], "");
+fn pause_reports_a_late_approval_or_an_offline_cosigner() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
+    run_ok(cluster.home(1), &["chain", "pause", "--at-height", "2"], "");
     signs(&mut node, 4);
-    fails(&cluster, 2, &["approve"], 3, "signed up to height 4, above the ceiling of 2");
+    assert_fails(&cluster, 2, &["approve"], 3, "signed up to height 4, above the ceiling of 2");
 
-    (1..=2).for_each(|id| drop(told(cluster.home(id), &["resume", "--no-other-signer"], "")));
+    (1..=2).for_each(|id| drop(run_ok(cluster.home(id), &["resume", "--no-other-signer"], "")));
     signs(&mut node, 5);
 
     cluster.kill(3);
-    told(cluster.home(1), &["chain", "pause"], "");
-    fails(
+    run_ok(cluster.home(1), &["chain", "pause"], "");
+    assert_fails(
         &cluster,
         2,
         &["approve"],
         1,
         &format!("ceiling of 6 for chain {CHAIN} is not confirmed on cosigner 3"),
     );
-    refuses(&mut node, 7);
+    assert_vote_refused(&mut node, 7);
 }
 
 #[test]
-fn with_an_rpc_resume_waits_until_the_other_signer_is_quiet() {
-    let mut rig = Rig::new(Shape::file(1)).started();
-    told(rig.cluster.home(1), &["chain", "pause", "--at-height", "900"], "");
-    fails(&rig.cluster, 1, &["resume"], 2, "below the ceiling of 900");
-    told(rig.cluster.home(1), &["resume", "--no-other-signer"], "");
+fn resume_with_an_rpc_waits_until_the_other_signer_stops_voting() {
+    let mut rig = Rig::new(ClusterSpec::file(1)).started();
+    run_ok(rig.cluster.home(1), &["chain", "pause", "--at-height", "900"], "");
+    assert_fails(&rig.cluster, 1, &["resume"], 2, "below the ceiling of 900");
+    run_ok(rig.cluster.home(1), &["resume", "--no-other-signer"], "");
     rig.sign_and_commit(3);
 
-    // Another signer takes over above the ceiling, which is no foreign vote.
-    told(rig.cluster.home(1), &["chain", "pause", "--at-height", "3"], "");
+    // Another signer takes over above the ceiling. Its vote does not count as foreign.
+    run_ok(rig.cluster.home(1), &["chain", "pause", "--at-height", "3"], "");
     rig.commit(rig.foreign(4, 9));
-    fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "another signer has voted");
-    let (code, said) = rig.run_with_blocks(1, &["resume"]);
-    assert!(code == 0 && said.contains("is resumed above height"), "{said}");
+    assert_fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "another signer has voted");
+    let (code, output) = rig.run_with_blocks(1, &["resume"]);
+    assert!(code == 0 && output.contains("is resumed above height"), "{output}");
 
     let above = rig.watermark();
     assert!(above > 9, "{above}");
@@ -242,48 +249,54 @@ fn with_an_rpc_resume_waits_until_the_other_signer_is_quiet() {
 }
 
 #[test]
-fn a_resume_is_not_approved_if_another_signer_has_voted_since_it_was_proposed() {
-    let mut rig = Rig::new(Shape::new(2, 3)).started();
+fn resume_approval_is_refused_after_a_new_foreign_vote() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     for id in [1, 2] {
-        told(rig.cluster.home(id), &["chain", "pause", "--at-height", "2"], "");
+        run_ok(rig.cluster.home(id), &["chain", "pause", "--at-height", "2"], "");
     }
-    told(rig.cluster.home(1), &["resume", "--height", "4"], "");
+    run_ok(rig.cluster.home(1), &["resume", "--height", "4"], "");
 
     rig.commit(rig.foreign(6, 9));
     let foreign_vote =
         format!("another signer has voted for this validator on chain {CHAIN} at 6/0/3");
-    fails(&rig.cluster, 2, &["approve"], 3, &foreign_vote);
-    fails(&rig.cluster, 3, &["resume"], 3, &foreign_vote);
+    assert_fails(&rig.cluster, 2, &["approve"], 3, &foreign_vote);
+    assert_fails(&rig.cluster, 3, &["resume"], 3, &foreign_vote);
     rig.refuses(5);
 }
 
 #[test]
-fn an_export_is_not_repeated_after_the_next_signer_has_voted() {
-    let rig = Rig::new(Shape::file(1)).started();
-    told(rig.cluster.home(1), &["chain", "export"], "");
+fn repeated_chain_export_is_refused_after_the_next_signer_has_voted() {
+    let rig = Rig::new(ClusterSpec::file(1)).started();
+    run_ok(rig.cluster.home(1), &["chain", "export"], "");
     rig.commit(rig.foreign(4, 9));
-    fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has since voted");
+    assert_fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has since voted");
 }
 
 #[test]
-fn nothing_is_exported_while_an_approved_begin_could_activate_the_key() {
-    let (cluster, _node) = started(Shape::new(2, 3));
+fn chain_export_is_refused_while_a_begin_approval_is_pending() {
+    let (cluster, _node) = started(ClusterSpec::new(2, 3));
     export(&cluster, CHAIN, || ());
-    told(cluster.home(2), &["begin", "--state-height", "9"], "");
-    fails(&cluster, 1, &["chain", "export"], 3, "`cosigner begin` is approved on cosigner 2");
+    run_ok(cluster.home(2), &["begin", "--state-height", "9"], "");
+    assert_fails(
+        &cluster,
+        1,
+        &["chain", "export"],
+        3,
+        "`cosigner begin` is approved on cosigner 2",
+    );
 
     run(cluster.home(2), &["approve", "--withdraw"], "");
-    told(cluster.home(1), &["chain", "export"], "");
+    run_ok(cluster.home(1), &["chain", "export"], "");
 }
 
 #[test]
-fn a_removal_does_not_reload_what_another_operator_is_still_editing() {
+fn chain_remove_does_not_reload_pending_settings_edits() {
     let (cluster, _first, _second) = two_chains();
     export(&cluster, SECOND, || ());
     edit(&cluster, 2, |text| text.replace("[ops]\n", "[ops]\nhosts = [\"draft.example\"]\n"));
 
     let remove = ["chain", "remove", "--chain-id", SECOND];
-    fails(
+    assert_fails(
         &cluster,
         1,
         &remove,
@@ -295,32 +308,32 @@ fn a_removal_does_not_reload_what_another_operator_is_still_editing() {
 
 #[test]
 fn a_suspended_or_staged_key_is_not_exported() {
-    let rig = Rig::new(Shape::file(1)).started();
+    let rig = Rig::new(ClusterSpec::file(1)).started();
     rig.chain().commit(rig.foreign(3, 9));
     rig.wait_state("suspended");
-    fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has a later state");
-    fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "is suspended");
+    assert_fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has a later state");
+    assert_fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "is suspended");
 
-    let mut staged = Cluster::new(Shape::file(1).state_later());
+    let mut staged = Cluster::new(ClusterSpec::file(1).state_later());
     staged.start(1);
-    found(&staged, 1, "ceiling_reached");
-    fails(&staged, 1, &["chain", "export"], 3, "the key is staged");
+    wait_finding(&staged, 1, "ceiling_reached");
+    assert_fails(&staged, 1, &["chain", "export"], 3, "the key is staged");
 }
 
 #[test]
 fn an_active_chain_is_removed_only_with_a_threshold_of_approvals() {
     let (cluster, mut first, mut second) = two_chains();
     while_voting(&mut first, || {
-        let said = told(cluster.home(1), &["chain", "remove", "--chain-id", SECOND], "");
-        assert!(said.contains("approved (1 of 2)"), "{said}");
+        let output = run_ok(cluster.home(1), &["chain", "remove", "--chain-id", SECOND], "");
+        assert!(output.contains("approved (1 of 2)"), "{output}");
 
         // The request with which a malicious cosigner would skip the approvals.
         let request = ControlRequest::Chain(ChainRequest::Remove(ChainId::new(SECOND).unwrap()));
-        let reply = format!("{:?}", ask_node(&Home::new(cluster.home(3)), &request).unwrap());
+        let reply = format!("{:?}", ask_cosigner(&Home::new(cluster.home(3)), &request).unwrap());
         assert_eq!(reply.matches("the removal is not approved").count(), 3, "{reply}");
         signs(&mut second, 2);
 
-        assert!(told(cluster.home(2), &["approve"], "y").contains("removed from all cosigners"));
+        assert!(run_ok(cluster.home(2), &["approve"], "y").contains("removed from all cosigners"));
         wait_removed(&cluster);
     });
     assert!(
@@ -330,11 +343,11 @@ fn an_active_chain_is_removed_only_with_a_threshold_of_approvals() {
 
 #[test]
 fn a_standalone_signer_exports_at_once_and_keeps_its_last_chain() {
-    let (mut cluster, mut node) = started(Shape::file(1));
-    assert!(told(cluster.home(1), &["chain", "export"], "").contains("\"height\": \"1\""));
-    refuses(&mut node, 2);
-    fails(&cluster, 1, &["chain", "remove"], 1, "cannot run without a chain");
+    let (mut cluster, mut node) = started(ClusterSpec::file(1));
+    assert!(run_ok(cluster.home(1), &["chain", "export"], "").contains("\"height\": \"1\""));
+    assert_vote_refused(&mut node, 2);
+    assert_fails(&cluster, 1, &["chain", "remove"], 1, "cannot run without a chain");
 
     cluster.restart(1);
-    refuses(&mut node, 3);
+    assert_vote_refused(&mut node, 3);
 }

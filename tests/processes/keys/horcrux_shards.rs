@@ -1,4 +1,4 @@
-//! Shards of Horcrux become shares of members that run, and shares become shards.
+//! Importing Horcrux shards into running cosigners, and exporting shares as Horcrux shards.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,37 +12,38 @@ use cosigner::types::{MemberId, Threshold};
 use getrandom::SysRng;
 use serde_json::{Value, json};
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::states::{Precommit, horcrux_shard};
 use crate::support::wait::TIMEOUT;
 
-/// The chain whose key moves; the clusters have another one before.
-const MOVED: &str = "moved-1";
+/// The chain whose key is migrated. The clusters already serve another chain.
+const MIGRATED_CHAIN: &str = "moved-1";
 const SEED: [u8; 32] = [9; 32];
 
-/// The key as Horcrux has dealt it: 2 of 3.
+/// The key as Horcrux has split it: 2-of-3.
 fn dealt() -> Dealt {
     deal(&SEED, Threshold::new(2, 3).unwrap(), &mut SysRng).unwrap()
 }
 
-/// Runs `cosigner share import --from horcrux` beside a member's node. All that it says, or why not.
+/// Runs `share import --from horcrux` on a running cosigner. Both variants hold the full output.
 fn import(cluster: &Cluster, id: usize, file: &Path, state: &[&str]) -> Result<String, String> {
     let mut import = command();
     import.args(["share", "import", "--from", "horcrux"]).arg(file);
-    import.args(["--chain-id", MOVED, "--threshold", "2", "--home"]).arg(cluster.home(id));
-    let done = import.args(state).output().unwrap();
-    let said = [done.stderr, done.stdout].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
-    if done.status.success() { Ok(said) } else { Err(said) }
+    import.args(["--chain-id", MIGRATED_CHAIN, "--threshold", "2", "--home"]).arg(cluster.home(id));
+    let result = import.args(state).output().unwrap();
+    let output =
+        [result.stderr, result.stdout].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
+    if result.status.success() { Ok(output) } else { Err(output) }
 }
 
-/// Has all members dial the chain's validator from their next start on, and starts them anew, one after the other.
-fn serve(cluster: &mut Cluster, address: &str) {
+/// Adds the chain's node to the settings of all cosigners, and restarts them one at a time.
+fn add_node_and_restart(cluster: &mut Cluster, address: &str) {
     for id in cluster.ids() {
         let path = cluster.home(id).join("cosigner.toml");
         let text = fs::read_to_string(&path).unwrap().replace("validator = []\n", "");
         let validator =
-            format!("\n[[validator]]\nchain_id = \"{MOVED}\"\naddress = \"{address}\"\n");
+            format!("\n[[validator]]\nchain_id = \"{MIGRATED_CHAIN}\"\naddress = \"{address}\"\n");
         fs::write(&path, text + &validator).unwrap();
         cluster.terminate(id);
         cluster.start(id);
@@ -51,22 +52,26 @@ fn serve(cluster: &mut Cluster, address: &str) {
     }
 }
 
-/// Writes a member's share as a shard. Returns what it says, too.
+/// Exports a cosigner's share as a shard. Returns the file and the command's output.
 fn export(cluster: &Cluster, id: usize) -> (PathBuf, String) {
     let out = cluster.directory().join(format!("{id}_shard.json"));
     let mut export = command();
-    export.args(["share", "export", "--to", "horcrux", "--chain-id", MOVED, "--out"]).arg(&out);
-    let done = export.arg("--home").arg(cluster.home(id)).output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    (out, String::from_utf8(done.stdout).unwrap())
+    export
+        .args(["share", "export", "--to", "horcrux", "--chain-id", MIGRATED_CHAIN, "--out"])
+        .arg(&out);
+    let output = export.arg("--home").arg(cluster.home(id)).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    (out, String::from_utf8(output.stdout).unwrap())
 }
 
-/// Two shards sign together, as Horcrux would have them sign.
-fn assert_sign(files: &[PathBuf], dealt: &Dealt) {
+/// Asserts that these shards together produce a valid signature, as they would in Horcrux.
+fn assert_shards_sign(files: &[PathBuf], dealt: &Dealt) {
     let key = VerifyingKey::from_public_key(&dealt.public_key).unwrap();
     let hedge = HedgeSecret::random(&mut SysRng).unwrap();
-    let (mut shares, mut nonces, mut commitments) =
-        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut shares = BTreeMap::new();
+    let mut nonces = BTreeMap::new();
+    let mut commitments = BTreeMap::new();
+
     for file in files {
         let shard: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
         let public_key = [&[0x0a, 0x20], dealt.public_key.as_bytes()].concat();
@@ -79,6 +84,7 @@ fn assert_sign(files: &[PathBuf], dealt: &Dealt) {
         nonces.insert(member, secret);
         commitments.insert(member, public);
     }
+
     let package = SigningPackage::new(&key, &commitments, b"a vote").unwrap();
     let public = shares.iter().map(|(&member, share)| (member, share.verifying_share())).collect();
     let signed = nonces.into_iter().map(|(member, nonces)| {
@@ -89,24 +95,27 @@ fn assert_sign(files: &[PathBuf], dealt: &Dealt) {
 }
 
 #[test]
-fn shards_become_shares_that_go_on_above_the_old_state_and_shards_again() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
+fn horcrux_shards_import_above_the_old_state_and_export_again() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     cluster.start_all();
     let dealt = dealt();
+
     let file = |name: &str, text: &str| {
         let path = cluster.directory().join(name);
         fs::write(&path, text).unwrap();
         path
     };
-    let shards =
-        [1, 2, 3].map(|of| file(&format!("{MOVED}_{of}.json"), &horcrux_shard(&dealt, of)));
-    // One cosigner has given a share at a height that the cluster has not signed.
+    let shards = [1, 2, 3]
+        .map(|id| file(&format!("{MIGRATED_CHAIN}_{id}.json"), &horcrux_shard(&dealt, id)));
+
+    // One Horcrux cosigner has released a partial signature above the cluster's last height.
     let states = [5000, 5001, 4990].map(|height| {
-        let last = Precommit::by(SEED, MOVED, height, 1);
+        let last = Precommit::from_seed(SEED, MIGRATED_CHAIN, height, 1);
         let key = file(&format!("{height}_priv_validator_state.json"), &last.horcrux());
         let share = file(&format!("{height}_share_sign_state.json"), &last.share());
         [key, share].map(|path| path.to_str().unwrap().to_owned())
     });
+
     let import = |cluster: &Cluster, id: usize| {
         let [key, share] = &states[id - 1];
         import(cluster, id, &shards[id - 1], &["--state-file", key, "--state-file", share])
@@ -116,52 +125,59 @@ fn shards_become_shares_that_go_on_above_the_old_state_and_shards_again() {
     assert!(refused.contains("shard belongs to cosigner 2, but this is cosigner 1"), "{refused}");
     let refused = self::import(&cluster, 1, &shards[0], &[]).unwrap_err();
     assert!(refused.contains("--state-height"), "{refused}");
-    let said = import(&cluster, 1).unwrap();
+
+    let output = import(&cluster, 1).unwrap();
     assert!(
-        said.contains(
+        output.contains(
             "cosigner 2 has not imported the key yet\ncosigner 3 has not imported the key yet\n"
         ),
-        "{said}"
+        "{output}"
     );
     import(&cluster, 2).unwrap();
-    // A shard waits in memory.
+
+    // A pending shard is only in memory, so a restart loses it.
     cluster.restart(1);
     cluster.wait_ready(1);
     cluster.wait_all_linked();
-    let said = import(&cluster, 3).unwrap();
-    assert!(said.contains("cosigner 1 has not imported the key yet"), "{said}");
-    let said = import(&cluster, 1).unwrap();
-    assert!(said.contains("shares      2-of-3, generation 1\n"), "{said}");
-    assert!(said.contains(&dealt.public_key.base64()), "{said}");
+    let output = import(&cluster, 3).unwrap();
+    assert!(output.contains("cosigner 1 has not imported the key yet"), "{output}");
+    let output = import(&cluster, 1).unwrap();
+    assert!(output.contains("shares      2-of-3, generation 1\n"), "{output}");
+    assert!(output.contains(&dealt.public_key.base64()), "{output}");
 
-    let mut validator = Asker::listen_for(MOVED);
+    let mut validator = MockNode::listen_for(MIGRATED_CHAIN);
     validator.verify_with(dealt.public_key.clone());
-    serve(&mut cluster, &validator.address());
-    let mut ask = |height, block| validator.ask(&Ask::new(Kind::Precommit, height, block), TIMEOUT);
+    add_node_and_restart(&mut cluster, &validator.address());
+
+    let mut ask =
+        |height, block| validator.ask(&NodeRequest::new(Kind::Precommit, height, block), TIMEOUT);
     for height in [4990, 5000, 5001] {
         let ending = ask(height, [2; 32]);
-        assert!(matches!(ending, Ending::Refused(_)), "height {height}: {ending:?}");
+        assert!(matches!(ending, SignOutcome::Refused(_)), "height {height}: {ending:?}");
     }
     let ending = ask(5002, [2; 32]);
-    assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
 
     for id in cluster.ids() {
         cluster.terminate(id);
     }
+
     let exported = cluster.ids().into_iter().map(|id| export(&cluster, id));
-    let (exported, said): (Vec<PathBuf>, Vec<String>) = exported.unzip();
-    // One member may not have been asked for the last vote.
-    let next = format!("horcrux state set {MOVED} 5003\n");
-    assert!(said.iter().filter(|said| said.contains(&next)).count() >= 2, "{said:?}");
-    assert_sign(&exported[..2], &dealt);
-    assert_sign(&exported[1..], &dealt);
-    let mut next = Cluster::new(Shape::new(2, 3));
+    let (exported, output): (Vec<PathBuf>, Vec<String>) = exported.unzip();
+    // One cosigner may not have taken part in the last vote.
+    let next = format!("horcrux state set {MIGRATED_CHAIN} 5003\n");
+    assert!(output.iter().filter(|output| output.contains(&next)).count() >= 2, "{output:?}");
+    assert_shards_sign(&exported[..2], &dealt);
+    assert_shards_sign(&exported[1..], &dealt);
+
+    let mut next = Cluster::new(ClusterSpec::new(2, 3));
     next.start_all();
     for (id, shard) in (1..).zip(&exported) {
-        let said = self::import(&next, id, shard, &["--state-height", "5003"]).unwrap();
-        assert_eq!(said.contains(&dealt.public_key.base64()), id == 3, "{said}");
+        let output = self::import(&next, id, shard, &["--state-height", "5003"]).unwrap();
+        assert_eq!(output.contains(&dealt.public_key.base64()), id == 3, "{output}");
     }
-    // Horcrux may have signed since: the same height is not named again without a warning.
+
+    // Horcrux may have signed since, so a second export of the same height comes with a warning.
     fs::remove_file(cluster.directory().join("1_shard.json")).unwrap();
     assert!(export(&cluster, 1).1.contains("If another signer has signed since"));
 }

@@ -1,14 +1,14 @@
-//! What holds for every page: checked without running anything.
+//! Static checks of every page of the manual. They run no commands.
 
 use clap::Command;
 
 use super::page::{self, Block};
 use crate::support::code::{root, rust_code};
 
-/// Made from the definitions of the commands: usages and examples, none in a language.
-const COMMANDS: &str = "docs/reference/commands.md";
+/// This page is generated from the CLI definitions. Its blocks have no language tag.
+const COMMANDS_PAGE: &str = "docs/reference/commands.md";
 
-/// The `cosigner` commands among those of a block, each without its first word.
+/// Extracts the `cosigner` commands from shell text, each without the program name.
 fn commands(text: &str) -> Vec<Vec<String>> {
     let text = text.replace("\\\n", " ");
     let lines = text.lines().filter_map(|line| line.split(" # ").next());
@@ -19,32 +19,35 @@ fn commands(text: &str) -> Vec<Vec<String>> {
         let words = command.split_whitespace().skip_while(|word| word.contains('='));
         words.map(str::to_owned).collect::<Vec<_>>()
     });
-    let of_ours = |words: &Vec<String>| words.len() > 1 && words[0] == "cosigner";
-    all.filter(of_ours).map(|words| words[1..].to_vec()).collect()
+
+    let is_cosigner = |words: &Vec<String>| words.len() > 1 && words[0] == "cosigner";
+    all.filter(is_cosigner).map(|words| words[1..].to_vec()).collect()
 }
 
-/// Why the program does not know a command or one of its flags.
-fn unknown(program: &Command, words: &[String]) -> Option<String> {
+/// Returns an error message if `words` name a subcommand or flag that does not exist.
+fn find_unknown(program: &Command, words: &[String]) -> Option<String> {
     let mut command = program;
-    let mut left = words.iter().peekable();
-    while let Some(inner) = left.peek().and_then(|word| command.find_subcommand(word)) {
+    let mut remaining = words.iter().peekable();
+    while let Some(inner) = remaining.peek().and_then(|word| command.find_subcommand(word)) {
         command = inner;
-        left.next();
+        remaining.next();
     }
-    // Else it is a flag, or stands for something, as COMMAND does.
+
+    // Any other word is a flag, or a placeholder such as COMMAND.
     let is_name = |word: &&&String| word.starts_with(|c: char| c.is_ascii_lowercase());
-    let name = left.peek().filter(is_name);
+    let name = remaining.peek().filter(is_name);
     if let (Some(name), true) = (name, command.is_subcommand_required_set()) {
         return Some(format!("there is no command {name}"));
     }
-    let mut flags = left.filter_map(|word| word.strip_prefix("--")?.split('=').next());
+
+    let mut flags = remaining.filter_map(|word| word.strip_prefix("--")?.split('=').next());
     let is_known = |flag: &str| command.get_arguments().any(|arg| arg.get_long() == Some(flag));
     let flag = flags.find(|flag| !is_known(flag))?;
     Some(format!("{} has no --{flag}", command.get_name()))
 }
 
-/// What stands in backticks in the text of a page.
-fn spans(page: &str) -> Vec<String> {
+/// Returns the inline code spans of a page, ignoring fenced blocks.
+fn code_spans(page: &str) -> Vec<String> {
     let prose = page.split("```").step_by(2);
     let paragraphs = prose.flat_map(|text| text.split("\n\n")).map(|text| text.replace('\n', " "));
     let quoted =
@@ -53,47 +56,52 @@ fn spans(page: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_command_and_flag_that_a_page_names_exists() {
+fn every_documented_command_and_flag_exists() {
     let program = cosigner::cli::program();
-    let mut wrong = Vec::new();
+    let mut errors = Vec::new();
     let mut seen = 0;
+
     for path in page::paths() {
         let blocks = page::blocks(&path);
-        let is_typed = |block: &&Block| block.language == "sh" || path == COMMANDS;
+        let is_typed = |block: &&Block| block.language == "sh" || path == COMMANDS_PAGE;
         let mut typed: Vec<_> =
-            blocks.iter().filter(is_typed).flat_map(|it| commands(&it.text)).collect();
-        for span in spans(&page::text(&path)) {
+            blocks.iter().filter(is_typed).flat_map(|block| commands(&block.text)).collect();
+
+        for span in code_spans(&page::text(&path)) {
             let words: Vec<String> = span.split_whitespace().map(str::to_owned).collect();
             if let Some(script) = words.first().filter(|word| word.starts_with("scripts/")) {
                 assert!(root().join(script).exists(), "{path}: there is no {script}");
             }
             typed.extend(commands(&span));
-            // Where a page is about a command, it leaves the program's name out.
+            // A page about a command may omit the program name.
             if words.len() > 1 && program.find_subcommand(&words[0]).is_some() {
                 typed.push(words);
             }
         }
+
         seen += typed.len();
-        wrong.extend(typed.iter().filter_map(|words| {
-            Some(format!("{path}: {}: `{}`", unknown(&program, words)?, words.join(" ")))
+        errors.extend(typed.iter().filter_map(|words| {
+            Some(format!("{path}: {}: `{}`", find_unknown(&program, words)?, words.join(" ")))
         }));
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
     assert!(seen > 200, "{seen}");
 }
 
 #[test]
-fn every_block_has_a_language_and_every_page_with_commands_a_test() {
+fn code_blocks_have_a_language_and_pages_with_commands_have_a_test() {
     let tests = &rust_code(&["tests"])["tests/processes/manual.rs"];
-    for path in page::paths().into_iter().filter(|path| path != COMMANDS) {
+    for path in page::paths().into_iter().filter(|path| path != COMMANDS_PAGE) {
         let blocks = page::blocks(&path);
         for block in &blocks {
-            let place = &block.place;
+            let place = &block.location;
             assert!(
                 !block.language.is_empty(),
                 "{place}: begin commands with ```sh, output with ```text"
             );
         }
+
         let is_tested = tests.contains(&format!("Page::open(\"{path}\")"));
         assert!(
             is_tested || !blocks.iter().any(Block::is_run),

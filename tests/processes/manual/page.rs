@@ -1,7 +1,7 @@
 //! The pages of the manual, and the blocks of commands on them.
 //!
-//! A block of commands has the language `sh`. A test runs it, or a comment above it says why none does:
-//! `<!-- not run: needs a YubiHSM -->`.
+//! A block of commands has the language `sh`. Either a test runs it, or a comment above it gives
+//! the reason why not: `<!-- not run: needs a YubiHSM -->`.
 
 use std::{fs, thread};
 
@@ -9,11 +9,11 @@ use crate::support::code::root;
 
 /// A fenced block.
 pub struct Block {
-    /// Such as `docs/setup.md:31`.
-    pub place: String,
+    /// The file and line, such as `docs/setup.md:31`.
+    pub location: String,
     pub language: String,
     pub text: String,
-    /// Why no test runs it.
+    /// The reason why no test runs this block.
     pub not_run: Option<String>,
 }
 
@@ -23,7 +23,7 @@ impl Block {
     }
 }
 
-/// Everything that a user reads, by its path.
+/// The paths of all pages of the manual.
 pub fn paths() -> Vec<String> {
     let mut paths = ["README.md", "SECURITY.md", "CHANGELOG.md"].map(str::to_owned).to_vec();
     for directory in ["docs", "docs/migrate", "docs/reference", "docs/internals"] {
@@ -41,18 +41,21 @@ pub fn text(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()
 }
 
+/// Parses the fenced blocks of a page.
 pub fn blocks(path: &str) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
-    let (mut is_inside, mut above) = (false, None);
+    let mut is_inside = false;
+    let mut not_run_reason = None;
+
     for (line, number) in text(path).lines().zip(1..) {
         if let Some(language) = line.strip_prefix("```") {
             is_inside = !is_inside;
             if is_inside {
                 blocks.push(Block {
-                    place: format!("{path}:{number}"),
+                    location: format!("{path}:{number}"),
                     language: language.to_owned(),
                     text: String::new(),
-                    not_run: above.take(),
+                    not_run: not_run_reason.take(),
                 });
             }
         } else if is_inside {
@@ -60,42 +63,46 @@ pub fn blocks(path: &str) -> Vec<Block> {
             block.text.push_str(line);
             block.text.push('\n');
         } else {
-            let mark = line.strip_prefix("<!-- not run: ").and_then(|it| it.strip_suffix(" -->"));
-            above = mark.map(str::to_owned);
+            let mark =
+                line.strip_prefix("<!-- not run: ").and_then(|rest| rest.strip_suffix(" -->"));
+            not_run_reason = mark.map(str::to_owned);
         }
     }
+
     blocks
 }
 
-/// The first block of a page that begins like this: a command, or an example of settings.
+/// Returns the first block of a page that starts with `prefix`, in any language.
 #[track_caller]
-pub fn block(path: &str, begins: &str) -> String {
-    let found = blocks(path).into_iter().find(|block| block.text.starts_with(begins));
-    found.unwrap_or_else(|| panic!("no block of {path} begins with {begins:?}")).text
+pub fn block(path: &str, prefix: &str) -> String {
+    let found = blocks(path).into_iter().find(|block| block.text.starts_with(prefix));
+    found.unwrap_or_else(|| panic!("no block of {path} begins with {prefix:?}")).text
 }
 
-/// A page whose commands are run one after the other. Dropped before all of them were, it fails the test.
+/// The runnable blocks of a page. Dropping it fails the test if any block has not been taken.
 pub struct Page {
-    left: Vec<Block>,
+    remaining: Vec<Block>,
 }
 
 impl Page {
     pub fn open(path: &str) -> Self {
-        Self { left: blocks(path).into_iter().filter(Block::is_run).collect() }
+        Self { remaining: blocks(path).into_iter().filter(Block::is_run).collect() }
     }
 
-    /// The next block that begins like this.
+    /// Removes and returns the next block that starts with `prefix`.
     #[track_caller]
-    pub fn take(&mut self, begins: &str) -> String {
-        let found = self.left.iter().position(|block| block.text.starts_with(begins));
-        let found = found.unwrap_or_else(|| panic!("no block is left that begins with {begins:?}"));
-        self.left.remove(found).text
+    pub fn take(&mut self, prefix: &str) -> String {
+        let found = self.remaining.iter().position(|block| block.text.starts_with(prefix));
+        let found = found.unwrap_or_else(|| panic!("no block is left that begins with {prefix:?}"));
+        self.remaining.remove(found).text
     }
 }
 
 impl Drop for Page {
     fn drop(&mut self) {
-        if let (Some(Block { place, text, .. }), false) = (self.left.first(), thread::panicking()) {
+        if let (Some(Block { location: place, text, .. }), false) =
+            (self.remaining.first(), thread::panicking())
+        {
             panic!(
                 "{place}: run this in tests/processes/manual.rs, or write why not above it, as in `<!-- not run: needs a YubiHSM -->`:\n{text}"
             );

@@ -1,56 +1,62 @@
-//! Members get other certificates while their cluster signs.
+//! Certificate rotation while the cluster is signing.
 
 use std::fs;
 use std::sync::atomic::AtomicBool;
 use std::thread;
 
-use crate::support::asker::Asker;
+use crate::support::asker::MockNode;
 use crate::support::certificates::{
     accept, certificate, next, others, shown_by_others, wait_renewed,
 };
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::votes::{Stop, vote_until};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
-/// With its former certificate nobody takes a member in.
-fn former_certificate_is_refused(cluster: &mut Cluster, id: usize) {
-    let told = format!("former certificate of member {id}");
-    let (key, away) = (cluster.home(id).join("certificate.key"), cluster.home(id).join("away"));
+/// Asserts that no peer accepts a cosigner that presents its previous certificate.
+fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {
+    let message = format!("former certificate of member {id}");
+    let key = cluster.home(id).join("certificate.key");
+    let moved = cluster.home(id).join("away");
+
     cluster.terminate(id);
-    fs::rename(&key, &away).unwrap();
+    fs::rename(&key, &moved).unwrap();
     cluster.start(id);
-    let refused = || others(id).all(|other| cluster.log(other).contains(&told));
+
+    let refused = || others(id).all(|other| cluster.log(other).contains(&message));
     wait::until(TIMEOUT, || "the former certificate to be refused".into(), refused);
     let linked = cluster.status(id)["members"]
         .as_array()
         .unwrap()
         .iter()
-        .filter(|it| it["connected"] == true)
+        .filter(|member| member["connected"] == true)
         .count();
     assert!(linked <= 1, "it is connected to nobody but itself");
+
     cluster.terminate(id);
-    fs::rename(&away, &key).unwrap();
+    fs::rename(&moved, &key).unwrap();
     cluster.start(id);
     cluster.wait_ready(id);
     cluster.wait_all_linked();
 }
 
 #[test]
-fn a_cluster_signs_while_all_its_members_get_other_certificates() {
-    let mut validator = Asker::listen();
-    let shape = Shape::new(2, 3).validator_of_all(&validator.address());
+fn cluster_keeps_signing_while_all_certificates_are_rotated() {
+    let mut node = MockNode::listen();
+    let shape = ClusterSpec::new(2, 3).validator_of_all(&node.address());
     let mut cluster = Cluster::new(shape);
-    validator.verify_with(cluster.public_key());
+    node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();
+
     let list = fs::read(cluster.home(1).join("cluster.toml")).unwrap();
     let stopped = AtomicBool::new(false);
     let votes = thread::scope(|scope| {
-        let votes = scope.spawn(|| vote_until(&stopped, &mut validator));
+        let votes = scope.spawn(|| vote_until(&stopped, &mut node));
         let stop = Stop(&stopped);
 
-        // Member 1, as the manual has it; `use` does nothing before all others are ready for it.
+        // Cosigner 1 follows the manual. `use` is refused until all peers accept the new
+        // certificate.
         let new = next(&cluster, 1);
         assert_eq!(next(&cluster, 1), new, "the same when it is run again");
         let refused = certificate(&cluster, 1, &["use"]).unwrap_err();
@@ -63,7 +69,7 @@ fn a_cluster_signs_while_all_its_members_get_other_certificates() {
         cluster.wait_all_linked();
         wait_renewed(&cluster, 1, &new);
 
-        // Member 2: both sides are killed on the way, and it is finished afterwards.
+        // Cosigner 2 and a peer are killed during the rotation, which is completed afterwards.
         let new = next(&cluster, 2);
         accept(&cluster, 2, &new);
         for id in [3, 2] {
@@ -71,7 +77,9 @@ fn a_cluster_signs_while_all_its_members_get_other_certificates() {
             cluster.wait_ready(id);
             cluster.wait_all_linked();
         }
-        assert!(shown_by_others(&cluster, 2).iter().all(|it| it.contains("next, not used yet")));
+        assert!(
+            shown_by_others(&cluster, 2).iter().all(|shown| shown.contains("next, not used yet"))
+        );
         certificate(&cluster, 2, &["use"]).unwrap();
         cluster.restart(2);
         cluster.restart(2);
@@ -79,7 +87,7 @@ fn a_cluster_signs_while_all_its_members_get_other_certificates() {
         cluster.wait_all_linked();
         wait_renewed(&cluster, 2, &new);
 
-        // Member 3: begun, taken back, begun again.
+        // Cosigner 3 starts a rotation, cancels it, and starts another.
         let new = next(&cluster, 3);
         accept(&cluster, 3, &new);
         certificate(&cluster, 3, &["cancel"]).unwrap();
@@ -94,21 +102,24 @@ fn a_cluster_signs_while_all_its_members_get_other_certificates() {
         cluster.wait_ready(3);
         cluster.wait_all_linked();
 
-        former_certificate_is_refused(&mut cluster, 3);
+        assert_previous_certificate_refused(&mut cluster, 3);
         drop(stop);
         votes.join().unwrap().len()
     });
+
     println!("{votes} votes, none lost");
     for id in cluster.ids() {
         assert_eq!(fs::read(cluster.home(id).join("cluster.toml")).unwrap(), list, "as it was");
     }
 }
 
+/// A cosigner that was offline during a rotation logs the command that accepts the new certificate.
 #[test]
-fn a_member_that_was_away_is_told_what_to_run() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
+fn cosigner_offline_during_rotation_logs_the_accept_command() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     cluster.start_all();
     cluster.terminate(3);
+
     let new = next(&cluster, 2);
     certificate(&cluster, 1, &["accept", "2", &new]).unwrap();
     let refused = certificate(&cluster, 2, &["use"]).unwrap_err();
@@ -116,13 +127,15 @@ fn a_member_that_was_away_is_told_what_to_run() {
     certificate(&cluster, 2, &["use", "--without", "3"]).unwrap();
     cluster.restart(2);
     cluster.wait_ready(2);
+
     cluster.start(3);
-    // Member 3 is dialled by member 2, and dials it for Raft.
-    let told = || cluster.log(3).contains("use `cosigner certificate accept`");
-    wait::until(TIMEOUT, || "member 3 to say what to run".into(), told);
+    // Cosigner 2 dials cosigner 3, which in turn dials it for Raft.
+    let is_logged = || cluster.log(3).contains("use `cosigner certificate accept`");
+    wait::until(TIMEOUT, || "member 3 to say what to run".into(), is_logged);
     certificate(&cluster, 3, &["accept", "2", &new]).unwrap();
     cluster.wait_all_linked();
-    // A stopped member is told for its next start.
+
+    // A stopped cosigner can accept a certificate for its next start.
     cluster.terminate(1);
     let next = next(&cluster, 3);
     certificate(&cluster, 1, &["accept", "3", &next]).unwrap();

@@ -1,31 +1,31 @@
-//! `cosigner drain`, and the same care after SIGTERM.
+//! `cosigner drain`, and the same graceful shutdown after SIGTERM.
 
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
-/// Time between two votes. Faster ones would reach the limit of a height jump.
-const PACE: Duration = Duration::from_millis(10);
+/// Faster votes would reach the height jump limit.
+const VOTE_INTERVAL: Duration = Duration::from_millis(10);
 
 fn drain(cluster: &Cluster, id: usize, flags: &[&str]) -> Output {
     command().arg("drain").args(flags).arg("--home").arg(cluster.home(id)).output().unwrap()
 }
 
-fn assert_refused(output: &Output, says: &[&str]) {
+fn assert_refused(output: &Output, expected: &[&str]) {
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{text}");
-    for part in says {
+    for part in expected {
         assert!(text.contains(part), "{part}: {text}");
     }
 }
 
-/// Whether a member that has ended knew that another one led.
+/// Whether the last leader that a stopped cosigner logged was another cosigner.
 fn has_seen_successor(cluster: &Cluster, id: usize) -> bool {
     let log = cluster.log(id);
     let mut leaders = log.lines().filter(|line| line.contains("the cluster has a leader"));
@@ -33,20 +33,23 @@ fn has_seen_successor(cluster: &Cluster, id: usize) -> bool {
     last["leader"].as_str().unwrap().parse::<usize>().unwrap() != id
 }
 
-fn precommit(height: i64) -> Ask {
-    Ask::new(Kind::Precommit, height, [7; 32])
+fn precommit(height: i64) -> NodeRequest {
+    NodeRequest::new(Kind::Precommit, height, [7; 32])
 }
 
+/// No vote is lost while the cosigner that is the leader and has the node's connection is drained.
 #[test]
-fn a_member_that_leads_and_has_the_validator_is_drained_while_every_vote_is_signed() {
-    let mut asker = Asker::listen();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
+fn draining_the_leader_with_the_node_connection_loses_no_vote() {
+    let mut asker = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
     cluster.start_all();
     asker.verify_with(cluster.public_key());
-    assert!(matches!(asker.ask(&precommit(1), TIMEOUT), Ending::Signed(_)));
+    assert!(matches!(asker.ask(&precommit(1), TIMEOUT), SignOutcome::Signed(_)));
+
     let drained = wait::some(TIMEOUT, || "the validator's cosigner".into(), || cluster.holder());
     let lead = || {
-        // A silent validator is let go, and another member would get it.
+        // Keep the connection active. A silent node is disconnected, and another cosigner would get
+        // it.
         assert!(asker.ask_public_key(TIMEOUT).is_some());
         let leading = cluster.wait_leader();
         if leading != drained {
@@ -59,24 +62,27 @@ fn a_member_that_leads_and_has_the_validator_is_drained_while_every_vote_is_sign
     wait::until(TIMEOUT, || format!("member {drained} to lead"), lead);
 
     let finished = AtomicBool::new(false);
-    let (said, height) = thread::scope(|scope| {
+    let (output, height) = thread::scope(|scope| {
         let votes = scope.spawn(|| {
             let mut height = 1;
             while height == 1 || !finished.load(Ordering::SeqCst) {
                 height += 1;
                 let ending = asker.ask(&precommit(height), TIMEOUT);
-                assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
-                thread::sleep(PACE);
+                assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+                thread::sleep(VOTE_INTERVAL);
             }
             height
         });
-        let said = drain(&cluster, drained, &[]);
+
+        let output = drain(&cluster, drained, &[]);
         finished.store(true, Ordering::SeqCst);
-        (said, votes.join().unwrap())
+        (output, votes.join().unwrap())
     });
-    assert!(matches!(asker.ask(&precommit(height + 1), TIMEOUT), Ending::Signed(_)));
-    let text = String::from_utf8(said.stdout).unwrap();
-    assert!(said.status.success(), "{text}{}", String::from_utf8_lossy(&said.stderr));
+
+    assert!(matches!(asker.ask(&precommit(height + 1), TIMEOUT), SignOutcome::Signed(_)));
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
+
     let lines: Vec<&str> = text.lines().collect();
     assert!(
         lines[0].ends_with(" is the leader") && !lines[0].contains(&drained.to_string()),
@@ -84,12 +90,12 @@ fn a_member_that_leads_and_has_the_validator_is_drained_while_every_vote_is_sign
     );
     assert!(lines[1].ends_with("disconnecting from its node"), "{text}");
     assert_eq!(lines[2..], ["stopped"]);
-    // The command has waited for this: nothing is left to wait for.
+    // `drain` returns only after the process has exited.
     assert_eq!(cluster.ended(drained).and_then(|status| status.code()), Some(0));
 }
 
 #[test]
-fn a_leader_hands_over_before_it_ends_by_sigterm() {
+fn leader_transfers_leadership_before_exiting_on_sigterm() {
     let mut cluster = Cluster::split(2, 3);
     cluster.start_all();
     let leader = cluster.wait_leader();
@@ -97,18 +103,20 @@ fn a_leader_hands_over_before_it_ends_by_sigterm() {
     assert!(has_seen_successor(&cluster, leader));
 }
 
+/// `drain` is refused without `--force` if the remaining cosigners could not sign.
 #[test]
-fn a_member_without_which_the_others_cannot_sign_goes_on_unless_it_is_forced() {
-    let mut asker = Asker::listen();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
+fn drain_requires_force_if_the_remaining_cosigners_cannot_sign() {
+    let mut asker = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
     cluster.start_all();
     asker.verify_with(cluster.public_key());
+
     cluster.kill(3);
-    let sees_it = || cluster.status(1)["members"][2]["connected"] == false;
-    wait::until(TIMEOUT, || "member 1 to miss member 3".into(), sees_it);
-    let says = ["needs 2 cosigners", "only cosigner 2 can sign", "--force"];
-    assert_refused(&drain(&cluster, 1, &[]), &says);
-    assert!(matches!(asker.ask(&precommit(1), TIMEOUT), Ending::Signed(_)));
+    let is_disconnected = || cluster.status(1)["members"][2]["connected"] == false;
+    wait::until(TIMEOUT, || "member 1 to miss member 3".into(), is_disconnected);
+    let expected = ["needs 2 cosigners", "only cosigner 2 can sign", "--force"];
+    assert_refused(&drain(&cluster, 1, &[]), &expected);
+    assert!(matches!(asker.ask(&precommit(1), TIMEOUT), SignOutcome::Signed(_)));
 
     let forced = drain(&cluster, 1, &["--force"]);
     assert!(forced.status.success(), "{}", String::from_utf8_lossy(&forced.stderr));
@@ -116,9 +124,10 @@ fn a_member_without_which_the_others_cannot_sign_goes_on_unless_it_is_forced() {
     assert_refused(&drain(&cluster, 1, &[]), &["no cosigner is listening"]);
 }
 
+/// A standalone signer is drained only with `--force`.
 #[test]
-fn a_node_alone_is_stopped_only_by_force() {
-    let mut cluster = Cluster::new(Shape::file(1));
+fn drain_requires_force_for_a_standalone_signer() {
+    let mut cluster = Cluster::new(ClusterSpec::file(1));
     cluster.start(1);
     cluster.wait_ready(1);
     assert_refused(&drain(&cluster, 1, &[]), &["standalone signer", "--force"]);

@@ -1,46 +1,50 @@
-//! `cosigner explain`: why a vote was signed, refused or missed, from what all members remember.
+//! `cosigner explain`: why a vote was signed, refused or missed, according to the events that all
+//! cosigners have recorded.
 
 use serde_json::Value;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::hand_over;
-use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::votes::{signs, started};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
-/// What the command prints on the machine of member 1.
+/// Runs `cosigner explain` against cosigner 1, and returns its stdout.
 fn explain(cluster: &Cluster, args: &[&str]) -> String {
     let mut command = command();
     command.arg("explain").args(args).arg("--ops-listen").arg(cluster.ops(1).to_string());
-    let done = command.output().unwrap();
-    assert!(done.status.success(), "{done:?}");
-    String::from_utf8(done.stdout).unwrap()
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[test]
-fn the_story_of_a_vote_is_gathered_from_all_members() {
-    let mut asker = Asker::listen();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator(1, asker.address()));
+fn explain_collects_the_events_of_a_vote_from_all_cosigners() {
+    let mut asker = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, asker.address()));
     asker.verify_with(cluster.public_key());
     cluster.start_all();
-    // A vote that another member has replicated before it is counted hides the gap before it.
+
+    // Make cosigner 1 the leader. If a peer replicated a vote before cosigner 1 counted it, the gap
+    // before that vote would be hidden.
     hand_over(&cluster, 1);
-    // Height 4 is left out, and at 6 another block is asked for after the first.
+
+    // Skip height 4, and request a second, conflicting block at height 6.
     for height in [1, 2, 3, 5, 6] {
         for kind in [Kind::Prevote, Kind::Precommit] {
-            let ending = asker.ask(&Ask::new(kind, height, [1; 32]), TIMEOUT);
-            assert!(matches!(ending, Ending::Signed(_)), "{height}: {ending:?}");
+            let ending = asker.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
+            assert!(matches!(ending, SignOutcome::Signed(_)), "{height}: {ending:?}");
         }
     }
-    let conflict = asker.ask(&Ask::new(Kind::Precommit, 6, [2; 32]), TIMEOUT);
+    let conflict = asker.ask(&NodeRequest::new(Kind::Precommit, 6, [2; 32]), TIMEOUT);
     assert!(
-        matches!(&conflict, Ending::Refused(text) if text.contains("conflicting data")),
+        matches!(&conflict, SignOutcome::Refused(text) if text.contains("conflicting data")),
         "{conflict:?}"
     );
 
-    // Events are kept a moment after the answer.
-    let told = |place: &str| -> Value {
+    // Events are recorded shortly after the response.
+    let explain_json = |place: &str| -> Value {
         serde_json::from_str(&explain(&cluster, &[place, "--json"])).unwrap()
     };
     let events = |answer: &Value, what: &str| {
@@ -48,18 +52,19 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
         let events = members.flat_map(|member| member["events"].as_array().unwrap());
         events.filter(|event| event["step"] == 3 && event.get(what).is_some()).count()
     };
-    let is_whole = || {
-        let answer = told("6");
+    let is_complete = || {
+        let answer = explain_json("6");
         events(&answer, "answered") == 2 && events(&answer, "written") >= 2
     };
-    wait::until(TIMEOUT, || told("6").to_string(), is_whole);
+    wait::until(TIMEOUT, || explain_json("6").to_string(), is_complete);
 
-    let signed = told("5");
+    let signed = explain_json("5");
     assert_eq!(signed["verdict"], "signed", "{signed}");
     assert_eq!(events(&signed, "coordinated"), 1, "{signed}");
     assert!(events(&signed, "written") >= 2, "a quorum has written it: {signed}");
-    assert_eq!(told("4")["verdict"], "never_asked");
-    assert_eq!(told("9")["verdict"], "not_reached");
+    assert_eq!(explain_json("4")["verdict"], "never_asked");
+    assert_eq!(explain_json("9")["verdict"], "not_reached");
+
     let text = explain(&cluster, &["6"]);
     for part in ["signed in time", "conflicting_data", "watermark written in", "coordinated"] {
         assert!(text.contains(part), "{part}: {text}");
@@ -67,7 +72,7 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
     let missed = explain(&cluster, &["--missed"]);
     assert!(missed.starts_with("4  not requested by any node\n"), "{missed}");
 
-    // A member that is away is named, and the others still tell their part.
+    // An offline cosigner is named, and the others still report their events.
     cluster.kill(3);
     let text = explain(&cluster, &["5"]);
     assert!(text.contains("signed in time") && text.contains("no response: cosigner 3"), "{text}");
@@ -81,7 +86,7 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
         assert!(metrics.lines().any(|found| found == line), "{line} in\n{metrics}");
     }
 
-    // What is remembered outlives the process.
+    // The events survive a restart.
     cluster.terminate(1);
     cluster.start(1);
     wait::until(TIMEOUT, || cluster.log(1), || cluster.try_status(1).is_some());
@@ -90,8 +95,8 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
 }
 
 #[test]
-fn a_vote_that_waited_for_a_frozen_cosigner_is_late() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn explain_names_the_frozen_cosigner_that_delayed_a_vote() {
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
     (2..=8).for_each(|height| signs(&mut asker, height));
     let frozen = cluster.holder().unwrap();
 
@@ -104,11 +109,12 @@ fn a_vote_that_waited_for_a_frozen_cosigner_is_late() {
             .map_or(true, |status| status.contains("(stopped)"))
     };
     wait::until(TIMEOUT, || "all threads to stop".into(), || threads().all(is_stopped));
+
     signs(&mut asker, 9);
     cluster.cont(frozen);
 
-    let story = || explain(&cluster, &["9"]);
-    wait::until(TIMEOUT, story, || {
-        story().contains(&format!("cosigner {frozen}, which had stopped"))
+    let explanation = || explain(&cluster, &["9"]);
+    wait::until(TIMEOUT, explanation, || {
+        explanation().contains(&format!("cosigner {frozen}, which had stopped"))
     });
 }

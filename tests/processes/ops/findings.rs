@@ -1,5 +1,5 @@
-//! What is wrong is said by every member on every surface, and what the remedy says mends it. Each test looks at a healthy
-//! cluster, breaks something, reads the remedy, does that, and looks again.
+//! Every cosigner reports a problem on every interface, and the suggested remedy fixes it. Each
+//! test checks a healthy cluster, breaks something, reads the remedy, applies it, and checks again.
 
 mod blocks;
 mod machines;
@@ -10,55 +10,59 @@ use std::fs;
 use cosigner::types::PublicKey;
 use serde_json::Value;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::{said, told};
-use crate::support::cluster::{CHAIN, Cluster, Shape, command, edit};
-use crate::support::findings::{found, get};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cli::{output_of, run_ok};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
+use crate::support::findings::{get, wait_finding};
 use crate::support::holders::{admit, reload, reshare, without_reload};
-use crate::support::staged::wait_proven;
+use crate::support::staged::wait_recovered;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, key, wait};
 
 const SECOND: &str = "second-1";
 
-/// A 2-of-3 cluster, its validator, and the last height that was signed.
-struct Day {
+/// A cluster (usually 2-of-3), its mock node, and the last signed height.
+struct Scenario {
     cluster: Cluster,
-    asker: Asker,
+    asker: MockNode,
     height: i64,
 }
 
-/// The arguments of the first command in a text that begins with these words.
+/// Finds the first `cosigner` command in `text` that starts with `words`, and returns its
+/// arguments.
 fn command_in(text: &str, words: &str) -> Vec<String> {
-    let mut commands = text.split(['`', '\n']).filter_map(|it| it.trim().strip_prefix("cosigner "));
-    let found = commands.find(|it| it.starts_with(words));
+    let mut commands =
+        text.split(['`', '\n']).filter_map(|part| part.trim().strip_prefix("cosigner "));
+    let found = commands.find(|arguments| arguments.starts_with(words));
     found.unwrap_or_else(|| panic!("no {words} in {text}")).split(' ').map(str::to_owned).collect()
 }
 
-impl Day {
-    /// Not started yet.
-    fn prepared(shape: Shape) -> Self {
-        let mut asker = Asker::listen();
+impl Scenario {
+    /// Creates the cluster without starting it.
+    fn new(shape: ClusterSpec) -> Self {
+        let mut asker = MockNode::listen();
         let cluster = Cluster::new(shape.validator_of_all(&asker.address()));
         asker.verify_with(cluster.public_key());
         Self { cluster, asker, height: 0 }
     }
 
-    fn begin() -> Self {
-        Self::prepared(Shape::new(2, 3)).started()
+    /// Starts a healthy 2-of-3 cluster.
+    fn start_default() -> Self {
+        Self::new(ClusterSpec::new(2, 3)).started()
     }
 
     fn started(mut self) -> Self {
         self.cluster.start_all();
-        self.is_well();
+        self.assert_healthy();
         self
     }
 
-    /// One more chain for homes that do not run, and its validator.
-    fn second_chain(&self) -> Asker {
-        let (file, mut asker) =
-            (self.cluster.directory().join("second.json"), Asker::listen_for(SECOND));
+    /// Adds a second chain to the stopped cosigners, and returns its mock node.
+    fn add_second_chain(&self) -> MockNode {
+        let file = self.cluster.directory().join("second.json");
+        let mut asker = MockNode::listen_for(SECOND);
         asker.verify_with(PublicKey::ed25519(key::write_throwaway(&file)));
+
         let mut split = command();
         split.args(["split-key", "--chain-id", SECOND, "--threshold", "2", "--never-signed"]);
         split.args(["--validator", &asker.address(), "--key-file"]).arg(file).arg("--join");
@@ -68,31 +72,37 @@ impl Day {
     }
 
     #[track_caller]
-    fn signs(&mut self) {
+    fn sign_next(&mut self) {
         self.height += 1;
-        let signed = self.asker.ask(&Ask::new(Kind::Precommit, self.height, [7; 32]), TIMEOUT);
-        assert!(matches!(signed, Ending::Signed(_)), "{signed:?}");
+        let signed =
+            self.asker.ask(&NodeRequest::new(Kind::Precommit, self.height, [7; 32]), TIMEOUT);
+        assert!(matches!(signed, SignOutcome::Signed(_)), "{signed:?}");
     }
 
-    /// A vote is signed, and no surface of any member has a finding, but for those that are `known`.
+    /// Gets a vote signed, and waits until no cosigner reports a finding other than those in
+    /// `known`. If `known` is empty, it also checks `/readyz`, the status page, the metrics and
+    /// `status`.
     #[track_caller]
-    fn is_well_but(&mut self, known: &[&str]) {
-        self.signs();
+    fn assert_healthy_except(&mut self, known: &[&str]) {
+        self.sign_next();
+
         for id in self.cluster.ids() {
             let cluster = &self.cluster;
-            let is_known = |it: &Value| known.contains(&it["word"].as_str().unwrap());
+            let is_known = |finding: &Value| known.contains(&finding["word"].as_str().unwrap());
             let has_none =
                 |status: Value| status["findings"].as_array().unwrap().iter().all(is_known);
-            let is_well = || {
+            let is_healthy = || {
                 get(cluster, id, "/readyz") == "ready\n"
                     && get(cluster, id, "/").contains("all is well")
                     && !get(cluster, id, "/metrics").contains("cosigner_finding{")
                     && !["WARNING", "PROBLEM"]
                         .iter()
-                        .any(|it| said(cluster, id, &["status"]).contains(it))
+                        .any(|level| output_of(cluster, id, &["status"]).contains(level))
             };
-            let holds =
-                || cluster.try_status(id).is_some_and(has_none) && (!known.is_empty() || is_well());
+
+            let holds = || {
+                cluster.try_status(id).is_some_and(has_none) && (!known.is_empty() || is_healthy())
+            };
             wait::until(
                 TIMEOUT,
                 || format!("member {id}; it says {}", get(cluster, id, "/")),
@@ -102,19 +112,20 @@ impl Day {
     }
 
     #[track_caller]
-    fn is_well(&mut self) {
-        self.is_well_but(&[]);
+    fn assert_healthy(&mut self) {
+        self.assert_healthy_except(&[]);
     }
 
-    /// Runs the command of a text that begins with these words. Returns what it prints.
+    /// Runs the command in `text` that starts with `words`, with `height` for `H`. Returns its
+    /// output.
     fn run(&self, id: usize, text: &str, words: &str, height: i64) -> String {
         let args = command_in(text, words).into_iter();
         let args: Vec<String> =
-            args.map(|it| if it == "H" { height.to_string() } else { it }).collect();
-        told(self.cluster.home(id), &args.iter().map(String::as_str).collect::<Vec<_>>(), "")
+            args.map(|arg| if arg == "H" { height.to_string() } else { arg }).collect();
+        run_ok(self.cluster.home(id), &args.iter().map(String::as_str).collect::<Vec<_>>(), "")
     }
 
-    /// The same on all members, all stopped.
+    /// Stops all cosigners, runs the command on each, and starts them again.
     fn run_on_all_stopped(&mut self, text: &str, words: &str, height: i64) {
         let ids = self.cluster.ids();
         ids.iter().for_each(|id| self.cluster.terminate(*id));
@@ -123,15 +134,16 @@ impl Day {
         self.height = height;
     }
 
-    /// Restarts a member with other settings.
+    /// Restarts a cosigner with changed settings.
     fn restart_with(&mut self, id: usize, change: impl FnOnce(String) -> String) {
         self.cluster.terminate(id);
         edit(&self.cluster, id, change);
         self.cluster.start(id);
     }
 
-    /// Does what `certificate renew` prints for member 2, and restarts it.
-    fn renew_second(&mut self, text: &str) {
+    /// Rotates the certificate of cosigner 2 with the commands that `certificate renew` prints, and
+    /// restarts it.
+    fn rotate_second_certificate(&mut self, text: &str) {
         let steps = self.run(2, text, "certificate renew", 0);
         for id in [1, 3] {
             self.run(id, &steps, "certificate accept", 0);
@@ -141,336 +153,398 @@ impl Day {
     }
 }
 
+/// Findings name the offline cosigners, and the status shows how many more may fail.
 #[test]
-fn members_that_are_down_are_named_with_what_the_cluster_can_still_lose() {
-    let mut day = Day::begin();
-    assert!(get(&day.cluster, 1, "/").contains("the cluster can lose 1 cosigner"));
-    day.cluster.kill(3);
+fn offline_cosigners_and_remaining_redundancy_are_reported() {
+    let mut scenario = Scenario::start_default();
+    assert!(get(&scenario.cluster, 1, "/").contains("the cluster can lose 1 cosigner"));
+
+    scenario.cluster.kill(3);
     for id in [1, 2] {
-        let finding = found(&day.cluster, id, "member_away");
+        let finding = wait_finding(&scenario.cluster, id, "member_away");
         assert!(
             finding.contains("start it") && finding.contains("do not reboot another"),
             "{finding}"
         );
     }
-    day.cluster.kill(2);
-    assert!(found(&day.cluster, 1, "below_threshold").contains("cosigners 2 and 3 are down"));
+
+    scenario.cluster.kill(2);
+    assert!(
+        wait_finding(&scenario.cluster, 1, "below_threshold")
+            .contains("cosigners 2 and 3 are down")
+    );
     let is_logged = || {
         ["nothing can be signed", "\"member_away\""]
             .iter()
-            .all(|it| day.cluster.log(1).contains(it))
+            .all(|text| scenario.cluster.log(1).contains(text))
     };
-    wait::until(TIMEOUT, || day.cluster.log(1), is_logged);
-    day.cluster.start(2);
-    day.cluster.start(3);
-    day.cluster.wait_all_ready();
-    day.is_well();
+    wait::until(TIMEOUT, || scenario.cluster.log(1), is_logged);
+
+    scenario.cluster.start(2);
+    scenario.cluster.start(3);
+    scenario.cluster.wait_all_ready();
+    scenario.assert_healthy();
 }
 
+/// A cluster without redundancy and a standalone signer both count as healthy.
 #[test]
-fn a_cluster_in_which_all_must_sign_and_a_node_alone_are_well() {
-    for (shape, fact) in
-        [(Shape::new(2, 2), "no redundancy left"), (Shape::file(1), "standalone signer")]
-    {
-        let day = Day::prepared(shape).started();
-        assert!(get(&day.cluster, 1, "/").contains(fact));
+fn cluster_without_redundancy_and_standalone_signer_are_healthy() {
+    for (shape, fact) in [
+        (ClusterSpec::new(2, 2), "no redundancy left"),
+        (ClusterSpec::file(1), "standalone signer"),
+    ] {
+        let scenario = Scenario::new(shape).started();
+        assert!(get(&scenario.cluster, 1, "/").contains(fact));
     }
 }
 
+/// All cosigners report a stale share until a reshare replaces it.
 #[test]
-fn a_share_that_does_not_fit_is_told_by_all_until_it_is_renewed() {
-    let mut day = Day::begin();
-    let (home, backup) = (day.cluster.home(2).to_owned(), day.cluster.directory().join("backup"));
+fn stale_share_is_reported_by_all_cosigners_until_a_reshare() {
+    let mut scenario = Scenario::start_default();
+    let home = scenario.cluster.home(2).to_owned();
+    let backup = scenario.cluster.directory().join("backup");
     disk::copy(&home, &backup);
-    reshare(&day.cluster, 1, &[]).unwrap();
-    day.is_well();
+    reshare(&scenario.cluster, 1, &[]).unwrap();
+    scenario.assert_healthy();
 
-    // The keys come back from before the renewal, with the list that belongs to them.
-    day.cluster.terminate(2);
+    // Restore the keys from before the reshare, together with the matching member list.
+    scenario.cluster.terminate(2);
     disk::copy(&backup.join("keys"), &home.join("keys"));
     fs::copy(backup.join("cluster.toml"), home.join("cluster.toml")).unwrap();
-    day.cluster.start(2);
+    scenario.cluster.start(2);
+
     let remedy = "run `cosigner reshare` on another cosigner";
-    assert!(found(&day.cluster, 2, "former_share").contains(remedy));
-    assert!(get(&day.cluster, 2, "/readyz").starts_with("former_share: "));
+    assert!(wait_finding(&scenario.cluster, 2, "former_share").contains(remedy));
+    assert!(get(&scenario.cluster, 2, "/readyz").starts_with("former_share: "));
     let [finding, _] = [1, 3].map(|id| {
         let named = format!("chain {CHAIN}: cosigner 2 cannot sign");
-        let says = || found(&day.cluster, id, "member_unable");
-        wait::some(TIMEOUT, says, || {
-            Some(says()).filter(|it| it.contains(&named) && it.contains(remedy))
+        let current_finding = || wait_finding(&scenario.cluster, id, "member_unable");
+        wait::some(TIMEOUT, current_finding, || {
+            Some(current_finding()).filter(|text| text.contains(&named) && text.contains(remedy))
         })
     });
-    let drain = command().args(["drain", "--home"]).arg(day.cluster.home(3)).output().unwrap();
+
+    let drain = command().args(["drain", "--home"]).arg(scenario.cluster.home(3)).output().unwrap();
     let refused = String::from_utf8(drain.stderr).unwrap();
     assert!(!drain.status.success() && refused.contains(remedy), "{refused}");
 
-    day.run(1, &finding, "reshare", 0);
-    day.is_well();
-    day.cluster.terminate(3);
-    day.signs();
+    scenario.run(1, &finding, "reshare", 0);
+    scenario.assert_healthy();
+    scenario.cluster.terminate(3);
+    scenario.sign_next();
 }
 
+/// A cosigner with a previous certificate reports why its peers reject it, and the remedy works.
 #[test]
-fn a_member_with_a_former_certificate_is_told_so_in_the_words_of_the_others() {
-    let mut day = Day::begin();
-    let image = disk::snapshot(&mut day.cluster, 2, ".", "before");
-    day.renew_second("`cosigner certificate renew`");
-    day.is_well();
-    day.cluster.terminate(2);
-    disk::copy(&image, day.cluster.home(2));
-    day.cluster.start(2);
+fn cosigner_with_a_previous_certificate_reports_why_peers_reject_it() {
+    let mut scenario = Scenario::start_default();
+    let image = disk::snapshot(&mut scenario.cluster, 2, ".", "before");
+    scenario.rotate_second_certificate("`cosigner certificate renew`");
+    scenario.assert_healthy();
+
+    scenario.cluster.terminate(2);
+    disk::copy(&image, scenario.cluster.home(2));
+    scenario.cluster.start(2);
     for id in [1, 3] {
         assert!(
-            found(&day.cluster, id, "link_refused").contains("previous certificate of cosigner 2")
+            wait_finding(&scenario.cluster, id, "link_refused")
+                .contains("previous certificate of cosigner 2")
         );
     }
-    let finding = found(&day.cluster, 2, "link_refused");
+
+    let finding = wait_finding(&scenario.cluster, 2, "link_refused");
     assert!(
         finding
             .contains("rejecting cosigner 2, which presents a certificate from before a rotation"),
         "{finding}"
     );
-    let readyz = || get(&day.cluster, 2, "/readyz");
+
+    let readyz = || get(&scenario.cluster, 2, "/readyz");
     wait::until(TIMEOUT, readyz, || !readyz().contains("start"));
     assert!(
         readyz().contains("certificate renew") && !readyz().contains("trust-disk"),
         "{}",
         readyz()
     );
-    day.renew_second(&finding);
-    day.is_well();
+
+    scenario.rotate_second_certificate(&finding);
+    scenario.assert_healthy();
 }
 
 #[test]
-fn a_certificate_that_one_member_has_not_accepted_is_named_on_both_sides() {
-    let mut day = Day::begin();
-    let steps = told(day.cluster.home(2), &["certificate", "renew"], "");
-    day.run(1, &steps, "certificate accept", 0);
-    told(day.cluster.home(2), &["certificate", "use", "--without", "3"], "");
-    day.restart_with(2, |same| same);
-    let [refused, refuses] = [2, 3].map(|id| found(&day.cluster, id, "link_refused"));
+fn unaccepted_certificate_is_reported_on_both_sides() {
+    let mut scenario = Scenario::start_default();
+    let steps = run_ok(scenario.cluster.home(2), &["certificate", "renew"], "");
+    scenario.run(1, &steps, "certificate accept", 0);
+    run_ok(scenario.cluster.home(2), &["certificate", "use", "--without", "3"], "");
+    scenario.restart_with(2, |same| same);
+
+    let [refused, refuses] = [2, 3].map(|id| wait_finding(&scenario.cluster, id, "link_refused"));
     assert_eq!(
         command_in(&refused, "certificate accept"),
         command_in(&refuses, "certificate accept")
     );
-    found(&day.cluster, 1, "members_apart");
-    day.run(3, &refused, "certificate accept", 0);
-    day.is_well();
+    wait_finding(&scenario.cluster, 1, "members_apart");
+
+    scenario.run(3, &refused, "certificate accept", 0);
+    scenario.assert_healthy();
 }
 
+/// All cosigners report when two home directories are on each other's machines.
 #[test]
-fn two_homes_on_each_others_machines_are_named() {
-    let mut day = Day::begin();
-    let listen = |day: &Day, id| {
-        let text = fs::read_to_string(day.cluster.home(id).join("cosigner.toml")).unwrap();
+fn swapped_home_directories_are_reported_by_all_cosigners() {
+    let mut scenario = Scenario::start_default();
+    let listen = |scenario: &Scenario, id| {
+        let text = fs::read_to_string(scenario.cluster.home(id).join("cosigner.toml")).unwrap();
         text.parse::<toml::Table>().unwrap()["node"]["listen"].as_str().unwrap().to_owned()
     };
-    let swap = |day: &mut Day| {
-        let (one, two) = (listen(day, 1), listen(day, 2));
-        day.cluster.terminate(2);
-        day.restart_with(1, |text| text.replace(&one, &two));
-        edit(&day.cluster, 2, |text| text.replace(&two, &one));
-        day.cluster.start(2);
+    let swap = |scenario: &mut Scenario| {
+        let one = listen(scenario, 1);
+        let two = listen(scenario, 2);
+        scenario.cluster.terminate(2);
+        scenario.restart_with(1, |text| text.replace(&one, &two));
+        edit(&scenario.cluster, 2, |text| text.replace(&two, &one));
+        scenario.cluster.start(2);
     };
-    swap(&mut day);
-    for id in day.cluster.ids() {
-        let finding = found(&day.cluster, id, "wrong_address");
+
+    swap(&mut scenario);
+    for id in scenario.cluster.ids() {
+        let finding = wait_finding(&scenario.cluster, id, "wrong_address");
         assert!(
             finding.contains("directories of cosigners 1 and 2 are on each other's machines"),
             "{finding}"
         );
     }
-    swap(&mut day);
-    // Member 3 refuses a vote that comes before the two are back.
-    day.cluster.wait_all_ready();
-    day.is_well();
+
+    swap(&mut scenario);
+    // Cosigner 3 refuses a vote that arrives before its peers are back.
+    scenario.cluster.wait_all_ready();
+    scenario.assert_healthy();
 }
 
+/// With two chains, findings name the chain that one cosigner lacks or whose node is offline.
 #[test]
-fn a_chain_that_one_member_lacks_or_no_validator_asks_for_is_named_beside_another() {
-    let day = Day::prepared(Shape::new(2, 3));
-    let mut second = day.second_chain();
-    let mut day = day.started();
+fn findings_name_the_chain_that_a_cosigner_lacks_or_whose_node_is_offline() {
+    let scenario = Scenario::new(ClusterSpec::new(2, 3));
+    let mut second = scenario.add_second_chain();
+    let mut scenario = scenario.started();
     let mut signs_second = |height| {
-        let signed = second.ask(&Ask::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
-        assert!(matches!(signed, Ending::Signed(_)), "{signed:?}");
+        let signed = second.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+        assert!(matches!(signed, SignOutcome::Signed(_)), "{signed:?}");
     };
     signs_second(1);
-    let with = fs::read_to_string(day.cluster.home(3).join("cosigner.toml")).unwrap();
-    day.restart_with(3, |text| {
+
+    let original = fs::read_to_string(scenario.cluster.home(3).join("cosigner.toml")).unwrap();
+    scenario.restart_with(3, |text| {
         let mut all: toml::Table = text.parse().unwrap();
         for (table, field) in [("chain", "id"), ("validator", "chain_id")] {
-            all[table].as_array_mut().unwrap().retain(|it| it[field].as_str() != Some(SECOND));
+            all[table]
+                .as_array_mut()
+                .unwrap()
+                .retain(|entry| entry[field].as_str() != Some(SECOND));
         }
         all.to_string()
     });
-    for id in day.cluster.ids() {
-        let finding = found(&day.cluster, id, "member_unable");
+
+    for id in scenario.cluster.ids() {
+        let finding = wait_finding(&scenario.cluster, id, "member_unable");
         assert!(finding.contains(SECOND) && finding.contains("[[chain]]"), "{finding}");
     }
     signs_second(2);
-    day.restart_with(3, |_| with);
-    day.is_well();
-    let explained = said(&day.cluster, 1, &["explain", "--missed"]);
+
+    scenario.restart_with(3, |_| original);
+    scenario.assert_healthy();
+    let explained = output_of(&scenario.cluster, 1, &["explain", "--missed"]);
     assert!(explained.contains(CHAIN) && explained.contains(SECOND), "{explained}");
 
     let address = second.address();
     drop(second);
-    for id in day.cluster.ids() {
-        let says = || found(&day.cluster, id, "validator_away");
-        wait::until(TIMEOUT, says, || {
-            says().starts_with(&format!("chain {SECOND}: the node at {address}"))
+    for id in scenario.cluster.ids() {
+        let current_finding = || wait_finding(&scenario.cluster, id, "validator_away");
+        wait::until(TIMEOUT, current_finding, || {
+            current_finding().starts_with(&format!("chain {SECOND}: the node at {address}"))
         });
     }
-    let _back = Asker::listen_on(&address);
-    day.is_well();
+
+    let _back = MockNode::listen_on(&address);
+    scenario.assert_healthy();
 }
 
 #[test]
-fn settings_that_differ_are_named_with_their_values() {
-    let mut day = Day::begin();
+fn differing_settings_are_reported_with_their_values() {
+    let mut scenario = Scenario::start_default();
     let line = "[[chain]]\nbech32_prefix = \"osmo\"";
-    day.restart_with(3, |text| text.replace("[[chain]]", line));
-    let finding = found(&day.cluster, 1, "settings_differ");
+    scenario.restart_with(3, |text| text.replace("[[chain]]", line));
+    let finding = wait_finding(&scenario.cluster, 1, "settings_differ");
     assert!(
         finding.contains(
             "cosigner 3 has different settings (bech32_prefix = \"osmo\" there, \"cosmos\" here"
         ),
         "{finding}"
     );
-    day.restart_with(3, |text| text.replace(line, "[[chain]]"));
-    day.is_well();
+
+    scenario.restart_with(3, |text| text.replace(line, "[[chain]]"));
+    scenario.assert_healthy();
 }
 
+/// A finding names a cosigner whose identity differs, because a Noise node would reject it.
 #[test]
-fn a_member_that_a_noise_validator_would_not_admit_is_named() {
-    let day = Day::prepared(Shape::new(2, 3));
+fn cosigner_with_a_different_noise_identity_is_reported() {
+    let scenario = Scenario::new(ClusterSpec::new(2, 3));
     let id = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
-    day.cluster.add_validator(&format!("noise://{id}@127.0.0.1:{}", crate::support::ports::free()));
-    let mut day = day.started();
-    let [first, third] = [1, 3].map(|id| day.cluster.home(id).join("identity.json"));
-    let other = Cluster::new(Shape::new(2, 3));
+    scenario
+        .cluster
+        .add_validator(&format!("noise://{id}@127.0.0.1:{}", crate::support::ports::free()));
+    let mut scenario = scenario.started();
+
+    let [first, third] = [1, 3].map(|id| scenario.cluster.home(id).join("identity.json"));
+    let other = Cluster::new(ClusterSpec::new(2, 3));
     fs::copy(other.home(1).join("identity.json"), &third).unwrap();
-    day.restart_with(3, |same| same);
-    assert!(found(&day.cluster, 1, "identity_differs").contains("Copy its identity.json"));
+    scenario.restart_with(3, |same| same);
+    assert!(
+        wait_finding(&scenario.cluster, 1, "identity_differs").contains("Copy its identity.json")
+    );
+
     fs::copy(first, third).unwrap();
-    day.restart_with(3, |same| same);
-    day.is_well();
+    scenario.restart_with(3, |same| same);
+    scenario.assert_healthy();
 }
 
+/// The findings for a height jump and for a handover suggest a working command with `--chain-id`.
 #[test]
-fn a_height_that_is_too_far_ahead_and_a_chain_that_was_handed_over_name_the_command_with_its_chain()
-{
-    let mut day = Day::begin();
-    // Denials and signatures are compared by their seconds.
-    let is_denied = |day: &mut Day| {
-        let ending = day.asker.ask(&Ask::new(Kind::Precommit, 900_000, [7; 32]), TIMEOUT);
-        assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
-        get(&day.cluster, 1, "/").contains("too far ahead")
+fn height_jump_and_handover_findings_suggest_a_command_with_the_chain_id() {
+    let mut scenario = Scenario::start_default();
+
+    // Denials and signatures are compared at a resolution of one second, so retry until the denial
+    // is the later one.
+    let is_denied = |scenario: &mut Scenario| {
+        let ending =
+            scenario.asker.ask(&NodeRequest::new(Kind::Precommit, 900_000, [7; 32]), TIMEOUT);
+        assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
+        get(&scenario.cluster, 1, "/").contains("too far ahead")
     };
-    wait::until(TIMEOUT, || "height_jump".to_owned(), || is_denied(&mut day));
-    let finding = found(&day.cluster, 2, "height_jump");
-    day.run_on_all_stopped(&finding, "state raise --chain-id", 900_001);
-    day.is_well_but(&["votes_missed"]);
+    wait::until(TIMEOUT, || "height_jump".to_owned(), || is_denied(&mut scenario));
+    let finding = wait_finding(&scenario.cluster, 2, "height_jump");
+    scenario.run_on_all_stopped(&finding, "state raise --chain-id", 900_001);
+    scenario.assert_healthy_except(&["votes_missed"]);
 
-    day.run_on_all_stopped("`cosigner state export`", "state export", day.height);
-    let finding = found(&day.cluster, 1, "ceiling_reached");
-    day.height += 1;
-    for id in day.cluster.ids() {
-        wait_proven(&day.cluster, id);
-        day.run(id, &finding, "begin --chain-id", day.height);
+    scenario.run_on_all_stopped("`cosigner state export`", "state export", scenario.height);
+    let finding = wait_finding(&scenario.cluster, 1, "ceiling_reached");
+    scenario.height += 1;
+    for id in scenario.cluster.ids() {
+        wait_recovered(&scenario.cluster, id);
+        scenario.run(id, &finding, "begin --chain-id", scenario.height);
     }
-    day.is_well_but(&["votes_missed"]);
+    scenario.assert_healthy_except(&["votes_missed"]);
 }
 
+/// Findings report a node that stops requesting votes, and the heights that it has skipped.
 #[test]
-fn a_validator_that_stops_asking_and_the_heights_that_it_has_left_out_are_named() {
-    let mut day = Day::begin();
-    (0..25).for_each(|_| day.signs());
-    assert!(found(&day.cluster, 2, "votes_stopped").contains("check the node's log"));
-    day.height += 3;
-    day.signs();
-    for id in day.cluster.ids() {
-        let finding = found(&day.cluster, id, "votes_missed");
+fn silent_node_and_its_skipped_heights_are_reported() {
+    let mut scenario = Scenario::start_default();
+    (0..25).for_each(|_| scenario.sign_next());
+    assert!(wait_finding(&scenario.cluster, 2, "votes_stopped").contains("check the node's log"));
+
+    scenario.height += 3;
+    scenario.sign_next();
+    for id in scenario.cluster.ids() {
+        let finding = wait_finding(&scenario.cluster, id, "votes_missed");
         assert!(finding.contains("3 of the last 30 votes were missed"), "{finding}");
-        assert!(day.run(id, &finding, "explain", 0).contains("never asked"));
+        assert!(scenario.run(id, &finding, "explain", 0).contains("never asked"));
     }
-    (0..100).for_each(|_| day.signs());
-    day.is_well();
+
+    (0..100).for_each(|_| scenario.sign_next());
+    scenario.assert_healthy();
 }
 
+/// Findings guide a new member through each step, and the member adopts its peers' chain settings.
 #[test]
-fn a_member_that_joins_is_told_each_step_and_takes_over_the_settings() {
-    let mut day = Day::prepared(Shape::new(2, 3).chain_setting("bech32_prefix", "osmo")).started();
-    let (new, _) = admit(&mut day.cluster);
-    let finding = found(&day.cluster, new, "no_key");
+fn findings_guide_a_new_member_which_adopts_the_chain_settings() {
+    let mut scenario =
+        Scenario::new(ClusterSpec::new(2, 3).chain_setting("bech32_prefix", "osmo")).started();
+    let (new, _) = admit(&mut scenario.cluster);
+    let finding = wait_finding(&scenario.cluster, new, "no_key");
     assert!(!finding.contains("keygen"), "{finding}");
-    without_reload(&day.cluster, new, || {
-        for id in day.cluster.ids() {
-            day.run(id, &finding, "reshare --add", 0);
+
+    without_reload(&scenario.cluster, new, || {
+        for id in scenario.cluster.ids() {
+            scenario.run(id, &finding, "reshare --add", 0);
         }
     });
-    for (id, word) in [(new, "no_key"), (1, "member_unable")] {
-        let says = || found(&day.cluster, id, word);
-        wait::until(TIMEOUT, says, || says().to_lowercase().contains("run `cosigner reload`"));
+
+    for (id, code) in [(new, "no_key"), (1, "member_unable")] {
+        let current_finding = || wait_finding(&scenario.cluster, id, code);
+        wait::until(TIMEOUT, current_finding, || {
+            current_finding().to_lowercase().contains("run `cosigner reload`")
+        });
     }
-    reload(&day.cluster, new);
-    day.is_well();
-    assert!(said(&day.cluster, new, &["address"]).contains("osmovalcons"));
+
+    reload(&scenario.cluster, new);
+    scenario.assert_healthy();
+    assert!(output_of(&scenario.cluster, new, &["address"]).contains("osmovalcons"));
 }
 
+/// A vote that was delayed by an outage counts as missed, and `explain` names the outage.
 #[test]
-fn a_vote_that_has_waited_for_an_outage_is_missed_and_the_outage_is_its_cause() {
-    let mut day = Day::prepared(Shape::new(2, 3).give_up_after("never")).started();
-    let holder = day.cluster.holder().unwrap();
-    let others: Vec<usize> = day.cluster.ids().into_iter().filter(|id| *id != holder).collect();
-    others.iter().for_each(|id| day.cluster.kill(*id));
-    let (cluster, asker) = (&mut day.cluster, &mut day.asker);
+fn vote_delayed_by_an_outage_counts_as_missed_and_explain_names_the_cause() {
+    let mut scenario = Scenario::new(ClusterSpec::new(2, 3).give_up_after("never")).started();
+    let holder = scenario.cluster.holder().unwrap();
+    let others: Vec<usize> =
+        scenario.cluster.ids().into_iter().filter(|id| *id != holder).collect();
+    others.iter().for_each(|id| scenario.cluster.kill(*id));
+
+    let cluster = &mut scenario.cluster;
+    let asker = &mut scenario.asker;
     std::thread::scope(|scope| {
-        scope.spawn(|| asker.ask(&Ask::new(Kind::Precommit, 2, [7; 32]), TIMEOUT));
-        // It is logged after 10 s.
+        scope.spawn(|| asker.ask(&NodeRequest::new(Kind::Precommit, 2, [7; 32]), TIMEOUT));
+        // The outage is logged after 10 s.
         let is_long = || cluster.log(holder).contains("nothing can be signed:");
         wait::until(TIMEOUT, || cluster.log(holder), is_long);
         others.iter().for_each(|id| cluster.start(*id));
     });
-    day.height = 2;
-    day.is_well_but(&["votes_missed"]);
-    let finding = found(&day.cluster, others[0], "votes_missed");
-    let explained = day.run(others[0], &finding, "explain 2", 0);
+
+    scenario.height = 2;
+    scenario.assert_healthy_except(&["votes_missed"]);
+    let finding = wait_finding(&scenario.cluster, others[0], "votes_missed");
+    let explained = scenario.run(others[0], &finding, "explain 2", 0);
     assert!(
         explained.contains("cannot be reached") && !explained.contains("in time"),
         "{explained}"
     );
-    let listed = said(&day.cluster, holder, &["explain", "--missed"]);
+
+    let listed = output_of(&scenario.cluster, holder, &["explain", "--missed"]);
     assert!(listed.starts_with("2  ") && !listed.contains("not requested by any node"), "{listed}");
 }
 
 #[test]
-fn a_watermark_that_was_raised_above_the_chain_and_a_ceiling_of_one_member_are_named() {
-    let mut day = Day::begin();
-    let on_stopped = |day: &mut Day, id, args: &[&str]| {
-        day.cluster.terminate(id);
-        told(day.cluster.home(id), args, "");
-        day.cluster.start(id);
-        day.cluster.wait_ready(id);
+fn watermark_ahead_of_the_chain_and_a_differing_ceiling_are_reported() {
+    let mut scenario = Scenario::start_default();
+    let on_stopped = |scenario: &mut Scenario, id, args: &[&str]| {
+        scenario.cluster.terminate(id);
+        run_ok(scenario.cluster.home(id), args, "");
+        scenario.cluster.start(id);
+        scenario.cluster.wait_ready(id);
     };
-    on_stopped(&mut day, 3, &["state", "ceiling", "--height", "90"]);
-    assert!(found(&day.cluster, 1, "settings_differ").contains("90 there, none here"));
-    on_stopped(&mut day, 3, &["state", "ceiling", "--clear"]);
-    day.is_well();
 
-    on_stopped(&mut day, 3, &["state", "raise", "--height", "50"]);
-    day.signs();
-    let finding = found(&day.cluster, 1, "watermark_ahead");
+    on_stopped(&mut scenario, 3, &["state", "ceiling", "--height", "90"]);
+    assert!(wait_finding(&scenario.cluster, 1, "settings_differ").contains("90 there, none here"));
+    on_stopped(&mut scenario, 3, &["state", "ceiling", "--clear"]);
+    scenario.assert_healthy();
+
+    on_stopped(&mut scenario, 3, &["state", "raise", "--height", "50"]);
+    scenario.sign_next();
+    let finding = wait_finding(&scenario.cluster, 1, "watermark_ahead");
     assert!(
         finding.contains("cosigner 3 signs nothing up to its watermark at height 50"),
         "{finding}"
     );
-    assert!(said(&day.cluster, 1, &["status"]).contains("no redundancy left"));
+    assert!(output_of(&scenario.cluster, 1, &["status"]).contains("no redundancy left"));
     assert!(
-        said(&day.cluster, 1, &["drain"])
+        output_of(&scenario.cluster, 1, &["drain"])
             .contains("signs nothing up to its watermark at height 50")
     );
-    day.height = 50;
-    day.is_well_but(&["votes_missed"]);
+
+    scenario.height = 50;
+    scenario.assert_healthy_except(&["votes_missed"]);
 }

@@ -1,4 +1,5 @@
-//! The live page of the ops port in a real browser, with a real cluster. `scripts/test page` installs Chromium.
+//! The status page on the ops port, in a real browser with a real cluster. `scripts/test page`
+//! installs Chromium.
 
 mod browser;
 
@@ -9,18 +10,19 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::asker::{Ask, Asker, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::asker::{Kind, MockNode, NodeRequest};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::second_chain::add_chains;
 use crate::support::votes::signs;
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 use browser::Browser;
 
-/// Whoever takes it for markup makes an element of it, and asks for an image.
+/// If the page treated this as HTML, it would create elements and request an image.
 const MARKUP: &str = "<img/src=x><b>b</b>";
 
-/// The least contrast between a text and the page, of all texts that can be seen. 4.5 is WCAG's AA.
+/// JavaScript that returns the lowest contrast between any visible text and the background. WCAG AA
+/// requires 4.5.
 const CONTRAST: &str = "(() => {
     const light = (color) => {
         const [r, g, b] = color.match(/[\\d.]+/g).slice(0, 3).map((part) => part / 255)
@@ -37,69 +39,79 @@ const CONTRAST: &str = "(() => {
     }));
 })()";
 
-/// A validator that votes without a break.
-struct Voting {
-    ends: Arc<AtomicBool>,
-    /// Leaves a height out.
-    skips: Arc<AtomicBool>,
+/// A mock node that votes continuously.
+struct VotingNode {
+    should_stop: Arc<AtomicBool>,
+    /// Set this to make the node skip one height.
+    should_skip: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
-impl Voting {
-    fn begin(mut asker: Asker) -> Self {
-        let (ends, skips) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
-        let (has_ended, is_left_out) = (Arc::clone(&ends), Arc::clone(&skips));
+impl VotingNode {
+    fn start(mut asker: MockNode) -> Self {
+        let ends = Arc::<AtomicBool>::default();
+        let skips = Arc::<AtomicBool>::default();
+        let stop_flag = Arc::clone(&ends);
+        let skip_flag = Arc::clone(&skips);
+
         let votes = move || {
-            for height in (1..).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
-                if is_left_out.swap(false, Ordering::Relaxed) {
+            for height in (1..).take_while(|_| !stop_flag.load(Ordering::Relaxed)) {
+                if skip_flag.swap(false, Ordering::Relaxed) {
                     continue;
                 }
                 for kind in [Kind::Prevote, Kind::Precommit] {
-                    // One may fail on a busy machine. The page then shows that.
-                    asker.ask(&Ask::new(kind, height, [1; 32]), TIMEOUT);
+                    // A vote may fail on a busy machine, which the page then shows.
+                    asker.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
                 }
                 thread::sleep(Duration::from_millis(40));
             }
         };
-        Self { ends, skips, thread: thread::spawn(votes) }
+
+        Self { should_stop: ends, should_skip: skips, thread: thread::spawn(votes) }
     }
 
-    fn end(self) {
-        self.ends.store(true, Ordering::Relaxed);
+    fn stop(self) {
+        self.should_stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
     }
 }
 
+/// The page reports each problem while a cluster signs and loses cosigners.
 #[test]
 #[ignore = "needs Chromium; step: page"]
-fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
-    let (mut asker, mut wrong) = (Asker::listen(), Asker::listen_for(MARKUP));
-    let shape = Shape::new(2, 3).validator(2, asker.address()).validator(2, wrong.address());
+fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
+    let mut asker = MockNode::listen();
+    let mut wrong = MockNode::listen_for(MARKUP);
+    let shape = ClusterSpec::new(2, 3).validator(2, asker.address()).validator(2, wrong.address());
     let mut cluster = Cluster::new(shape);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
+
     let origin = format!("http://{}/", cluster.ops(1));
     let mut browser = Browser::start();
-    browser.look(1100, false);
+    browser.emulate_screen(1100, false);
     browser.open(&origin);
 
-    // The whole cluster from a member that no validator is connected to.
+    // A cosigner without a node still shows the whole cluster.
     browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No votes yet"]);
-    let voting = Voting::begin(asker);
+    let voting = VotingNode::start(asker);
     let has_votes =
         || browser.eval("document.querySelectorAll('.votes > .signed').length > 60") == true;
     wait::until(TIMEOUT, || "60 votes".into(), has_votes);
     browser.wait_shown(&["sends requests to cosigner 2", "votes signed, median"]);
-    browser.picture("light");
-    voting.skips.store(true, Ordering::Relaxed);
+    browser.screenshot("light");
+
+    voting.should_skip.store(true, Ordering::Relaxed);
     browser.wait_shown(&["votes were missed", "Run cosigner explain"]);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
 
-    // By keyboard alone: to the newest vote, to an older one, and what is known of it. That must not be the one left out.
+    // Use only the keyboard to select the newest vote, move to an older one, and open its details.
+    // That vote must not be the skipped one.
     let newest_are_signed =
         "document.querySelectorAll('.votes > .signed:nth-last-child(-n + 5)').length";
     let is_past_the_gap = || browser.eval(newest_are_signed) == 5;
     wait::until(TIMEOUT, || "5 votes after the gap".into(), is_past_the_gap);
+
     while browser.eval("document.activeElement.parentNode.className") != "votes" {
         browser.press("Tab");
     }
@@ -111,53 +123,54 @@ fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
     browser.press("Enter");
     browser.wait_shown(&["watermark written in"]);
 
-    browser.look(1100, true);
+    browser.emulate_screen(1100, true);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
     assert_eq!(wrong.ask_public_key(TIMEOUT), None);
     browser.wait_shown(&["validator_mismatch", MARKUP]);
     assert_eq!(browser.eval("document.querySelectorAll('img, b').length"), json!(0));
-    browser.picture("dark");
+    browser.screenshot("dark");
 
     cluster.kill(3);
     let address = cluster.status(1)["members"][2]["address"].as_str().unwrap().to_owned();
     let away = format!("Cosigner 3 at {address} is offline or unreachable");
     browser.wait_shown(&["Signing, with warnings", &away, "Start it", "2 of 3 cosigners"]);
-    browser.picture("member-killed");
-    browser.look(360, true);
+    browser.screenshot("member-killed");
+    browser.emulate_screen(360, true);
     assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));
-    browser.picture("phone");
+    browser.screenshot("phone");
 
     let (requests, complaints) = browser.requests_and_complaints();
     let is_foreign = |url: &&String| !url.starts_with(&origin) && !url.starts_with("data:");
     assert_eq!(requests.iter().find(is_foreign), None);
     assert_eq!(complaints, [""; 0]);
 
-    // The node of the page itself.
+    // Stop the cosigner that serves the page.
     cluster.start(3);
     browser.wait_shown(&["3 of 3 cosigners"]);
     cluster.kill(1);
     browser.wait_shown(&["This cosigner is not responding", "another cosigner"]);
     cluster.start(1);
     browser.wait_shown(&["live", "3 of 3 cosigners"]);
-    voting.end();
+    voting.stop();
 }
 
 #[test]
 #[ignore = "needs Chromium; step: page"]
 fn twenty_chains_have_one_row_each_with_problems_first() {
     let offline = format!("tcp://127.0.0.1:{}", crate::support::ports::free());
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&offline));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&offline));
     let names: Vec<String> = (1..20).map(|number| format!("chain-{number:02}")).collect();
     let mut nodes = add_chains(&cluster, &names.iter().map(String::as_str).collect::<Vec<_>>());
     cluster.start_all();
+
     for (number, node) in (1..).zip(&mut nodes) {
-        // The node of the seventh chain leaves a height out.
+        // The node of the seventh chain skips a height.
         let heights = (1..=8).filter(|height| number != 7 || *height != 3);
         heights.for_each(|height| signs(node, height));
     }
 
     let mut browser = Browser::start();
-    browser.look(1100, false);
+    browser.emulate_screen(1100, false);
     browser.open(&format!("http://{}/", cluster.ops(1)));
     browser.wait_shown(&["Chains", "warning: votes_missed", "1 of 8"]);
     let names =
@@ -171,10 +184,10 @@ fn twenty_chains_have_one_row_each_with_problems_first() {
     browser.wait_shown(&["7 of 8 votes signed"]);
     assert_eq!(browser.eval(shown), json!(["chain-07"]));
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
-    browser.picture("twenty-chains");
+    browser.screenshot("twenty-chains");
 
-    browser.look(360, true);
+    browser.emulate_screen(360, true);
     assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));
-    browser.picture("twenty-chains-phone");
+    browser.screenshot("twenty-chains-phone");
     assert_eq!(browser.requests_and_complaints().1, [""; 0]);
 }

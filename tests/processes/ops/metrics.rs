@@ -1,5 +1,5 @@
-//! `/metrics` and `/status` of real processes: the text parses, the counters add up to what was asked,
-//! and docs/reference/metrics.md names what is exported.
+//! `/metrics` and `/status` of real processes: the text parses, the counters match the requests,
+//! and docs/reference/metrics.md lists the exported metrics.
 
 #![allow(
     clippy::unwrap_used,
@@ -15,19 +15,19 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 use cosigner::ops::{Metric, descriptions};
 use serde_json::Value;
 
-/// Counters are there as soon as the reply is; connections and links may take a moment.
-const SOON: Duration = Duration::from_secs(20);
+/// Counters are updated before the reply, but connections to nodes and peers may take a moment.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Labels = BTreeMap<String, String>;
 
-/// A scrape, read as strictly as the format is written.
+/// A scrape, parsed strictly according to the OpenMetrics text format.
 struct Scrape {
     types: BTreeMap<String, String>,
     series: BTreeMap<(String, Labels), f64>,
@@ -38,6 +38,7 @@ impl Scrape {
         let mut scrape = Self { types: BTreeMap::new(), series: BTreeMap::new() };
         let mut lines: Vec<&str> = text.strip_suffix('\n').unwrap().split('\n').collect();
         assert_eq!(lines.pop(), Some("# EOF"));
+
         let mut family = (String::new(), String::new());
         for line in lines {
             if let Some(rest) = line.strip_prefix("# HELP ") {
@@ -50,19 +51,22 @@ impl Scrape {
                 family.1 = kind.to_owned();
                 scrape.types.insert(name.to_owned(), kind.to_owned());
             } else {
-                let (name, labels, value) = sample(line);
+                let (name, labels, value) = parse_sample(line);
                 let suffixes: &[&str] = match family.1.as_str() {
                     "counter" => &["_total"],
                     "histogram" => &["_bucket", "_sum", "_count"],
                     "gauge" => &[""],
                     other => panic!("{other}: {line}"),
                 };
-                let ours = suffixes.iter().any(|suffix| name == format!("{}{suffix}", family.0));
-                assert!(ours, "{line} stands under {family:?}");
-                let twin = scrape.series.insert((name, labels), value);
-                assert_eq!(twin, None, "{line} stands there twice");
+                let is_in_family =
+                    suffixes.iter().any(|suffix| name == format!("{}{suffix}", family.0));
+                assert!(is_in_family, "{line} stands under {family:?}");
+
+                let duplicate = scrape.series.insert((name, labels), value);
+                assert_eq!(duplicate, None, "{line} stands there twice");
             }
         }
+
         scrape
     }
 
@@ -72,40 +76,43 @@ impl Scrape {
     }
 
     #[track_caller]
-    fn is(&self, name: &str, labels: &[(&str, &str)], expected: f64) {
+    fn assert_value(&self, name: &str, labels: &[(&str, &str)], expected: f64) {
         assert_eq!(self.get(name, labels), Some(expected), "{name} {labels:?}");
     }
 
-    /// The sum of all series with this name and these labels among theirs.
+    /// The sum of all series that have this name and at least these labels.
     fn sum(&self, name: &str, labels: &[(&str, &str)]) -> f64 {
-        let fits = |found: &Labels| labels.iter().all(|(name, value)| found[*name] == *value);
-        let series = self.series.iter().filter(|((found, all), _)| found == name && fits(all));
+        let has_labels = |found: &Labels| labels.iter().all(|(name, value)| found[*name] == *value);
+        let series =
+            self.series.iter().filter(|((found, all), _)| found == name && has_labels(all));
         series.map(|(_, value)| value).sum()
     }
 }
 
-/// `name{label="value",…} number`
-fn sample(line: &str) -> (String, Labels, f64) {
+/// Parses `name{label="value",…} number`.
+fn parse_sample(line: &str) -> (String, Labels, f64) {
     let end = line.find(['{', ' ']).unwrap_or_else(|| panic!("{line}"));
     let (name, mut rest) = line.split_at(end);
     assert!(name.chars().all(|c| c.is_ascii_lowercase() || c == '_'), "{line}");
+
     let mut labels = Labels::new();
     if let Some(inside) = rest.strip_prefix('{') {
         rest = inside;
         while !rest.starts_with('}') {
             let (label, quoted) = rest.split_once("=\"").unwrap();
-            let (value, after) = unescaped(quoted);
+            let (value, after) = parse_label_value(quoted);
             assert_eq!(labels.insert(label.to_owned(), value), None, "{line}");
             rest = after.strip_prefix(',').unwrap_or(after);
         }
         rest = &rest[1..];
     }
+
     let number = rest.strip_prefix(' ').unwrap_or_else(|| panic!("{line}"));
     (name.to_owned(), labels, number.parse().unwrap_or_else(|_| panic!("{line}")))
 }
 
-/// Up to the closing quote, and what stands behind it.
-fn unescaped(text: &str) -> (String, &str) {
+/// Unescapes a label value up to its closing quote. Returns the value and the remaining text.
+fn parse_label_value(text: &str) -> (String, &str) {
     let mut value = String::new();
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
@@ -129,13 +136,13 @@ fn scrape(cluster: &Cluster, id: usize) -> Scrape {
 }
 
 #[track_caller]
-fn signs(asker: &mut Asker, ask: &Ask) {
+fn assert_signs(asker: &mut MockNode, ask: &NodeRequest) {
     let ending = asker.ask(ask, TIMEOUT);
-    assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
 }
 
-/// As docs/reference/metrics.md shows it.
-fn table() -> String {
+/// The table of metrics that docs/reference/metrics.md must contain.
+fn metrics_table() -> String {
     let mut table = String::from("| metric | type | labels | what it says |\n|---|---|---|---|\n");
     for &Metric { name, kind, labels, help, .. } in descriptions() {
         let kind = kind.as_str();
@@ -148,17 +155,18 @@ fn table() -> String {
 }
 
 #[test]
-fn the_page_about_metrics_names_what_is_exported() {
+fn metrics_reference_matches_the_exported_metrics() {
     let page = std::fs::read_to_string("docs/reference/metrics.md").unwrap();
-    let table = table();
+    let table = metrics_table();
     assert!(
         page.contains(&table),
         "docs/reference/metrics.md does not have this table; paste it:\n\n{table}"
     );
-    // Expressions, too, name metrics that there are.
+
+    // The example expressions must also use only existing metrics.
     let known: BTreeSet<String> = descriptions()
-        .flat_map(|it| {
-            let name = it.name;
+        .flat_map(|metric| {
+            let name = metric.name;
             ["", "_total", "_bucket"].map(|suffix| format!("{name}{suffix}"))
         })
         .collect();
@@ -168,91 +176,101 @@ fn the_page_about_metrics_names_what_is_exported() {
     }
 }
 
+/// The counters of a standalone signer match the requests of its node.
 #[test]
-fn counters_of_a_node_alone_add_up_to_what_its_validator_asked() {
-    let mut asker = Asker::listen();
+fn standalone_signer_counters_match_the_requests_of_its_node() {
+    let mut asker = MockNode::listen();
     let odd = "unix:///nowhere/a\"b\\c";
-    let shape = Shape::file(1).validator(1, asker.address()).validator(1, odd);
+    let shape = ClusterSpec::file(1).validator(1, asker.address()).validator(1, odd);
     let mut cluster = Cluster::new(shape);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
+
     for height in [1, 2] {
         for kind in KINDS {
-            signs(&mut asker, &Ask::new(kind, height, [3; 32]));
+            assert_signs(&mut asker, &NodeRequest::new(kind, height, [3; 32]));
         }
     }
-    let last = Ask::new(Kind::Precommit, 3, [3; 32]);
-    signs(&mut asker, &last);
-    signs(&mut asker, &last);
-    let other = asker.ask(&Ask::new(Kind::Precommit, 3, [4; 32]), TIMEOUT);
-    assert!(matches!(other, Ending::Refused(_)), "{other:?}");
-    let lower = asker.ask(&Ask::new(Kind::Prevote, 1, [4; 32]), TIMEOUT);
-    assert!(matches!(lower, Ending::Refused(_)), "{lower:?}");
+    let last = NodeRequest::new(Kind::Precommit, 3, [3; 32]);
+    assert_signs(&mut asker, &last);
+    assert_signs(&mut asker, &last);
+    let other = asker.ask(&NodeRequest::new(Kind::Precommit, 3, [4; 32]), TIMEOUT);
+    assert!(matches!(other, SignOutcome::Refused(_)), "{other:?}");
+    let lower = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [4; 32]), TIMEOUT);
+    assert!(matches!(lower, SignOutcome::Refused(_)), "{lower:?}");
 
     let scrape = scrape(&cluster, 1);
-    let of = |kind, result| [("chain_id", CHAIN), ("kind", kind), ("result", result)];
+    let labels = |kind, result| [("chain_id", CHAIN), ("kind", kind), ("result", result)];
     let requests = "cosigner_sign_requests_total";
-    scrape.is(requests, &of("proposal", "signed"), 2.0);
-    scrape.is(requests, &of("prevote", "signed"), 2.0);
-    scrape.is(requests, &of("precommit", "signed"), 3.0);
-    scrape.is(requests, &of("precommit", "repeated"), 1.0);
-    scrape.is(requests, &of("precommit", "denied"), 1.0);
-    scrape.is(requests, &of("prevote", "denied"), 1.0);
+    scrape.assert_value(requests, &labels("proposal", "signed"), 2.0);
+    scrape.assert_value(requests, &labels("prevote", "signed"), 2.0);
+    scrape.assert_value(requests, &labels("precommit", "signed"), 3.0);
+    scrape.assert_value(requests, &labels("precommit", "repeated"), 1.0);
+    scrape.assert_value(requests, &labels("precommit", "denied"), 1.0);
+    scrape.assert_value(requests, &labels("prevote", "denied"), 1.0);
     assert!((scrape.sum(requests, &[]) - 10.0).abs() < 1e-9, "{}", scrape.sum(requests, &[]));
+
     let denied = |reason| [("chain_id", CHAIN), ("reason", reason)];
-    scrape.is("cosigner_sign_denied_total", &denied("conflicting_data"), 1.0);
-    scrape.is("cosigner_sign_denied_total", &denied("height_regression"), 1.0);
-    scrape.is("cosigner_sign_denied_total", &denied("height_jump"), 0.0);
+    scrape.assert_value("cosigner_sign_denied_total", &denied("conflicting_data"), 1.0);
+    scrape.assert_value("cosigner_sign_denied_total", &denied("height_regression"), 1.0);
+    scrape.assert_value("cosigner_sign_denied_total", &denied("height_jump"), 0.0);
+
     let took = |kind| [("chain_id", CHAIN), ("kind", kind), ("phase", "total")];
-    scrape.is("cosigner_sign_duration_seconds_count", &took("precommit"), 3.0);
+    scrape.assert_value("cosigner_sign_duration_seconds_count", &took("precommit"), 3.0);
     let slowest = [took("precommit").as_slice(), &[("le", "+Inf")]].concat();
-    scrape.is("cosigner_sign_duration_seconds_bucket", &slowest, 3.0);
+    scrape.assert_value("cosigner_sign_duration_seconds_bucket", &slowest, 3.0);
     assert!(scrape.get("cosigner_sign_duration_seconds_sum", &took("precommit")).unwrap() > 0.0);
+
     let chain = [("chain_id", CHAIN)];
-    // A write for each new step, none for repeats and denials.
-    scrape.is("cosigner_floor_persist_seconds_count", &chain, 7.0);
-    scrape.is("cosigner_floor_height", &chain, 3.0);
-    scrape.is("cosigner_floor_step", &chain, 3.0);
-    scrape.is("cosigner_signed_height", &chain, 3.0);
-    scrape.is("cosigner_key_ready", &chain, 1.0);
-    scrape.is("cosigner_validators_connected", &chain, 1.0);
-    scrape.is("cosigner_ready", &[], 1.0);
-    scrape.is("cosigner_role", &[("role", "single")], 1.0);
-    scrape.is("cosigner_build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+    // There is one write for each new step, and none for repeats and denials.
+    scrape.assert_value("cosigner_floor_persist_seconds_count", &chain, 7.0);
+    scrape.assert_value("cosigner_floor_height", &chain, 3.0);
+    scrape.assert_value("cosigner_floor_step", &chain, 3.0);
+    scrape.assert_value("cosigner_signed_height", &chain, 3.0);
+    scrape.assert_value("cosigner_key_ready", &chain, 1.0);
+    scrape.assert_value("cosigner_validators_connected", &chain, 1.0);
+    scrape.assert_value("cosigner_ready", &[], 1.0);
+    scrape.assert_value("cosigner_role", &[("role", "single")], 1.0);
+    scrape.assert_value("cosigner_build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1.0);
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
     let started = scrape.get("cosigner_start_timestamp_seconds", &[]).unwrap();
     assert!((0.0..300.0).contains(&(now - started)), "{started} is not before {now}");
     let at = [("chain_id", CHAIN), ("kind", "precommit")];
     let signed = scrape.get("cosigner_last_signed_timestamp_seconds", &at).unwrap();
     assert!((started.floor()..=now).contains(&signed), "{signed}");
-    // What an operator writes into the settings comes out as it is.
-    scrape.is("cosigner_validator_connected", &[("chain_id", CHAIN), ("addr", odd)], 0.0);
-    let validator = [("chain_id", CHAIN), ("addr", &*asker.address())];
-    scrape.is("cosigner_validator_connects_total", &validator, 1.0);
-    scrape.is("cosigner_validator_losses_total", &validator, 0.0);
 
-    let exported: BTreeMap<String, String> =
-        descriptions().map(|it| (it.name.to_owned(), it.kind.as_str().to_owned())).collect();
+    // A configured address with special characters survives escaping.
+    scrape.assert_value("cosigner_validator_connected", &[("chain_id", CHAIN), ("addr", odd)], 0.0);
+    let validator = [("chain_id", CHAIN), ("addr", &*asker.address())];
+    scrape.assert_value("cosigner_validator_connects_total", &validator, 1.0);
+    scrape.assert_value("cosigner_validator_losses_total", &validator, 0.0);
+
+    let exported: BTreeMap<String, String> = descriptions()
+        .map(|metric| (metric.name.to_owned(), metric.kind.as_str().to_owned()))
+        .collect();
     assert_eq!(scrape.types, exported);
-    status_has_every_field(&cluster.status(1), &["/chains/0/last_signed/at"]);
+    assert_status_fields(&cluster.status(1), &["/chains/0/last_signed/at"]);
     cluster.terminate(1);
 }
 
 #[test]
-fn members_of_a_cluster_show_each_other_and_how_long_each_phase_took() {
-    let mut asker = Asker::listen();
-    let shape = Shape::new(2, 3).validator_of_all(&asker.address());
+fn cluster_metrics_report_peers_and_signing_phase_durations() {
+    let mut asker = MockNode::listen();
+    let shape = ClusterSpec::new(2, 3).validator_of_all(&asker.address());
     let mut cluster = Cluster::new(shape);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
     let leader = cluster.wait_leader();
+
     for height in 1..=5 {
         for kind in KINDS {
-            signs(&mut asker, &Ask::new(kind, height, [3; 32]));
+            assert_signs(&mut asker, &NodeRequest::new(kind, height, [3; 32]));
         }
     }
+
     wait::until(
-        SOON,
+        METRICS_TIMEOUT,
         || "all members with links and round trips".to_owned(),
         || {
             cluster.ids().into_iter().all(|id| {
@@ -267,33 +285,39 @@ fn members_of_a_cluster_show_each_other_and_how_long_each_phase_took() {
             })
         },
     );
-    let (mut signed, mut coordinated) = (0.0, 0.0);
+
+    let mut signed = 0.0;
+    let mut coordinated = 0.0;
     for id in cluster.ids() {
         let scrape = scrape(&cluster, id);
         let is_leader = if id == leader { 1.0 } else { 0.0 };
-        scrape.is("cosigner_raft_is_leader", &[], is_leader);
-        scrape.is("cosigner_role", &[("role", "leader")], is_leader);
+        scrape.assert_value("cosigner_raft_is_leader", &[], is_leader);
+        scrape.assert_value("cosigner_role", &[("role", "leader")], is_leader);
         #[expect(clippy::cast_precision_loss, reason = "a member's number")]
-        scrape.is("cosigner_raft_leader", &[], leader as f64);
+        scrape.assert_value("cosigner_raft_leader", &[], leader as f64);
         assert!(scrape.get("cosigner_raft_term", &[]) > Some(0.0));
-        scrape.is("cosigner_members_connected", &[], 3.0);
+        scrape.assert_value("cosigner_members_connected", &[], 3.0);
         assert!(scrape.get("cosigner_nonces_ready", &[("chain_id", CHAIN)]).is_some());
         assert!(scrape.get("cosigner_key_ready", &[("chain_id", CHAIN)]).is_none());
+
         let own = id.to_string();
         assert_eq!(scrape.get("cosigner_peer_up", &[("peer", own.as_str())]), None);
+
         let here = scrape.sum("cosigner_sign_requests_total", &[("result", "signed")]);
         let phase = |phase| scrape.sum("cosigner_sign_duration_seconds_count", &[("phase", phase)]);
         assert!((phase("total") - here).abs() < 1e-9, "{} {here}", phase("total"));
         assert!((phase("shares") - phase("order")).abs() < 1e-9);
         coordinated += phase("shares");
-        scrape.is("cosigner_peer_bad_shares_total", &[("peer", other_than(id))], 0.0);
+        scrape.assert_value("cosigner_peer_bad_shares_total", &[("peer", other_than(id))], 0.0);
         signed += here;
     }
+
     assert!((signed - 15.0).abs() < 1e-9, "{signed}");
-    // Each by one member, or by a second one in the place of a slow one.
+    // Each vote is coordinated by one cosigner, and by a second one too if the first is slow.
     assert!(coordinated >= signed, "{coordinated}");
+
     let other = if leader == 1 { "/members/1/rtt_ms" } else { "/members/0/rtt_ms" };
-    status_has_every_field(
+    assert_status_fields(
         &cluster.status(leader),
         &[
             "/leader_addr",
@@ -303,6 +327,7 @@ fn members_of_a_cluster_show_each_other_and_how_long_each_phase_took() {
             "/chains/0/nonces_ready",
         ],
     );
+
     for id in cluster.ids() {
         cluster.terminate(id);
     }
@@ -312,8 +337,9 @@ fn other_than(id: usize) -> &'static str {
     if id == 1 { "2" } else { "1" }
 }
 
-/// What scripts rely on; `more` are the fields that this kind of node must have a value for.
-fn status_has_every_field(status: &Value, more: &[&str]) {
+/// Asserts that `/status` has the fields that scripts rely on. `extra_fields` must have a value
+/// too.
+fn assert_status_fields(status: &Value, extra_fields: &[&str]) {
     let always = [
         "/version",
         "/node_id",
@@ -344,11 +370,13 @@ fn status_has_every_field(status: &Value, more: &[&str]) {
         "/last_sign_state/round",
         "/last_sign_state/step",
     ];
-    for path in always.iter().chain(more) {
+
+    for path in always.iter().chain(extra_fields) {
         let found = status.pointer(path);
         assert!(found.is_some_and(|found| !found.is_null()), "no {path} in {status:#}");
     }
-    // Perhaps without a value, but there.
+
+    // These fields must be present, but may be null.
     for (place, name) in [
         ("", "leader_addr"),
         ("/chains/0", "ceiling"),
@@ -362,9 +390,10 @@ fn status_has_every_field(status: &Value, more: &[&str]) {
     assert!(status["chains"][0]["watermark"]["height"].is_i64(), "{status:#}");
 }
 
+/// `/metrics` is served with the OpenMetrics content type.
 #[test]
-fn a_scrape_says_what_it_is() {
-    let mut cluster = Cluster::new(Shape::file(1));
+fn metrics_are_served_with_the_openmetrics_content_type() {
+    let mut cluster = Cluster::new(ClusterSpec::file(1));
     cluster.start_all();
     let ops: SocketAddr = std::fs::read_to_string(cluster.home(1).join("cosigner.toml"))
         .unwrap()
@@ -374,11 +403,13 @@ fn a_scrape_says_what_it_is() {
         .unwrap()
         .parse()
         .unwrap();
+
     let mut stream = TcpStream::connect(ops).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream.set_read_timeout(Some(METRICS_TIMEOUT)).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
+
     let (head, _) = answer.split_once("\r\n\r\n").unwrap();
     let expected = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8";
     assert!(head.to_lowercase().lines().any(|line| line == expected), "{head}");

@@ -1,5 +1,6 @@
-//! The dashboard and the alerts of `deploy/monitoring`, with a real Prometheus that scrapes real cosigners.
-//! `scripts/test monitoring` installs it, and also runs `promtool` over `tests/fixtures/alert_tests.yml`.
+//! The dashboard and the alerts of `deploy/monitoring`, with a real Prometheus that scrapes real
+//! cosigners. `scripts/test monitoring` installs it, and also runs `promtool` over
+//! `tests/fixtures/alert_tests.yml`.
 
 mod prometheus;
 
@@ -16,10 +17,10 @@ use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::privval::{Fields, VoteKind};
 use serde_json::Value;
 
-use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
+use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::delay::Mesh;
-use crate::support::findings::found;
+use crate::support::findings::wait_finding;
 use crate::support::node::content;
 use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, serve, set_rpc};
@@ -31,50 +32,54 @@ use prometheus::{JOB, Prometheus};
 const ALERTS: &str = "deploy/monitoring/alerts.yml";
 const DASHBOARD: &str = "deploy/monitoring/dashboard.json";
 
-/// For an alert: the longest range and `for` of one, a sixtieth of them, and time for a busy machine.
-const UNTIL_FIRING: Duration = Duration::from_secs(150);
+/// Covers an alert's longest range and `for` duration at 60 times the speed, plus a margin for a
+/// busy machine.
+const FIRING_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// An expression of the dashboard or of an alert.
 struct Expression {
+    /// The title of the panel or the name of the alert.
     place: String,
     text: String,
-    /// What names its series: `{{instance}}`.
+    /// The template that names the series, such as `{{instance}}`.
     legend: String,
 }
 
-/// Of all panels, with values in the place of the dashboard's variables.
-fn dashboard() -> Vec<Expression> {
+/// The expressions of all panels, with the dashboard's variables substituted.
+fn dashboard_expressions() -> Vec<Expression> {
     let dashboard: Value = serde_json::from_str(&fs::read_to_string(DASHBOARD).unwrap()).unwrap();
-    let mut found = Vec::new();
+
+    let mut expressions = Vec::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let text = target["expr"].as_str().unwrap().replace("$job", JOB);
             let text = text.replace("$chain_id", CHAIN).replace("$__rate_interval", "10s");
             assert!(!text.contains('$'), "{text}");
             let legend = target["legendFormat"].as_str().unwrap().to_owned();
-            found.push(Expression { place: panel["title"].to_string(), text, legend });
+            expressions.push(Expression { place: panel["title"].to_string(), text, legend });
         }
     }
-    found
+    expressions
 }
 
-/// Of all alerts, as Prometheus has read them.
-fn alerts(prometheus: &Prometheus) -> Vec<Expression> {
-    let of = |rule: Value| Expression {
+/// The expressions of all alerts, as Prometheus has loaded them.
+fn alert_expressions(prometheus: &Prometheus) -> Vec<Expression> {
+    let to_expression = |rule: Value| Expression {
         place: rule["name"].to_string(),
         text: rule["query"].as_str().unwrap().to_owned(),
         legend: String::new(),
     };
-    prometheus.rules().into_iter().map(of).collect()
+    prometheus.rules().into_iter().map(to_expression).collect()
 }
 
-/// The metrics of an expression, each with what selects its series: `cosigner_ready_state{state="ready"}`.
+/// The metrics in an expression, each with its label matchers, such as
+/// `cosigner_ready_state{state="ready"}`.
 fn selectors(expression: &str) -> Vec<&str> {
     let starts = expression.match_indices("cosigner_").map(|(at, _)| &expression[at..]);
     starts
         .map(|rest| {
-            let is_over = |c: char| !c.is_ascii_lowercase() && c != '_';
-            let end = rest.find(is_over).unwrap_or(rest.len());
+            let ends_name = |c: char| !c.is_ascii_lowercase() && c != '_';
+            let end = rest.find(ends_name).unwrap_or(rest.len());
             let is_selected = rest[end..].starts_with('{');
             if is_selected { &rest[..=rest.find('}').unwrap()] } else { &rest[..end] }
         })
@@ -93,25 +98,27 @@ fn labels(expression: &Expression) -> BTreeSet<&str> {
     labels
 }
 
-/// Whether the program has this metric.
+/// Whether `cosigner` exports the metric of this selector.
 fn is_exported(selector: &str) -> bool {
     let name = selector.split('{').next().unwrap();
-    let ends = ["", "_total", "_bucket"];
-    descriptions().any(|it| ends.iter().any(|end| name.strip_suffix(end) == Some(it.name)))
+    let suffixes = ["", "_total", "_bucket"];
+    descriptions()
+        .any(|metric| suffixes.iter().any(|suffix| name.strip_suffix(suffix) == Some(metric.name)))
 }
 
-fn ops(cluster: &Cluster) -> Vec<SocketAddr> {
+fn ops_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.ids().into_iter().map(|id| cluster.ops(id)).collect()
 }
 
 #[test]
 #[ignore = "needs Prometheus; step: monitoring"]
-fn every_expression_names_series_and_labels_of_a_real_scrape() {
-    let mut asker = Asker::listen();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
+fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
+    let mut asker = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
     asker.verify_with(cluster.public_key());
+
     // A finding has a series only while it lasts.
-    edit(&cluster, 3, |it| it.replace("[[chain]]", "[[chain]]\nbech32_prefix = \"osmo\""));
+    edit(&cluster, 3, |text| text.replace("[[chain]]", "[[chain]]\nbech32_prefix = \"osmo\""));
     // Compared blocks have series only with `rpc`.
     let chain = Arc::<Mutex<Chain>>::default();
     chain.lock().unwrap().letters.push_str("cc");
@@ -119,48 +126,56 @@ fn every_expression_names_series_and_labels_of_a_real_scrape() {
     for id in cluster.ids() {
         set_rpc(&cluster, id, &url);
     }
+
     cluster.start_all();
-    found(&cluster, 1, "settings_differ");
+    wait_finding(&cluster, 1, "settings_differ");
     let is_compared = || cluster.status(1)["chains"][0]["compared_height"] == 1;
     wait::until(TIMEOUT, || "the first block to be compared".into(), is_compared);
+
     for kind in KINDS {
-        let ending = asker.ask(&Ask::new(kind, 1, [1; 32]), TIMEOUT);
-        assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+        let ending = asker.ask(&NodeRequest::new(kind, 1, [1; 32]), TIMEOUT);
+        assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
     }
-    let prometheus = Prometheus::start(&fs::read_to_string(ALERTS).unwrap(), &ops(&cluster));
+    let prometheus =
+        Prometheus::start(&fs::read_to_string(ALERTS).unwrap(), &ops_addresses(&cluster));
 
     let mut seen = 0;
-    for expression in dashboard().into_iter().chain(alerts(&prometheus)) {
+    for expression in dashboard_expressions().into_iter().chain(alert_expressions(&prometheus)) {
         let Expression { place, text, .. } = &expression;
         let found =
             prometheus.query(text).unwrap_or_else(|error| panic!("{place}: {error}\n{text}"));
+
         let mut known = BTreeSet::from(["job".to_owned(), "instance".to_owned()]);
         let exported = || selectors(text).into_iter().filter(|selector| is_exported(selector));
         for selector in exported() {
             let series = prometheus.series(selector).unwrap();
             assert!(!series.is_empty(), "{place}: no series is {selector}");
-            let names = series.iter().flat_map(|it| it.as_object().unwrap().keys().cloned());
+            let names =
+                series.iter().flat_map(|label_set| label_set.as_object().unwrap().keys().cloned());
             known.extend(names);
             seen += 1;
         }
+
         if exported().count() < selectors(text).len() {
             continue;
         }
         for label in labels(&expression) {
             assert!(known.contains(label), "{place}: no series has the label {label}\n{text}");
             let is_shown = expression.legend.contains(&format!("{{{{{label}}}}}"));
-            let mut unnamed = found.iter().filter(|it| is_shown && it["metric"][label].is_null());
+            let mut unnamed =
+                found.iter().filter(|result| is_shown && result["metric"][label].is_null());
             assert!(unnamed.next().is_none(), "{place}: the legend's {label} is lost\n{text}");
         }
     }
+
     assert!(seen > 30, "{seen}: the search for metrics lost its way");
     for id in cluster.ids() {
         cluster.terminate(id);
     }
 }
 
-/// The rules with ranges and `for` a sixtieth as long: minutes are seconds.
-fn hurried(rules: &str) -> String {
+/// Speeds the rules up 60 times, so that minutes in ranges and `for` become seconds.
+fn accelerated(rules: &str) -> String {
     let mut rules = rules.to_owned();
     for minutes in 1..60 {
         for before in ["[", "for: "] {
@@ -171,47 +186,52 @@ fn hurried(rules: &str) -> String {
     rules.replace("[1h]", "[1m]").replace("[1d]", "[24m]")
 }
 
-/// A validator in trouble: it votes at one height in ten, never prevotes for a block, and asks for another block
-/// after each precommit.
-struct Troubled {
-    ends: Arc<AtomicBool>,
+/// A faulty mock node. It votes at one height in ten, prevotes only nil, and requests a conflicting
+/// block after each precommit.
+struct FaultyNode {
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Troubled {
-    fn begin(mut asker: Asker) -> Self {
+impl FaultyNode {
+    fn start(mut asker: MockNode) -> Self {
         let ends = Arc::new(AtomicBool::new(false));
-        let has_ended = Arc::clone(&ends);
+        let stop_flag = Arc::clone(&ends);
+
         let votes = move || {
-            for height in (1..).step_by(10).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
+            for height in (1..).step_by(10).take_while(|_| !stop_flag.load(Ordering::Relaxed)) {
                 let fields: Fields = content::vote(VoteKind::Prevote, height, 0, None);
-                let nil = Ask { fields, extension: None, non_rp: None };
-                let blocks = [[1; 32], [2; 32]].map(|it| Ask::new(Kind::Precommit, height, it));
+                let nil = NodeRequest { fields, extension: None, non_rp: None };
+                let blocks = [[1; 32], [2; 32]]
+                    .map(|block| NodeRequest::new(Kind::Precommit, height, block));
                 for ask in [nil].iter().chain(&blocks) {
                     asker.ask(ask, Duration::from_secs(5));
                 }
             }
         };
-        Self { ends, thread: Some(thread::spawn(votes)) }
+
+        Self { should_stop: ends, thread: Some(thread::spawn(votes)) }
     }
 }
 
-impl Drop for Troubled {
+impl Drop for FaultyNode {
     fn drop(&mut self) {
-        self.ends.store(true, Ordering::Relaxed);
-        // Has panicked only if the test has.
+        self.should_stop.store(true, Ordering::Relaxed);
+        // The thread panics only if the test has already failed.
         let _ = self.thread.take().unwrap().join();
     }
 }
 
-/// Waits until an alert fires with these labels, and looks whether its texts are whole.
+/// Waits until an alert fires with these labels, and checks that its summary was rendered
+/// correctly.
 fn wait_firing(prometheus: &Prometheus, name: &str, labels: &[(&str, &str)]) {
-    let is_meant = |alert: &Value| {
-        let of = &alert["labels"];
-        of["alertname"] == name && labels.iter().all(|(label, value)| of[*label] == *value)
+    let is_expected = |alert: &Value| {
+        let actual = &alert["labels"];
+        actual["alertname"] == name && labels.iter().all(|(label, value)| actual[*label] == *value)
     };
-    let look = || prometheus.firing().into_iter().find(is_meant);
-    let alert = wait::some(UNTIL_FIRING, || format!("{name} {labels:?}"), look);
+    let find_alert = || prometheus.firing().into_iter().find(is_expected);
+    let alert = wait::some(FIRING_TIMEOUT, || format!("{name} {labels:?}"), find_alert);
+
     let summary = alert["annotations"]["summary"].as_str().unwrap();
     assert!(!summary.contains("no value") && !summary.contains("error"), "{summary}");
     println!("{name}: {summary}");
@@ -219,39 +239,43 @@ fn wait_firing(prometheus: &Prometheus, name: &str, labels: &[(&str, &str)]) {
 
 #[test]
 #[ignore = "needs Prometheus and strace, and minutes; step: monitoring"]
-fn each_alert_fires_by_the_fault_that_it_is_for() {
-    let (mut asker, mut raw) = (Asker::listen(), Asker::listen());
-    let away = format!("tcp://127.0.0.1:{}", ports::free());
-    let shape = Shape::new(2, 3).validator_of_all(&asker.address()).validator_of_all(&away);
-    // Only the first member would sign raw bytes, and asks the others to.
+fn each_alert_fires_on_its_fault() {
+    let mut asker = MockNode::listen();
+    let mut raw = MockNode::listen();
+    let offline = format!("tcp://127.0.0.1:{}", ports::free());
+    let shape =
+        ClusterSpec::new(2, 3).validator_of_all(&asker.address()).validator_of_all(&offline);
+    // Only cosigner 1 allows raw bytes, so it asks its peers for something that they forbid.
     let shape = shape.raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
     let mut cluster = Cluster::new(shape);
     asker.verify_with(cluster.public_key());
+
     let mesh = Mesh::between(&cluster, Duration::ZERO);
     cluster.start(1);
-    // Two of them, so that no vote can do without.
+    // Slow down two disks, so that every vote needs a slow one.
     for id in [2, 3] {
         let slow = ["-e", "trace=pwritev2", "-e", "inject=pwritev2:delay_enter=200000"];
         let start = cluster.start_command(id, cluster.home(id));
         cluster.start_by(id, wrapped(&start, &slow, &cluster.directory().join("trace")));
     }
     cluster.wait_all_linked();
+
     let rules = fs::read_to_string(ALERTS).unwrap();
-    let prometheus = Prometheus::start(&hurried(&rules), &ops(&cluster));
-    let at: Vec<String> = ops(&cluster).iter().map(ToString::to_string).collect();
+    let prometheus = Prometheus::start(&accelerated(&rules), &ops_addresses(&cluster));
+    let instances: Vec<String> = ops_addresses(&cluster).iter().map(ToString::to_string).collect();
     let mut fired = BTreeSet::new();
     let mut fires = |name: &'static str, labels: &[(&str, &str)]| {
         wait_firing(&prometheus, name, labels);
         fired.insert(format!("{name:?}"));
     };
 
-    let votes = Troubled::begin(asker);
+    let votes = FaultyNode::start(asker);
     raw.exchange(&Sum::SignBytesRequest(SignBytesRequest {
         value: b"bytes".to_vec(),
         ..SignBytesRequest::default()
     }));
     fires("CosignerMemberMisbehaves", &[("member", "1"), ("kind", "forbidden_bytes")]);
-    fires("CosignerValidatorAway", &[("addr", &away)]);
+    fires("CosignerValidatorAway", &[("addr", &offline)]);
     fires("CosignerFinding", &[("finding", "settings_differ"), ("peer", "1")]);
     fires("CosignerRequestsDenied", &[("reason", "conflicting_data"), ("chain_id", CHAIN)]);
     fires("CosignerDiskSlow", &[("job", JOB)]);
@@ -271,22 +295,27 @@ fn each_alert_fires_by_the_fault_that_it_is_for() {
         mesh.move_away(id, Duration::ZERO);
     }
     mesh.cut_off(3);
-    fires("CosignerLinkDown", &[("instance", &at[0]), ("peer", "3")]);
-    fires("CosignerNotReady", &[("instance", &at[2]), ("state", "below_threshold")]);
+    fires("CosignerLinkDown", &[("instance", &instances[0]), ("peer", "3")]);
+    fires("CosignerNotReady", &[("instance", &instances[2]), ("state", "below_threshold")]);
 
     cluster.kill(3);
-    fires("CosignerDown", &[("instance", &at[2])]);
+    fires("CosignerDown", &[("instance", &instances[2])]);
     cluster.kill(2);
     fires("CosignerVotesStopped", &[("chain_id", CHAIN)]);
     drop(votes);
 
-    let rig = Rig::new(Shape::file(1)).started();
-    let of_rig = Prometheus::start(&hurried(&rules), &ops(&rig.cluster));
+    let rig = Rig::new(ClusterSpec::file(1)).started();
+    let rig_prometheus = Prometheus::start(&accelerated(&rules), &ops_addresses(&rig.cluster));
     rig.commit(rig.foreign(5, 9));
-    wait_firing(&of_rig, "CosignerForeignVote", &[("chain_id", CHAIN), ("severity", "critical")]);
+    wait_firing(
+        &rig_prometheus,
+        "CosignerForeignVote",
+        &[("chain_id", CHAIN), ("severity", "critical")],
+    );
     fired.insert(format!("{:?}", "CosignerForeignVote"));
 
-    let is_complete = |it: &Expression| selectors(&it.text).into_iter().all(is_exported);
-    let left = alerts(&prometheus).into_iter().filter(is_complete).map(|it| it.place);
+    let is_complete = |alert: &Expression| selectors(&alert.text).into_iter().all(is_exported);
+    let left =
+        alert_expressions(&prometheus).into_iter().filter(is_complete).map(|alert| alert.place);
     assert_eq!(left.filter(|name| !fired.contains(name)).collect::<Vec<_>>(), [""; 0]);
 }

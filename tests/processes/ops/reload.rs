@@ -1,4 +1,5 @@
-//! `cosigner reload`: all that has changed takes effect, or nothing does; the process keeps its id, and no vote is lost.
+//! `cosigner reload` applies either all changes or none. The process keeps its ID, and no vote is
+//! lost.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -8,19 +9,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::told;
-use crate::support::cluster::{Cluster, Shape, command, edit};
-use crate::support::findings::found;
-use crate::support::holders::{admit, all_reshare, reload, reshare, waits};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cli::run_ok;
+use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
+use crate::support::findings::wait_finding;
+use crate::support::holders::{admit, all_reshare, reload, reshare, reshare_pending};
 use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};
 
-const IN_FORCE: &str = "reload: applied";
+const RELOAD_APPLIED: &str = "reload: applied";
 
-/// A change that does no harm.
-fn change(cluster: &Cluster, id: usize) {
+/// Makes a harmless change to a cosigner's settings.
+fn change_settings(cluster: &Cluster, id: usize) {
     edit(cluster, id, |text| {
         let mut all: toml::Table = text.parse().unwrap();
         let ops = all["ops"].as_table_mut().unwrap();
@@ -30,25 +31,29 @@ fn change(cluster: &Cluster, id: usize) {
     });
 }
 
-fn begin(cluster: &Cluster, id: usize, args: &[&str]) -> Child {
+fn spawn_command(cluster: &Cluster, id: usize, args: &[&str]) -> Child {
     let mut command = command();
     command.args(args).arg("--home").arg(cluster.home(id));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// The exit code, and all that was said.
-fn ended(command: Child) -> (i32, String) {
-    let done = command.wait_with_output().unwrap();
-    (done.status.code().unwrap(), String::from_utf8([done.stderr, done.stdout].concat()).unwrap())
+/// Waits for a command. Returns its exit code, and stderr followed by stdout.
+fn wait_for_output(command: Child) -> (i32, String) {
+    let finished = command.wait_with_output().unwrap();
+    (
+        finished.status.code().unwrap(),
+        String::from_utf8([finished.stderr, finished.stdout].concat()).unwrap(),
+    )
 }
 
-fn refused(cluster: &Cluster, id: usize) -> String {
-    let (code, said) = ended(begin(cluster, id, &["reload"]));
+/// Runs a reload that must be refused, and returns its output.
+fn refused_reload(cluster: &Cluster, id: usize) -> String {
+    let (code, output) = wait_for_output(spawn_command(cluster, id, &["reload"]));
     assert!(
-        code == 2 && said.ends_with("The previous configuration is still active.\n"),
-        "{code}: {said}"
+        code == 2 && output.ends_with("The previous configuration is still active.\n"),
+        "{code}: {output}"
     );
-    said
+    output
 }
 
 fn signal(cluster: &Cluster, id: usize, signal: Signal) {
@@ -59,143 +64,168 @@ fn wait_logged(cluster: &Cluster, id: usize, words: &str) {
     wait::until(TIMEOUT, || cluster.log(id), || cluster.log(id).contains(words));
 }
 
-/// When a member last logged this message.
+/// The time at which a cosigner last logged this message.
 fn logged_at(cluster: &Cluster, id: usize, message: &str) -> String {
     let log = cluster.log(id);
     let line = log.lines().rfind(|line| line.contains(&format!("\"message\":\"{message}\"")));
     serde_json::from_str::<serde_json::Value>(line.unwrap()).unwrap()["timestamp"].to_string()
 }
 
+/// Cosigners that are reloaded at the same time restart one after another, and sign every vote.
 #[test]
-fn members_that_are_told_at_once_take_turns_and_every_vote_is_signed() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    let mut second = Asker::listen();
+fn simultaneous_reloads_restart_one_at_a_time_and_lose_no_vote() {
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let mut second = MockNode::listen();
     second.verify_with(cluster.public_key());
     cluster.add_validator(&second.address());
+
     let is_done = AtomicBool::new(false);
     let height = std::thread::scope(|scope| {
         let voting = scope.spawn(|| {
             let heights = (2..).take_while(|_| !is_done.load(Ordering::Relaxed));
             heights.inspect(|height| signs(&mut asker, *height)).last().unwrap()
         });
-        let said = [1, 2, 3].map(|id| begin(&cluster, id, &["reload"])).map(ended);
+
+        let output =
+            [1, 2, 3].map(|id| spawn_command(&cluster, id, &["reload"])).map(wait_for_output);
         is_done.store(true, Ordering::Relaxed);
-        for (code, said) in said {
+        for (code, output) in output {
             assert!(
                 code == 0
-                    && said.starts_with("changed: [[validator]]\n")
-                    && said.ends_with("applied\n"),
-                "{said}"
+                    && output.starts_with("changed: [[validator]]\n")
+                    && output.ends_with("applied\n"),
+                "{output}"
             );
         }
         voting.join().unwrap()
     });
-    // These are the processes that the test has started.
-    cluster.assert_running();
-    let mut away = [1, 2, 3].map(|id| ["stopped", "started"].map(|it| logged_at(&cluster, id, it)));
-    away.sort();
-    assert!(away.as_flattened().is_sorted(), "{away:?}");
 
-    let other = second.ask(&Ask::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
-    assert!(matches!(other, Ending::Refused(_)), "{other:?}");
+    // The original processes are still running, so the restarts were in place.
+    cluster.assert_running();
+    let mut downtimes =
+        [1, 2, 3].map(|id| ["stopped", "started"].map(|message| logged_at(&cluster, id, message)));
+    downtimes.sort();
+    assert!(downtimes.as_flattened().is_sorted(), "{downtimes:?}");
+
+    let other = second.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+    assert!(matches!(other, SignOutcome::Refused(_)), "{other:?}");
     signs(&mut second, height + 1);
 }
 
+/// A reload with settings that cannot be applied is refused, and the cosigner does not restart.
 #[test]
-fn what_cannot_take_effect_changes_nothing() {
-    let (cluster, mut asker) = started(Shape::new(2, 3));
+fn reload_refuses_unusable_settings_without_restarting() {
+    let (cluster, mut asker) = started(ClusterSpec::new(2, 3));
     let file = cluster.home(1).join("cosigner.toml");
     let before = fs::read_to_string(&file).unwrap();
-    let with = |text: String| fs::write(&file, text).unwrap();
+    let write_settings = |text: String| fs::write(&file, text).unwrap();
 
-    with(format!("# A comment.\n{before}"));
+    write_settings(format!("# A comment.\n{before}"));
     assert_eq!(reload(&cluster, 1), "nothing has changed\n");
-    with(before.replace("[ops]", "[ops]\nlistn = \"\""));
-    let (_, checked) = ended(begin(&cluster, 1, &["config", "check"]));
-    assert!(checked.contains("listn") && refused(&cluster, 1).starts_with(&checked), "{checked}");
-    with(before.replace("id = 1\n", "id = 2\n"));
-    assert!(refused(&cluster, 1).contains("[node] id cannot be changed"));
-    with(before.replace("[node]", "[node]\nkeys_secret = \"prompt\""));
-    assert!(refused(&cluster, 1).contains("the passphrase must be typed again"));
-    with(before.replace("[node]", "[node]\nkeys_secret = \"file:gone\""));
-    assert!(refused(&cluster, 1).contains("gone"));
+
+    write_settings(before.replace("[ops]", "[ops]\nlistn = \"\""));
+    let (_, checked) = wait_for_output(spawn_command(&cluster, 1, &["config", "check"]));
+    assert!(
+        checked.contains("listn") && refused_reload(&cluster, 1).starts_with(&checked),
+        "{checked}"
+    );
+
+    write_settings(before.replace("id = 1\n", "id = 2\n"));
+    assert!(refused_reload(&cluster, 1).contains("[node] id cannot be changed"));
+    write_settings(before.replace("[node]", "[node]\nkeys_secret = \"prompt\""));
+    assert!(refused_reload(&cluster, 1).contains("the passphrase must be typed again"));
+    write_settings(before.replace("[node]", "[node]\nkeys_secret = \"file:gone\""));
+    assert!(refused_reload(&cluster, 1).contains("gone"));
+
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-    with(before.replace(&cluster.ops(1).to_string(), &taken.local_addr().unwrap().to_string()));
-    assert!(refused(&cluster, 1).contains("cannot bind"));
+    write_settings(
+        before.replace(&cluster.ops(1).to_string(), &taken.local_addr().unwrap().to_string()),
+    );
+    assert!(refused_reload(&cluster, 1).contains("cannot bind"));
 
     assert!(!cluster.log(1).contains("\"stopped\""), "{}", cluster.log(1));
-    let renewed = told(cluster.home(2), &["reshare"], "");
+    let renewed = run_ok(cluster.home(2), &["reshare"], "");
     assert!(!renewed.contains("is not using its"), "{renewed}");
     signs(&mut asker, 2);
 }
 
+/// If the restart rejects the new settings, the cosigner continues with the previous ones.
 #[test]
-fn a_start_that_refuses_the_new_settings_goes_on_with_those_from_before() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    let (file, key) =
-        (cluster.home(1).join("cosigner.toml"), cluster.directory().join("second.json"));
+fn reload_falls_back_to_the_previous_settings_if_the_restart_fails() {
+    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
+    let file = cluster.home(1).join("cosigner.toml");
+    let key = cluster.directory().join("second.json");
     let before = fs::read_to_string(&file).unwrap();
     let chain =
         format!("[[chain]]\nid = \"second-1\"\nkey = {{ backend = \"file\", path = {key:?} }}\n");
+
     fs::write(&file, format!("{before}\n{chain}")).unwrap();
-    assert!(refused(&cluster, 1).contains("the key of chain second-1"));
+    assert!(refused_reload(&cluster, 1).contains("the key of chain second-1"));
     key::write_throwaway(&key);
-    assert!(refused(&cluster, 1).contains("cosigner state init"), "it has no watermark");
+    assert!(refused_reload(&cluster, 1).contains("cosigner state init"), "it has no watermark");
     signs(&mut asker, 2);
 
     fs::write(&file, before).unwrap();
     assert_eq!(reload(&cluster, 1), "nothing has changed\n");
-    change(&cluster, 1);
+    change_settings(&cluster, 1);
     assert!(reload(&cluster, 1).contains("applied"));
     signs(&mut asker, 3);
     cluster.assert_running();
 }
 
+/// A cosigner that the quorum needs delays its reload until its peers are back, unless it is
+/// forced.
 #[test]
-fn a_member_that_is_needed_waits_for_the_others_unless_it_is_forced() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn reload_waits_while_the_quorum_needs_the_cosigner_unless_forced() {
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
     cluster.terminate(3);
     let is_gone = || cluster.status(1)["members"][2]["connected"] == false;
     wait::until(TIMEOUT, || cluster.log(1), is_gone);
-    change(&cluster, 1);
-    let waiting = begin(&cluster, 1, &["reload"]);
-    wait_logged(&cluster, 1, "only cosigner 2 can sign");
-    assert!(found(&cluster, 2, "action_pending").contains("cosigner 1: a reload is waiting"));
-    signs(&mut asker, 2);
-    assert!(!cluster.log(1).contains(IN_FORCE));
 
-    change(&cluster, 2);
-    assert!(told(cluster.home(2), &["reload", "--force"], "").contains("applied"));
+    change_settings(&cluster, 1);
+    let waiting = spawn_command(&cluster, 1, &["reload"]);
+    wait_logged(&cluster, 1, "only cosigner 2 can sign");
+    assert!(
+        wait_finding(&cluster, 2, "action_pending").contains("cosigner 1: a reload is waiting")
+    );
+    signs(&mut asker, 2);
+    assert!(!cluster.log(1).contains(RELOAD_APPLIED));
+
+    change_settings(&cluster, 2);
+    assert!(run_ok(cluster.home(2), &["reload", "--force"], "").contains("applied"));
     cluster.start(3);
-    let (code, said) = ended(waiting);
-    assert!(code == 0 && said.contains("waiting: chain"), "{said}");
+    let (code, output) = wait_for_output(waiting);
+    assert!(code == 0 && output.contains("waiting: chain"), "{output}");
     signs(&mut asker, 3);
 }
 
 #[test]
-fn sighup_reloads_and_the_process_stays_what_it_was() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
+fn sighup_reloads_in_place_and_keeps_the_command_line() {
+    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
     let shown = |cluster: &Cluster| {
         ["comm", "cmdline"]
-            .map(|it| fs::read_to_string(format!("/proc/{}/{it}", cluster.pid(1))).unwrap())
+            .map(|file| fs::read_to_string(format!("/proc/{}/{file}", cluster.pid(1))).unwrap())
     };
     let before = shown(&cluster);
-    change(&cluster, 1);
+
+    change_settings(&cluster, 1);
     signal(&cluster, 1, Signal::HUP);
-    wait_logged(&cluster, 1, IN_FORCE);
+    wait_logged(&cluster, 1, RELOAD_APPLIED);
     assert_eq!(shown(&cluster), before);
-    let other = asker.ask(&Ask::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
-    assert!(matches!(other, Ending::Refused(_)), "{other:?}");
+
+    let other = asker.ask(&NodeRequest::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
+    assert!(matches!(other, SignOutcome::Refused(_)), "{other:?}");
     signs(&mut asker, 2);
     cluster.assert_running();
 }
 
-/// It hands its leadership over first, which takes a moment.
+/// SIGTERM during a reload stops the cosigner instead of restarting it. The test uses the leader,
+/// whose leadership transfer leaves time for the signal.
 #[test]
-fn a_node_that_is_stopped_while_it_reloads_stays_stopped() {
-    let (mut cluster, _asker) = started(Shape::new(2, 3));
+fn sigterm_during_a_reload_stops_the_cosigner() {
+    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
     let leader = cluster.wait_leader();
-    change(&cluster, leader);
+    change_settings(&cluster, leader);
     signal(&cluster, leader, Signal::HUP);
     wait_logged(&cluster, leader, "this cosigner will restart");
     signal(&cluster, leader, Signal::TERM);
@@ -204,38 +234,41 @@ fn a_node_that_is_stopped_while_it_reloads_stays_stopped() {
 
 #[test]
 fn reload_waits_for_a_cosigner_that_is_restarting_but_not_for_a_stopped_one() {
-    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
 
     // A restart in place leaves the same socket behind, but for too short a time to test.
     cluster.kill(1);
-    let mut command = begin(&cluster, 1, &["reload"]);
+    let mut command = spawn_command(&cluster, 1, &["reload"]);
     let mut notes = BufReader::new(command.stderr.take().unwrap()).lines();
     let first = notes.next().unwrap().unwrap();
     assert!(first.contains("waiting for the cosigner to start"), "{first}");
     cluster.start(1);
-    assert_eq!(ended(command), (0, "nothing has changed\n".to_owned()));
+    assert_eq!(wait_for_output(command), (0, "nothing has changed\n".to_owned()));
 
     cluster.terminate(1);
-    let (code, said) = ended(begin(&cluster, 1, &["reload"]));
+    let (code, output) = wait_for_output(spawn_command(&cluster, 1, &["reload"]));
     assert!(
-        code == 1 && said.contains("no cosigner is listening") && !said.contains("waiting"),
-        "{said}"
+        code == 1 && output.contains("no cosigner is listening") && !output.contains("waiting"),
+        "{output}"
     );
 }
 
+/// A new member uses its first share even if it restarts before the share becomes active.
 #[test]
-fn a_first_share_is_used_also_where_it_comes_into_force_after_a_restart() {
-    let (mut cluster, _asker) = started(Shape::new(2, 3));
+fn first_share_is_used_even_if_it_becomes_active_after_a_restart() {
+    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
     let (new, address) = admit(&mut cluster);
     let add = ["--add", address.as_str()];
-    [new, 1, 2].into_iter().for_each(|id| drop(waits(&cluster, id, &add)));
-    let mut last = begin(&cluster, 3, &["reshare", "--add", &address]);
+    [new, 1, 2].into_iter().for_each(|id| drop(reshare_pending(&cluster, id, &add)));
+
+    let mut last = spawn_command(&cluster, 3, &["reshare", "--add", &address]);
     for line in BufReader::new(last.stderr.take().unwrap()).lines().map_while(Result::ok) {
         if line.contains("verified and stored") {
             cluster.kill(new);
         }
     }
     last.wait().unwrap();
+
     cluster.start(new);
     let finish = || reshare(&cluster, 3, &[]);
     wait::until(TIMEOUT, || format!("{:?}", finish()), || finish().is_ok());
@@ -243,60 +276,65 @@ fn a_first_share_is_used_also_where_it_comes_into_force_after_a_restart() {
 }
 
 #[test]
-fn a_share_that_arrives_is_used_at_once() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn new_shares_are_used_without_a_manual_reload() {
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
     let (new, address) = admit(&mut cluster);
     all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]);
-    assert!(cluster.log(new).contains(IN_FORCE), "{}", cluster.log(new));
+    assert!(cluster.log(new).contains(RELOAD_APPLIED), "{}", cluster.log(new));
     cluster.kill(1);
     signs(&mut asker, 2);
 
-    // So is that of a new key, by all members.
+    // All cosigners also use the shares of a new key immediately.
     cluster.start(1);
     cluster.wait_ready(1);
-    told(cluster.home(2), &["keygen", "--chain-id", "second-1", "--threshold", "3"], "");
+    run_ok(cluster.home(2), &["keygen", "--chain-id", "second-1", "--threshold", "3"], "");
     for id in cluster.ids() {
         assert_eq!(cluster.status(id)["chains"].as_array().unwrap().len(), 2, "member {id}");
     }
 
-    // Nobody waits for a chain that he takes out.
+    // A reload does not wait for the quorum of a chain that it removes.
     for id in cluster.ids() {
         edit(&cluster, id, |text| {
             let mut all: toml::Table = text.parse().unwrap();
-            all["chain"].as_array_mut().unwrap().retain(|it| it["id"].as_str() != Some("second-1"));
+            all["chain"]
+                .as_array_mut()
+                .unwrap()
+                .retain(|chain| chain["id"].as_str() != Some("second-1"));
             all.to_string()
         });
         assert!(reload(&cluster, id).contains("applied"));
     }
+
     signs(&mut asker, 3);
     cluster.assert_running();
 }
 
 #[test]
 fn a_reload_is_refused_if_the_file_of_a_service_key_is_gone() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
+    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
     let file = cluster.directory().join("relayer.json");
     key::write_throwaway(&file);
+
     let service = format!(
         "[service]\nlisten = '127.0.0.1:{}'\n[[service.key]]\nid = 'relayer'\nkey = {{ backend = 'file', path = {file:?} }}\n",
         ports::free()
     );
     edit(&cluster, 1, |text| format!("{text}\n{service}"));
-    assert!(told(cluster.home(1), &["reload"], "").contains("applied"));
+    assert!(run_ok(cluster.home(1), &["reload"], "").contains("applied"));
 
     fs::remove_file(&file).unwrap();
-    change(&cluster, 1);
-    assert!(refused(&cluster, 1).contains("service key relayer"));
+    change_settings(&cluster, 1);
+    assert!(refused_reload(&cluster, 1).contains("service key relayer"));
     signs(&mut asker, 2);
     cluster.assert_running();
 }
 
 #[test]
-fn a_reload_is_refused_if_it_listens_on_the_address_of_another_machine() {
-    let (cluster, _asker) = started(Shape::file(1));
+fn a_reload_is_refused_if_the_listen_address_is_not_local() {
+    let (cluster, _asker) = started(ClusterSpec::file(1));
     let own = cluster.ops(1);
     edit(&cluster, 1, |text| text.replace(&own.to_string(), &format!("192.0.2.1:{}", own.port())));
-    assert!(refused(&cluster, 1).contains("192.0.2.1 is not an address of this machine"));
+    assert!(refused_reload(&cluster, 1).contains("192.0.2.1 is not an address of this machine"));
 }
 
 #[cfg(feature = "pkcs11")]
@@ -306,25 +344,25 @@ fn a_reload_is_refused_if_the_key_in_a_token_could_not_be_opened_again() {
     use crate::support::softhsm::{PIN, SoftHsm};
 
     let token = SoftHsm::imported([42; 32]);
-    let (cluster, mut asker) = started(Shape::alone(token.backend()));
-    change(&cluster, 1);
+    let (cluster, mut asker) = started(ClusterSpec::standalone(token.backend()));
+    change_settings(&cluster, 1);
 
     fs::remove_file(token.pin_file()).unwrap();
-    assert!(refused(&cluster, 1).contains(token.pin_file().to_str().unwrap()));
+    assert!(refused_reload(&cluster, 1).contains(token.pin_file().to_str().unwrap()));
     token.write_pin("a wrong one");
-    assert!(refused(&cluster, 1).contains("has already rejected this PIN"));
+    assert!(refused_reload(&cluster, 1).contains("has already rejected this PIN"));
     token.write_pin(PIN);
     edit(&cluster, 1, |text| text.replace("key_label = \"", "key_label = \"mistyped-"));
-    assert!(refused(&cluster, 1).contains("mistyped-"));
+    assert!(refused_reload(&cluster, 1).contains("mistyped-"));
     signs(&mut asker, 2);
 
     edit(&cluster, 1, |text| text.replace("mistyped-", ""));
-    assert!(told(cluster.home(1), &["reload"], "").contains("applied"));
+    assert!(run_ok(cluster.home(1), &["reload"], "").contains("applied"));
     signs(&mut asker, 3);
 
-    // A key that fails already must not keep the operator from reloading.
+    // A key that is already failing must not keep the operator from reloading.
     token.pull_out();
-    found(&cluster, 1, "key_unavailable");
-    change(&cluster, 1);
-    assert!(told(cluster.home(1), &["reload"], "").contains("applied"));
+    wait_finding(&cluster, 1, "key_unavailable");
+    change_settings(&cluster, 1);
+    assert!(run_ok(cluster.home(1), &["reload"], "").contains("applied"));
 }

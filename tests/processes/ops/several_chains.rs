@@ -2,38 +2,40 @@
 
 use serde_json::Value;
 
-use crate::support::asker::Asker;
-use crate::support::cli::{run, said, told};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
-use crate::support::findings::{found, get};
-use crate::support::second_chain::{SECOND, Second, add_chains};
+use crate::support::asker::MockNode;
+use crate::support::cli::{output_of, run, run_ok};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
+use crate::support::findings::{get, wait_finding};
+use crate::support::second_chain::{SECOND, SecondChain, add_chains};
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
 #[test]
 fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    let mut second = Second::new(&cluster);
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let mut second = SecondChain::new(&cluster);
     second.split(&cluster, &["--state-later"]);
 
     assert_eq!(second.import(&cluster, 1).0, 0);
     assert!(
-        found(&cluster, 2, "action_pending")
+        wait_finding(&cluster, 2, "action_pending")
             .contains("cosigner 1: the key of chain second-1 is imported")
     );
     (2..=3).for_each(|id| assert_eq!(second.import(&cluster, id).0, 0));
 
     for id in cluster.ids() {
-        assert!(found(&cluster, id, "key_staged").contains("cosigner begin --chain-id second-1"));
+        assert!(
+            wait_finding(&cluster, id, "key_staged").contains("cosigner begin --chain-id second-1")
+        );
     }
     cluster.wait_all_ready();
     signs(&mut asker, 2);
 
-    told(cluster.home(1), &["begin", "--chain-id", SECOND, "--state-height", "5"], "");
-    let pending = || found(&cluster, 3, "action_pending");
+    run_ok(cluster.home(1), &["begin", "--chain-id", SECOND, "--state-height", "5"], "");
+    let pending = || wait_finding(&cluster, 3, "action_pending");
     wait::until(TIMEOUT, pending, || pending().contains("`cosigner begin` is approved"));
     assert_eq!(run(cluster.home(2), &["approve", "--chain-id", CHAIN], "y\n").0, 2);
-    told(cluster.home(2), &["approve", "--chain-id", SECOND], "y");
+    run_ok(cluster.home(2), &["approve", "--chain-id", SECOND], "y");
 
     signs(&mut second.asker, 6);
     let findings = || cluster.status(3)["findings"].clone();
@@ -42,32 +44,36 @@ fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown()
 
 #[test]
 fn doctor_checks_the_signer_port_of_a_staged_key_and_the_running_signer_keeps_the_node() {
-    let (_old_signer, mut node) = started(Shape::file(1));
+    let (_old_signer, mut node) = started(ClusterSpec::file(1));
     let closed = format!("tcp://127.0.0.1:{}", crate::support::ports::free());
     let staged = Cluster::new(
-        Shape::file(1).state_later().validator(1, node.address()).validator(1, closed.clone()),
+        ClusterSpec::file(1)
+            .state_later()
+            .validator(1, node.address())
+            .validator(1, closed.clone()),
     );
 
-    let report = said(&staged, 1, &["doctor"]);
+    let report = output_of(&staged, 1, &["doctor"]);
     assert!(report.contains(&format!("the node is listening at {}", node.address())), "{report}");
     assert!(report.contains(&format!("nothing is listening at {closed}")), "{report}");
     signs(&mut node, 2);
     assert_eq!(node.accepted(), 1);
 }
 
+/// A chain ID mismatch is cleared once another cosigner serves the right node at the same address.
 #[test]
 fn a_mismatch_ends_when_another_cosigner_serves_the_right_node_at_that_address() {
-    let mut wrong = Asker::listen_for("another-1");
+    let mut wrong = MockNode::listen_for("another-1");
     let address = wrong.address();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&address));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&address));
     cluster.start_all();
     assert_eq!(wrong.ask_public_key(TIMEOUT), None);
     let first = cluster.holder().unwrap();
-    found(&cluster, first, "validator_mismatch");
+    wait_finding(&cluster, first, "validator_mismatch");
 
     cluster.stop(first);
     drop(wrong);
-    let mut right = Asker::listen_on(&address);
+    let mut right = MockNode::listen_on(&address);
     right.verify_with(cluster.public_key());
     signs(&mut right, 1);
     cluster.cont(first);
@@ -80,8 +86,8 @@ fn a_mismatch_ends_when_another_cosigner_serves_the_right_node_at_that_address()
 
 #[test]
 fn status_has_one_row_for_each_chain_with_problems_first() {
-    let mut asker = Asker::listen();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
+    let mut asker = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
     asker.verify_with(cluster.public_key());
     let mut nodes = add_chains(&cluster, &["a-1", "b-1", "z-1"]);
     drop(nodes.pop());
@@ -89,7 +95,7 @@ fn status_has_one_row_for_each_chain_with_problems_first() {
     nodes.iter_mut().chain([&mut asker]).for_each(|node| signs(node, 7));
 
     let table = || {
-        let screen = told(cluster.home(1), &["status"], "");
+        let screen = run_ok(cluster.home(1), &["status"], "");
         let rows = screen.lines().skip_while(|line| !line.starts_with("CHAIN")).skip(1);
         rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>()
     };
@@ -101,7 +107,7 @@ fn status_has_one_row_for_each_chain_with_problems_first() {
     ];
     wait::until(TIMEOUT, || table().join("\n"), || table() == expected);
 
-    let details = told(cluster.home(1), &["status", "--chain-id", "b-1"], "");
+    let details = run_ok(cluster.home(1), &["status", "--chain-id", "b-1"], "");
     assert!(details.contains("b-1  threshold, 2-of-3") && !details.contains("a-1"), "{details}");
     assert_eq!(run(cluster.home(1), &["status", "--chain-id", "c-1"], "").0, 2);
 }

@@ -1,56 +1,58 @@
-//! What an operator is told while nodes run: by every member, and by commands beside them.
+//! What running cosigners report to the operator, and commands that run alongside them.
 
 use std::time::Duration;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::cosigner;
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::wait;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits until `/readyz` of every member says all of this in one line.
-fn every_member_says(cluster: &Cluster, words: &[&str]) {
+/// Waits until `/readyz` of every cosigner has a line that contains all of `words`.
+fn wait_all_report(cluster: &Cluster, words: &[&str]) {
     for id in cluster.ids() {
-        let is_said = || {
+        let is_reported = || {
             let answer = cluster.get(id, "/readyz");
             let mut lines = answer.iter().flat_map(|answer| answer.body.lines());
             lines.any(|line| words.iter().all(|word| line.contains(word)))
         };
-        wait::until(PATIENCE, || format!("member {id} to say {words:?}"), is_said);
+        wait::until(REPORT_TIMEOUT, || format!("member {id} to say {words:?}"), is_reported);
     }
 }
 
+/// If a node is on the wrong chain, every cosigner reports both chain IDs.
 #[test]
-fn every_member_names_both_chain_ids_where_a_validator_is_of_another_chain() {
-    let mut wrong = Asker::listen_for("other-chain");
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator(2, wrong.address()));
+fn every_cosigner_reports_both_chain_ids_if_a_node_is_on_the_wrong_chain() {
+    let mut wrong = MockNode::listen_for("other-chain");
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(2, wrong.address()));
     cluster.start_all();
-    assert_eq!(wrong.ask_public_key(PATIENCE), None);
-    every_member_says(
-        &cluster,
-        &["validator_mismatch: ", "\"other-chain\"", &format!("{CHAIN:?}")],
-    );
+
+    assert_eq!(wrong.ask_public_key(REPORT_TIMEOUT), None);
+    wait_all_report(&cluster, &["validator_mismatch: ", "\"other-chain\"", &format!("{CHAIN:?}")]);
     let shown = cluster.status(1)["chains"][0]["misfit"].to_string();
     assert!(shown.contains(&wrong.address()) && shown.contains("says member 2"), "{shown}");
 }
 
+/// `config check` does not need the lock of a running cosigner, and `status` does not need its
+/// home.
 #[test]
-fn commands_beside_a_running_node_need_neither_its_lock_nor_for_its_status_a_home() {
-    let mut asker = Asker::listen();
-    let mut cluster = Cluster::new(Shape::new(2, 3).validator(1, asker.address()));
+fn config_check_needs_no_lock_and_status_needs_no_home() {
+    let mut asker = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, asker.address()));
     asker.verify_with(cluster.public_key());
     cluster.start_all();
+
     let home = cluster.home(1).display().to_string();
-    let checked = cosigner(&["config", "check", "--home", &home]).done();
+    let checked = cosigner(&["config", "check", "--home", &home]).assert_success();
     assert!(
         checked.contains("ready for the next start") && checked.contains("The cosigner is running")
     );
 
-    let signed = asker.ask(&Ask::new(Kind::Prevote, 1, [1; 32]), PATIENCE);
-    assert!(matches!(signed, Ending::Signed(_)), "{signed:?}");
+    let signed = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [1; 32]), REPORT_TIMEOUT);
+    assert!(matches!(signed, SignOutcome::Signed(_)), "{signed:?}");
     let ops = cluster.ops(1).to_string();
     let nowhere = ["--home", "/nonexistent", "--ops-listen", &ops];
-    let table = cosigner(&[["status"].as_slice(), &nowhere].concat()).done();
+    let table = cosigner(&[["status"].as_slice(), &nowhere].concat()).assert_success();
     assert!(table.contains("watermark 1/0/2"), "{table}");
 }

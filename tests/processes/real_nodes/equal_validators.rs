@@ -1,38 +1,43 @@
-//! A chain of three equal validators, one of which signs with a 2-of-3 cluster: it stands while the cluster has no quorum,
-//! and must go on by itself when that is back.
+//! A chain of three validators with equal power, one of which signs with a 2-of-3 cluster. The
+//! chain halts while the cluster has no quorum, and must resume by itself when the quorum is back.
 
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{Comet, Signer};
 use crate::support::ports;
 use crate::support::wait::TIMEOUT;
 
-/// A node asks for a vote 50 times, and is told to ask again after 4.4 s: it waits for about 220 s.
-const OUTAGES: [u64; 3] = [6, 60, 200];
+/// A node requests a vote 50 times, and gets a retry response after 4.4 s each time. It therefore
+/// waits for about 220 s.
+const OUTAGE_SECONDS: [u64; 3] = [6, 60, 200];
 
 #[test]
 #[ignore = "needs Go and five minutes; step: nodes"]
-fn a_chain_goes_on_by_itself_after_outages_of_a_quorum_of_cosigners() {
+fn chain_resumes_unattended_after_cosigner_quorum_outages() {
     let mut nodes: Vec<Comet> = (0..3).map(|_| Comet::init(false)).collect();
     Comet::join(&nodes);
+
     let address = format!("tcp://127.0.0.1:{}", ports::free());
-    let shape = Shape::new(2, 3)
+    let shape = ClusterSpec::new(2, 3)
         .key_file(nodes[0].take_key())
         .validator_of_all(&address)
         .give_up_after("never");
     let mut cluster = Cluster::new(shape);
     cluster.start_all();
+
     nodes[0].start(&Signer::Remote(address));
     nodes[1].start(&Signer::Own);
     nodes[2].start(&Signer::Own);
     nodes[0].wait_height(5, TIMEOUT);
-    for seconds in OUTAGES {
+
+    for seconds in OUTAGE_SECONDS {
         for id in [2, 3] {
             cluster.kill(id);
         }
         thread::sleep(Duration::from_secs(seconds));
+
         let before = nodes[1].height();
         cluster.start(2);
         cluster.start(3);

@@ -1,26 +1,29 @@
-//! A real CometBFT node makes blocks with a 2-of-3 cluster while its members die.
+//! A real CometBFT node produces blocks with a 2-of-3 cluster while cosigners are killed.
 //!
-//! The version is `COSIGNER_COMETBFT`, v0.38.23 if absent; it is built with `scripts/cometbft`.
+//! The version is `COSIGNER_COMETBFT`, v0.38.23 by default. It is built with `scripts/cometbft`.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{CHAIN, Cluster, Shape, command};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use crate::support::comet::{Comet, Signer};
 use crate::support::holders;
 use crate::support::ports;
-use crate::support::story::{Story, check_every_commit, kill_and_restart, wait_holder};
+use crate::support::story::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
 use crate::support::wait::TIMEOUT;
 
-/// A member that neither leads nor holds the connection hangs for ten seconds.
+/// Freezes a cosigner that neither leads nor holds the node's connection for ten seconds.
 fn hang_a_bystander(cluster: &mut Cluster, node: &mut Comet) {
-    let (leader, holder) = (cluster.wait_leader(), wait_holder(cluster));
+    let leader = cluster.wait_leader();
+    let holder = wait_holder(cluster);
     let bystander = cluster.ids().into_iter().find(|id| *id != leader && *id != holder).unwrap();
+
     cluster.stop(bystander);
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(10) {
         node.wait_blocks(10, TIMEOUT);
     }
+
     cluster.cont(bystander);
     cluster.wait_ready(bystander);
 }
@@ -28,16 +31,17 @@ fn hang_a_bystander(cluster: &mut Cluster, node: &mut Comet) {
 fn makes_blocks_while_members_die(vote_extensions: bool, address: Option<String>) {
     let mut node = Comet::init(vote_extensions);
     let address = address.unwrap_or_else(|| node.socket());
-    let shape = Shape::new(2, 3)
+    let shape = ClusterSpec::new(2, 3)
         .key_file(node.take_key())
         .validator_of_all(&address)
         .give_up_after("never");
     let mut cluster = Cluster::new(shape);
+
     cluster.start_all();
     node.start(&Signer::Remote(address));
     node.wait_height(100, TIMEOUT);
 
-    let mut story = Story::default();
+    let mut story = FailoverStats::default();
     let mut killed = Vec::new();
     for _ in 0..10 {
         let leader = cluster.wait_leader();
@@ -49,6 +53,7 @@ fn makes_blocks_while_members_die(vote_extensions: bool, address: Option<String>
             kill_and_restart(&mut cluster, &mut node, id, &mut story);
         }
     }
+
     hang_a_bystander(&mut cluster, &mut node);
     let holder = wait_holder(&cluster);
     kill_and_restart(&mut cluster, &mut node, holder, &mut story);
@@ -75,28 +80,31 @@ fn makes_blocks_with_vote_extensions_while_leaders_die() {
     makes_blocks_while_members_die(true, None);
 }
 
-/// Runs `cosigner` beside a member's node.
+/// Runs a `cosigner` command that must succeed on a cosigner's home, and returns its stdout.
 fn run(cluster: &Cluster, id: usize, args: &[&str]) -> String {
-    let done = command().args(args).arg("--home").arg(cluster.home(id)).output().unwrap();
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).unwrap()
+    let output = command().args(args).arg("--home").arg(cluster.home(id)).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
 }
 
-/// Members that have no key make one, and renew its shares every 20 blocks. Others join and leave.
+/// The cosigners generate a key by DKG, and reshare it every 20 blocks. A fourth member joins and
+/// leaves again.
 #[test]
 #[ignore = "needs Go and minutes; step: nodes"]
-fn makes_blocks_with_a_key_that_no_machine_has_ever_had() {
+fn dkg_key_makes_blocks_through_reshares_and_membership_changes() {
     let mut node = Comet::init(false);
     let address = format!("tcp://127.0.0.1:{}", ports::free());
-    let mut cluster = Cluster::new(Shape::without_key(3));
+    let mut cluster = Cluster::new(ClusterSpec::without_key(3));
     for id in cluster.ids() {
         cluster.start(id);
     }
     cluster.wait_all_linked();
+
     run(&cluster, 2, &["keygen", "--chain-id", CHAIN, "--threshold", "2"]);
     let path = cluster.home(3).join("cluster.toml");
     let list = cosigner::config::parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
     let key = &list.keys().values().next().unwrap().public_key;
+
     cluster.add_validator(&address);
     for id in cluster.ids() {
         cluster.terminate(id);
@@ -107,7 +115,8 @@ fn makes_blocks_with_a_key_that_no_machine_has_ever_had() {
 
     node.set_validator(key);
     node.start(&Signer::Remote(address.clone()));
-    let mut story = Story::default();
+
+    let mut story = FailoverStats::default();
     for round in 1..=25 {
         node.wait_height(20 * round, TIMEOUT);
         if round == 10 {
@@ -116,18 +125,20 @@ fn makes_blocks_with_a_key_that_no_machine_has_ever_had() {
         if round == 18 {
             holders::leave(&mut cluster, &[4]);
         }
+
         let lead = 1 + usize::try_from(round).unwrap() % 3;
         run(&cluster, lead, &["reshare"]);
         if round % 5 == 0 {
             kill_and_restart(&mut cluster, &mut node, lead, &mut story);
         }
     }
+
     node.wait_height(500, TIMEOUT);
     node.assert_healthy();
     check_every_commit(&node, &story);
 }
 
-/// What the other tests rest on: this harness sees a healthy chain as healthy.
+/// The other tests rely on this control: the harness reports a healthy chain as healthy.
 #[test]
 #[ignore = "needs Go; step: nodes"]
 fn a_node_with_its_own_key_makes_blocks() {
@@ -136,14 +147,14 @@ fn a_node_with_its_own_key_makes_blocks() {
         node.start(&Signer::Own);
         node.wait_height(20, TIMEOUT);
         node.assert_healthy();
-        check_every_commit(&node, &Story::default());
+        check_every_commit(&node, &FailoverStats::default());
     }
 }
 
-/// And a dead one as dead: a node that finds no signer for 3 s ends.
+/// The opposite control: a node that finds no signer for 3 s exits, and the harness notices.
 #[test]
 #[ignore = "needs Go; step: nodes"]
-fn a_node_without_a_signer_gives_up() {
+fn node_without_a_signer_exits() {
     let mut node = Comet::init(false);
     node.take_key();
     node.start(&Signer::Remote(format!("tcp://127.0.0.1:{}", ports::free())));

@@ -1,60 +1,61 @@
-//! A real CometBFT node makes blocks with a whole key: in a file, in a token, in a KMS; alone, and in a
-//! cluster whose members die.
+//! A real CometBFT node produces blocks with a whole key in a file, a token or a KMS. The key is
+//! used by a standalone signer, or by a cluster whose cosigners are killed.
 //!
-//! The version is `COSIGNER_COMETBFT`, v0.38.23 if absent; it is built with `scripts/cometbft`.
+//! The version is `COSIGNER_COMETBFT`, v0.38.23 by default. It is built with `scripts/cometbft`.
 
 #![cfg(all(feature = "pkcs11", feature = "awskms"))]
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{Comet, Signer, version};
 use crate::support::ministack::Ministack;
 use crate::support::ports;
 use crate::support::softhsm::SoftHsm;
-use crate::support::story::{Story, check_every_commit, kill_and_restart};
+use crate::support::story::{FailoverStats, check_every_commit, kill_and_restart};
 use crate::support::{key, kms};
 use cosigner::types::Algorithm;
 
-/// For a hundred blocks on a busy machine; on an idle one they take ten seconds.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Enough for a hundred blocks on a busy machine. On an idle one, they take ten seconds.
+const BLOCKS_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Blocks that a chain must have.
+/// The number of blocks that the chain must produce.
 const BLOCKS: i64 = 100;
 
 /// How often the leader is killed.
 const KILLS: usize = 10;
 
-/// The chain makes its blocks with one cosigner, and each is signed in its first round.
-fn makes_blocks(mut node: Comet, shape: Shape, address: &str) {
-    // The only validator of a chain: a refused vote would stop it for ever.
+/// Runs a chain with a standalone signer, and checks that each block is signed in its first round.
+fn makes_blocks(mut node: Comet, shape: ClusterSpec, address: &str) {
+    // This is the chain's only validator, so a refused vote would halt the chain permanently.
     let shape = shape.validator(1, address).give_up_after("never");
     let mut cluster = Cluster::new(shape);
     cluster.start_all();
+
     node.start(&Signer::Remote(address.to_owned()));
-    node.wait_height(BLOCKS + 1, PATIENCE);
+    node.wait_height(BLOCKS + 1, BLOCKS_TIMEOUT);
     node.assert_healthy();
-    check_every_commit(&node, &Story::default());
+    check_every_commit(&node, &FailoverStats::default());
     cluster.assert_running();
     cluster.terminate(1);
 }
 
-fn tcp() -> String {
+fn free_tcp_address() -> String {
     format!("tcp://127.0.0.1:{}", ports::free())
 }
 
 #[test]
 #[ignore = "needs Go; step: nodes"]
-fn a_key_file_makes_blocks_alone() {
+fn standalone_key_file_makes_blocks() {
     let node = Comet::init(false);
-    let shape = Shape::file(1).key_file(node.take_key());
-    makes_blocks(node, shape, &tcp());
+    let shape = ClusterSpec::file(1).key_file(node.take_key());
+    makes_blocks(node, shape, &free_tcp_address());
 }
 
-/// Those besides Ed25519 that the node's release knows.
+/// Covers the algorithms other than Ed25519 that the node's release supports.
 #[test]
 #[ignore = "needs Go; step: nodes"]
-fn key_files_of_other_algorithms_make_blocks_alone() {
+fn standalone_key_files_of_other_algorithms_make_blocks() {
     let known: &[Algorithm] = match version().as_str() {
         newest if newest.starts_with("v0.40") => &Algorithm::ALL[1..4],
         _ => &[Algorithm::Secp256k1],
@@ -64,48 +65,56 @@ fn key_files_of_other_algorithms_make_blocks_alone() {
         let directory = tempfile::tempdir().unwrap();
         let key_file = directory.path().join("priv_validator_key.json");
         node.set_validator(&key::write_throwaway_of(algorithm, &key_file));
-        makes_blocks(node, Shape::file(1).algorithm(algorithm).key_file(key_file), &tcp());
+        makes_blocks(
+            node,
+            ClusterSpec::file(1).algorithm(algorithm).key_file(key_file),
+            &free_tcp_address(),
+        );
     }
 }
 
 #[test]
 #[ignore = "needs Go, softhsm2 and opensc; step: nodes"]
-fn a_token_makes_blocks_with_vote_extensions_alone() {
+fn standalone_token_makes_blocks_with_vote_extensions() {
     let token = SoftHsm::generated();
     let backend = token.backend();
     let node = Comet::init(true);
     node.set_validator(&backend.public_key);
     let address = node.socket();
-    makes_blocks(node, Shape::alone(backend), &address);
+    makes_blocks(node, ClusterSpec::standalone(backend), &address);
 }
 
 #[test]
 #[ignore = "needs Go and the KMS emulator; step: nodes"]
-fn aws_kms_makes_blocks_with_vote_extensions_alone() {
+fn standalone_aws_kms_makes_blocks_with_vote_extensions() {
     let (kms, environment) = (Ministack::start(), kms::Environment::new());
     let backend = environment.emulated(&kms);
     let node = Comet::init(true);
     node.set_validator(&backend.public_key);
-    makes_blocks(node, Shape::alone(backend), &tcp());
+    makes_blocks(node, ClusterSpec::standalone(backend), &free_tcp_address());
 }
 
 #[test]
 #[ignore = "needs Go and minutes; step: nodes"]
-fn a_cluster_around_a_key_file_makes_blocks_while_leaders_die() {
+fn whole_key_cluster_makes_blocks_while_leaders_die() {
     let mut node = Comet::init(true);
-    let address = tcp();
-    let shape =
-        Shape::file(3).key_file(node.take_key()).validator_of_all(&address).give_up_after("never");
+    let address = free_tcp_address();
+    let shape = ClusterSpec::file(3)
+        .key_file(node.take_key())
+        .validator_of_all(&address)
+        .give_up_after("never");
     let mut cluster = Cluster::new(shape);
+
     cluster.start_all();
     node.start(&Signer::Remote(address));
-    node.wait_height(BLOCKS, PATIENCE);
+    node.wait_height(BLOCKS, BLOCKS_TIMEOUT);
 
-    let mut story = Story::default();
+    let mut story = FailoverStats::default();
     for _ in 0..KILLS {
         let leader = cluster.wait_leader();
         kill_and_restart(&mut cluster, &mut node, leader, &mut story);
     }
+
     node.assert_healthy();
     check_every_commit(&node, &story);
     cluster.assert_running();

@@ -1,5 +1,14 @@
-//! What was signed with other shares, by another signer, or before a disk went back: none of it is signed again, whatever the
-//! program has its operator do.
+//! Tests that a height is not signed again after it was signed with other key shares, by another
+//! signer, or before a detectable rollback, even if the operator follows the advice in the messages
+//! of `cosigner`.
+//!
+//! One rollback is undetectable: a standalone signer's disk that is restored across a reboot. The
+//! signer has no peers to ask, and the reboot erases its boot record, the file in memory that would
+//! reveal the rollback. It then signs from the restored watermark, as one test here shows.
+//!
+//! An *image* is a snapshot of a home directory, and `memory` is the directory for boot records. In
+//! failure messages, a *whole* file is an undamaged watermark file, which records any handover to
+//! another signer. A cosigner is *free* once its state recovery has ended.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -9,9 +18,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::told;
-use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_disk, typed};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cli::run_ok;
+use crate::support::cluster::{
+    CHAIN, Cluster, ClusterSpec, command, confirm_state_command, own_memory, trust_disk,
+};
 use crate::support::holders::{admit, all_reshare, join, leave, without_reload};
 use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
@@ -20,9 +31,9 @@ use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, Height, KeyId, MemberId, PublicKey, UnixMillis};
 use cosigner::watermark::{self, Record, WatermarkFile};
 
-/// A cluster that runs, with a validator that all members dial.
-fn started(shape: Shape) -> (Cluster, Asker) {
-    let mut asker = Asker::listen();
+/// Starts a cluster in which all cosigners dial one mock node.
+fn start_cluster(shape: ClusterSpec) -> (Cluster, MockNode) {
+    let mut asker = MockNode::listen();
     let shape = shape.validator_of_all(&asker.address()).log_level(gave::LOG_LEVEL);
     let mut cluster = Cluster::new(shape.give_up_after("never"));
     asker.verify_with(cluster.public_key());
@@ -31,60 +42,66 @@ fn started(shape: Shape) -> (Cluster, Asker) {
     (cluster, asker)
 }
 
-fn ask(asker: &mut Asker, height: i64, block: u8, limit: Duration) -> Ending {
-    asker.ask(&Ask::new(Kind::Precommit, height, [block; 32]), limit)
+fn ask(asker: &mut MockNode, height: i64, block: u8, limit: Duration) -> SignOutcome {
+    asker.ask(&NodeRequest::new(Kind::Precommit, height, [block; 32]), limit)
 }
 
 #[track_caller]
-fn signs(asker: &mut Asker, height: i64, block: u8) {
+fn assert_signs(asker: &mut MockNode, height: i64, block: u8) {
     let ending = ask(asker, height, block, TIMEOUT);
-    assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
+    assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
 }
 
 #[track_caller]
-fn refuses(cluster: &Cluster, asker: &mut Asker, height: i64, block: u8) {
-    assert_refused(cluster, asker, &Ask::new(Kind::Precommit, height, [block; 32]));
+fn assert_refuses(cluster: &Cluster, asker: &mut MockNode, height: i64, block: u8) {
+    assert_refused(cluster, asker, &NodeRequest::new(Kind::Precommit, height, [block; 32]));
 }
 
-/// A `state` command on a home: its exit code, and all that it says.
-fn state(cluster: &Cluster, id: usize, args: &[&str]) -> (Option<i32>, String) {
-    said_to(cluster.home(id), cluster.memory(id), "", args)
+/// Runs a `state` command for a cosigner. Returns the exit code, and stdout followed by stderr.
+fn run_state(cluster: &Cluster, id: usize, args: &[&str]) -> (Option<i32>, String) {
+    run_state_with(cluster.home(id), cluster.memory(id), "", args)
 }
 
-/// The same in another environment, with something typed.
-fn said_to(home: &Path, memory: &Path, typed: &str, args: &[&str]) -> (Option<i32>, String) {
+/// Like [`run_state`], but with an explicit home, runtime directory (`memory`) and stdin.
+fn run_state_with(home: &Path, memory: &Path, input: &str, args: &[&str]) -> (Option<i32>, String) {
     let mut state = command();
     state.env("XDG_RUNTIME_DIR", memory).arg("state").args(args).arg("--home").arg(home);
     state.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut running = state.spawn().unwrap();
-    // One that asks for nothing may have ended.
-    let _ = running.stdin.take().unwrap().write_all(typed.as_bytes());
-    let done = running.wait_with_output().unwrap();
-    let said = [done.stdout, done.stderr].concat();
-    (done.status.code(), String::from_utf8(said).unwrap())
+
+    let mut child = state.spawn().unwrap();
+    // A command that reads no input may already have exited.
+    let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+    let finished = child.wait_with_output().unwrap();
+
+    let output = [finished.stdout, finished.stderr].concat();
+    (finished.status.code(), String::from_utf8(output).unwrap())
 }
 
+/// Runs a `state` command that must succeed, and returns its output.
 #[track_caller]
-fn done(cluster: &Cluster, id: usize, args: &[&str]) -> String {
-    let (code, said) = state(cluster, id, args);
-    assert_eq!(code, Some(0), "{args:?}: {said}");
-    said
+fn run_state_ok(cluster: &Cluster, id: usize, args: &[&str]) -> String {
+    let (code, output) = run_state(cluster, id, args);
+    assert_eq!(code, Some(0), "{args:?}: {output}");
+    output
 }
 
+/// Stops all running cosigners, and returns their IDs.
 fn stop_all(cluster: &mut Cluster) -> Vec<usize> {
     let running = cluster.running();
     running.iter().for_each(|id| cluster.terminate(*id));
     running
 }
 
-fn start(cluster: &mut Cluster, ids: &[usize]) {
+/// Starts the given cosigners, and waits until none of them is in state recovery.
+fn start_and_recover(cluster: &mut Cluster, ids: &[usize]) {
     ids.iter().for_each(|id| cluster.start(*id));
     for id in ids {
-        wait::some(TIMEOUT, || format!("member {id} to be free"), || is_free(cluster, *id));
+        wait::some(TIMEOUT, || format!("member {id} to be free"), || poll_recovered(cluster, *id));
     }
 }
 
-fn without_chains(cluster: &Cluster, id: usize) {
+/// Removes all chains and nodes from a cosigner's settings.
+fn remove_chains(cluster: &Cluster, id: usize) {
     crate::support::cluster::edit(cluster, id, |text| {
         let mut all: toml::Table = text.parse().unwrap();
         all.retain(|table, _| !["chain", "validator"].contains(&table));
@@ -92,8 +109,8 @@ fn without_chains(cluster: &Cluster, id: usize) {
     });
 }
 
-/// Its witness is where the environment of each start says.
-fn by_environment(home: &Path) {
+/// Removes `witness_dir`, so that each start's environment decides where the boot record is.
+fn unset_boot_record_dir(home: &Path) {
     let settings = fs::read_to_string(home.join("cosigner.toml")).unwrap();
     let lines = settings.lines().filter(|line| !line.starts_with("witness_dir"));
     fs::write(home.join("cosigner.toml"), lines.collect::<Vec<_>>().join("\n")).unwrap();
@@ -105,104 +122,120 @@ fn forget_start_count(cluster: &Cluster) {
     fs::remove_file(cluster.home(1).join("state/last_start")).unwrap();
 }
 
-/// Whether a member waits for no answers any more.
-fn is_free(cluster: &Cluster, id: usize) -> Option<()> {
+/// Returns `Some` if the cosigner is not waiting in state recovery.
+fn poll_recovered(cluster: &Cluster, id: usize) -> Option<()> {
     cluster.fenced(id).is_none().then_some(())
 }
 
+/// A cosigner without a share refuses `state export`, because it does not learn what is signed.
 #[test]
-fn whoever_has_no_share_exports_no_state() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
+fn export_refuses_a_cosigner_without_a_share() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     cluster.start_all();
     let (new, _) = admit(&mut cluster);
     cluster.terminate(new);
-    let (code, said) = state(&cluster, new, &["export", "--chain-id", CHAIN]);
-    assert_eq!(code, Some(3), "{said}");
-    for says in ["has no share of the key", "Export from cosigners 1, 2 and 3"] {
-        assert!(said.contains(says), "{said}");
+
+    let (code, output) = run_state(&cluster, new, &["export", "--chain-id", CHAIN]);
+    assert_eq!(code, Some(3), "{output}");
+    for expected in ["has no share of the key", "Export from cosigners 1, 2 and 3"] {
+        assert!(output.contains(expected), "{output}");
     }
-    // Whoever has one cannot know whether that member has got one since.
+
+    // A share holder cannot know whether the new member has received a share in the meantime.
     cluster.terminate(1);
-    let said = done(&cluster, 1, &["export"]);
-    assert!(said.contains("Export from every cosigner in the member list"), "{said}");
+    let output = run_state_ok(&cluster, 1, &["export"]);
+    assert!(output.contains("Export from every cosigner in the member list"), "{output}");
 }
 
-/// Member 3 was away when 4 took its place, and comes back; 4 was not started again; the disk of 1 goes back to before that.
+/// Previous shares cannot sign while the current ones are in use. Cosigner 4 replaces the offline
+/// cosigner 3 as a share holder, and does not restart. Then 3 returns, and the disk of 1 is rolled
+/// back to before the reshare.
 #[test]
-fn former_shares_never_sign_beside_the_present_ones_of_a_member_that_was_not_started_again() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn previous_shares_cannot_sign_when_the_new_holder_has_not_restarted() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
+
     cluster.kill(3);
     let (new, address) = admit(&mut cluster);
     let before = disk::snapshot(&mut cluster, 1, ".", "before");
     let change = ["--add", &address, "--remove", "3"];
     without_reload(&cluster, new, || all_reshare(&cluster, &[2, new, 1], &change));
+
     cluster.kill(1);
     disk::copy(&before, cluster.home(1));
     cluster.start(3);
     cluster.start(1);
-    wait::some(TIMEOUT, || "what the others know".into(), || is_free(&cluster, 1));
+    wait::some(TIMEOUT, || "what the others know".into(), || poll_recovered(&cluster, 1));
 
-    // Whoever is asked must not sign another block than the others have.
+    // Cosigners 1 and 3 must refuse, because 2 and 4 can sign another block at the same height.
     cluster.kill(2);
     cluster.kill(new);
-    refuses(&cluster, &mut asker, 20, 1);
+    assert_refuses(&cluster, &mut asker, 20, 1);
+
     cluster.kill(1);
     cluster.kill(3);
     cluster.add_validator_at(&[new], &asker.address());
     cluster.start(2);
     cluster.start(new);
-    signs(&mut asker, 20, 2);
+    assert_signs(&mut asker, 20, 2);
     gave::assert_one_complete_content(&gave::collect(&cluster.logs()), 2);
 }
 
+/// A new member and a cosigner with a restored disk both adopt the ceiling of their peers.
 #[test]
-fn who_joins_or_comes_back_with_an_older_disk_keeps_to_the_ceiling() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 99, 1);
+fn new_and_restored_cosigners_adopt_the_ceiling_of_their_peers() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 99, 1);
     stop_all(&mut cluster);
     let before = cluster.directory().join("before");
     disk::copy(cluster.home(1), &before);
+
     for id in [1, 2, 3] {
-        done(&cluster, id, &["ceiling", "--height", "100"]);
+        run_state_ok(&cluster, id, &["ceiling", "--height", "100"]);
     }
-    start(&mut cluster, &[1, 2, 3]);
-    signs(&mut asker, 100, 1);
-    refuses(&cluster, &mut asker, 101, 1);
+    start_and_recover(&mut cluster, &[1, 2, 3]);
+    assert_signs(&mut asker, 100, 1);
+    assert_refuses(&cluster, &mut asker, 101, 1);
+
     cluster.terminate(1);
     disk::copy(&before, cluster.home(1));
-    start(&mut cluster, &[1]);
+    start_and_recover(&mut cluster, &[1]);
     let ceiling = |cluster: &Cluster, id| cluster.status(id)["chains"][0]["ceiling"].clone();
     assert_eq!(ceiling(&cluster, 1), 100);
+
     let (new, address) = admit(&mut cluster);
     all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]);
     cluster.add_validator_at(&[new], &asker.address());
     cluster.terminate(new);
-    start(&mut cluster, &[new]);
+    start_and_recover(&mut cluster, &[new]);
     assert_eq!(ceiling(&cluster, new), 100);
-    leave(&mut cluster, &[2]);
-    refuses(&cluster, &mut asker, 101, 2);
 
-    // One member alone cannot lift it.
+    leave(&mut cluster, &[2]);
+    assert_refuses(&cluster, &mut asker, 101, 2);
+
+    // Clearing the ceiling on only one cosigner does not lift it.
     let rest = stop_all(&mut cluster);
-    let said = done(&cluster, 1, &["ceiling", "--clear"]);
-    assert!(said.contains("before you start any of them"), "{said}");
-    start(&mut cluster, &rest);
+    let output = run_state_ok(&cluster, 1, &["ceiling", "--clear"]);
+    assert!(output.contains("before you start any of them"), "{output}");
+    start_and_recover(&mut cluster, &rest);
     assert_eq!(ceiling(&cluster, 1), 100, "the others bring it back");
+
     let rest = stop_all(&mut cluster);
     for id in &rest {
-        done(&cluster, *id, &["ceiling", "--clear"]);
+        run_state_ok(&cluster, *id, &["ceiling", "--clear"]);
     }
-    start(&mut cluster, &rest);
-    signs(&mut asker, 101, 1);
+    start_and_recover(&mut cluster, &rest);
+    assert_signs(&mut asker, 101, 1);
 }
 
-/// Adds the chain `other-1` to a stopped node alone. Returns its validator and its key.
-fn add_other_chain(cluster: &Cluster) -> (Asker, PublicKey) {
-    let (home, file) = (cluster.home(1), cluster.directory().join("other.json"));
+/// Adds the chain `other-1` to a stopped standalone signer. Returns its mock node and public key.
+fn add_other_chain(cluster: &Cluster) -> (MockNode, PublicKey) {
+    let home = cluster.home(1);
+    let file = cluster.directory().join("other.json");
     let public = PublicKey::ed25519(key::write_throwaway(&file));
-    let mut asker = Asker::listen_for("other-1");
+    let mut asker = MockNode::listen_for("other-1");
     asker.verify_with(public.clone());
+
     let tables = format!(
         "\n[[chain]]\nid = \"other-1\"\nkey = {{ backend = \"file\", path = \"{}\" }}\npublic_key = \"{}\"\n\n[[validator]]\n\
          chain_id = \"other-1\"\naddress = \"{}\"\n",
@@ -212,56 +245,66 @@ fn add_other_chain(cluster: &Cluster) -> (Asker, PublicKey) {
     );
     let settings = fs::read_to_string(home.join("cosigner.toml")).unwrap();
     fs::write(home.join("cosigner.toml"), settings + &tables).unwrap();
-    done(cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
+
+    run_state_ok(cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
     (asker, public)
 }
 
+/// A standalone signer's rollback also applies to a chain that it has not served since the reboot.
 #[test]
-fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_this_boot_has_not_seen() {
-    let (mut cluster, mut first) = started(Shape::file(1));
+fn standalone_rollback_applies_to_a_chain_not_served_since_the_reboot() {
+    let (mut cluster, mut first) = start_cluster(ClusterSpec::file(1));
     cluster.terminate(1);
     let home = cluster.home(1).to_owned();
     let [without, with] = ["without", "with"].map(|name| cluster.directory().join(name));
     disk::copy(&home, &without);
+
     let (mut second, _) = add_other_chain(&cluster);
     disk::copy(&home, &with);
     cluster.start(1);
-    signs(&mut second, 10, 1);
+    assert_signs(&mut second, 10, 1);
     cluster.terminate(1);
+
     cluster.reboot(1);
     disk::copy(&without, &home);
     cluster.start(1);
-    signs(&mut first, 10, 1);
+    assert_signs(&mut first, 10, 1);
     cluster.terminate(1);
 
     disk::copy(&with, &home);
-    done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
+    run_state_ok(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
     assert!(
         refused_start(cluster.start_command(1, &home)).contains("--chain-id other-1 --height H")
     );
-    done(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "20"]);
+
+    run_state_ok(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "20"]);
     cluster.start(1);
-    refuses(&cluster, &mut second, 10, 2);
-    signs(&mut second, 21, 1);
+    assert_refuses(&cluster, &mut second, 10, 2);
+    assert_signs(&mut second, 21, 1);
 }
 
-/// The file of the chain that is out keeps the count of the older image, so that the newer one looks current for it.
+/// A rollback also applies to a chain that was unconfigured during this boot. That chain's
+/// watermark keeps the write count of the older image, so by that count the newer image looks
+/// current.
 #[test]
-fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_was_out_in_this_boot() {
-    let (mut cluster, _first) = started(Shape::file(1));
+fn standalone_rollback_applies_to_a_chain_unconfigured_during_this_boot() {
+    let (mut cluster, _first) = start_cluster(ClusterSpec::file(1));
     cluster.terminate(1);
-    let (home, settings) = (cluster.home(1).to_owned(), cluster.home(1).join("cosigner.toml"));
+    let home = cluster.home(1).to_owned();
+    let settings = cluster.home(1).join("cosigner.toml");
     let without = fs::read(&settings).unwrap();
     let (mut second, _) = add_other_chain(&cluster);
+
     let [monday, tuesday] = ["monday", "tuesday"].map(|name| cluster.directory().join(name));
     for (image, height) in [(&monday, 10), (&tuesday, 20)] {
         disk::copy(&home, image);
         cluster.start(1);
-        signs(&mut second, height, 1);
+        assert_signs(&mut second, height, 1);
         cluster.terminate(1);
     }
+
     disk::copy(&monday, &home);
-    done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "25"]);
+    run_state_ok(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "25"]);
     fs::write(&settings, without).unwrap();
     for _ in 0..2 {
         cluster.reboot(1);
@@ -274,193 +317,224 @@ fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_was_out_in_this_boot(
     assert!(
         refused_start(cluster.start_command(1, &home)).contains("--chain-id other-1 --height H")
     );
-    done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "30"]);
-    done(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "30"]);
+
+    run_state_ok(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "30"]);
+    run_state_ok(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "30"]);
     cluster.start(1);
-    refuses(&cluster, &mut second, 20, 2);
-    signs(&mut second, 31, 1);
+    assert_refuses(&cluster, &mut second, 20, 2);
+    assert_signs(&mut second, 31, 1);
 }
 
-/// What the refused start says is done for one chain, as for the other.
+/// After a rollback, a standalone signer refuses to start until every chain is raised. The error
+/// names each chain that still needs it.
 #[test]
-fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() {
-    let (mut cluster, mut first) = started(Shape::file(1));
+fn rolled_back_standalone_signer_starts_only_after_every_chain_is_raised() {
+    let (mut cluster, mut first) = start_cluster(ClusterSpec::file(1));
     cluster.terminate(1);
     let home = cluster.home(1).to_owned();
     let (mut second, public) = add_other_chain(&cluster);
+
     cluster.start(1);
-    signs(&mut first, 10, 1);
-    signs(&mut second, 10, 1);
+    assert_signs(&mut first, 10, 1);
+    assert_signs(&mut second, 10, 1);
     cluster.terminate(1);
     let before = cluster.directory().join("before");
     disk::copy(&home, &before);
+
     cluster.start(1);
-    signs(&mut first, 13, 1);
-    signs(&mut second, 13, 1);
+    assert_signs(&mut first, 13, 1);
+    assert_signs(&mut second, 13, 1);
     cluster.terminate(1);
     disk::copy(&before, &home);
 
-    let refused = |cluster: &mut Cluster, chains: &[&str]| {
-        let said = cluster.log(1).len();
+    let assert_start_refused = |cluster: &mut Cluster, chains: &[&str]| {
+        let output = cluster.log(1).len();
         cluster.start(1);
         assert_eq!(cluster.wait_ended(1).code(), Some(3));
-        let said = cluster.log(1).split_off(said);
+        let output = cluster.log(1).split_off(output);
         for chain in [CHAIN, "other-1"] {
             let remedy = format!("--chain-id {chain} --height H");
-            assert_eq!(said.contains(&remedy), chains.contains(&chain), "{chain}: {said}");
+            assert_eq!(output.contains(&remedy), chains.contains(&chain), "{chain}: {output}");
         }
-        let rest = said.replace("remove the chain from cosigner.toml", "");
-        assert!(!rest.to_lowercase().contains("remove"), "{said}");
+        let rest = output.replace("remove the chain from cosigner.toml", "");
+        assert!(!rest.to_lowercase().contains("remove"), "{output}");
     };
-    refused(&mut cluster, &[CHAIN, "other-1"]);
-    done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
-    refused(&mut cluster, &["other-1"]);
-    // Nor is it enough that a lost file was never signed with, where the history is lost with it.
+
+    assert_start_refused(&mut cluster, &[CHAIN, "other-1"]);
+    run_state_ok(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
+    assert_start_refused(&mut cluster, &["other-1"]);
+
+    // Recreating a lost watermark as never signed is not enough, even if the history is lost too.
     for history in ["history-1", "history-2"] {
-        cosigner::fs::remove_if_there(&home.join("state").join(history)).unwrap();
+        cosigner::fs::remove_if_exists(&home.join("state").join(history)).unwrap();
     }
     let lost = watermark::file_name(&ChainId::new("other-1").unwrap(), &public.id());
     fs::remove_file(home.join("state/watermarks").join(lost)).unwrap();
-    done(&cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
-    refused(&mut cluster, &["other-1"]);
-    done(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "20"]);
+    run_state_ok(&cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
+    assert_start_refused(&mut cluster, &["other-1"]);
+
+    run_state_ok(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "20"]);
     cluster.start(1);
     cluster.wait_ready(1);
     for asker in [&mut first, &mut second] {
-        refuses(&cluster, asker, 13, 2);
-        signs(asker, 21, 2);
+        assert_refuses(&cluster, asker, 13, 2);
+        assert_signs(asker, 21, 2);
     }
 }
 
+/// A standalone signer refuses to recreate a watermark below the last signature in its history.
 #[test]
-fn a_node_alone_makes_no_watermark_anew_below_what_it_remembers() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 6, 1);
+fn standalone_signer_refuses_to_recreate_a_watermark_below_its_history() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 6, 1);
     cluster.terminate(1);
+
     let file = disk::watermark_file(cluster.home(1));
     let old_state = cluster.directory().join("priv_validator_state.json");
     fs::write(&old_state, r#"{"height": "6", "round": 0, "step": 2}"#).unwrap();
-    let is_refused = |args: &[&str]| {
-        let (code, said) = state(&cluster, 1, args);
-        assert!(code == Some(3) && said.contains("the key signed at 6/0/3"), "{args:?}: {said}");
+    let assert_command_refused = |args: &[&str]| {
+        let (code, output) = run_state(&cluster, 1, args);
+        assert!(
+            code == Some(3) && output.contains("the key signed at 6/0/3"),
+            "{args:?}: {output}"
+        );
     };
+
     fs::write(&file, "damaged").unwrap();
-    is_refused(&["raise", "--height", "5"]);
+    assert_command_refused(&["raise", "--height", "5"]);
     fs::remove_file(&file).unwrap();
-    is_refused(&["init", "--height", "5"]);
-    is_refused(&["init", "--never-signed"]);
-    is_refused(&["import", "--from", "cometbft", old_state.to_str().unwrap()]);
-    done(&cluster, 1, &["init", "--height", "6"]);
-    start(&mut cluster, &[1]);
-    refuses(&cluster, &mut asker, 6, 2);
-    signs(&mut asker, 7, 1);
+    assert_command_refused(&["init", "--height", "5"]);
+    assert_command_refused(&["init", "--never-signed"]);
+    assert_command_refused(&["import", "--from", "cometbft", old_state.to_str().unwrap()]);
+
+    run_state_ok(&cluster, 1, &["init", "--height", "6"]);
+    start_and_recover(&mut cluster, &[1]);
+    assert_refuses(&cluster, &mut asker, 6, 2);
+    assert_signs(&mut asker, 7, 1);
 }
 
+/// A standalone signer's history reveals a stale watermark file, even after a reboot.
 #[test]
-fn a_node_alone_knows_an_older_watermark_by_its_history_also_after_a_reboot() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn standalone_history_reveals_a_stale_watermark_after_a_reboot() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
+
     let file = disk::watermark_file(cluster.home(1));
     let older = fs::read(&file).unwrap();
-    start(&mut cluster, &[1]);
-    signs(&mut asker, 6, 1);
+    start_and_recover(&mut cluster, &[1]);
+    assert_signs(&mut asker, 6, 1);
     cluster.terminate(1);
+
     cluster.reboot(1);
     fs::write(&file, older).unwrap();
-    let said = refused_start(cluster.start_command(1, cluster.home(1)));
-    assert!(said.contains("gone back in time"), "{said}");
-    let (code, said) = state(&cluster, 1, &["raise", "--height", "5"]);
-    assert!(code == Some(3) && said.contains("the key signed at 6/0/3"), "{said}");
-    done(&cluster, 1, &["raise", "--height", "6"]);
-    start(&mut cluster, &[1]);
-    refuses(&cluster, &mut asker, 6, 2);
-    signs(&mut asker, 7, 1);
+    let output = refused_start(cluster.start_command(1, cluster.home(1)));
+    assert!(output.contains("gone back in time"), "{output}");
 
-    // A test network that starts again is below the history, and no older disk.
+    let (code, output) = run_state(&cluster, 1, &["raise", "--height", "5"]);
+    assert!(code == Some(3) && output.contains("the key signed at 6/0/3"), "{output}");
+    run_state_ok(&cluster, 1, &["raise", "--height", "6"]);
+    start_and_recover(&mut cluster, &[1]);
+    assert_refuses(&cluster, &mut asker, 6, 2);
+    assert_signs(&mut asker, 7, 1);
+
+    // After a test network is reset, a watermark below the history is not a rollback.
     cluster.terminate(1);
     let reset = ["reset", "--chain-id", CHAIN];
-    let (code, said) = said_to(cluster.home(1), cluster.memory(1), &format!("{CHAIN}\n"), &reset);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) =
+        run_state_with(cluster.home(1), cluster.memory(1), &format!("{CHAIN}\n"), &reset);
+    assert_eq!(code, Some(0), "{output}");
     cluster.reboot(1);
-    start(&mut cluster, &[1]);
-    signs(&mut asker, 1, 1);
+    start_and_recover(&mut cluster, &[1]);
+    assert_signs(&mut asker, 1, 1);
 }
 
+/// Commands warn about another signer if the watermark is damaged, missing or possibly stale.
 #[test]
-fn whoever_makes_a_watermark_anew_is_told_to_think_of_another_signer() {
-    let (mut cluster, _asker) = started(Shape::file(1));
+fn state_commands_warn_of_another_signer_if_the_watermark_is_lost_or_stale() {
+    let (mut cluster, _asker) = start_cluster(ClusterSpec::file(1));
     cluster.terminate(1);
     let file = disk::watermark_file(cluster.home(1));
     let warns = |args: &[&str]| {
-        let (_, said) = state(&cluster, 1, args);
-        said.contains("another signer now signs for this chain")
-            || said.contains("another signer has taken over this chain")
+        let (_, output) = run_state(&cluster, 1, args);
+        output.contains("another signer now signs for this chain")
+            || output.contains("another signer has taken over this chain")
     };
+
     assert!(!warns(&["raise", "--height", "5"]), "a whole file knows");
     fs::write(&file, "").unwrap();
     for args in [&["show"][..], &["show", "--json"], &["raise", "--height", "6"]] {
         assert!(warns(args), "{args:?}");
     }
+
     fs::remove_file(&file).unwrap();
     assert!(warns(&["init", "--height", "7"]));
     cluster.reboot(1);
     assert!(warns(&["raise", "--height", "8"]), "the disk may be older");
 }
 
-/// As a service, once by hand in a login session, and again as a service, with the disk of the first time.
+/// A standalone signer detects a rollback wherever its boot record is. It runs as a service, then
+/// by hand in a login session, and then as a service again with the disk from the first run.
 #[test]
-fn a_node_alone_is_known_wherever_it_was_started() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn standalone_signer_detects_a_rollback_across_runtime_directories() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
+
     let home = cluster.home(1).to_owned();
-    by_environment(&home);
-    let (service, login) = (cluster.memory(1).to_owned(), cluster.memory_of_another_machine());
+    unset_boot_record_dir(&home);
+    let service = cluster.memory(1).to_owned();
+    let login = cluster.memory_of_another_machine();
     let start_in = |cluster: &mut Cluster, memory: &Path| {
         let mut start = cluster.start_command(1, &home);
         start.env("RUNTIME_DIRECTORY", memory);
         cluster.start_by(1, start);
     };
+
     let before = cluster.directory().join("before");
     start_in(&mut cluster, &service);
-    signs(&mut asker, 5, 1);
+    assert_signs(&mut asker, 5, 1);
     cluster.terminate(1);
     disk::copy(&home, &before);
     start_in(&mut cluster, &login);
-    signs(&mut asker, 8, 1);
+    assert_signs(&mut asker, 8, 1);
     cluster.terminate(1);
+
     disk::copy(&before, &home);
     start_in(&mut cluster, &service);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 
-    // An image that was made while it ran in a login session, whose memory is gone since.
-    done(&cluster, 1, &["raise", "--height", "8"]);
+    // The image is taken during a login session, whose runtime directory is deleted afterwards.
+    run_state_ok(&cluster, 1, &["raise", "--height", "8"]);
     start_in(&mut cluster, &service);
-    signs(&mut asker, 9, 1);
+    assert_signs(&mut asker, 9, 1);
     cluster.terminate(1);
     start_in(&mut cluster, &login);
-    signs(&mut asker, 10, 1);
+    assert_signs(&mut asker, 10, 1);
     disk::copy(&home, &before);
-    signs(&mut asker, 11, 1);
+    assert_signs(&mut asker, 11, 1);
     cluster.terminate(1);
+
     fs::remove_dir_all(&login).unwrap();
     disk::copy(&before, &home);
     start_in(&mut cluster, &service);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
-/// The image is from before its first start, so it has no note of where the witness is.
+/// A rolled-back disk is refused in every environment, and after a reboot, until it is raised. The
+/// image does not record where the boot record is, like one from before the first start.
 #[test]
-fn a_disk_that_went_back_is_refused_wherever_it_starts_and_after_a_reboot_until_it_is_raised() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn rolled_back_disk_is_refused_across_environments_and_reboots_until_raised() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
+
     let home = cluster.home(1).to_owned();
-    by_environment(&home);
+    unset_boot_record_dir(&home);
     let image = cluster.directory().join("image");
     fs::remove_file(home.join("state/witness_dir")).unwrap();
     disk::copy(&home, &image);
+
     let memory = cluster.memory_of_another_machine();
     let [login, service, next_boot] = ["login", "service", "next"].map(|name| {
         let place = memory.join(name);
@@ -473,71 +547,83 @@ fn a_disk_that_went_back_is_refused_wherever_it_starts_and_after_a_reboot_until_
         unit.map(|unit| start.env("RUNTIME_DIRECTORY", unit));
         cluster.start_by(1, start);
     };
+
     start_in(&mut cluster, None, &login);
-    signs(&mut asker, 8, 1);
+    assert_signs(&mut asker, 8, 1);
     cluster.terminate(1);
 
     disk::copy(&image, &home);
     start_in(&mut cluster, Some(&service), &login);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
-    // A command that refuses the disk remembers it, too.
+
+    // A command that refuses the disk also records the rollback.
     disk::copy(&image, &home);
-    let (code, said) = said_to(&home, &login, "", &["ceiling", "--height", "70"]);
-    assert!(code == Some(3) && said.contains("gone back in time"), "{said}");
+    let (code, output) = run_state_with(&home, &login, "", &["ceiling", "--height", "70"]);
+    assert!(code == Some(3) && output.contains("gone back in time"), "{output}");
     start_in(&mut cluster, None, &next_boot);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
-    let (code, said) = said_to(&home, &next_boot, "", &["raise", "--height", "8"]);
-    assert_eq!(code, Some(0), "{said}");
+
+    let (code, output) = run_state_with(&home, &next_boot, "", &["raise", "--height", "8"]);
+    assert_eq!(code, Some(0), "{output}");
     start_in(&mut cluster, None, &next_boot);
-    refuses(&cluster, &mut asker, 8, 2);
-    signs(&mut asker, 9, 1);
+    assert_refuses(&cluster, &mut asker, 8, 2);
+    assert_signs(&mut asker, 9, 1);
 }
 
+/// Exports are refused while a cosigner may not know what the previous share holders have signed.
 #[test]
-fn nothing_is_exported_while_a_member_may_not_know_what_former_holders_have_signed() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn export_is_refused_while_a_change_of_holders_is_unsettled() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     stop_all(&mut cluster);
-    let unsettled = |former: Option<&BTreeSet<MemberId>>| {
+
+    let set_unsettled = |previous_holders: Option<&BTreeSet<MemberId>>| {
         let keys = Keystore::open(&cluster.home(1).join("keys")).unwrap();
-        keys.set_unsettled(&ChainId::new(CHAIN).unwrap(), former).unwrap();
+        keys.set_unsettled(&ChainId::new(CHAIN).unwrap(), previous_holders).unwrap();
     };
-    unsettled(Some(&[1, 2, 3].map(|id| MemberId::new(id).unwrap()).into()));
-    exports_nothing(&cluster, "`cosigner reshare`, repeat that command");
-    unsettled(None);
-    done(&cluster, 1, &["export"]);
+    set_unsettled(Some(&[1, 2, 3].map(|id| MemberId::new(id).unwrap()).into()));
+    assert_exports_refused(&cluster, "`cosigner reshare`, repeat that command");
+
+    set_unsettled(None);
+    run_state_ok(&cluster, 1, &["export"]);
 }
 
+/// Exports are refused on a cosigner that knows of a later share generation than its own.
 #[test]
-fn nothing_is_exported_by_a_member_that_has_heard_of_later_shares() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn export_is_refused_if_a_newer_share_generation_is_known() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     stop_all(&mut cluster);
-    let (dir, chain) = (cluster.home(1).join("state/watermarks"), ChainId::new(CHAIN).unwrap());
+
+    let dir = cluster.home(1).join("state/watermarks");
+    let chain = ChainId::new(CHAIN).unwrap();
     let (mut file, ..) = WatermarkFile::open(&dir, &chain, &cluster.public_key().id()).unwrap();
     file.write(&file.record().clone().with_lowest(2)).unwrap();
     drop(file);
-    exports_nothing(&cluster, "other cosigners have a newer share generation");
+
+    assert_exports_refused(&cluster, "other cosigners have a newer share generation");
 }
 
-/// Member 1, neither its state nor a shard for Horcrux.
+/// Asserts that cosigner 1 exports neither its state nor a Horcrux shard, for the given reason.
 #[track_caller]
-fn exports_nothing(cluster: &Cluster, why: &str) {
+fn assert_exports_refused(cluster: &Cluster, reason: &str) {
     let out = cluster.directory().join("exported.json");
     for export in [&["state", "export"][..], &["share", "export", "--to", "horcrux"]] {
         let flags = ["--chain-id", CHAIN, "--out", out.to_str().unwrap()];
-        let (code, said) =
+        let (code, output) =
             crate::support::cli::run(cluster.home(1), &[export, &flags].concat(), "");
-        assert!(code == 3 && said.contains(why) && !out.exists(), "{said}");
+        assert!(code == 3 && output.contains(reason) && !out.exists(), "{output}");
     }
 }
 
-/// A second home for the same chain and key, which has another one besides.
+/// A second home on the same machine cannot use a key that is in use, even if it also has another
+/// chain.
 #[test]
-fn two_homes_of_a_machine_never_sign_with_one_key_beside_each_other() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
+
     let copy = cluster.directory().join("copy");
     let memory = cluster.memory(1).to_owned();
     disk::copy(cluster.home(1), &copy);
@@ -547,6 +633,7 @@ fn two_homes_of_a_machine_never_sign_with_one_key_beside_each_other() {
     let name = "priv_validator_key.json";
     fs::copy(cluster.directory().join(name), copy.join(name)).unwrap();
     chains[0]["key"]["path"] = name.into();
+
     let mut second = chains[0].clone();
     let public = key::write_throwaway(&copy.join("another.json"));
     second["key"]["path"] = "another.json".into();
@@ -555,64 +642,83 @@ fn two_homes_of_a_machine_never_sign_with_one_key_beside_each_other() {
     chains.push(second);
     fs::write(copy.join("cosigner.toml"), settings.to_string()).unwrap();
     let init = ["init", "--chain-id", "another-1", "--never-signed"];
-    assert_eq!(said_to(&copy, &memory, "", &init).0, Some(0));
+    assert_eq!(run_state_with(&copy, &memory, "", &init).0, Some(0));
+
     cluster.start(1);
-    signs(&mut asker, 4, 1);
-    let mut beside = cluster.start_command(1, &copy);
-    let beside = beside.args(["--ops-listen", ""]).output().unwrap();
-    let said = String::from_utf8(beside.stderr).unwrap();
-    assert_eq!(beside.status.code(), Some(3), "{said}");
-    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
-    // Nor is it made ready for that.
+    assert_signs(&mut asker, 4, 1);
+    let mut second_start = cluster.start_command(1, &copy);
+    let second_start = second_start.args(["--ops-listen", ""]).output().unwrap();
+    let output = String::from_utf8(second_start.stderr).unwrap();
+    assert_eq!(second_start.status.code(), Some(3), "{output}");
+    assert!(
+        output.contains("another cosigner process is already running on this machine"),
+        "{output}"
+    );
+
+    // Nor can a command prepare the second home for signing.
     let raise = ["raise", "--chain-id", CHAIN, "--height", "9"];
-    let (code, said) = said_to(&copy, &memory, "", &raise);
-    assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
+    let (code, output) = run_state_with(&copy, &memory, "", &raise);
+    assert_eq!(code, Some(3), "{output}");
+    assert!(
+        output.contains("another cosigner process is already running on this machine"),
+        "{output}"
+    );
 }
 
-/// An older image of the disk is put back, its chain is taken out as the refusal says, and another signer goes on; then a newer
-/// image comes back. It is the same after a reboot, which forgets what the machine has seen.
+/// A newer disk image does not bring back a chain that a standalone signer has left out.
+///
+/// An older image is restored, its chain is removed as the error suggests, and another signer takes
+/// over. Then a newer image is restored. The result is the same after a reboot, which erases the
+/// boot record.
 #[test]
-fn no_other_image_of_a_disk_brings_a_chain_back_that_a_node_alone_has_left_out() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
+fn newer_image_does_not_reactivate_a_chain_removed_from_a_standalone_signer() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
     let images = [1..=2, 3..=30].map(|heights| {
         let name = format!("at-{}", heights.end());
-        heights.for_each(|height| signs(&mut asker, height, 1));
+        heights.for_each(|height| assert_signs(&mut asker, height, 1));
         disk::snapshot(&mut cluster, 1, ".", &name)
     });
+
     let check = |cluster: &Cluster| {
         let mut check = command();
         check.env("XDG_RUNTIME_DIR", cluster.memory(1)).args(["config", "check", "--home"]);
         check.arg(cluster.home(1)).output().unwrap().status.code()
     };
     cluster.terminate(1);
+
     for is_rebooted in [false, true] {
         if is_rebooted {
             cluster.reboot(1);
         }
+
         disk::copy(&images[0], cluster.home(1));
-        let is_unfit = check(&cluster) == Some(3);
-        assert_eq!(is_unfit, !is_rebooted, "after a reboot nothing has seen this disk");
+        let is_rejected = check(&cluster) == Some(3);
+        assert_eq!(is_rejected, !is_rebooted, "after a reboot nothing has seen this disk");
+
         fs::write(cluster.home(1).join("cosigner.toml"), "").unwrap();
         let stopped = cluster.start_command(1, cluster.home(1)).output().unwrap();
         assert_eq!(stopped.status.code(), Some(2));
-        // Nor does the image that was refused count as current now.
+
+        // Removing the chain does not make the rejected image count as current.
         let settings = fs::read(images[0].join("cosigner.toml")).unwrap();
         fs::write(cluster.home(1).join("cosigner.toml"), settings).unwrap();
         assert_eq!(check(&cluster) == Some(3), !is_rebooted);
+
         disk::copy(&images[1], cluster.home(1));
         cluster.start(1);
         assert_eq!(cluster.wait_ended(1).code(), Some(3), "{is_rebooted}: {}", cluster.log(1));
     }
 }
 
-/// A node without a chain that serves callers over gRPC goes on running.
+/// A standalone signer records the handover of its last chain even though it keeps running to serve
+/// keys over gRPC.
 #[test]
-fn a_node_alone_that_has_only_service_keys_left_remembers_its_chain() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn standalone_signer_with_only_service_keys_records_the_chain_handover() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
     cluster.terminate(1);
+
     let path = cluster.home(1).join("cosigner.toml");
     let mut settings: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
     settings.remove("chain");
@@ -621,431 +727,522 @@ fn a_node_alone_that_has_only_service_keys_left_remembers_its_chain() {
     let service = "[service]\nlisten = \"127.0.0.1:0\"\n[[service.key]]\nid = \"relayer\"\n\
                    key = { backend = \"file\", path = \"relayer.json\" }\n";
     fs::write(&path, format!("{settings}\n{service}")).unwrap();
+
     cluster.start(1);
     wait::some(TIMEOUT, || cluster.log(1), || cluster.log(1).contains("handed over").then_some(()));
     cluster.terminate(1);
+
     disk::copy(&image, cluster.home(1));
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
-/// The witness directory of both is the same.
+/// A standalone signer refuses to start while a cluster member on its machine has the same key.
+/// Both use the same boot record directory.
 #[test]
-fn a_node_alone_does_not_sign_beside_a_cluster_that_has_its_key() {
-    let (cluster, mut asker) = started(Shape::file(2));
-    signs(&mut asker, 3, 1);
-    let mut beside = cluster.start_command(1, &second_home(&cluster));
-    beside.env("RUNTIME_DIRECTORY", cluster.memory(1));
-    let said = refused_start(beside);
-    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
+fn standalone_signer_refuses_a_key_in_use_by_a_local_cluster_member() {
+    let (cluster, mut asker) = start_cluster(ClusterSpec::file(2));
+    assert_signs(&mut asker, 3, 1);
+    let mut second_start = cluster.start_command(1, &second_home(&cluster));
+    second_start.env("RUNTIME_DIRECTORY", cluster.memory(1));
+    let output = refused_start(second_start);
+    assert!(
+        output.contains("another cosigner process is already running on this machine"),
+        "{output}"
+    );
 }
 
-/// It does not start without, so another signer may have the key meanwhile.
+/// A standalone signer's only chain must be raised after it was removed and added back. The signer
+/// does not start without a chain, so another signer may have used the key in the meantime.
 #[test]
-fn the_only_chain_of_a_node_alone_comes_back_only_with_what_was_signed_since() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn only_chain_of_a_standalone_signer_must_be_raised_when_added_back() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
+
     let path = cluster.home(1).join("cosigner.toml");
-    let with = fs::read_to_string(&path).unwrap();
+    let original = fs::read_to_string(&path).unwrap();
     fs::write(&path, "").unwrap();
-    for says in [true, false] {
-        assert_eq!(done(&cluster, 1, &["show"]).contains("handed over"), !says);
+    for is_first_start in [true, false] {
+        assert_eq!(run_state_ok(&cluster, 1, &["show"]).contains("handed over"), !is_first_start);
         let stopped = cluster.start_command(1, cluster.home(1)).output().unwrap();
-        let said = String::from_utf8(stopped.stderr).unwrap();
-        assert_eq!(stopped.status.code(), Some(2), "{said}");
-        assert!(said.contains("no [[chain]]") && said.contains("handed over") == says, "{said}");
+        let output = String::from_utf8(stopped.stderr).unwrap();
+        assert_eq!(stopped.status.code(), Some(2), "{output}");
+        assert!(
+            output.contains("no [[chain]]") && output.contains("handed over") == is_first_start,
+            "{output}"
+        );
     }
-    fs::write(&path, with).unwrap();
+
+    fs::write(&path, original).unwrap();
     cluster.start(1);
-    refuses(&cluster, &mut asker, 4, 2);
+    assert_refuses(&cluster, &mut asker, 4, 2);
+
     cluster.terminate(1);
-    done(&cluster, 1, &["raise", "--height", "4"]);
+    run_state_ok(&cluster, 1, &["raise", "--height", "4"]);
     cluster.start(1);
-    signs(&mut asker, 5, 1);
+    assert_signs(&mut asker, 5, 1);
 }
 
-/// The start fails where it would write the mark. Had it died a moment later, `state show` would let another signer begin.
+/// A disk from before a chain's removal stops counting as current before the chain is marked as
+/// left out. Here the start fails at that write. Had it crashed just after the write, `state show`
+/// would have told the operator that another signer may start.
 #[test]
-fn no_disk_from_before_a_chain_was_taken_out_is_current_once_a_start_has_set_out_to_mark_it() {
-    for shape in [Shape::file(1), Shape::new(2, 3)] {
-        let (mut cluster, mut asker) = started(shape);
-        signs(&mut asker, 3, 1);
-        let is_alone = stop_all(&mut cluster).len() == 1;
+fn disk_is_invalidated_before_a_removed_chain_is_marked_as_handed_over() {
+    for shape in [ClusterSpec::file(1), ClusterSpec::new(2, 3)] {
+        let (mut cluster, mut asker) = start_cluster(shape);
+        assert_signs(&mut asker, 3, 1);
+        let is_standalone = stop_all(&mut cluster).len() == 1;
+
         let path = cluster.home(1).join("cosigner.toml");
-        let with = fs::read_to_string(&path).unwrap();
-        without_chains(&cluster, 1);
+        let original = fs::read_to_string(&path).unwrap();
+        remove_chains(&cluster, 1);
         let locked = fs::File::open(disk::watermark_file(cluster.home(1))).unwrap();
         locked.lock().unwrap();
         cluster.start(1);
         assert!(!cluster.wait_ended(1).success());
+
         drop(locked);
-        fs::write(&path, with).unwrap();
+        fs::write(&path, original).unwrap();
         cluster.start(1);
-        match is_alone {
-            true => assert_eq!(cluster.wait_ended(1).code(), Some(3)),
-            false => cluster.wait_fenced_for(1, &[2, 3]),
+        if is_standalone {
+            assert_eq!(cluster.wait_ended(1).code(), Some(3))
+        } else {
+            cluster.wait_fenced_for(1, &[2, 3])
         }
     }
 }
 
+/// A command that may be meant for an unconfigured chain is not applied to the configured one.
 #[test]
-fn a_node_alone_takes_no_command_for_a_chain_that_is_out_as_one_for_the_other() {
-    let cluster = Cluster::new(Shape::file(1));
-    let (out, key) = (ChainId::new("out-1").unwrap(), KeyId::from_bytes([1; 32]));
+fn commands_require_a_chain_id_if_an_unconfigured_chain_has_a_watermark() {
+    let cluster = Cluster::new(ClusterSpec::file(1));
+    let out = ChainId::new("out-1").unwrap();
+    let key = KeyId::from_bytes([1; 32]);
     let record =
         Record::floor(Height::new(10).unwrap(), UnixMillis(1)).with_ceiling(Height::new(12).ok());
     WatermarkFile::create(&cluster.home(1).join("state/watermarks"), &out, &key, &record).unwrap();
+
     let export = ["state", "export", "--disk-is-never-restored"];
-    for (args, says) in [
+    for (args, expected) in [
         (&export[..], "several chains found, so pass --chain-id"),
         (&["begin", "--state-height", "15"], "several chains found, so pass --chain-id"),
         (&["state", "ceiling", "--clear"], "several chains found, so pass --chain-id"),
         (&["state", "export", "--chain-id", "out-1"], "add its [[chain]] table back"),
     ] {
-        let (code, said) = crate::support::cli::run(cluster.home(1), args, "");
-        assert!(code == 2 && said.contains(says), "{said}");
+        let (code, output) = crate::support::cli::run(cluster.home(1), args, "");
+        assert!(code == 2 && output.contains(expected), "{output}");
     }
 }
 
+/// A boot record from before `state rejoin` does not prove an image from that time, even if the new
+/// state has used another boot record directory.
 #[test]
-fn a_boot_record_that_a_new_state_does_not_know_of_proves_no_image() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
+fn boot_record_from_before_a_rejoin_does_not_verify_an_image() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     let home = cluster.home(1).to_owned();
-    // Its boot record is in a place that every start of this user finds.
-    by_environment(&home);
+    // Put the boot record in the default directory, which every start by this user finds.
+    unset_boot_record_dir(&home);
     fs::remove_file(home.join("state/witness_dir")).unwrap();
-    start(&mut cluster, &[1, 2, 3]);
+    start_and_recover(&mut cluster, &[1, 2, 3]);
     cluster.terminate(1);
     let image = cluster.directory().join("image");
     disk::copy(&home, &image);
+
     fs::remove_dir_all(home.join("state")).unwrap();
-    typed(&home, "rejoin", "rejoin");
-    let mut elsewhere = cluster.start_command(1, &home);
-    elsewhere.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
-    cluster.start_by(1, elsewhere);
-    wait::some(TIMEOUT, || cluster.log(1), || is_free(&cluster, 1));
+    confirm_state_command(&home, "rejoin", "rejoin");
+    let mut start_command = cluster.start_command(1, &home);
+    start_command.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
+    cluster.start_by(1, start_command);
+    wait::some(TIMEOUT, || cluster.log(1), || poll_recovered(&cluster, 1));
     stop_all(&mut cluster);
+
     disk::copy(&image, &home);
-    let (code, said) = state(&cluster, 1, &["export"]);
-    assert!(code == Some(3) && said.contains("this disk is unverified"), "{said}");
+    let (code, output) = run_state(&cluster, 1, &["export"]);
+    assert!(code == Some(3) && output.contains("this disk is unverified"), "{output}");
 }
 
+/// A boot record in a custom `witness_dir` does not prove a newer image after an older image, which
+/// does not name that directory, has run.
 #[test]
-fn a_boot_record_in_a_place_of_the_settings_proves_no_image_after_an_older_one_has_run() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
-    let (home, memory) = (cluster.home(1).to_owned(), cluster.memory(1).display().to_string());
-    start(&mut cluster, &[1, 2, 3]);
+fn custom_boot_record_does_not_verify_an_image_after_an_older_one_has_run() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
+    let home = cluster.home(1).to_owned();
+    let memory = cluster.memory(1).display().to_string();
+    start_and_recover(&mut cluster, &[1, 2, 3]);
     let [older, newer] = ["older", "newer"].map(|name| cluster.directory().join(name));
     cluster.terminate(1);
     disk::copy(&home, &older);
+
     let chosen = cluster.memory_of_another_machine().display().to_string();
     crate::support::cluster::edit(&cluster, 1, |text| text.replace(&memory, &chosen));
-    start(&mut cluster, &[1]);
+    start_and_recover(&mut cluster, &[1]);
     cluster.terminate(1);
     disk::copy(&home, &newer);
+
     disk::copy(&older, &home);
-    start(&mut cluster, &[1]);
+    start_and_recover(&mut cluster, &[1]);
     stop_all(&mut cluster);
+
     disk::copy(&newer, &home);
-    let (code, said) = state(&cluster, 1, &["export"]);
-    assert!(code == Some(3) && said.contains("can make the new signer double-sign"), "{said}");
+    let (code, output) = run_state(&cluster, 1, &["export"]);
+    assert!(code == Some(3) && output.contains("can make the new signer double-sign"), "{output}");
 }
 
+/// Empty settings make a cluster member exit without marking its chain as handed over.
 #[test]
-fn a_member_whose_settings_are_empty_hands_nothing_over() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
+fn empty_settings_do_not_hand_over_the_chain_of_a_cluster_member() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     fs::write(cluster.home(1).join("cosigner.toml"), "").unwrap();
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(2));
     let files = watermark::list(&cluster.home(1).join("state/watermarks")).unwrap();
-    assert_eq!(files[0].as_ref().unwrap().record.elsewhere(), None);
+    assert_eq!(files[0].as_ref().unwrap().record.inactive_reason(), None);
 }
 
+/// After a reboot, a standalone signer exports its state only with `--disk-is-never-restored`.
 #[test]
-fn a_node_alone_exports_no_disk_that_nothing_has_seen_since_a_reboot() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn standalone_export_after_a_reboot_requires_disk_is_never_restored() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
     cluster.reboot(1);
-    let (code, said) = state(&cluster, 1, &["export"]);
-    assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("--state-height"), "{said}");
-    assert!(done(&cluster, 1, &["export", "--disk-is-never-restored"]).contains("\"3\""));
+    let (code, output) = run_state(&cluster, 1, &["export"]);
+    assert_eq!(code, Some(3), "{output}");
+    assert!(output.contains("--state-height"), "{output}");
+    assert!(run_state_ok(&cluster, 1, &["export", "--disk-is-never-restored"]).contains("\"3\""));
 }
 
+/// A command's write after a reboot does not prove the disk, and an image from before that write
+/// counts as rolled back.
 #[test]
-fn what_a_command_writes_after_a_reboot_does_not_make_a_disk_current_nor_does_an_image_from_before_it()
- {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn command_write_after_a_reboot_verifies_neither_the_disk_nor_an_older_image() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
     cluster.reboot(1);
     let before = cluster.directory().join("before");
     disk::copy(cluster.home(1), &before);
-    done(&cluster, 1, &["ceiling", "--height", "3"]);
-    let (code, said) = state(&cluster, 1, &["export"]);
-    assert_eq!(code, Some(3), "{said}");
+
+    run_state_ok(&cluster, 1, &["ceiling", "--height", "3"]);
+    let (code, output) = run_state(&cluster, 1, &["export"]);
+    assert_eq!(code, Some(3), "{output}");
+
     disk::copy(&before, cluster.home(1));
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
-/// The image is from before its first start, so it has no note of where the boot record is.
+/// A command that cannot see the boot record does not hide a rollback by writing to the disk. The
+/// image does not record where the boot record is, like one from before the first start.
 #[test]
-fn a_command_that_cannot_see_the_boot_record_does_not_make_an_older_disk_look_new() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
+fn command_without_the_boot_record_does_not_hide_a_rollback() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
     let image = cluster.directory().join("image");
-    signs(&mut asker, 2, 1);
+    assert_signs(&mut asker, 2, 1);
     cluster.terminate(1);
     disk::copy(cluster.home(1), &image);
     cluster.start(1);
-    signs(&mut asker, 3, 1);
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
+
     disk::copy(&image, cluster.home(1));
     forget_start_count(&cluster);
     fs::remove_file(cluster.home(1).join("state/witness_dir")).unwrap();
+
     let roots = cluster.memory_of_another_machine();
     for height in ["1000", "999"] {
-        let (code, said) = said_to(cluster.home(1), &roots, "", &["ceiling", "--height", height]);
-        assert_eq!(code, Some(0), "{said}");
+        let (code, output) =
+            run_state_with(cluster.home(1), &roots, "", &["ceiling", "--height", height]);
+        assert_eq!(code, Some(0), "{output}");
     }
+
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
-/// The older one of two images is put back, which nobody can know, and signs; then the newer one, which was written more
-/// often.
+/// A standalone signer distinguishes two images of its disk. The older image is restored during a
+/// reboot, which is undetectable, and signs. The newer image is then refused, although it was
+/// written more often.
 #[test]
-fn a_node_alone_tells_two_images_of_its_disk_apart() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
+fn standalone_signer_refuses_a_newer_image_after_an_older_one_has_signed() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
     let images = [1..=3, 4..=20].map(|heights| {
         let name = format!("at-{}", heights.end());
-        heights.for_each(|height| signs(&mut asker, height, 1));
+        heights.for_each(|height| assert_signs(&mut asker, height, 1));
         disk::snapshot(&mut cluster, 1, ".", &name)
     });
     cluster.terminate(1);
+
     cluster.reboot(1);
     disk::copy(&images[0], cluster.home(1));
     cluster.start(1);
-    signs(&mut asker, 26, 1);
+    assert_signs(&mut asker, 26, 1);
     cluster.terminate(1);
+
     disk::copy(&images[1], cluster.home(1));
     forget_start_count(&cluster);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
+/// `state export` always refuses a rolled-back disk, and refuses an unverified disk unless the
+/// operator passes `--disk-is-never-restored`.
 #[test]
-fn nobody_goes_on_from_the_export_of_a_disk_that_may_be_old() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 90, 1);
+fn export_refuses_a_stale_or_unverified_disk() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 90, 1);
     cluster.terminate(1);
     let before = cluster.directory().join("before");
     disk::copy(cluster.home(1), &before);
-    // Proven, also twice.
+
+    // The boot record proves the disk, and the first export does not invalidate that proof.
     for _ in 0..2 {
-        assert!(done(&cluster, 1, &["export"]).contains("\"90\""));
+        assert!(run_state_ok(&cluster, 1, &["export"]).contains("\"90\""));
     }
-    done(&cluster, 1, &["raise", "--height", "90"]);
+
+    run_state_ok(&cluster, 1, &["raise", "--height", "90"]);
     cluster.start(1);
     cluster.wait_all_linked();
     cluster.wait_ready(1);
-    signs(&mut asker, 100, 1);
+    assert_signs(&mut asker, 100, 1);
     cluster.terminate(1);
+
     disk::copy(&before, cluster.home(1));
     let never_restored = ["export", "--disk-is-never-restored"];
     for args in [&never_restored[..1], &never_restored] {
-        let (code, said) = state(&cluster, 1, args);
-        assert_eq!(code, Some(3), "{said}");
+        let (code, output) = run_state(&cluster, 1, args);
+        assert_eq!(code, Some(3), "{output}");
         assert!(
-            said.contains("this disk was rolled back") && said.contains("--state-height"),
-            "{said}"
+            output.contains("this disk was rolled back") && output.contains("--state-height"),
+            "{output}"
         );
     }
+
     cluster.reboot(1);
-    let (code, said) = state(&cluster, 1, &never_restored);
-    assert!(code == Some(3) && said.contains("this disk was rolled back"), "it is noted: {said}");
+    let (code, output) = run_state(&cluster, 1, &never_restored);
+    assert!(
+        code == Some(3) && output.contains("this disk was rolled back"),
+        "it is noted: {output}"
+    );
+
     disk::copy(&before, cluster.home(1));
-    let (code, said) = state(&cluster, 1, &["export"]);
-    assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("this disk is unverified"), "{said}");
-    assert!(done(&cluster, 1, &never_restored).contains("\"90\""), "the operator's word");
+    let (code, output) = run_state(&cluster, 1, &["export"]);
+    assert_eq!(code, Some(3), "{output}");
+    assert!(output.contains("this disk is unverified"), "{output}");
+    assert!(run_state_ok(&cluster, 1, &never_restored).contains("\"90\""), "the operator's word");
 }
 
-/// As in a container without the directory of the witness.
+/// A command warns if it cannot find the boot record, which could then still prove an older disk.
+/// This happens in a container that does not mount the boot record directory.
 #[test]
-fn a_command_says_where_an_older_disk_would_still_count_as_current() {
-    let (mut cluster, _) = started(Shape::new(2, 3));
+fn command_warns_if_it_cannot_find_the_boot_record() {
+    let (mut cluster, _) = start_cluster(ClusterSpec::new(2, 3));
     cluster.wait_ready(1);
     cluster.terminate(1);
-    let (memory, away) = (cluster.memory(1), cluster.memory(1).with_extension("away"));
-    fs::rename(memory, &away).unwrap();
-    let ceiling = |height| done(&cluster, 1, &["ceiling", "--height", height]);
+
+    let memory = cluster.memory(1);
+    let moved = cluster.memory(1).with_extension("away");
+    fs::rename(memory, &moved).unwrap();
+    let ceiling = |height| run_state_ok(&cluster, 1, &["ceiling", "--height", height]);
     assert!(ceiling("200").contains("cannot find the boot record of this cosigner's last start"));
+
     let _ = fs::remove_dir_all(memory);
-    fs::rename(&away, memory).unwrap();
+    fs::rename(&moved, memory).unwrap();
     assert!(!ceiling("201").contains("boot record"));
 }
 
+/// `state trust-disk` is valid for one start, so restoring an image does not bring the trust back.
 #[test]
-fn the_operators_word_for_a_disk_does_not_come_back_with_an_image_of_it() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn restoring_an_image_does_not_reinstate_trust_disk() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     cluster.terminate(3);
+
     cluster.terminate(1);
     cluster.reboot(1);
     trust_disk(cluster.home(1));
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);
-    start(&mut cluster, &[1]);
-    signs(&mut asker, 20, 1);
+    start_and_recover(&mut cluster, &[1]);
+    assert_signs(&mut asker, 20, 1);
+
     cluster.terminate(1);
     disk::copy(&image, cluster.home(1));
     cluster.terminate(2);
-    // What the witness knows is not all that speaks against it.
+    // The rollback must be handled even without the boot record.
     cluster.reboot(1);
     cluster.start(3);
     cluster.start(1);
     cluster.wait_fenced_for(1, &[2]);
-    // Twice: a disk that is trusted waits 5 s for the others.
-    refuses(&cluster, &mut asker, 20, 2);
-    refuses(&cluster, &mut asker, 20, 2);
+
+    // Ask twice, because a trusted disk waits 5 s for its peers before it signs.
+    assert_refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut asker, 20, 2);
 }
 
-/// The word is given in a login shell, whose memory is elsewhere than the service's.
-/// The disk moves to another machine, where its operator answers for it. Then an image of it is put back on the first machine,
-/// which was not rebooted and still has the witness of that image.
+/// `state trust-disk` on one machine invalidates the boot record on another.
+///
+/// The disk moves to a second machine, where the operator trusts it. An image of it is then
+/// restored on the first machine, which has not rebooted and still has the boot record for that
+/// image.
 #[test]
-fn the_operators_word_for_a_disk_on_one_machine_ends_what_another_machine_knew_of_it() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn trust_disk_invalidates_the_boot_record_on_another_machine() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     cluster.terminate(1);
+
     let home = cluster.home(1).to_owned();
-    by_environment(&home);
+    unset_boot_record_dir(&home);
     let image = cluster.directory().join("image");
     disk::copy(&home, &image);
-    let (first, away) = (cluster.memory(1).to_owned(), cluster.memory(1).with_extension("away"));
-    fs::rename(&first, &away).unwrap();
+
+    let first = cluster.memory(1).to_owned();
+    let moved = cluster.memory(1).with_extension("away");
+    fs::rename(&first, &moved).unwrap();
     let second = cluster.memory_of_another_machine();
     let start_on = |cluster: &mut Cluster, memory: &Path| {
         let mut start = cluster.start_command(1, &home);
         start.env("RUNTIME_DIRECTORY", memory).env("XDG_RUNTIME_DIR", memory);
         cluster.start_by(1, start);
     };
+
     cluster.terminate(3);
-    let (code, said) = said_to(&home, &second, "trust\n", &["trust-disk"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = run_state_with(&home, &second, "trust\n", &["trust-disk"]);
+    assert_eq!(code, Some(0), "{output}");
     start_on(&mut cluster, &second);
-    signs(&mut asker, 20, 1);
-    // Whoever was away hears of it, also from a later start.
+    assert_signs(&mut asker, 20, 1);
+
+    // Cosigner 3 was offline, and learns of the new incarnation from a later start.
     cluster.terminate(1);
     start_on(&mut cluster, &second);
     cluster.start(3);
     cluster.wait_all_linked();
     cluster.terminate(1);
     cluster.terminate(2);
+
     disk::copy(&image, &home);
-    fs::rename(&away, &first).unwrap();
+    fs::rename(&moved, &first).unwrap();
     start_on(&mut cluster, &first);
-    // Member 3 may have the signature through Raft, so a refusal alone would show nothing.
+    // Cosigner 3 may have the signature through Raft, so a refusal alone would prove nothing.
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
-    refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut asker, 20, 2);
 }
 
-/// The image has missed so little that the writes of one command make up for it.
+/// A command's writes do not make a rolled-back disk trustworthy. The image is so recent that the
+/// writes of one command make up the difference in the write count.
 #[test]
-fn a_disk_that_went_back_is_not_trusted_whatever_commands_have_written_since() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 2));
-    signs(&mut asker, 10, 1);
+fn trust_disk_refuses_a_rolled_back_disk_after_command_writes() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 2));
+    assert_signs(&mut asker, 10, 1);
     let image = disk::snapshot(&mut cluster, 1, "state", "image");
-    signs(&mut asker, 11, 1);
+    assert_signs(&mut asker, 11, 1);
     cluster.terminate(1);
-    disk::put_back(&cluster, 1, &image);
-    done(&cluster, 1, &["ceiling", "--height", "1000"]);
-    let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
-    assert!(code == Some(3) && said.contains("this disk was rolled back"), "{said}");
+    disk::restore_state(&cluster, 1, &image);
+
+    run_state_ok(&cluster, 1, &["ceiling", "--height", "1000"]);
+    let (code, output) =
+        run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+    assert!(code == Some(3) && output.contains("this disk was rolled back"), "{output}");
 }
 
+/// A rollback that a command has detected is recorded, so `state trust-disk` is refused even after
+/// a reboot.
 #[test]
-fn a_disk_that_a_command_has_refused_is_not_trusted_after_a_reboot() {
+fn trust_disk_refuses_a_detected_rollback_after_a_reboot() {
     for first in ["trust-disk", "export"] {
-        let (mut cluster, mut asker) = started(Shape::new(2, 2));
-        signs(&mut asker, 10, 1);
+        let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 2));
+        assert_signs(&mut asker, 10, 1);
         let image = disk::snapshot(&mut cluster, 1, "state", "image");
-        signs(&mut asker, 11, 1);
+        assert_signs(&mut asker, 11, 1);
         stop_all(&mut cluster);
-        disk::put_back(&cluster, 1, &image);
+        disk::restore_state(&cluster, 1, &image);
+
         for command in [first, "trust-disk"] {
-            let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &[command]);
+            let (code, output) =
+                run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &[command]);
             assert!(
-                code == Some(3) && said.contains("this disk was rolled back"),
-                "{first}: {said}"
+                code == Some(3) && output.contains("this disk was rolled back"),
+                "{first}: {output}"
             );
             cluster.reboot(1);
         }
     }
 }
 
-/// Each start writes to the disk, so that it looks newer and newer.
+/// A rolled-back disk cannot be trusted after any number of starts, although each start writes to
+/// it and makes it look newer.
 #[test]
-fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn trust_disk_refuses_a_rolled_back_disk_after_repeated_starts() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
     cluster.terminate(3);
-    signs(&mut asker, 10, 1);
+    assert_signs(&mut asker, 10, 1);
     cluster.terminate(1);
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);
+
     cluster.start(1);
     cluster.wait_ready(1);
-    signs(&mut asker, 11, 1);
-    signs(&mut asker, 12, 1);
+    assert_signs(&mut asker, 11, 1);
+    assert_signs(&mut asker, 12, 1);
     cluster.terminate(1);
+
     disk::copy(&image, cluster.home(1));
     for _ in 0..8 {
-        let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
-        assert_eq!(code, Some(3), "{said}");
-        assert!(said.contains("this disk was rolled back"), "{said}");
+        let (code, output) =
+            run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+        assert_eq!(code, Some(3), "{output}");
+        assert!(output.contains("this disk was rolled back"), "{output}");
         cluster.start(1);
         cluster.wait_fenced_for(1, &[3]);
         cluster.terminate(1);
     }
 }
 
-/// Member 2 has not heard of the last signature, and the two that gave it would prove each other.
+/// A disk that is known to be rolled back does not answer the state recovery of a lost one.
+/// Cosigner 2 has missed the last signature, and its two signers would otherwise prove each other.
 #[test]
-fn a_disk_that_is_known_to_be_old_does_not_answer_for_a_lost_one() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
     let image = disk::snapshot(&mut cluster, 1, "state", "image");
     cluster.terminate(2);
-    signs(&mut asker, 10, 1);
+    assert_signs(&mut asker, 10, 1);
     [1, 3].into_iter().for_each(|id| cluster.terminate(id));
-    disk::put_back(&cluster, 1, &image);
+
+    disk::restore_state(&cluster, 1, &image);
     disk::replace_machine(&cluster, 3);
-    assert_eq!(said_to(cluster.home(3), cluster.memory(3), "rejoin\n", &["rejoin"]).0, Some(0));
+    assert_eq!(
+        run_state_with(cluster.home(3), cluster.memory(3), "rejoin\n", &["rejoin"]).0,
+        Some(0)
+    );
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    // The boot record says so at first, and the disk itself after a reboot.
+
+    // The boot record shows the rollback at first, and the recorded verdict does after a reboot.
     for _ in 0..2 {
         cluster.wait_fenced_for(1, &[3]);
         cluster.wait_fenced_for(3, &[1]);
-        refuses(&cluster, &mut asker, 10, 2);
+        assert_refuses(&cluster, &mut asker, 10, 2);
         cluster.terminate(1);
         cluster.reboot(1);
         cluster.start(1);
     }
 }
 
-/// The start that finds it out begins a later incarnation itself, and a reboot empties the boot record.
+/// A disk that a peer has shown to be stale cannot be trusted until state recovery ends. The
+/// verdict must be on the disk, because the start that detects the rollback raises the incarnation
+/// itself, and a reboot erases the boot record.
 #[test]
-fn a_disk_that_another_member_has_shown_to_be_old_is_not_trusted_before_it_is_proven() {
-    let (mut cluster, _asker) = started(Shape::new(2, 3));
+fn trust_disk_refuses_a_rollback_detected_by_a_peer_until_recovery_ends() {
+    let (mut cluster, _asker) = start_cluster(ClusterSpec::new(2, 3));
     let image = cluster.directory().join("image");
     let reboot = |cluster: &mut Cluster| {
         cluster.terminate(1);
         cluster.reboot(1);
     };
-    let trust =
-        |cluster: &Cluster| said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+    let trust = |cluster: &Cluster| {
+        run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"])
+    };
+
     reboot(&mut cluster);
     disk::copy(cluster.home(1), &image);
     for _ in 0..2 {
@@ -1053,13 +1250,15 @@ fn a_disk_that_another_member_has_shown_to_be_old_is_not_trusted_before_it_is_pr
         cluster.wait_ready(1);
         reboot(&mut cluster);
     }
+
     cluster.terminate(3);
     disk::copy(&image, cluster.home(1));
     cluster.start(1);
     cluster.wait_fenced_for(1, &[3]);
     reboot(&mut cluster);
-    let (code, said) = trust(&cluster);
-    assert!(code == Some(3) && said.contains("this disk was rolled back"), "{said}");
+    let (code, output) = trust(&cluster);
+    assert!(code == Some(3) && output.contains("this disk was rolled back"), "{output}");
+
     cluster.start(3);
     cluster.start(1);
     cluster.wait_ready(1);
@@ -1067,225 +1266,249 @@ fn a_disk_that_another_member_has_shown_to_be_old_is_not_trusted_before_it_is_pr
     assert_eq!(trust(&cluster).0, Some(0));
 }
 
+/// A start consumes `state trust-disk` even if the command used another runtime directory, so a
+/// later start from that directory does not trust a restored image.
 #[test]
-fn the_operators_word_for_a_disk_is_known_wherever_a_start_runs() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn start_consumes_trust_disk_from_another_runtime_directory() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     cluster.terminate(1);
+
     let home = cluster.home(1).to_owned();
-    by_environment(&home);
+    unset_boot_record_dir(&home);
     let login = cluster.memory_of_another_machine();
-    let (code, said) = said_to(&home, &login, "trust\n", &["trust-disk"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, output) = run_state_with(&home, &login, "trust\n", &["trust-disk"]);
+    assert_eq!(code, Some(0), "{output}");
     let image = cluster.directory().join("image");
     disk::copy(&home, &image);
-    start(&mut cluster, &[1]);
+
+    start_and_recover(&mut cluster, &[1]);
     cluster.terminate(2);
-    signs(&mut asker, 20, 1);
+    assert_signs(&mut asker, 20, 1);
     cluster.terminate(1);
     cluster.terminate(3);
+
     disk::copy(&image, &home);
     cluster.start(2);
     let mut by_hand = cluster.start_command(1, &home);
     by_hand.env("XDG_RUNTIME_DIR", &login);
     cluster.start_by(1, by_hand);
     cluster.wait_fenced_for(1, &[3]);
-    refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut asker, 20, 2);
 }
 
-/// Its tables are taken out of `cosigner.toml`, another signer has the key for a while, and they are put back.
+/// A chain that all cosigners have removed from `cosigner.toml` and added back signs only after
+/// `state raise`, because another signer may have had the key in the meantime.
 #[test]
-fn a_chain_that_was_away_signs_only_after_it_was_told_what_was_signed_since() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 100, 1);
+fn chain_removed_by_all_cosigners_signs_again_only_after_state_raise() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 100, 1);
+
     let settings = |cluster: &Cluster, id| cluster.home(id).join("cosigner.toml");
-    let without = |text: &str| {
+    let strip_chains = |text: &str| {
         let mut all: toml::Table = text.parse().unwrap();
         all.remove("chain");
         all.remove("validator");
         all.to_string()
     };
-    // One member alone may leave it out: the others sign, and say so when it comes back.
-    let with = fs::read_to_string(settings(&cluster, 3)).unwrap();
+
+    // If only one cosigner removes the chain, the others keep signing. It follows them once the
+    // chain is added back.
+    let original = fs::read_to_string(settings(&cluster, 3)).unwrap();
     cluster.terminate(3);
-    fs::write(settings(&cluster, 3), without(&with)).unwrap();
+    fs::write(settings(&cluster, 3), strip_chains(&original)).unwrap();
     cluster.reboot(3);
-    start(&mut cluster, &[3]);
-    signs(&mut asker, 101, 1);
+    start_and_recover(&mut cluster, &[3]);
+    assert_signs(&mut asker, 101, 1);
+
     cluster.terminate(3);
-    let said = done(&cluster, 3, &["show"]);
+    let output = run_state_ok(&cluster, 3, &["show"]);
     assert!(
-        said.contains("handed over"),
-        "whatever the others say while it leaves the chain out: {said}"
+        output.contains("handed over"),
+        "whatever the others say while it leaves the chain out: {output}"
     );
-    fs::write(settings(&cluster, 3), &with).unwrap();
-    start(&mut cluster, &[3]);
+
+    fs::write(settings(&cluster, 3), &original).unwrap();
+    start_and_recover(&mut cluster, &[3]);
     let has_followed = || cluster.status(3)["chains"][0]["ceiling"].is_null();
     wait::until(TIMEOUT, || cluster.log(3), has_followed);
 
     let all = stop_all(&mut cluster);
-    let with: Vec<String> =
+    let original: Vec<String> =
         all.iter().map(|id| fs::read_to_string(settings(&cluster, *id)).unwrap()).collect();
-    for (id, text) in all.iter().zip(&with) {
-        fs::write(settings(&cluster, *id), without(text)).unwrap();
+    for (id, text) in all.iter().zip(&original) {
+        fs::write(settings(&cluster, *id), strip_chains(text)).unwrap();
     }
-    start(&mut cluster, &all);
+    start_and_recover(&mut cluster, &all);
+
     stop_all(&mut cluster);
-    for (id, text) in all.iter().zip(&with) {
+    for (id, text) in all.iter().zip(&original) {
         fs::write(settings(&cluster, *id), text).unwrap();
     }
-    start(&mut cluster, &all);
-    refuses(&cluster, &mut asker, 200, 2);
+    start_and_recover(&mut cluster, &all);
+    assert_refuses(&cluster, &mut asker, 200, 2);
     assert!(cluster.logs().iter().any(|log| log.contains("handed over to another signer")));
+
     stop_all(&mut cluster);
-    let said = done(&cluster, 1, &["show"]);
-    assert!(said.contains("handed over to another signer"), "{said}");
+    let output = run_state_ok(&cluster, 1, &["show"]);
+    assert!(output.contains("handed over to another signer"), "{output}");
+
     for id in &all {
-        done(&cluster, *id, &["raise", "--height", "200"]);
+        run_state_ok(&cluster, *id, &["raise", "--height", "200"]);
     }
-    start(&mut cluster, &all);
-    refuses(&cluster, &mut asker, 200, 2);
-    signs(&mut asker, 201, 2);
+    start_and_recover(&mut cluster, &all);
+    assert_refuses(&cluster, &mut asker, 200, 2);
+    assert_signs(&mut asker, 201, 2);
 }
 
 #[test]
-fn power_cuts_do_not_stop_a_chain_that_one_cosigner_leaves_out() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn power_cuts_do_not_stop_a_chain_that_one_cosigner_has_removed() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     cluster.terminate(3);
-    without_chains(&cluster, 3);
-    start(&mut cluster, &[3]);
+    remove_chains(&cluster, 3);
+    start_and_recover(&mut cluster, &[3]);
 
     for height in [11, 12] {
         power_cut(&mut cluster);
-        signs(&mut asker, height, 1);
+        assert_signs(&mut asker, height, 1);
     }
 }
 
+/// Kills and reboots all three cosigners, and waits until they have recovered.
 fn power_cut(cluster: &mut Cluster) {
     for id in [1, 2, 3] {
         cluster.kill(id);
         cluster.reboot(id);
     }
-    start(cluster, &[3, 1, 2]);
+    start_and_recover(cluster, &[3, 1, 2]);
 }
 
-/// The key state and the ceiling of a member, as `state show --json` prints them.
-fn limits(cluster: &Cluster, id: usize) -> (String, Option<i64>) {
-    let shown = done(cluster, id, &["show", "--json"]);
+/// The key state and the ceiling of a cosigner, as `state show --json` prints them.
+fn key_state_and_ceiling(cluster: &Cluster, id: usize) -> (String, Option<i64>) {
+    let shown = run_state_ok(cluster, id, &["show", "--json"]);
     let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
     (shown[0]["key_state"].as_str().unwrap().to_owned(), shown[0]["ceiling"].as_i64())
 }
 
-/// Sets a limit on all of 2-of-3, and lifts it on members 1 and 2. Only member 1 has a node.
-fn lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, Asker) {
-    let mut asker = Asker::listen();
-    let shape = Shape::new(2, 3).validator(1, asker.address()).log_level(gave::LOG_LEVEL);
+/// Sets a limit on all cosigners of a 2-of-3 cluster, and lifts it on cosigners 1 and 2. Only
+/// cosigner 1 has a node.
+fn cluster_with_limit_lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, MockNode) {
+    let mut asker = MockNode::listen();
+    let shape = ClusterSpec::new(2, 3).validator(1, asker.address()).log_level(gave::LOG_LEVEL);
     let mut cluster = Cluster::new(shape.give_up_after("never"));
     asker.verify_with(cluster.public_key());
     cluster.start_all();
-    signs(&mut asker, 10, 1);
+    assert_signs(&mut asker, 10, 1);
 
     for id in stop_all(&mut cluster) {
-        done(&cluster, id, set);
+        run_state_ok(&cluster, id, set);
     }
     for id in [1, 2] {
-        done(&cluster, id, lift);
+        run_state_ok(&cluster, id, lift);
     }
-    start(&mut cluster, &[1, 2, 3]);
+    start_and_recover(&mut cluster, &[1, 2, 3]);
     (cluster, asker)
 }
 
 #[test]
-fn a_cosigner_that_is_still_handed_over_does_not_stop_a_chain_that_came_back() {
-    let (mut cluster, mut asker) = lifted_on_two(&["export"], &["raise", "--height", "20"]);
-    signs(&mut asker, 21, 1);
+fn one_handed_over_cosigner_does_not_stop_a_reactivated_chain() {
+    let (mut cluster, mut asker) =
+        cluster_with_limit_lifted_on_two(&["export"], &["raise", "--height", "20"]);
+    assert_signs(&mut asker, 21, 1);
     power_cut(&mut cluster);
-    signs(&mut asker, 22, 1);
-    assert_eq!(limits(&cluster, 3).0, "handed_over", "only its own operator takes that back");
+    assert_signs(&mut asker, 22, 1);
+    assert_eq!(
+        key_state_and_ceiling(&cluster, 3).0,
+        "handed_over",
+        "only its own operator takes that back"
+    );
 
-    // A new export counts again, also on a cosigner that was handed over already.
+    // A new export takes effect again, even on a cosigner that was already handed over.
     stop_all(&mut cluster);
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);
     for id in [1, 3] {
-        done(&cluster, id, &["export"]);
+        run_state_ok(&cluster, id, &["export"]);
     }
     disk::copy(&image, cluster.home(1));
-    start(&mut cluster, &[1, 2, 3]);
-    assert_eq!(limits(&cluster, 1).0, "handed_over");
-    refuses(&cluster, &mut asker, 23, 1);
+    start_and_recover(&mut cluster, &[1, 2, 3]);
+    assert_eq!(key_state_and_ceiling(&cluster, 1).0, "handed_over");
+    assert_refuses(&cluster, &mut asker, 23, 1);
 }
 
 #[test]
-fn a_ceiling_that_one_cosigner_has_kept_does_not_come_back_to_the_others() {
+fn ceiling_kept_by_one_cosigner_does_not_return_to_its_peers() {
     let (mut cluster, mut asker) =
-        lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
+        cluster_with_limit_lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
     power_cut(&mut cluster);
-    assert_eq!([1, 2, 3].map(|id| limits(&cluster, id).1), [None, None, Some(10)]);
+    assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None, None, Some(10)]);
 
     crate::support::cli::hand_over(&cluster, 1);
-    signs(&mut asker, 11, 1);
+    assert_signs(&mut asker, 11, 1);
 }
 
 #[test]
-fn a_trusted_disk_does_not_take_a_lifted_ceiling_back_from_its_only_peer() {
+fn trusted_disk_does_not_readopt_a_cleared_ceiling_from_its_only_peer() {
     let (mut cluster, mut asker) =
-        lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
+        cluster_with_limit_lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
     for id in [1, 2] {
         cluster.kill(id);
         cluster.reboot(id);
     }
     trust_disk(cluster.home(1));
 
-    start(&mut cluster, &[1]);
-    start(&mut cluster, &[2]);
-    assert_eq!([1, 2, 3].map(|id| limits(&cluster, id).1), [None, None, Some(10)]);
+    start_and_recover(&mut cluster, &[1]);
+    start_and_recover(&mut cluster, &[2]);
+    assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None, None, Some(10)]);
 
     crate::support::cli::hand_over(&cluster, 1);
-    signs(&mut asker, 11, 1);
+    assert_signs(&mut asker, 11, 1);
 }
 
 #[test]
-fn a_ceiling_that_only_one_cosigner_has_cleared_comes_back_to_it() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn ceiling_cleared_on_only_one_cosigner_is_restored_by_its_peers() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     for id in stop_all(&mut cluster) {
-        done(&cluster, id, &["ceiling", "--height", "10"]);
+        run_state_ok(&cluster, id, &["ceiling", "--height", "10"]);
     }
-    done(&cluster, 1, &["ceiling", "--clear"]);
+    run_state_ok(&cluster, 1, &["ceiling", "--clear"]);
 
-    start(&mut cluster, &[1, 2, 3]);
-    assert_eq!(limits(&cluster, 1).1, Some(10));
-    refuses(&cluster, &mut asker, 11, 1);
+    start_and_recover(&mut cluster, &[1, 2, 3]);
+    assert_eq!(key_state_and_ceiling(&cluster, 1).1, Some(10));
+    assert_refuses(&cluster, &mut asker, 11, 1);
 }
 
+/// A chain that all cosigners have removed stays handed over while their disks are restored one at
+/// a time.
 #[test]
-fn a_chain_that_all_have_taken_out_stays_out_while_one_disk_after_the_other_is_restored() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn removed_chain_stays_handed_over_while_disks_are_restored_one_at_a_time() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     let all = stop_all(&mut cluster);
     let image = |id: usize| cluster.directory().join(format!("image-{id}"));
     let images: Vec<PathBuf> = all.iter().copied().map(image).collect();
     for (id, image) in all.iter().zip(&images) {
         disk::copy(cluster.home(*id), image);
-        without_chains(&cluster, *id);
+        remove_chains(&cluster, *id);
     }
-    start(&mut cluster, &all);
+    start_and_recover(&mut cluster, &all);
 
     for (id, image) in all.iter().zip(&images) {
         cluster.kill(*id);
         cluster.reboot(*id);
         disk::copy(image, cluster.home(*id));
-        start(&mut cluster, &[*id]);
+        start_and_recover(&mut cluster, &[*id]);
         assert_eq!(cluster.status(*id)["chains"][0]["key_state"], "handed_over");
     }
-    refuses(&cluster, &mut asker, 11, 1);
+    assert_refuses(&cluster, &mut asker, 11, 1);
 }
 
-/// A second home with a copy of the key of a node alone.
+/// Creates the home of a standalone signer with a copy of the cluster's whole key.
 fn second_home(cluster: &Cluster) -> PathBuf {
-    let (home, copy) = (cluster.directory().join("alone"), cluster.directory().join("copy.json"));
+    let home = cluster.directory().join("alone");
+    let copy = cluster.directory().join("copy.json");
     fs::copy(cluster.directory().join("priv_validator_key.json"), &copy).unwrap();
     let mut init = command();
     init.args(["init", "--chain-id", CHAIN, "--backend", "file", "--state-height", "9", "--path"]);
@@ -1293,67 +1516,82 @@ fn second_home(cluster: &Cluster) -> PathBuf {
     home
 }
 
-/// A start that must be refused: what it says.
+/// Runs a start that must be refused with exit code 3, and returns its stderr.
 #[track_caller]
 fn refused_start(mut start: Command) -> String {
     start.args(["--ops-listen", ""]).stderr(Stdio::piped());
-    let mut running = start.spawn().unwrap();
-    let began = Instant::now();
-    while running.try_wait().unwrap().is_none() && began.elapsed() < Duration::from_secs(20) {
+    let mut child = start.spawn().unwrap();
+    let started_at = Instant::now();
+    while child.try_wait().unwrap().is_none() && started_at.elapsed() < Duration::from_secs(20) {
         std::thread::sleep(Duration::from_millis(10));
     }
-    // It has ended, unless it signs.
-    let _ = running.kill();
-    let ended = running.wait_with_output().unwrap();
-    let said = String::from_utf8(ended.stderr).unwrap();
-    assert_eq!(ended.status.code(), Some(3), "{said}");
-    said
+
+    // The process has already exited, unless it was wrongly allowed to start.
+    let _ = child.kill();
+    let ended = child.wait_with_output().unwrap();
+    let output = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(3), "{output}");
+    output
 }
 
-/// One was started by hand, the other one by a unit.
+/// Two standalone signers with the same key detect each other even if their boot records are in
+/// different directories, as when one is started by hand and the other by systemd.
 #[test]
-fn two_nodes_alone_with_one_key_see_each_other_wherever_their_witnesses_are() {
-    let (cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
-    let mut beside = cluster.start_command(1, &second_home(&cluster));
-    beside.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
-    let said = refused_start(beside);
-    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
-    signs(&mut asker, 4, 1);
+fn standalone_signers_with_one_key_detect_each_other_across_runtime_dirs() {
+    let (cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
+    let mut second_start = cluster.start_command(1, &second_home(&cluster));
+    second_start.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
+    let output = refused_start(second_start);
+    assert!(
+        output.contains("another cosigner process is already running on this machine"),
+        "{output}"
+    );
+    assert_signs(&mut asker, 4, 1);
 }
 
-/// Its disk was written far more often than that of the member.
+/// A standalone signer's image is refused on a machine that has since run as a cluster member, even
+/// though the image has a much higher write count.
 #[test]
-fn the_image_of_a_node_alone_does_not_start_on_a_machine_that_has_become_a_member() {
-    let mut cluster = Cluster::new(Shape::file(2));
+fn standalone_image_is_refused_on_a_machine_that_became_a_cluster_member() {
+    let mut cluster = Cluster::new(ClusterSpec::file(2));
     let home = second_home(&cluster);
-    // The members count their writes from the time of this start, and keep to that at the next one.
-    start(&mut cluster, &[1, 2]);
+    // The members' write counts begin at the time of this start, and continue from there at the
+    // next start.
+    start_and_recover(&mut cluster, &[1, 2]);
     stop_all(&mut cluster);
-    let (code, said) = said_to(&home, &own_memory(), "", &["raise", "--height", "10"]);
-    assert_eq!(code, Some(0), "{said}");
+
+    let (code, output) = run_state_with(&home, &own_memory(), "", &["raise", "--height", "10"]);
+    assert_eq!(code, Some(0), "{output}");
     cluster.start_all();
     cluster.wait_leader();
     stop_all(&mut cluster);
+
     let mut image = cluster.start_command(1, &home);
     image.env("RUNTIME_DIRECTORY", cluster.memory(1));
     assert!(refused_start(image).contains("gone back in time"));
 }
 
 #[test]
-fn repairing_a_watermark_does_not_take_a_chain_back_from_another_signer() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn repairing_a_watermark_does_not_reactivate_a_handed_over_chain() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
-    done(&cluster, 1, &["export"]);
+    run_state_ok(&cluster, 1, &["export"]);
+
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);
     disk::damage(&disk::watermark_file(cluster.home(1)), &[40]);
-    // Damaged; older than this machine has seen it; restored with a reboot.
+
+    // The watermark is first damaged, then rolled back within this boot, and then restored with a
+    // reboot.
     for height in ["9", "10", "11"] {
-        let said = done(&cluster, 1, &["raise", "--height", height]);
-        assert!(said.contains("still not active, because another signer may have it"), "{said}");
-        assert!(done(&cluster, 1, &["show"]).contains("handed over"));
+        let output = run_state_ok(&cluster, 1, &["raise", "--height", height]);
+        assert!(
+            output.contains("still not active, because another signer may have it"),
+            "{output}"
+        );
+        assert!(run_state_ok(&cluster, 1, &["show"]).contains("handed over"));
         if height != "11" {
             disk::copy(&image, cluster.home(1));
         }
@@ -1361,87 +1599,106 @@ fn repairing_a_watermark_does_not_take_a_chain_back_from_another_signer() {
             cluster.reboot(1);
         }
     }
-    let said = done(&cluster, 1, &["raise", "--height", "11"]);
+
+    let output = run_state_ok(&cluster, 1, &["raise", "--height", "11"]);
     assert!(
-        said.contains("and is now active") && said.contains("This cosigner signs again"),
-        "{said}"
+        output.contains("and is now active") && output.contains("This cosigner signs again"),
+        "{output}"
     );
     cluster.start(1);
-    signs(&mut asker, 12, 1);
+    assert_signs(&mut asker, 12, 1);
 }
 
+/// A chain must be raised if its watermark was unreadable, and so could not be marked, when the
+/// chain was removed from the settings.
 #[test]
-fn a_chain_whose_file_could_not_be_read_when_it_was_taken_out_must_be_raised() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn chain_removed_with_an_unreadable_watermark_must_be_raised() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
+
     let home = cluster.home(1).to_owned();
-    let (file, settings) = (disk::watermark_file(&home), home.join("cosigner.toml"));
-    let [with, whole] = [&settings, &file].map(|path| fs::read(path).unwrap());
+    let file = disk::watermark_file(&home);
+    let settings = home.join("cosigner.toml");
+    let [original_settings, original_watermark] =
+        [&settings, &file].map(|path| fs::read(path).unwrap());
     fs::write(&file, "").unwrap();
     fs::write(&settings, "").unwrap();
     assert_eq!(cluster.start_command(1, &home).output().unwrap().status.code(), Some(2));
-    fs::write(&file, whole).unwrap();
-    fs::write(&settings, with).unwrap();
+
+    fs::write(&file, original_watermark).unwrap();
+    fs::write(&settings, original_settings).unwrap();
     cluster.reboot(1);
     assert!(refused_start(cluster.start_command(1, &home)).contains("state raise"));
-    done(&cluster, 1, &["raise", "--height", "9"]);
+
+    run_state_ok(&cluster, 1, &["raise", "--height", "9"]);
     cluster.start(1);
-    signs(&mut asker, 10, 1);
+    assert_signs(&mut asker, 10, 1);
 }
 
+/// A standalone signer refuses an older disk with an intact watermark if this boot has seen that
+/// watermark damaged.
 #[test]
-fn an_older_disk_is_refused_for_a_chain_whose_file_was_damaged_in_this_boot() {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    signs(&mut asker, 3, 1);
+fn stale_disk_is_refused_if_its_watermark_was_seen_damaged_in_this_boot() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(1);
-    let (home, before) = (cluster.home(1).to_owned(), cluster.directory().join("before"));
+    let home = cluster.home(1).to_owned();
+    let before = cluster.directory().join("before");
     disk::copy(&home, &before);
+
     disk::damage(&disk::watermark_file(&home), &[40]);
-    // Another chain in its place.
+    // Serve another chain in its place.
     let settings = fs::read_to_string(home.join("cosigner.toml")).unwrap();
     fs::write(home.join("cosigner.toml"), settings.replace(CHAIN, "other-1")).unwrap();
-    done(&cluster, 1, &["init", "--never-signed"]);
+    run_state_ok(&cluster, 1, &["init", "--never-signed"]);
     cluster.reboot(1);
     cluster.start(1);
     wait::some(TIMEOUT, || cluster.log(1), || cluster.try_status(1));
     cluster.terminate(1);
+
     disk::copy(&before, &home);
     forget_start_count(&cluster);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
+/// The answer of a removed member does not reactivate a chain that the remaining members have left
+/// out, even if they have no key left by which to identify the holders.
 #[test]
-fn a_member_that_was_removed_with_the_last_key_brings_no_chain_back() {
-    let (mut cluster, mut asker) = started(Shape::file(3));
-    signs(&mut asker, 3, 1);
+fn removed_member_does_not_reactivate_a_chain_when_no_keys_remain() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(3));
+    assert_signs(&mut asker, 3, 1);
     cluster.terminate(2);
-    signs(&mut asker, 5, 1);
+    assert_signs(&mut asker, 5, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
-    // Member 3 is given up, and goes on serving the chain.
+
+    // The operator abandons cosigner 3, which keeps serving the chain.
     stop_all(&mut cluster);
     for id in [1, 2] {
-        without_chains(&cluster, id);
-        start(&mut cluster, &[id]);
+        remove_chains(&cluster, id);
+        start_and_recover(&mut cluster, &[id]);
         cluster.terminate(id);
-        told(cluster.home(id), &["member", "remove", "3"], "");
+        run_ok(cluster.home(id), &["member", "remove", "3"], "");
     }
+
     disk::copy(&image, cluster.home(1));
     cluster.reboot(1);
     cluster.start(3);
     cluster.start(2);
-    start(&mut cluster, &[1]);
-    assert!(done(&cluster, 1, &["show"]).contains("handed over"), "{}", cluster.log(1));
+    start_and_recover(&mut cluster, &[1]);
+    assert!(run_state_ok(&cluster, 1, &["show"]).contains("handed over"), "{}", cluster.log(1));
 }
 
-/// Members 2 and 3 have left, and were started again without the chain. The disk of 1 goes back to before 4 and 5 joined.
+/// Answers from removed members do not complete state recovery. Cosigners 2 and 3 have left, and
+/// are restarted without the chain. The disk of 1 is rolled back to before 4 and 5 joined.
 #[test]
-fn members_that_have_left_prove_no_disk() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    signs(&mut asker, 10, 1);
+fn removed_members_do_not_count_toward_state_recovery() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 10, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
     cluster.wait_all_ready();
+
     for leaving in [2, 3] {
         join(&mut cluster, &asker.address());
         let mut ids = cluster.running();
@@ -1450,21 +1707,25 @@ fn members_that_have_left_prove_no_disk() {
         cluster.terminate(leaving);
         let stay = cluster.running();
         stay.iter().for_each(|id| {
-            drop(told(cluster.home(*id), &["member", "remove", &leaving.to_string()], ""))
+            drop(run_ok(cluster.home(*id), &["member", "remove", &leaving.to_string()], ""))
         });
     }
-    signs(&mut asker, 20, 1);
+
+    assert_signs(&mut asker, 20, 1);
     stop_all(&mut cluster);
+
     disk::copy(&image, cluster.home(1));
     cluster.reboot(1);
     for id in [2, 3] {
-        without_chains(&cluster, id);
+        remove_chains(&cluster, id);
         cluster.start(id);
     }
     cluster.start(1);
-    let has_answers =
-        || cluster.try_status(1).filter(|it| it["fence"]["answered"] != serde_json::json!([]));
+
+    let has_answers = || {
+        cluster.try_status(1).filter(|status| status["fence"]["answered"] != serde_json::json!([]))
+    };
     wait::some(TIMEOUT, || cluster.log(1), has_answers);
-    refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut asker, 20, 2);
     assert!(cluster.fenced(1).is_some(), "{}", cluster.log(1));
 }

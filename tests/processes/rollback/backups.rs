@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::{run, said, told};
-use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
-use crate::support::findings::found;
-use crate::support::second_chain::Second;
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cli::{output_of, run, run_ok};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use crate::support::findings::wait_finding;
+use crate::support::second_chain::SecondChain;
 use crate::support::secret;
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
@@ -16,7 +16,7 @@ fn path(cluster: &Cluster, name: &str) -> String {
     cluster.directory().join(name).display().to_string()
 }
 
-/// Writes the backup `name` of a member, and returns what the command said.
+/// Writes a cosigner's backup to the file `name`, and returns the command's output.
 fn backup(cluster: &Cluster, id: usize, name: &str) -> String {
     secret::write(path(cluster, "backup-passphrase"), "correct horse battery");
     let args = [
@@ -26,13 +26,13 @@ fn backup(cluster: &Cluster, id: usize, name: &str) -> String {
         "--passphrase-file",
         &path(cluster, "backup-passphrase"),
     ];
-    told(cluster.home(id), &args, "")
+    run_ok(cluster.home(id), &args, "")
 }
 
-fn restore(cluster: &Cluster, id: usize, name: &str, more: &[&str]) -> (i32, String) {
+fn restore(cluster: &Cluster, id: usize, name: &str, extra_args: &[&str]) -> (i32, String) {
     let args =
         ["restore", &path(cluster, name), "--passphrase-file", &path(cluster, "backup-passphrase")];
-    run(cluster.home(id), &[&args[..], more].concat(), "restore\n")
+    run(cluster.home(id), &[&args[..], extra_args].concat(), "restore\n")
 }
 
 fn lose_machine(cluster: &mut Cluster, id: usize) {
@@ -42,12 +42,13 @@ fn lose_machine(cluster: &mut Cluster, id: usize) {
 }
 
 #[track_caller]
-fn refuses(node: &mut Asker, height: i64) {
-    let ending = node.ask(&Ask::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, Ending::Refused(_)), "height {height}: {ending:?}");
+fn assert_refuses(node: &mut MockNode, height: i64) {
+    let ending = node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+    assert!(matches!(ending, SignOutcome::Refused(_)), "height {height}: {ending:?}");
 }
 
-fn wait_current(cluster: &Cluster, id: usize) {
+/// Waits until the cosigner no longer reports its backup as obsolete.
+fn wait_backup_current(cluster: &Cluster, id: usize) {
     let status = || cluster.try_status(id).unwrap_or_default();
     wait::until(
         TIMEOUT,
@@ -57,17 +58,17 @@ fn wait_current(cluster: &Cluster, id: usize) {
 }
 
 #[test]
-fn a_member_is_backed_up_while_it_signs_and_recovers_its_state_after_a_restore() {
-    let (mut cluster, mut node) = started(Shape::new(2, 3));
+fn cosigner_is_backed_up_while_signing_and_recovers_after_a_restore() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     let height = while_voting(&mut node, || drop(backup(&cluster, 2, "2.backup")));
     signs(&mut node, height + 10);
     lose_machine(&mut cluster, 2);
 
     let (code, text) = restore(&cluster, 2, "2.backup", &[]);
     assert!(code == 0 && text.contains("the backup is current"), "{text}");
-    assert_eq!(told(cluster.home(2), &["state", "show"], ""), "no watermarks\n");
+    assert_eq!(run_ok(cluster.home(2), &["state", "show"], ""), "no watermarks\n");
 
-    // It signs nothing before both others have said what was signed.
+    // The restored cosigner signs nothing until both peers have reported their watermarks.
     cluster.terminate(3);
     cluster.start(2);
     cluster.wait_fenced_for(2, &[3]);
@@ -76,21 +77,21 @@ fn a_member_is_backed_up_while_it_signs_and_recovers_its_state_after_a_restore()
     assert_eq!(cluster.status(2)["chains"][0]["watermark"]["height"], height + 10);
 
     cluster.kill(1);
-    refuses(&mut node, height + 10);
+    assert_refuses(&mut node, height + 10);
     signs(&mut node, height + 11);
 }
 
 #[test]
-fn a_reshare_or_a_new_chain_makes_a_backup_obsolete_and_restore_names_the_way_forward() {
-    let (mut cluster, mut node) = started(Shape::new(2, 3));
+fn reshare_or_new_chain_makes_a_backup_obsolete_and_restore_names_the_fix() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     backup(&cluster, 2, "first.backup");
-    told(cluster.home(1), &["reshare"], "");
+    run_ok(cluster.home(1), &["reshare"], "");
     assert!(
-        found(&cluster, 1, "backup_obsolete")
+        wait_finding(&cluster, 1, "backup_obsolete")
             .contains(&format!("cosigner 2 is obsolete: chain {CHAIN} was reshared"))
     );
     cluster.terminate(2);
-    assert!(said(&cluster, 2, &["doctor"]).contains("the last backup is obsolete"));
+    assert!(output_of(&cluster, 2, &["doctor"]).contains("the last backup is obsolete"));
 
     cluster.start(2);
     lose_machine(&mut cluster, 2);
@@ -101,18 +102,20 @@ fn a_reshare_or_a_new_chain_makes_a_backup_obsolete_and_restore_names_the_way_fo
             && text.contains("run `cosigner reshare` on another"),
         "{text}"
     );
+
     cluster.start(2);
-    found(&cluster, 2, "former_share");
-    told(cluster.home(1), &["reshare"], "");
+    wait_finding(&cluster, 2, "former_share");
+    run_ok(cluster.home(1), &["reshare"], "");
     cluster.wait_all_ready();
     signs(&mut node, 2);
-    backup(&cluster, 2, "second.backup");
-    wait_current(&cluster, 2);
 
-    let second = Second::new(&cluster);
+    backup(&cluster, 2, "second.backup");
+    wait_backup_current(&cluster, 2);
+
+    let second = SecondChain::new(&cluster);
     second.split(&cluster, &["--never-signed"]);
     second.import_all(&cluster);
-    assert!(found(&cluster, 2, "backup_obsolete").contains("chain second-1 was added"));
+    assert!(wait_finding(&cluster, 2, "backup_obsolete").contains("chain second-1 was added"));
 
     lose_machine(&mut cluster, 2);
     let text = restore(&cluster, 2, "second.backup", &[]).1;
@@ -122,16 +125,16 @@ fn a_reshare_or_a_new_chain_makes_a_backup_obsolete_and_restore_names_the_way_fo
     );
     cluster.kill(3);
     cluster.start(2);
-    assert!(found(&cluster, 2, "home_obsolete").contains("chain second-1 was added"));
+    assert!(wait_finding(&cluster, 2, "home_obsolete").contains("chain second-1 was added"));
 }
 
 #[test]
-fn a_wrong_passphrase_a_truncated_file_or_a_home_in_use_writes_nothing() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
+fn restore_rejects_a_wrong_passphrase_a_truncated_file_or_an_existing_home() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     backup(&cluster, 1, "1.backup");
-    let fails = |cluster: &Cluster, name, more: &[&str], code, says: &str| {
-        let (found, text) = restore(cluster, 1, name, more);
-        assert!(found == code && text.contains(says), "{found}: {text}");
+    let fails = |cluster: &Cluster, name, extra_args: &[&str], code, expected: &str| {
+        let (exit_code, text) = restore(cluster, 1, name, extra_args);
+        assert!(exit_code == code && text.contains(expected), "{exit_code}: {text}");
     };
     fails(&cluster, "1.backup", &[], 3, "already exists");
 
@@ -149,13 +152,14 @@ fn a_wrong_passphrase_a_truncated_file_or_a_home_in_use_writes_nothing() {
 
 #[test]
 fn shares_that_do_not_match_the_member_list_are_not_backed_up() {
-    let (cluster, _node) = started(Shape::new(2, 3));
+    let (cluster, _node) = started(ClusterSpec::new(2, 3));
     backup(&cluster, 2, "first.backup");
-    told(cluster.home(1), &["reshare"], "");
+    run_ok(cluster.home(1), &["reshare"], "");
 
-    // The shares from before the reshare, beside the member list from after it.
-    let (old, passphrase) = (cluster.directory().join("old"), path(&cluster, "backup-passphrase"));
-    told(
+    // Combine the shares from before the reshare with the member list from after it.
+    let old = cluster.directory().join("old");
+    let passphrase = path(&cluster, "backup-passphrase");
+    run_ok(
         &old,
         &["restore", &path(&cluster, "first.backup"), "--passphrase-file", &passphrase],
         "restore",
@@ -170,14 +174,15 @@ fn shares_that_do_not_match_the_member_list_are_not_backed_up() {
 
 #[test]
 fn encrypted_keys_stay_encrypted_in_a_backup_and_sign_after_a_restore() {
-    let (mut cluster, mut node) = started(Shape::new(2, 3));
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     cluster.terminate(2);
     let keys_secret = path(&cluster, "keys.secret");
     secret::write(&keys_secret, "0123456789abcdef0123456789abcdef");
     edit(&cluster, 2, |text| {
         text.replace("[node]\n", &format!("[node]\nkeys_secret = \"file:{keys_secret}\"\n"))
     });
-    told(cluster.home(2), &["keys", "encrypt"], "");
+    run_ok(cluster.home(2), &["keys", "encrypt"], "");
+
     assert!(
         backup(&cluster, 2, "2.backup")
             .contains("Not in the backup: the secret that encrypts keys/")
@@ -194,10 +199,10 @@ fn encrypted_keys_stay_encrypted_in_a_backup_and_sign_after_a_restore() {
 
 #[test]
 fn a_standalone_signer_is_restored_with_its_key_file_and_only_with_a_height() {
-    let (mut cluster, mut node) = started(Shape::file(1));
+    let (mut cluster, mut node) = started(ClusterSpec::file(1));
     assert!(backup(&cluster, 1, "outside.backup").contains("(outside the home directory)"));
 
-    // Now with the key file in the home.
+    // Move the key file into the home directory.
     let mut outside = PathBuf::new();
     edit(&cluster, 1, |text| {
         let mut all: toml::Table = text.parse().unwrap();
@@ -209,24 +214,26 @@ fn a_standalone_signer_is_restored_with_its_key_file_and_only_with_a_height() {
     fs::create_dir(cluster.home(1).join("secrets")).unwrap();
     fs::rename(outside, cluster.home(1).join("secrets/key.json")).unwrap();
     secret::write(cluster.home(1).join("secrets/unused.json"), "");
+
     let text = backup(&cluster, 1, "1.backup");
     assert!(text.contains("secrets/unused.json") && !text.contains("secrets/key.json"), "{text}");
     signs(&mut node, 5);
     lose_machine(&mut cluster, 1);
 
-    for more in [&[][..], &["--state-height", "another-1=9"]] {
-        let (code, text) = restore(&cluster, 1, "1.backup", more);
+    for extra_args in [&[][..], &["--state-height", "another-1=9"]] {
+        let (code, text) = restore(&cluster, 1, "1.backup", extra_args);
         assert!(
             code == 2 && text.contains("--state-height") && !cluster.home(1).exists(),
             "{text}"
         );
     }
+
     assert_eq!(restore(&cluster, 1, "1.backup", &["--state-height", "9"]).0, 0);
     cluster.start(1);
-    refuses(&mut node, 9);
+    assert_refuses(&mut node, 9);
     signs(&mut node, 10);
 
     lose_machine(&mut cluster, 1);
     assert_eq!(restore(&cluster, 1, "1.backup", &["--state-later"]).0, 0);
-    assert!(told(cluster.home(1), &["state", "show"], "").contains("staged"));
+    assert!(run_ok(cluster.home(1), &["state", "show"], "").contains("staged"));
 }

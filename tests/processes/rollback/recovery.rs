@@ -1,13 +1,14 @@
-//! State recovery (I8) with real processes: restarts, reboots, power cuts, disks that went back, a copy that runs.
+//! State recovery (I8) with real processes: restarts, reboots, power cuts, rolled-back disks, and
+//! running copies of a home directory.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::ceremony::{cosigner, cosigner_told};
-use crate::support::cluster::{Cluster, Shape, trust_disk};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::ceremony::{cosigner, cosigner_with_stdin};
+use crate::support::cluster::{Cluster, ClusterSpec, trust_disk};
 use crate::support::process::Process;
 use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
@@ -16,28 +17,29 @@ use cosigner::home::{put_proven_in, put_trusted};
 use cosigner::store::{Batch, Store};
 use cosigner::watermark::BootId;
 
-/// A reboot costs a round trip to each other member; the rest is what a busy machine needs to start.
-const FENCE_AT_MOST: Duration = Duration::from_secs(10);
+/// Recovery costs one round trip to each peer. The rest allows for startup on a busy machine.
+const MAX_RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 const BLOCK: [u8; 32] = [1; 32];
 const OTHER_BLOCK: [u8; 32] = [2; 32];
 
-/// A cluster with a validator for each member.
-struct Scene {
+/// A cluster with one mock node for each cosigner.
+struct Scenario {
     cluster: Cluster,
-    askers: Vec<Asker>,
+    askers: Vec<MockNode>,
 }
 
-impl Scene {
-    fn new(shape: Shape) -> Self {
-        let mut askers: Vec<Asker> = (0..shape.members).map(|_| Asker::listen()).collect();
+impl Scenario {
+    fn new(shape: ClusterSpec) -> Self {
+        let mut askers: Vec<MockNode> = (0..shape.members).map(|_| MockNode::listen()).collect();
         let shape = askers
             .iter()
             .enumerate()
             .fold(shape.log_level(gave::LOG_LEVEL), |shape, (index, asker)| {
                 shape.validator(index + 1, asker.address())
             });
-        // Votes are refused here, and later ones are not to suffer for it.
+
+        // These tests provoke refusals, which must not affect later votes.
         let cluster = Cluster::new(shape.give_up_after("never"));
         for asker in &mut askers {
             asker.verify_with(cluster.public_key());
@@ -45,36 +47,36 @@ impl Scene {
         Self { cluster, askers }
     }
 
-    fn started(shape: Shape) -> Self {
-        let mut scene = Self::new(shape);
-        scene.cluster.start_all();
-        scene.cluster.wait_leader();
-        scene.cluster.wait_all_linked();
-        scene
+    fn started(shape: ClusterSpec) -> Self {
+        let mut scenario = Self::new(shape);
+        scenario.cluster.start_all();
+        scenario.cluster.wait_leader();
+        scenario.cluster.wait_all_linked();
+        scenario
     }
 
-    fn ask(&mut self, id: usize, height: i64, block: [u8; 32], limit: Duration) -> Ending {
-        self.askers[id - 1].ask(&Ask::new(Kind::Prevote, height, block), limit)
+    fn ask(&mut self, id: usize, height: i64, block: [u8; 32], limit: Duration) -> SignOutcome {
+        self.askers[id - 1].ask(&NodeRequest::new(Kind::Prevote, height, block), limit)
     }
 
-    /// The validator of a member gets a prevote of each of these heights signed.
+    /// Asserts that the node of cosigner `id` gets a prevote signed at each of `heights`.
     #[track_caller]
-    fn signs(&mut self, id: usize, heights: std::ops::RangeInclusive<i64>) {
+    fn assert_signs(&mut self, id: usize, heights: std::ops::RangeInclusive<i64>) {
         for height in heights {
             let ending = self.ask(id, height, BLOCK, TIMEOUT);
-            assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
+            assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
         }
     }
 
-    /// It gets no signature of another block.
+    /// Asserts that the node of cosigner `id` gets no signature for another block.
     #[track_caller]
-    fn refuses(&mut self, id: usize, height: i64) {
-        let ask = Ask::new(Kind::Prevote, height, OTHER_BLOCK);
+    fn assert_refuses(&mut self, id: usize, height: i64) {
+        let ask = NodeRequest::new(Kind::Prevote, height, OTHER_BLOCK);
         assert_refused(&self.cluster, &mut self.askers[id - 1], &ask);
     }
 
-    /// By what all processes say that they gave.
-    fn no_double_sign(&self, logs: &[String]) {
+    /// Checks the shares and approvals that the processes have logged for conflicts.
+    fn assert_no_double_sign(&self, logs: &[String]) {
         let given = gave::collect(logs);
         assert!(!given.is_empty());
         gave::assert_one_content_per_member(&given);
@@ -82,125 +84,138 @@ impl Scene {
     }
 }
 
+/// A process restart without a reboot needs no state recovery.
 #[test]
-fn a_restart_on_a_machine_that_stayed_up_asks_nobody() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
+fn restart_without_a_reboot_needs_no_state_recovery() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
+
     for id in [2, 3] {
-        scene.cluster.stop(id);
+        scenario.cluster.stop(id);
     }
-    scene.cluster.restart(1);
-    assert_eq!(scene.cluster.fenced(1), None);
-    let status = scene.cluster.status(1);
+    scenario.cluster.restart(1);
+    assert_eq!(scenario.cluster.fenced(1), None);
+    let status = scenario.cluster.status(1);
     assert!(status.get("fence").is_none(), "{status}");
-    scene.cluster.cont(2);
-    scene.signs(1, 4..=5);
-    let log = scene.cluster.log(1);
+
+    scenario.cluster.cont(2);
+    scenario.assert_signs(1, 4..=5);
+    let log = scenario.cluster.log(1);
     assert!(!log.contains("to answer before signing"), "a restart has asked");
 }
 
-fn a_rebooted_member_is_proven_by_both_others(shape: Shape) {
-    let mut scene = Scene::started(shape);
-    scene.signs(1, 1..=3);
-    scene.cluster.kill(1);
-    let before = disk::watermark(scene.cluster.home(1));
-    scene.cluster.reboot(1);
+fn check_recovery_after_reboot(shape: ClusterSpec) {
+    let mut scenario = Scenario::started(shape);
+    scenario.assert_signs(1, 1..=3);
+
+    scenario.cluster.kill(1);
+    let before = disk::watermark(scenario.cluster.home(1));
+    scenario.cluster.reboot(1);
+
     let start = Instant::now();
-    scene.cluster.start(1);
-    scene.cluster.status(1);
-    let unfenced = || scene.cluster.fenced(1).is_none();
-    wait::until(TIMEOUT, || "the fence to end".into(), unfenced);
+    scenario.cluster.start(1);
+    scenario.cluster.status(1);
+    let is_recovered = || scenario.cluster.fenced(1).is_none();
+    wait::until(TIMEOUT, || "the fence to end".into(), is_recovered);
     let took = start.elapsed();
     println!("from start to proven after a reboot: {took:?}");
-    assert!(took < FENCE_AT_MOST, "{took:?}");
+    assert!(took < MAX_RECOVERY_TIME, "{took:?}");
+
     assert!(
-        scene.cluster.log(1).contains("waiting for cosigners 2 and 3 to answer before signing")
+        scenario.cluster.log(1).contains("waiting for cosigners 2 and 3 to answer before signing")
     );
-    assert!(disk::watermark(scene.cluster.home(1)) >= before, "a watermark went down");
-    scene.cluster.wait_all_linked();
-    scene.signs(1, 4..=5);
+    assert!(disk::watermark(scenario.cluster.home(1)) >= before, "a watermark went down");
+    scenario.cluster.wait_all_linked();
+    scenario.assert_signs(1, 4..=5);
 }
 
 #[test]
-fn a_rebooted_member_with_both_others_up_signs_again_at_once() {
-    a_rebooted_member_is_proven_by_both_others(Shape::new(2, 3));
+fn rebooted_cosigner_recovers_immediately_with_both_peers_online() {
+    check_recovery_after_reboot(ClusterSpec::new(2, 3));
 }
 
 #[test]
-fn a_rebooted_member_of_a_single_key_cluster_signs_again_at_once() {
-    a_rebooted_member_is_proven_by_both_others(Shape::file(3));
+fn rebooted_whole_key_cosigner_recovers_immediately() {
+    check_recovery_after_reboot(ClusterSpec::file(3));
 }
 
-/// As after a reboot of 1 while 3 is away.
-fn blocked() -> Scene {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
+/// A cluster in which cosigner 1 has rebooted and is waiting for the offline cosigner 3.
+fn blocked_in_recovery() -> Scenario {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
     for id in [3, 1] {
-        scene.cluster.kill(id);
+        scenario.cluster.kill(id);
     }
-    scene.cluster.reboot(1);
-    scene.cluster.start(1);
-    scene.cluster.wait_fenced_for(1, &[3]);
-    scene
+    scenario.cluster.reboot(1);
+    scenario.cluster.start(1);
+    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario
 }
 
 #[test]
-fn a_rebooted_member_waits_for_the_one_that_is_away_and_names_it() {
-    let mut scene = blocked();
-    let line = scene.cluster.fenced(1).unwrap();
+fn rebooted_cosigner_waits_for_its_offline_peer_and_names_it() {
+    let mut scenario = blocked_in_recovery();
+    let line = scenario.cluster.fenced(1).unwrap();
     assert_eq!(
         line,
         "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner that is offline"
     );
-    // So does the one whose disk is current, and in its log somebody is called.
-    let why = "cosigner 1 is up but may not sign until cosigner 3 answers; cosigner 3 is down";
-    let says = || scene.cluster.get(2, "/readyz").is_some_and(|answer| answer.body.contains(why));
-    wait::until(TIMEOUT, || format!("member 2 to say that {why}"), says);
-    let calls = || {
-        let log = scene.cluster.log(2);
-        log.lines().any(|line| line.contains("ERROR") && line.contains(why))
+
+    // Cosigner 2, whose disk is current, also names the offline cosigner, and logs an error.
+    let reason = "cosigner 1 is up but may not sign until cosigner 3 answers; cosigner 3 is down";
+    let is_reported =
+        || scenario.cluster.get(2, "/readyz").is_some_and(|answer| answer.body.contains(reason));
+    wait::until(TIMEOUT, || format!("member 2 to say that {reason}"), is_reported);
+    let is_error_logged = || {
+        let log = scenario.cluster.log(2);
+        log.lines().any(|line| line.contains("ERROR") && line.contains(reason))
     };
-    wait::until(TIMEOUT, || "an error in the log of member 2".into(), calls);
-    scene.refuses(1, 4);
-    scene.refuses(2, 4);
-    scene.cluster.start(3);
-    scene.cluster.wait_all_ready();
-    scene.cluster.wait_all_linked();
-    scene.signs(1, 5..=6);
-    scene.no_double_sign(&scene.cluster.logs());
+    wait::until(TIMEOUT, || "an error in the log of member 2".into(), is_error_logged);
+    scenario.assert_refuses(1, 4);
+    scenario.assert_refuses(2, 4);
+
+    scenario.cluster.start(3);
+    scenario.cluster.wait_all_ready();
+    scenario.cluster.wait_all_linked();
+    scenario.assert_signs(1, 5..=6);
+    scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
+/// After `state trust-disk`, a rebooted cosigner signs without its offline peer.
 #[test]
-fn a_rebooted_member_whose_disk_is_trusted_signs_without_the_one_that_is_away() {
-    let mut scene = blocked();
-    scene.cluster.terminate(1);
-    trust_disk(scene.cluster.home(1));
-    scene.cluster.start(1);
-    scene.cluster.wait_ready(1);
-    scene.signs(1, 4..=6);
+fn trust_disk_lets_a_rebooted_cosigner_sign_without_its_offline_peer() {
+    let mut scenario = blocked_in_recovery();
+    scenario.cluster.terminate(1);
+    trust_disk(scenario.cluster.home(1));
+    scenario.cluster.start(1);
+    scenario.cluster.wait_ready(1);
+    scenario.assert_signs(1, 4..=6);
     assert!(
-        scene
+        scenario
             .cluster
             .log(1)
             .contains("trusting this disk because `cosigner state trust-disk` was run")
     );
-    // In this boot it needs no more of that; in the next one it was for one start only.
-    scene.cluster.restart(1);
-    scene.cluster.wait_ready(1);
-    scene.signs(1, 7..=7);
-    scene.cluster.kill(1);
-    scene.cluster.reboot(1);
-    scene.cluster.start(1);
-    scene.cluster.wait_fenced_for(1, &[3]);
+
+    // A restart within this boot needs no new `trust-disk`. After a reboot, the trust has expired.
+    scenario.cluster.restart(1);
+    scenario.cluster.wait_ready(1);
+    scenario.assert_signs(1, 7..=7);
+    scenario.cluster.kill(1);
+    scenario.cluster.reboot(1);
+    scenario.cluster.start(1);
+    scenario.cluster.wait_fenced_for(1, &[3]);
 }
 
-/// Writes into the state of a member that does not run, for what only another boot would do.
-fn change_state(scene: &Scene, id: usize, change: impl Fn(Batch) -> Batch) {
-    let db = scene.cluster.home(id).join("state/db");
+/// Edits the state database of a stopped cosigner, to simulate what another boot would have
+/// written.
+fn change_state(scenario: &Scenario, id: usize, change: impl Fn(Batch) -> Batch) {
+    let db = scenario.cluster.home(id).join("state/db");
     let state = Store::open(&db).unwrap();
     state.commit_blocking(change(Batch::new())).unwrap();
     drop(state);
-    // Made by this test's process, whose umask is another one.
+
+    // The test process has a different umask, so fix the permissions of the files that it created.
     for entry in fs::read_dir(db).unwrap() {
         let path = entry.unwrap().path();
         if path.is_file() {
@@ -209,87 +224,96 @@ fn change_state(scene: &Scene, id: usize, change: impl Fn(Batch) -> Batch) {
     }
 }
 
+/// With `disk_is_never_restored`, a rebooted cosigner does not wait for its peers.
 #[test]
-fn a_rebooted_member_whose_disk_is_never_restored_waits_for_nobody() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
+fn disk_is_never_restored_skips_state_recovery_after_a_reboot() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
     for id in [3, 1] {
-        scene.cluster.kill(id);
+        scenario.cluster.kill(id);
     }
-    let settings = scene.cluster.home(1).join("cosigner.toml");
+
+    let settings = scenario.cluster.home(1).join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
     let never = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
     fs::write(&settings, never).unwrap();
+
     for heights in [4..=5, 6..=7] {
-        scene.cluster.reboot(1);
-        change_state(&scene, 1, |batch| put_proven_in(batch, BootId([7; 16])));
-        scene.cluster.start(1);
-        scene.cluster.wait_ready(1);
-        scene.signs(1, heights);
-        scene.cluster.kill(1);
+        scenario.cluster.reboot(1);
+        change_state(&scenario, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+        scenario.cluster.start(1);
+        scenario.cluster.wait_ready(1);
+        scenario.assert_signs(1, heights);
+        scenario.cluster.kill(1);
     }
-    assert!(scene.cluster.log(1).contains("because of disk_is_never_restored"));
-    // In one boot the boot record knows better.
-    let old = scene.cluster.directory().join("old");
-    disk::copy(&scene.cluster.home(1).join("state"), &old);
-    scene.cluster.start(1);
-    scene.cluster.wait_ready(1);
-    scene.signs(1, 8..=8);
-    scene.cluster.kill(1);
-    disk::put_back(&scene.cluster, 1, &old);
-    scene.cluster.start(1);
-    scene.cluster.wait_fenced_for(1, &[3]);
-    scene.no_double_sign(&scene.cluster.logs());
+    assert!(scenario.cluster.log(1).contains("because of disk_is_never_restored"));
+
+    // Within one boot, a boot record that contradicts the disk overrides the setting.
+    let old = scenario.cluster.directory().join("old");
+    disk::copy(&scenario.cluster.home(1).join("state"), &old);
+    scenario.cluster.start(1);
+    scenario.cluster.wait_ready(1);
+    scenario.assert_signs(1, 8..=8);
+    scenario.cluster.kill(1);
+    disk::restore_state(&scenario.cluster, 1, &old);
+    scenario.cluster.start(1);
+    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
+/// A watermark from `state init` needs state recovery even with `disk_is_never_restored`.
 #[test]
-fn a_watermark_made_by_hand_is_asked_for_also_where_the_disk_is_never_restored() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
+fn watermark_from_state_init_needs_recovery_despite_disk_is_never_restored() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
     for id in [3, 1] {
-        scene.cluster.kill(id);
+        scenario.cluster.kill(id);
     }
-    let home = scene.cluster.home(1);
+
+    let home = scenario.cluster.home(1);
     let settings = home.join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
     let never = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
     fs::write(&settings, never).unwrap();
-    scene.cluster.reboot(1);
-    change_state(&scene, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+    scenario.cluster.reboot(1);
+    change_state(&scenario, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+
     for file in fs::read_dir(home.join("state/watermarks")).unwrap() {
         fs::remove_file(file.unwrap().path()).unwrap();
     }
     let home = home.to_str().unwrap().to_owned();
-    cosigner(&["state", "init", "--home", &home, "--never-signed"]).done();
-    scene.cluster.start(1);
-    scene.cluster.wait_fenced_for(1, &[3]);
-    assert!(scene.cluster.log(1).contains("ignoring disk_is_never_restored"));
-    scene.no_double_sign(&scene.cluster.logs());
+    cosigner(&["state", "init", "--home", &home, "--never-signed"]).assert_success();
+
+    scenario.cluster.start(1);
+    scenario.cluster.wait_fenced_for(1, &[3]);
+    assert!(scenario.cluster.log(1).contains("ignoring disk_is_never_restored"));
+    scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
 #[test]
 fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
-    scene.cluster.kill(3);
-    let image = disk::snapshot(&mut scene.cluster, 1, "state", "image");
-    scene.signs(1, 4..=5);
-    scene.cluster.kill(1);
-    disk::put_back(&scene.cluster, 1, &image);
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
+    scenario.cluster.kill(3);
+    let image = disk::snapshot(&mut scenario.cluster, 1, "state", "image");
+    scenario.assert_signs(1, 4..=5);
+    scenario.cluster.kill(1);
+    disk::restore_state(&scenario.cluster, 1, &image);
 
-    let home = scene.cluster.home(1).to_str().unwrap().to_owned();
+    let home = scenario.cluster.home(1).to_str().unwrap().to_owned();
     let export = cosigner(&["state", "export", "--home", &home]);
-    export.refused(3, &["this disk was rolled back"]);
+    export.assert_fails(3, &["this disk was rolled back"]);
 
-    let settings = scene.cluster.home(1).join("cosigner.toml");
+    let settings = scenario.cluster.home(1).join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
     let never = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
     fs::write(&settings, never).unwrap();
-    scene.cluster.reboot(1);
-    change_state(&scene, 1, |batch| put_proven_in(batch, BootId([7; 16])));
-    scene.cluster.start(1);
-    scene.cluster.wait_fenced_for(1, &[3]);
-    let log = scene.cluster.log(1);
+    scenario.cluster.reboot(1);
+    change_state(&scenario, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+
+    scenario.cluster.start(1);
+    scenario.cluster.wait_fenced_for(1, &[3]);
+    let log = scenario.cluster.log(1);
     assert!(log.contains("ignoring disk_is_never_restored"), "{log}");
     assert!(
         log.contains("found to be rolled back") && !log.contains("does not depend on an answer"),
@@ -298,160 +322,178 @@ fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
 }
 
 #[test]
-fn new_homes_and_those_after_a_power_cut_wait_until_all_three_run() {
-    let mut scene = Scene::new(Shape::new(2, 3).asking());
+fn state_recovery_needs_all_three_at_first_start_and_after_a_power_cut() {
+    let mut scenario = Scenario::new(ClusterSpec::new(2, 3).with_state_recovery());
     let mut height = 1;
     for cut in 0..3 {
         for id in [1, 2] {
-            scene.cluster.start(id);
+            scenario.cluster.start(id);
         }
         for (id, other) in [(1, 2), (2, 1)] {
-            scene.cluster.wait_fenced_for(id, &[3]);
-            let answered = scene.cluster.status(id)["fence"]["answered"].clone();
+            scenario.cluster.wait_fenced_for(id, &[3]);
+            let answered = scenario.cluster.status(id)["fence"]["answered"].clone();
             assert_eq!(answered, serde_json::json!([other]), "after {cut} power cuts");
         }
-        scene.cluster.start(3);
-        scene.cluster.wait_all_ready();
-        scene.signs(1, height..=height + 2);
+
+        scenario.cluster.start(3);
+        scenario.cluster.wait_all_ready();
+        scenario.assert_signs(1, height..=height + 2);
         height += 3;
-        for id in scene.cluster.ids() {
-            scene.cluster.kill(id);
-            scene.cluster.reboot(id);
+
+        for id in scenario.cluster.ids() {
+            scenario.cluster.kill(id);
+            scenario.cluster.reboot(id);
         }
     }
-    scene.no_double_sign(&scene.cluster.logs());
+    scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
 #[test]
-fn with_five_members_a_reboot_needs_three_of_the_others() {
-    let mut scene = Scene::started(Shape::new(3, 5));
-    scene.signs(1, 1..=2);
+fn rebooted_cosigner_needs_three_peers_in_a_cluster_of_five() {
+    let mut scenario = Scenario::started(ClusterSpec::new(3, 5));
+    scenario.assert_signs(1, 1..=2);
+
     for id in [5, 1] {
-        scene.cluster.kill(id);
+        scenario.cluster.kill(id);
     }
-    scene.cluster.reboot(1);
-    scene.cluster.start(1);
-    scene.cluster.wait_ready(1);
-    scene.signs(1, 3..=4);
+    scenario.cluster.reboot(1);
+    scenario.cluster.start(1);
+    scenario.cluster.wait_ready(1);
+    scenario.assert_signs(1, 3..=4);
+
     for id in [4, 1] {
-        scene.cluster.kill(id);
+        scenario.cluster.kill(id);
     }
-    scene.cluster.reboot(1);
-    scene.cluster.start(1);
-    scene.cluster.wait_fenced_for(1, &[4, 5]);
-    let line = scene.cluster.fenced(1).unwrap();
+    scenario.cluster.reboot(1);
+    scenario.cluster.start(1);
+    scenario.cluster.wait_fenced_for(1, &[4, 5]);
+    let line = scenario.cluster.fenced(1).unwrap();
     assert!(line.contains("2 of 3 responses"), "{line}");
-    scene.cluster.start(5);
-    scene.cluster.wait_all_ready();
-    scene.signs(1, 5..=6);
-    scene.no_double_sign(&scene.cluster.logs());
+
+    scenario.cluster.start(5);
+    scenario.cluster.wait_all_ready();
+    scenario.assert_signs(1, 5..=6);
+    scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
-/// 1 and 2 sign what 3 does not see; 1 forgets it. Without a state recovery 1 and 3 would sign another block there.
-fn a_disk_that_went_back_learns_what_it_has_forgotten(shape: Shape, rebooted: bool) {
-    let mut scene = Scene::started(shape);
-    scene.signs(1, 1..=2);
-    let old = disk::snapshot(&mut scene.cluster, 1, "state", "old-state");
-    scene.cluster.kill(3);
-    scene.signs(1, 3..=5);
-    scene.cluster.kill(1);
-    disk::put_back(&scene.cluster, 1, &old);
-    assert!(disk::watermark(scene.cluster.home(1)) < (3, 0, 0));
+/// Cosigners 1 and 2 sign while 3 is offline, and then 1 is rolled back. Without state recovery, 1
+/// and 3 would sign another block at the same heights.
+fn check_recovery_after_rollback(shape: ClusterSpec, rebooted: bool) {
+    let mut scenario = Scenario::started(shape);
+    scenario.assert_signs(1, 1..=2);
+    let old = disk::snapshot(&mut scenario.cluster, 1, "state", "old-state");
+    scenario.cluster.kill(3);
+    scenario.assert_signs(1, 3..=5);
+
+    scenario.cluster.kill(1);
+    disk::restore_state(&scenario.cluster, 1, &old);
+    assert!(disk::watermark(scenario.cluster.home(1)) < (3, 0, 0));
     if rebooted {
-        scene.cluster.reboot(1);
+        scenario.cluster.reboot(1);
     }
-    scene.cluster.start(3);
-    scene.cluster.start(1);
-    scene.cluster.wait_ready(1);
-    let log = scene.cluster.log(1);
+
+    scenario.cluster.start(3);
+    scenario.cluster.start(1);
+    scenario.cluster.wait_ready(1);
+    let log = scenario.cluster.log(1);
     assert_eq!(log.contains("this disk has gone back in time"), !rebooted);
-    assert_eq!(disk::watermark(scene.cluster.home(1)), (5, 0, 2), "what 2 knows");
+    assert_eq!(disk::watermark(scenario.cluster.home(1)), (5, 0, 2), "what 2 knows");
 
-    scene.cluster.kill(2);
-    scene.cluster.wait_leader();
+    scenario.cluster.kill(2);
+    scenario.cluster.wait_leader();
     for height in [3, 4, 5] {
-        scene.refuses(1, height);
-        scene.refuses(3, height);
+        scenario.assert_refuses(1, height);
+        scenario.assert_refuses(3, height);
     }
-    scene.signs(1, 6..=7);
-    scene.no_double_sign(&scene.cluster.logs());
+    scenario.assert_signs(1, 6..=7);
+    scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
+/// The boot record detects a restore within one boot, and the cosigner recovers from its peers.
 #[test]
-fn a_disk_put_back_in_the_same_boot_is_seen_by_the_witness_and_learns_from_its_peers() {
-    a_disk_that_went_back_learns_what_it_has_forgotten(Shape::new(2, 3), false);
+fn cosigner_restored_within_one_boot_recovers_from_its_peers() {
+    check_recovery_after_rollback(ClusterSpec::new(2, 3), false);
 }
 
+/// A cosigner that is restored and rebooted recovers its watermark from its peers.
 #[test]
-fn a_disk_put_back_with_its_machine_learns_from_its_peers() {
-    a_disk_that_went_back_learns_what_it_has_forgotten(Shape::new(2, 3), true);
+fn restored_and_rebooted_cosigner_recovers_from_its_peers() {
+    check_recovery_after_rollback(ClusterSpec::new(2, 3), true);
 }
 
+/// With a whole key, a cosigner that is restored within one boot recovers from its peers.
 #[test]
-fn around_a_whole_key_a_disk_put_back_in_the_same_boot_learns_from_its_peers() {
-    a_disk_that_went_back_learns_what_it_has_forgotten(Shape::file(3), false);
+fn whole_key_cosigner_restored_within_one_boot_recovers_from_its_peers() {
+    check_recovery_after_rollback(ClusterSpec::file(3), false);
 }
 
+/// With a whole key, a cosigner that is restored and rebooted recovers from its peers.
 #[test]
-fn around_a_whole_key_a_disk_put_back_with_its_machine_learns_from_its_peers() {
-    a_disk_that_went_back_learns_what_it_has_forgotten(Shape::file(3), true);
+fn restored_and_rebooted_whole_key_cosigner_recovers_from_its_peers() {
+    check_recovery_after_rollback(ClusterSpec::file(3), true);
 }
 
-/// Somebody puts an old state back, starts from it, and then thinks better of it.
+/// An operator starts from an old state, and then restores the newest one. That state needs
+/// recovery too, because the start in between has answered peers.
 #[test]
-fn a_disk_put_back_behind_a_start_that_only_answered_asks_again() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=2);
-    let old = disk::snapshot(&mut scene.cluster, 1, "state", "old-state");
-    scene.cluster.kill(2);
-    scene.signs(1, 3..=4);
-    scene.cluster.kill(1);
-    let newest = scene.cluster.directory().join("newest-state");
-    disk::copy(&scene.cluster.home(1).join("state"), &newest);
+fn newest_state_needs_recovery_after_a_start_from_a_stale_one() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=2);
+    let old = disk::snapshot(&mut scenario.cluster, 1, "state", "old-state");
+    scenario.cluster.kill(2);
+    scenario.assert_signs(1, 3..=4);
+    scenario.cluster.kill(1);
+    let newest = scenario.cluster.directory().join("newest-state");
+    disk::copy(&scenario.cluster.home(1).join("state"), &newest);
 
-    // With 2 away it is not proven, and answers 3 all the same.
+    // With cosigner 2 offline, the disk stays unproven, but the cosigner still answers 3.
     for state in [&old, &newest] {
-        disk::put_back(&scene.cluster, 1, state);
-        scene.cluster.start(1);
-        let waits = scene.cluster.fenced(1).expect("nothing proves this disk");
-        assert!(waits.contains("cosigner 2"), "{waits}");
-        scene.cluster.kill(1);
+        disk::restore_state(&scenario.cluster, 1, state);
+        scenario.cluster.start(1);
+        let reason = scenario.cluster.fenced(1).expect("nothing proves this disk");
+        assert!(reason.contains("cosigner 2"), "{reason}");
+        scenario.cluster.kill(1);
     }
-    scene.cluster.start(1);
-    scene.cluster.start(2);
-    scene.cluster.wait_all_ready();
-    scene.refuses(1, 4);
-    scene.signs(1, 5..=6);
-    scene.no_double_sign(&scene.cluster.logs());
+
+    scenario.cluster.start(1);
+    scenario.cluster.start(2);
+    scenario.cluster.wait_all_ready();
+    scenario.assert_refuses(1, 4);
+    scenario.assert_signs(1, 5..=6);
+    scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
-/// Started by hand in another environment, then the disk is put back, then the service starts again.
+/// A cosigner is started by hand with another boot record directory. A disk from before that start
+/// needs state recovery when the service starts again.
 #[test]
-fn a_disk_put_back_to_before_a_start_with_another_witness_asks_again() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=2);
-    scene.cluster.kill(1);
-    let home = scene.cluster.home(1).to_owned();
-    let (newest, settings) = (scene.cluster.directory().join("newest"), home.join("cosigner.toml"));
-    disk::copy(&home.join("state"), &newest);
-    let served = fs::read(&settings).unwrap();
-    let elsewhere = scene.cluster.memory_of_another_machine();
-    set(&home, "witness_dir", || elsewhere.display().to_string());
-    scene.cluster.start(1);
-    scene.cluster.wait_all_ready();
-    scene.signs(1, 3..=4);
+fn disk_from_before_a_start_with_another_boot_record_needs_recovery() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=2);
+    scenario.cluster.kill(1);
 
-    scene.cluster.kill(1);
-    disk::put_back(&scene.cluster, 1, &newest);
-    fs::write(&settings, served).unwrap();
-    scene.cluster.kill(2);
-    scene.cluster.start(1);
-    let waits = scene.cluster.fenced(1).expect("no witness proves this disk");
-    assert!(waits.contains("cosigner 2"), "{waits}");
+    let home = scenario.cluster.home(1).to_owned();
+    let newest = scenario.cluster.directory().join("newest");
+    let settings = home.join("cosigner.toml");
+    disk::copy(&home.join("state"), &newest);
+    let service_settings = fs::read(&settings).unwrap();
+
+    let other_memory = scenario.cluster.memory_of_another_machine();
+    replace_setting(&home, "witness_dir", || other_memory.display().to_string());
+    scenario.cluster.start(1);
+    scenario.cluster.wait_all_ready();
+    scenario.assert_signs(1, 3..=4);
+
+    scenario.cluster.kill(1);
+    disk::restore_state(&scenario.cluster, 1, &newest);
+    fs::write(&settings, service_settings).unwrap();
+    scenario.cluster.kill(2);
+    scenario.cluster.start(1);
+    let reason = scenario.cluster.fenced(1).expect("no witness proves this disk");
+    assert!(reason.contains("cosigner 2"), "{reason}");
 }
 
-/// Changes each of these settings of a home.
-fn set(home: &Path, name: &str, value: impl Fn() -> String) {
+/// Replaces the value of every setting called `name` in a home's `cosigner.toml`.
+fn replace_setting(home: &Path, name: &str, value: impl Fn() -> String) {
     let path = home.join("cosigner.toml");
     let text = fs::read_to_string(&path).unwrap();
     let start = format!("{name} = ");
@@ -462,150 +504,180 @@ fn set(home: &Path, name: &str, value: impl Fn() -> String) {
             format!("{line}\n")
         }
     };
+
     fs::write(&path, text.lines().map(changed).collect::<String>()).unwrap();
 }
 
-/// Starts a copy of a member's home beside it, on another machine or on the same.
-fn start_clone(scene: &mut Scene, id: usize, same_machine: bool) -> Process {
-    let home = disk::snapshot(&mut scene.cluster, id, ".", "clone");
-    // Elsewhere than the one that it is a copy of.
-    set(&home, "listen", || format!("127.0.0.1:{}", ports::free()));
-    let mut start = scene.cluster.start_command(id, &home);
+/// Starts a copy of a running cosigner's home, on the same machine or on a simulated other one.
+fn start_clone(scenario: &mut Scenario, id: usize, same_machine: bool) -> Process {
+    let home = disk::snapshot(&mut scenario.cluster, id, ".", "clone");
+    // The copy must listen on other ports than the original.
+    replace_setting(&home, "listen", || format!("127.0.0.1:{}", ports::free()));
+
+    let mut start = scenario.cluster.start_command(id, &home);
     if !same_machine {
-        let memory = scene.cluster.memory_of_another_machine();
-        set(&home, "witness_dir", || memory.display().to_string());
-        // There is no such directory there.
+        let memory = scenario.cluster.memory_of_another_machine();
+        replace_setting(&home, "witness_dir", || memory.display().to_string());
+        // The original's boot record directory does not exist on the other machine.
         fs::remove_file(home.join("state/witness_dir")).unwrap();
         start.env("XDG_RUNTIME_DIR", &memory);
     }
-    Process::start(start, &scene.cluster.directory().join("clone.log"))
+
+    Process::start(start, &scenario.cluster.directory().join("clone.log"))
 }
 
-fn of_a_home_and_its_copy_one_goes_on(shape: Shape) {
-    let mut scene = Scene::started(shape);
-    scene.signs(1, 1..=3);
-    let mut clone = start_clone(&mut scene, 1, false);
-    let log =
-        |scene: &Scene| fs::read_to_string(scene.cluster.directory().join("clone.log")).unwrap();
-    // Both dial the same validator, and all three ask all the time.
+/// Runs a cosigner and its copy at the same time. The earlier process must exit each time.
+fn check_only_one_copy_survives(shape: ClusterSpec) {
+    let mut scenario = Scenario::started(shape);
+    scenario.assert_signs(1, 1..=3);
+    let mut clone = start_clone(&mut scenario, 1, false);
+    let log = |scenario: &Scenario| {
+        fs::read_to_string(scenario.cluster.directory().join("clone.log")).unwrap()
+    };
+
+    // The original and the copy dial the same node. Keep requesting conflicting blocks until the
+    // original exits.
     let mut height = 4;
-    let end = Instant::now() + TIMEOUT;
-    while scene.cluster.ended(1).is_none() {
-        assert!(Instant::now() < end, "the original still runs");
+    let deadline = Instant::now() + TIMEOUT;
+    while scenario.cluster.ended(1).is_none() {
+        assert!(Instant::now() < deadline, "the original still runs");
         for id in [1, 2] {
             let block = [u8::try_from(id).unwrap(); 32];
-            scene.ask(id, height, block, Duration::from_millis(500));
+            scenario.ask(id, height, block, Duration::from_millis(500));
         }
         height += 1;
     }
-    let status = scene.cluster.wait_ended(1);
+
+    let status = scenario.cluster.wait_ended(1);
     assert_eq!(status.code(), Some(3), "{status}");
-    assert!(scene.cluster.log(1).contains("another process of this cosigner has started"));
+    assert!(scenario.cluster.log(1).contains("another process of this cosigner has started"));
+
     wait::until(
         TIMEOUT,
         || "the copy to be proven".into(),
-        || log(&scene).contains("ready to sign"),
+        || log(&scenario).contains("ready to sign"),
     );
-    scene.signs(1, height + 1..=height + 3);
-    assert!(clone.ended().is_none(), "{}", log(&scene));
+    scenario.assert_signs(1, height + 1..=height + 3);
+    assert!(clone.ended().is_none(), "{}", log(&scenario));
 
-    // The right one starts again: now the copy is told.
-    scene.cluster.start(1);
+    // Start the original again, which supersedes the copy.
+    scenario.cluster.start(1);
     height += 4;
-    let end = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     while clone.ended().is_none() {
-        assert!(Instant::now() < end, "the copy still runs");
-        scene.ask(1, height, BLOCK, Duration::from_millis(500));
+        assert!(Instant::now() < deadline, "the copy still runs");
+        scenario.ask(1, height, BLOCK, Duration::from_millis(500));
         height += 1;
     }
-    assert_eq!(clone.wait(TIMEOUT).code(), Some(3), "{}", log(&scene));
-    scene.cluster.wait_all_ready();
-    scene.signs(2, height + 1..=height + 2);
-    // Each process keeps to one content. The superseded one may have agreed to another in its last moment, and
-    // then nobody completes it: counted as the one member that they are, no two contents have enough.
-    let mut logs = scene.cluster.logs();
-    logs.push(log(&scene));
+
+    assert_eq!(clone.wait(TIMEOUT).code(), Some(3), "{}", log(&scenario));
+    scenario.cluster.wait_all_ready();
+    scenario.assert_signs(2, height + 1..=height + 2);
+
+    // Each process agrees to only one content. The superseded process may have agreed to a
+    // different one just before it exited, but that signature is never completed. With the original
+    // and the copy counted as one member, no two contents reach the threshold.
+    let mut logs = scenario.cluster.logs();
+    logs.push(log(&scenario));
     let mut given = gave::collect(&logs);
     gave::assert_one_content_per_member(&given);
-    for of_the_clone in given.iter_mut().filter(|gave| gave.member == logs.len()) {
-        of_the_clone.member = 1;
+    for clone_entry in given.iter_mut().filter(|gave| gave.member == logs.len()) {
+        clone_entry.member = 1;
     }
-    gave::assert_one_complete_content(&given, scene.cluster.quorum());
+    gave::assert_one_complete_content(&given, scenario.cluster.quorum());
 }
 
+/// When a copy of a home starts on another machine, only one of the two processes keeps running.
 #[test]
-fn of_a_home_and_its_copy_on_another_machine_one_goes_on() {
-    of_a_home_and_its_copy_one_goes_on(Shape::new(2, 3));
+fn only_one_of_a_cosigner_and_its_remote_copy_keeps_running() {
+    check_only_one_copy_survives(ClusterSpec::new(2, 3));
 }
 
-/// The lock of the boot record says that the right one runs: it is not stopped by its copy.
+/// The lock on the boot record shows that the original is running, so the copy is refused and
+/// cannot supersede it.
 #[test]
-fn a_copy_on_the_same_machine_is_refused_and_stops_nobody() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
-    let mut clone = start_clone(&mut scene, 1, true);
+fn copy_on_the_same_machine_is_refused_and_the_original_keeps_signing() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
+
+    let mut clone = start_clone(&mut scenario, 1, true);
     let status = clone.wait(TIMEOUT);
-    let said = fs::read_to_string(scene.cluster.directory().join("clone.log")).unwrap();
-    assert_eq!(status.code(), Some(3), "{said}");
-    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
-    // The operator's word does not help a copy either.
-    let home = scene.cluster.directory().join("clone").display().to_string();
-    let refused = cosigner_told("trust\n", &["state", "trust-disk", "--home", &home]);
-    refused.refused(3, &["another cosigner process is already running on this machine"]);
-    scene.signs(1, 4..=6);
-    scene.cluster.assert_running();
+    let clone_log = fs::read_to_string(scenario.cluster.directory().join("clone.log")).unwrap();
+    assert_eq!(status.code(), Some(3), "{clone_log}");
+    assert!(
+        clone_log.contains("another cosigner process is already running on this machine"),
+        "{clone_log}"
+    );
+
+    // `state trust-disk` is refused for the copy too.
+    let home = scenario.cluster.directory().join("clone").display().to_string();
+    let refused = cosigner_with_stdin("trust\n", &["state", "trust-disk", "--home", &home]);
+    refused.assert_fails(3, &["another cosigner process is already running on this machine"]);
+
+    scenario.assert_signs(1, 4..=6);
+    scenario.cluster.assert_running();
 }
 
-/// The command could not invalidate the boot record, which would go on proving the copy.
+/// The command could not invalidate the boot record, which would then continue to prove the copy.
 #[test]
 fn a_command_does_not_write_to_a_copy_while_the_original_is_running() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
-    let copy = disk::snapshot(&mut scene.cluster, 1, "", "copy");
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
+    let copy = disk::snapshot(&mut scenario.cluster, 1, "", "copy");
     let before = fs::read(disk::watermark_file(&copy)).unwrap();
 
     for command in ["raise", "ceiling"] {
         cosigner(&["state", command, "--home", copy.to_str().unwrap(), "--height", "100"])
-            .refused(3, &["another cosigner process is already running on this machine"]);
+            .assert_fails(3, &["another cosigner process is already running on this machine"]);
     }
     assert_eq!(fs::read(disk::watermark_file(&copy)).unwrap(), before);
-    scene.signs(1, 4..=5);
+    scenario.assert_signs(1, 4..=5);
 }
 
+/// `state trust-disk` expires with a reboot.
 #[test]
-fn what_was_trusted_before_a_reboot_is_trusted_no_more() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
+fn trust_disk_expires_with_a_reboot() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
     for id in [1, 3] {
-        scene.cluster.kill(id);
+        scenario.cluster.kill(id);
     }
-    scene.cluster.reboot(1);
-    trust_disk(scene.cluster.home(1));
-    scene.cluster.reboot(1);
-    change_state(&scene, 1, |batch| put_trusted(batch, BootId([7; 16])));
-    scene.cluster.start(1);
-    scene.cluster.wait_fenced_for(1, &[3]);
-    assert!(scene.cluster.log(1).contains("the machine has rebooted since it was run"));
+
+    scenario.cluster.reboot(1);
+    trust_disk(scenario.cluster.home(1));
+    scenario.cluster.reboot(1);
+    change_state(&scenario, 1, |batch| put_trusted(batch, BootId([7; 16])));
+
+    scenario.cluster.start(1);
+    scenario.cluster.wait_fenced_for(1, &[3]);
+    assert!(scenario.cluster.log(1).contains("the machine has rebooted since it was run"));
 }
 
+/// With a whole key, too, only one of a cosigner and its copy keeps running.
 #[test]
-fn around_a_whole_key_one_of_a_home_and_its_copy_goes_on() {
-    of_a_home_and_its_copy_one_goes_on(Shape::file(3));
+fn only_one_of_a_whole_key_cosigner_and_its_copy_keeps_running() {
+    check_only_one_copy_survives(ClusterSpec::file(3));
 }
 
-/// The member with the highest number dials nobody: its copy, at another address, reaches nobody either.
+/// The member with the highest ID dials no peer. Its copy, at another address, therefore has no
+/// connections and cannot sign.
 #[test]
-fn a_copy_that_reaches_nobody_signs_nothing() {
-    let mut scene = Scene::started(Shape::new(2, 3));
-    scene.signs(1, 1..=3);
-    let mut clone = start_clone(&mut scene, 3, false);
-    let log = scene.cluster.directory().join("clone.log");
-    let waits = || fs::read_to_string(&log).unwrap().contains("to answer before signing");
-    wait::until(TIMEOUT, || "the copy to ask".into(), waits);
-    scene.signs(1, 4..=8);
-    scene.signs(3, 9..=9);
+fn copy_without_peer_connections_signs_nothing() {
+    let mut scenario = Scenario::started(ClusterSpec::new(2, 3));
+    scenario.assert_signs(1, 1..=3);
+
+    let mut clone = start_clone(&mut scenario, 3, false);
+    let log = scenario.cluster.directory().join("clone.log");
+    let is_waiting = || fs::read_to_string(&log).unwrap().contains("to answer before signing");
+    wait::until(TIMEOUT, || "the copy to ask".into(), is_waiting);
+
+    scenario.assert_signs(1, 4..=8);
+    scenario.assert_signs(3, 9..=9);
     assert!(clone.ended().is_none());
-    scene.cluster.assert_running();
-    let said = fs::read_to_string(&log).unwrap();
-    assert!(!said.contains("cosigner::gave") && !said.contains("ready to sign"), "{said}");
+    scenario.cluster.assert_running();
+    let clone_log = fs::read_to_string(&log).unwrap();
+    assert!(
+        !clone_log.contains("cosigner::gave") && !clone_log.contains("ready to sign"),
+        "{clone_log}"
+    );
 }

@@ -1,19 +1,20 @@
-//! State recovery (I8) with real processes: a state that is lost, damaged or raised, and a node that has nobody to ask.
+//! State recovery (I8) with real processes: state that is lost, damaged or raised, and a standalone
+//! signer, which has no peers to ask.
 
 use std::fs;
 use std::process::Stdio;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape, command, typed};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, confirm_state_command};
 use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, gave, wait};
 
 const BLOCK: [u8; 32] = [1; 32];
 
-/// All validators are at member 1.
-fn started(shape: Shape) -> (Cluster, Asker) {
-    let mut asker = Asker::listen();
+/// Starts a cluster in which only cosigner 1 has a node.
+fn start_cluster(shape: ClusterSpec) -> (Cluster, MockNode) {
+    let mut asker = MockNode::listen();
     let shape = shape.validator(1, asker.address()).log_level(gave::LOG_LEVEL);
     let mut cluster = Cluster::new(shape.give_up_after("never"));
     asker.verify_with(cluster.public_key());
@@ -23,40 +24,40 @@ fn started(shape: Shape) -> (Cluster, Asker) {
 }
 
 #[track_caller]
-fn sign(asker: &mut Asker, heights: std::ops::RangeInclusive<i64>) {
+fn assert_signs(asker: &mut MockNode, heights: std::ops::RangeInclusive<i64>) {
     for height in heights {
-        let ending = asker.ask(&Ask::new(Kind::Prevote, height, BLOCK), TIMEOUT);
-        assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
+        let ending = asker.ask(&NodeRequest::new(Kind::Prevote, height, BLOCK), TIMEOUT);
+        assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
     }
 }
 
 #[track_caller]
-fn refuse(cluster: &Cluster, asker: &mut Asker, height: i64) {
-    assert_refused(cluster, asker, &Ask::new(Kind::Prevote, height, [2; 32]));
+fn assert_refuses(cluster: &Cluster, asker: &mut MockNode, height: i64) {
+    assert_refused(cluster, asker, &NodeRequest::new(Kind::Prevote, height, [2; 32]));
 }
 
-/// What a command for a stopped member says when it is refused, with exit code 3.
+/// Runs a command that must be refused with exit code 3, and returns its stderr.
 #[track_caller]
-fn refused(cluster: &Cluster, id: usize, args: &[&str]) -> String {
+fn refused_command(cluster: &Cluster, id: usize, args: &[&str]) -> String {
     let mut command = command();
     command.args(args).arg("--home").arg(cluster.home(id)).stdin(Stdio::null());
-    let done = command.output().unwrap();
-    let said = String::from_utf8(done.stderr).unwrap();
-    assert_eq!(done.status.code(), Some(3), "{args:?}: {said}");
-    said
+    let output = command.output().unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(3), "{args:?}: {message}");
+    message
 }
 
-/// What `state …` says.
+/// Runs a `state` command that must succeed, and returns its stdout.
 #[track_caller]
-fn state(cluster: &Cluster, id: usize, args: &[&str]) -> String {
-    let done = command().arg("state").args(args).arg("--home").arg(cluster.home(id)).output();
-    let done = done.unwrap();
-    assert!(done.status.success(), "{args:?}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).unwrap()
+fn run_state_ok(cluster: &Cluster, id: usize, args: &[&str]) -> String {
+    let output = command().arg("state").args(args).arg("--home").arg(cluster.home(id)).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
 }
 
-/// Waits until a member's Raft has applied as much as every other's.
-fn wait_raft_follows(cluster: &Cluster, id: usize) {
+/// Waits until a cosigner has applied as much of the Raft log as every other cosigner.
+fn wait_raft_caught_up(cluster: &Cluster, id: usize) {
     let follows = || {
         let applied = |id: usize| cluster.status(id)["raft_applied"].as_u64();
         let others = cluster.running().into_iter().map(applied).max().flatten();
@@ -65,21 +66,25 @@ fn wait_raft_follows(cluster: &Cluster, id: usize) {
     wait::until(TIMEOUT, || format!("Raft of member {id} to follow"), follows);
 }
 
-/// 3 comes back without anything that it knew; then each of the others is away in turn.
-fn comes_back(mut cluster: Cluster, mut asker: Asker) {
+/// Starts cosigner 3 without its previous state, and checks that it recovers and works as a full
+/// member.
+fn check_full_recovery(mut cluster: Cluster, mut asker: MockNode) {
     cluster.start(3);
     cluster.wait_all_ready();
     assert!(cluster.log(3).contains("ready to sign"));
     assert_eq!(disk::watermark(cluster.home(3)).0, 5, "what the others know");
     cluster.wait_all_linked();
-    sign(&mut asker, 6..=8);
-    // It follows the log before it votes, and until then the other two are both needed for a leader.
-    let votes = || cluster.status(3)["raft_voter"] == true;
-    wait::until(TIMEOUT, || "member 3 to vote in elections".into(), votes);
+    assert_signs(&mut asker, 6..=8);
+
+    // Cosigner 3 catches up with the Raft log before it may vote. Until then, electing a leader
+    // needs both peers.
+    let is_voter = || cluster.status(3)["raft_voter"] == true;
+    wait::until(TIMEOUT, || "member 3 to vote in elections".into(), is_voter);
     cluster.kill(2);
     cluster.wait_leader();
-    refuse(&cluster, &mut asker, 8);
-    sign(&mut asker, 9..=11);
+    assert_refuses(&cluster, &mut asker, 8);
+    assert_signs(&mut asker, 9..=11);
+
     cluster.start(2);
     cluster.wait_all_ready();
     let leader = cluster.wait_leader();
@@ -87,148 +92,172 @@ fn comes_back(mut cluster: Cluster, mut asker: Asker) {
     cluster.restart(other);
     cluster.wait_all_ready();
     cluster.wait_leader();
-    sign(&mut asker, 12..=14);
-    wait_raft_follows(&cluster, 3);
-    // Proven once, it is a member like any other: its restart asks nobody.
+    assert_signs(&mut asker, 12..=14);
+    wait_raft_caught_up(&cluster, 3);
+
+    // Once its disk is proven, a restart needs no state recovery.
     cluster.restart(3);
     assert_eq!(cluster.fenced(3), None);
     cluster.wait_all_ready();
+
     let given = gave::collect(&cluster.logs());
     gave::assert_one_content_per_member(&given);
     gave::assert_one_complete_content(&given, cluster.quorum());
 }
 
-fn a_member_rejoins(shape: Shape) {
-    let (mut cluster, mut asker) = started(shape);
-    sign(&mut asker, 1..=5);
-    let said = refused(&cluster, 3, &["state", "rejoin"]);
-    assert!(said.contains("the state already exists"), "{said}");
+fn check_rejoin(shape: ClusterSpec) {
+    let (mut cluster, mut asker) = start_cluster(shape);
+    assert_signs(&mut asker, 1..=5);
+    let message = refused_command(&cluster, 3, &["state", "rejoin"]);
+    assert!(message.contains("the state already exists"), "{message}");
+
     cluster.kill(3);
     cluster.reboot(3);
     fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
-    let said = refused(&cluster, 3, &["start"]);
-    assert!(said.contains("cosigner state rejoin"), "{said}");
-    // A word that is not the one that is asked for changes nothing.
-    let said = refused(&cluster, 3, &["state", "rejoin"]);
-    assert!(said.contains("Nothing was changed"), "{said}");
+    let message = refused_command(&cluster, 3, &["start"]);
+    assert!(message.contains("cosigner state rejoin"), "{message}");
+
+    // Without the typed confirmation, the command changes nothing.
+    let message = refused_command(&cluster, 3, &["state", "rejoin"]);
+    assert!(message.contains("Nothing was changed"), "{message}");
     assert!(!cluster.home(3).join("state").exists());
-    typed(cluster.home(3), "rejoin", "rejoin");
-    comes_back(cluster, asker);
+
+    confirm_state_command(cluster.home(3), "rejoin", "rejoin");
+    check_full_recovery(cluster, asker);
 }
 
 #[test]
-fn a_member_whose_state_is_lost_rejoins_and_takes_over_what_the_others_know() {
-    a_member_rejoins(Shape::new(2, 3));
+fn cosigner_with_lost_state_rejoins_and_recovers_from_its_peers() {
+    check_rejoin(ClusterSpec::new(2, 3));
 }
 
+/// With a whole key, too, a cosigner that has lost its state can rejoin.
 #[test]
-fn around_a_whole_key_a_member_whose_state_is_lost_rejoins() {
-    a_member_rejoins(Shape::file(3));
+fn whole_key_cosigner_with_lost_state_rejoins() {
+    check_rejoin(ClusterSpec::file(3));
 }
 
 #[test]
 fn a_cluster_of_two_has_a_leader_again_after_each_has_rejoined() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 2));
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 2));
     for (id, height) in [(2, 5), (1, 6), (2, 7)] {
-        sign(&mut asker, height..=height);
+        assert_signs(&mut asker, height..=height);
         cluster.kill(id);
         fs::remove_dir_all(cluster.home(id).join("state")).unwrap();
-        typed(cluster.home(id), "rejoin", "rejoin");
+        confirm_state_command(cluster.home(id), "rejoin", "rejoin");
         cluster.start(id);
         cluster.wait_all_ready();
-        wait_raft_follows(&cluster, id);
-        refuse(&cluster, &mut asker, height);
+        wait_raft_caught_up(&cluster, id);
+        assert_refuses(&cluster, &mut asker, height);
     }
 }
 
+/// If a cosigner is restored to before its rejoin, the leader logs that it must rejoin again.
 #[test]
-fn the_leader_says_how_a_member_with_a_state_from_before_its_rejoin_gets_ready() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    sign(&mut asker, 1..=5);
+fn leader_logs_the_remedy_for_a_cosigner_restored_to_before_its_rejoin() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 1..=5);
     let before = disk::snapshot(&mut cluster, 3, "state", "before");
     let rejoin = |cluster: &mut Cluster| {
         cluster.kill(3);
         fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
-        typed(cluster.home(3), "rejoin", "rejoin");
+        confirm_state_command(cluster.home(3), "rejoin", "rejoin");
     };
+
     rejoin(&mut cluster);
     cluster.start(3);
     cluster.wait_all_ready();
     wait::until(TIMEOUT, || cluster.log(3), || cluster.status(3)["role"] != "learner");
+
     cluster.kill(3);
-    disk::put_back(&cluster, 3, &before);
+    disk::restore_state(&cluster, 3, &before);
     cluster.start(3);
-    let is_said =
+    let is_logged =
         || [1, 2].iter().any(|id| cluster.log(*id).contains("`cosigner state rejoin` on it again"));
-    wait::until(TIMEOUT, || cluster.log(1), is_said);
+    wait::until(TIMEOUT, || cluster.log(1), is_logged);
+
     rejoin(&mut cluster);
-    comes_back(cluster, asker);
+    check_full_recovery(cluster, asker);
 }
 
 #[test]
-fn a_member_rejoins_from_a_new_machine_with_its_keys_and_settings_alone() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    sign(&mut asker, 1..=5);
+fn cosigner_rejoins_from_a_new_machine_with_only_its_keys_and_settings() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 1..=5);
     cluster.kill(3);
     disk::replace_machine(&cluster, 3);
-    let said = refused(&cluster, 3, &["start"]);
-    assert!(said.contains("cosigner state rejoin"), "{said}");
-    typed(cluster.home(3), "rejoin", "rejoin");
-    comes_back(cluster, asker);
+
+    let message = refused_command(&cluster, 3, &["start"]);
+    assert!(message.contains("cosigner state rejoin"), "{message}");
+    confirm_state_command(cluster.home(3), "rejoin", "rejoin");
+    check_full_recovery(cluster, asker);
 }
 
+/// A rejoined cosigner waits for its offline peer, and all recover once that peer returns.
 #[test]
-fn a_state_made_anew_is_blocked_while_another_member_is_away_and_answers_nobody() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    sign(&mut asker, 1..=5);
+fn rejoined_cosigner_waits_for_its_offline_peer_and_then_recovers() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 1..=5);
+
     for id in [2, 3] {
         cluster.kill(id);
         cluster.reboot(id);
     }
     fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
-    typed(cluster.home(3), "rejoin", "rejoin");
+    confirm_state_command(cluster.home(3), "rejoin", "rejoin");
     cluster.start(3);
     cluster.wait_fenced_for(3, &[2]);
-    // 2 asks, too, and needs 3, which knows nothing.
+
+    // Cosigner 2 is in state recovery too. It needs an answer from 3, which has no state yet.
     cluster.start(2);
     cluster.wait_ready(3);
     cluster.wait_all_ready();
     assert_eq!(disk::watermark(cluster.home(3)).0, 5);
-    sign(&mut asker, 6..=8);
+    assert_signs(&mut asker, 6..=8);
 }
 
+/// `state trust-disk` is refused for a damaged watermark and for a newly created state.
 #[test]
-fn what_is_lost_or_cannot_be_read_is_not_trusted() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    sign(&mut asker, 1..=5);
+fn trust_disk_refuses_a_damaged_watermark_or_a_recreated_state() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 1..=5);
+
     cluster.kill(3);
     disk::damage(&disk::watermark_file(cluster.home(3)), &[100, 4196]);
-    let said = refused(&cluster, 3, &["state", "trust-disk"]);
-    assert!(said.contains("cannot be trusted"), "{said}");
+    let message = refused_command(&cluster, 3, &["state", "trust-disk"]);
+    assert!(message.contains("cannot be trusted"), "{message}");
+
     fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
-    typed(cluster.home(3), "rejoin", "rejoin");
-    let said = refused(&cluster, 3, &["state", "trust-disk"]);
-    assert!(said.contains("there is nothing to trust"), "{said}");
-    comes_back(cluster, asker);
+    confirm_state_command(cluster.home(3), "rejoin", "rejoin");
+    let message = refused_command(&cluster, 3, &["state", "trust-disk"]);
+    assert!(message.contains("there is nothing to trust"), "{message}");
+
+    check_full_recovery(cluster, asker);
 }
 
+/// A standalone signer that has lost its state cannot rejoin, and needs `--state-height`.
 #[test]
-fn a_node_alone_does_not_rejoin() {
-    let cluster = Cluster::new(Shape::file(1));
+fn standalone_signer_cannot_rejoin() {
+    let cluster = Cluster::new(ClusterSpec::file(1));
     fs::remove_dir_all(cluster.home(1).join("state")).unwrap();
-    let said = refused(&cluster, 1, &["state", "rejoin"]);
-    assert!(said.contains("standalone signer") && said.contains("--state-height"), "{said}");
+    let message = refused_command(&cluster, 1, &["state", "rejoin"]);
+    assert!(
+        message.contains("standalone signer") && message.contains("--state-height"),
+        "{message}"
+    );
     assert!(!cluster.home(1).join("state").exists());
-    let said = refused(&cluster, 1, &["start"]);
-    assert!(said.contains("--state-height"), "{said}");
+    let message = refused_command(&cluster, 1, &["start"]);
+    assert!(message.contains("--state-height"), "{message}");
 }
 
+/// State recovery repairs a watermark in which either slot, or both, are damaged.
 #[test]
-fn a_damaged_watermark_of_a_member_is_made_whole_by_the_others() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+fn state_recovery_repairs_a_damaged_watermark() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+
     let mut height = 1;
     for offsets in [&[100][..], &[4196], &[100, 4196]] {
-        sign(&mut asker, height..=height + 2);
+        assert_signs(&mut asker, height..=height + 2);
         height += 3;
         cluster.kill(3);
         let file = disk::watermark_file(cluster.home(3));
@@ -238,67 +267,78 @@ fn a_damaged_watermark_of_a_member_is_made_whole_by_the_others() {
         assert_eq!(disk::watermark(cluster.home(3)).0, height - 1, "{offsets:?}");
     }
     assert!(cluster.log(3).contains("the watermark is damaged or missing"));
+
     cluster.wait_all_linked();
     cluster.kill(2);
     cluster.wait_leader();
-    refuse(&cluster, &mut asker, height - 1);
-    sign(&mut asker, height..=height + 2);
+    assert_refuses(&cluster, &mut asker, height - 1);
+    assert_signs(&mut asker, height..=height + 2);
 }
 
+/// The first start after `state raise`, `state ceiling` or `state import` runs state recovery.
 #[test]
-fn after_state_raise_ceiling_and_import_the_next_start_asks() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3));
-    sign(&mut asker, 1..=3);
+fn start_after_state_raise_ceiling_or_import_runs_state_recovery() {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut asker, 1..=3);
     cluster.terminate(1);
+
     let file = cluster.directory().join("consensus.json");
     fs::write(&file, r#"{"height":"20","round":"0","step":1,"block_id":null}"#).unwrap();
     let file = file.display().to_string();
     let import = ["import", "--from", "tmkms", "--chain-id", CHAIN, &file];
+
     cluster.kill(3);
     let commands: [&[&str]; 3] =
         [&["raise", "--height", "10"], &["ceiling", "--height", "1000"], &import];
     for args in commands {
-        state(&cluster, 1, args);
+        run_state_ok(&cluster, 1, args);
         cluster.start(1);
         cluster.wait_fenced_for(1, &[3]);
         cluster.start(3);
         cluster.wait_all_ready();
         cluster.kill(3);
         cluster.terminate(1);
-        // Proven by its peers, it is so in this boot.
+
+        // After state recovery, the disk stays proven for the rest of this boot.
         cluster.start(1);
         assert_eq!(cluster.fenced(1), None, "{args:?}");
         cluster.terminate(1);
     }
+
     assert_eq!(disk::watermark(cluster.home(1)).0, 20);
 }
 
-/// A node alone after it has signed at heights 1 to 5, and its watermark file as it was at height 2.
-fn alone() -> (Cluster, Asker, Vec<u8>) {
-    let (mut cluster, mut asker) = started(Shape::file(1));
-    sign(&mut asker, 1..=2);
+/// A stopped standalone signer that has signed heights 1 to 5, and its watermark file as it was at
+/// height 2.
+fn stopped_standalone() -> (Cluster, MockNode, Vec<u8>) {
+    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut asker, 1..=2);
     let file = disk::watermark_file(cluster.home(1));
     let old = fs::read(file).unwrap();
-    sign(&mut asker, 3..=5);
+    assert_signs(&mut asker, 3..=5);
     cluster.terminate(1);
     (cluster, asker, old)
 }
 
+/// A standalone signer refuses a watermark that is behind its boot record, until it is raised.
 #[test]
-fn a_node_alone_refuses_a_disk_that_this_boot_has_seen_further() {
-    let (mut cluster, mut asker, old) = alone();
-    // As it was it starts.
+fn standalone_signer_refuses_a_watermark_behind_its_boot_record() {
+    let (mut cluster, mut asker, old) = stopped_standalone();
+
+    // With the current watermark, it starts.
     cluster.start(1);
     cluster.wait_ready(1);
     cluster.terminate(1);
+
     fs::write(disk::watermark_file(cluster.home(1)), old).unwrap();
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3));
     let log = cluster.log(1);
-    let (_, said) = log.rsplit_once("this disk has gone back in time").unwrap();
-    assert!(said.contains("--height H"), "{said}");
+    let (_, message) = log.rsplit_once("this disk has gone back in time").unwrap();
+    assert!(message.contains("--height H"), "{message}");
     assert_eq!(disk::watermark(cluster.home(1)).0, 2, "a refusal writes nothing");
-    // Nor does a command that would make the old disk look newer than it is.
+
+    // A command is refused too, because its write would make the stale disk look newer.
     let args = ["state", "ceiling", "--height", "1000"];
     let mut ceiling = cluster.start_command(1, cluster.home(1));
     let memory = ceiling.get_envs().find(|(name, _)| *name == "XDG_RUNTIME_DIR").unwrap().1;
@@ -310,28 +350,29 @@ fn a_node_alone_refuses_a_disk_that_this_boot_has_seen_further() {
     assert_eq!(done.status.code(), Some(3), "{refused}");
     assert!(refused.contains("this disk has gone back in time"), "{refused}");
 
-    // What it says.
-    state(&cluster, 1, &["raise", "--height", "7"]);
+    // Follow the remedy in the error message.
+    run_state_ok(&cluster, 1, &["raise", "--height", "7"]);
     cluster.start(1);
     cluster.wait_ready(1);
-    refuse(&cluster, &mut asker, 7);
-    sign(&mut asker, 8..=9);
+    assert_refuses(&cluster, &mut asker, 7);
+    assert_signs(&mut asker, 8..=9);
 }
 
-/// After a reboot nothing contradicts it: this is what cannot be saved with one machine.
+/// After a reboot, a standalone signer trusts its disk, because nothing contradicts it. A single
+/// machine cannot do better.
 #[test]
-fn a_node_alone_goes_by_its_disk_after_a_reboot() {
-    let (mut cluster, mut asker, _) = alone();
+fn standalone_signer_trusts_its_disk_after_a_reboot() {
+    let (mut cluster, mut asker, _) = stopped_standalone();
     cluster.reboot(1);
     cluster.start(1);
     cluster.wait_ready(1);
-    refuse(&cluster, &mut asker, 5);
-    sign(&mut asker, 6..=7);
+    assert_refuses(&cluster, &mut asker, 5);
+    assert_signs(&mut asker, 6..=7);
 }
 
 #[test]
-fn a_damaged_watermark_of_a_node_alone_is_refused() {
-    let (mut cluster, _, _) = alone();
+fn standalone_signer_refuses_a_damaged_watermark() {
+    let (mut cluster, _, _) = stopped_standalone();
     disk::damage(&disk::watermark_file(cluster.home(1)), &[100]);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3));

@@ -1,4 +1,4 @@
-//! A split BLS12-381 key through its life, with real processes.
+//! The life cycle of a split BLS12-381 key, with real processes.
 
 use std::fs;
 
@@ -8,9 +8,9 @@ use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::types::{Algorithm, ChainId, Signature, Verifier};
 use serde_json::Value;
 
-use crate::support::asker::Asker;
-use crate::support::cli::told;
-use crate::support::cluster::{CHAIN, Shape};
+use crate::support::asker::MockNode;
+use crate::support::cli::run_ok;
+use crate::support::cluster::{CHAIN, ClusterSpec};
 use crate::support::holders::{join, leave, reload, reshare};
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::{key, wait};
@@ -21,11 +21,15 @@ fn json(path: &std::path::Path) -> Value {
     serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
 }
 
+/// A BLS key keeps signing through a reshare and membership changes, and its shares then combine
+/// into the original key file.
 #[test]
-fn a_key_is_split_renewed_moved_to_other_members_and_put_together_again() {
-    let (mut cluster, mut asker) = started(Shape::new(2, 3).algorithm(Algorithm::Bls12381));
-    let (key, validator) = (cluster.public_key(), asker.address());
-    assert!(told(cluster.home(2), &["address"], "").contains(&key.base64()));
+fn bls_key_survives_split_reshare_membership_changes_and_combine() {
+    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3).algorithm(Algorithm::Bls12381));
+    let key = cluster.public_key();
+    let validator = asker.address();
+    assert!(run_ok(cluster.home(2), &["address"], "").contains(&key.base64()));
+
     let next = while_voting(&mut asker, || {
         assert!(reshare(&cluster, 2, &[]).unwrap().contains("generation 2"));
         join(&mut cluster, &validator);
@@ -39,7 +43,7 @@ fn a_key_is_split_renewed_moved_to_other_members_and_put_together_again() {
         cluster.terminate(id);
         cluster.home(id).join("keys").display().to_string()
     });
-    told(
+    run_ok(
         cluster.home(3),
         &[
             "share",
@@ -56,28 +60,36 @@ fn a_key_is_split_renewed_moved_to_other_members_and_put_together_again() {
     assert_eq!(json(&whole), json(&cluster.directory().join("priv_validator_key.json")));
 }
 
+/// A running cluster with an Ed25519 key creates a BLS key by DKG, and signs votes and raw bytes
+/// with it.
 #[test]
-fn members_make_a_bls_key_for_berachain_beside_an_ed25519_one() {
-    let (cluster, mut first) = started(Shape::new(2, 3));
-    let mut asker = Asker::listen_for(BERACHAIN);
+fn ed25519_cluster_creates_a_berachain_bls_key_by_dkg() {
+    let (cluster, mut first) = started(ClusterSpec::new(2, 3));
+    let mut asker = MockNode::listen_for(BERACHAIN);
     asker.use_vote_encoding(VoteEncoding::NoTimestamp);
+
     while_voting(&mut first, || {
         let keygen =
             ["keygen", "--chain-id", BERACHAIN, "--threshold", "2", "--algorithm", "bls12_381"];
-        let said = told(cluster.home(1), &keygen, "");
+        let output = run_ok(cluster.home(1), &keygen, "");
         let path = cluster.home(2).join("cluster.toml");
         let list = parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
         let key = &list.keys()[&ChainId::new(BERACHAIN).unwrap()].public_key;
-        assert!(key.algorithm() == Algorithm::Bls12381 && said.contains(&key.base64()), "{said}");
-        assert!(said.contains("needs a key file on the node"), "{said}");
+        assert!(
+            key.algorithm() == Algorithm::Bls12381 && output.contains(&key.base64()),
+            "{output}"
+        );
+        assert!(output.contains("needs a key file on the node"), "{output}");
 
-        let has_chain =
-            |id: &usize| cluster.get(*id, "/status").is_some_and(|it| it.body.contains(BERACHAIN));
+        let has_chain = |id: &usize| {
+            cluster.get(*id, "/status").is_some_and(|response| response.body.contains(BERACHAIN))
+        };
         wait::until(
             std::time::Duration::from_secs(60),
             || cluster.log(3),
             || cluster.ids().iter().all(has_chain),
         );
+
         let settings = cluster.home(3).join("cosigner.toml");
         let table = format!(
             "\n[[validator]]\nchain_id = \"{BERACHAIN}\"\naddress = \"{}\"\n",
@@ -87,6 +99,7 @@ fn members_make_a_bls_key_for_berachain_beside_an_ed25519_one() {
         reload(&cluster, 3);
         asker.verify_with(key.clone());
         signs(&mut asker, 7);
+
         let request = SignBytesRequest { value: vec![9; 32], ..SignBytesRequest::default() };
         let Sum::SignBytesResponse(response) = asker.exchange(&Sum::SignBytesRequest(request))
         else {
@@ -97,16 +110,19 @@ fn members_make_a_bls_key_for_berachain_beside_an_ed25519_one() {
     });
 }
 
+/// Running cosigners import the shares of a Berachain key, and the import enables raw bytes for
+/// that chain.
 #[test]
-fn a_key_of_berachain_enters_members_that_run_with_its_raw_bytes() {
-    let (cluster, _first) = started(Shape::new(2, 3));
+fn importing_berachain_shares_into_a_running_cluster_enables_raw_bytes() {
+    let (cluster, _first) = started(ClusterSpec::new(2, 3));
     let path = |name: &str| cluster.directory().join(name).display().to_string();
-    let mut asker = Asker::listen_for(BERACHAIN);
+    let mut asker = MockNode::listen_for(BERACHAIN);
     asker.use_vote_encoding(VoteEncoding::NoTimestamp);
     asker.verify_with(key::write_throwaway_of(Algorithm::Bls12381, path("bera.json").as_ref()));
+
     crate::support::secret::write(cluster.directory().join("passphrase"), "eight or more letters");
-    let (list, passphrase) =
-        (cluster.home(1).join("cluster.toml"), ["--passphrase-file", &path("passphrase")]);
+    let list = cluster.home(1).join("cluster.toml");
+    let passphrase = ["--passphrase-file", &path("passphrase")];
     let split = [
         "split-key",
         "--chain-id",
@@ -126,11 +142,13 @@ fn a_key_of_berachain_enters_members_that_run_with_its_raw_bytes() {
         "--validator",
         &asker.address(),
     ];
-    told(cluster.home(1), &[&split[..], &more, &passphrase].concat(), "");
+    run_ok(cluster.home(1), &[&split[..], &more, &passphrase].concat(), "");
+
     for id in cluster.ids() {
         let file = path(&format!("bera/cosigner-{id}.share"));
-        told(cluster.home(id), &[&["share", "import", &file][..], &passphrase].concat(), "");
+        run_ok(cluster.home(id), &[&["share", "import", &file][..], &passphrase].concat(), "");
     }
+
     signs(&mut asker, 6);
     let settings = fs::read_to_string(cluster.home(2).join("cosigner.toml")).unwrap();
     assert!(settings.contains("\nraw_bytes = \"sign_bytes\""), "{settings}");

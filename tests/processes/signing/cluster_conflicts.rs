@@ -1,50 +1,51 @@
-//! Three validators with one key ask three cosigners for conflicting blocks at the same instant, while
-//! members are killed, or stopped and woken up. The oracle is what every member says it gave, collected from all processes.
+//! Three nodes with one key ask three cosigners for conflicting blocks at the same instant, while
+//! cosigners are killed or paused. The oracle checks the shares and approvals in all cosigners'
+//! logs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Barrier, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::gave;
 use crate::support::rng::Rng;
 
-/// How many heights all validators ask for: `COSIGNER_TEST_HEIGHTS`, else 60.
+/// The number of heights to request: `COSIGNER_TEST_HEIGHTS`, or 60 by default.
 fn heights() -> usize {
     std::env::var("COSIGNER_TEST_HEIGHTS").map_or(60, |heights| heights.parse().unwrap())
 }
 
-/// A validator waits this long for an answer, then goes on to the next step as if it had none.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long a node waits for a reply before it continues with the next step.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An election is over long before.
-const LONGER_THAN_AN_ELECTION: Duration = Duration::from_secs(3);
+/// Much longer than a leader election takes.
+const PAUSE_DURATION: Duration = Duration::from_secs(3);
 
-/// How every validator's every request ended, by height and kind: the validator's number with it.
-type Endings = Mutex<BTreeMap<(i64, Kind), Vec<(u8, Ending)>>>;
+/// The outcome of every request, by height and kind, with the number of the node that sent it.
+type OutcomesByStep = Mutex<BTreeMap<(i64, Kind), Vec<(u8, SignOutcome)>>>;
 
-/// What validator number `number` asks for at this place: a block that no other validator asks for.
-fn ask(number: u8, height: i64, kind: Kind) -> Ask {
-    Ask::new(kind, height, [number; 32])
+/// Builds a request for a block that only node `number` votes for.
+fn ask(number: u8, height: i64, kind: Kind) -> NodeRequest {
+    NodeRequest::new(kind, height, [number; 32])
 }
 
-/// One validator goes through all heights and kinds, in step with the two others.
-fn validate(mut asker: Asker, number: u8, start: &Barrier, endings: &Endings) {
+/// Runs one node through all heights and kinds, in lockstep with the other two.
+fn run_node(mut asker: MockNode, number: u8, start: &Barrier, endings: &OutcomesByStep) {
     for height in (1..).take(heights()) {
         for kind in KINDS {
             start.wait();
-            let ending = asker.ask(&ask(number, height, kind), PATIENCE);
+            let ending = asker.ask(&ask(number, height, kind), REPLY_TIMEOUT);
             endings.lock().unwrap().entry((height, kind)).or_default().push((number, ending));
         }
     }
 }
 
-/// Kills a member in about one step of twenty, sometimes two, at a random instant of the asking, and
-/// has them back some steps later. Returns how many it killed.
+/// In about one step of twenty, kills one or two cosigners at a random instant during the requests,
+/// and restarts them a few steps later. Returns the number of kills.
 fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize {
-    // (steps until it is back, member)
+    // Each entry is (steps until the restart, member ID).
     let mut dead: Vec<(usize, usize)> = Vec::new();
     let mut killed = 0;
     for step in 0..heights() * KINDS.len() {
@@ -54,6 +55,7 @@ fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize 
             }
             steps.checked_sub(1).map(|left| *steps = left).is_some()
         });
+
         start.wait();
         let victims = match rng.below::<u8>(60) {
             0 => 2,
@@ -62,7 +64,7 @@ fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize 
         };
         for _ in 0..victims {
             let running = cluster.running();
-            // One member always incarnations, so that there is somebody to give a wrong share.
+            // Keep one cosigner running, so that a wrong share can still be released.
             if running.len() < 2 {
                 break;
             }
@@ -77,48 +79,50 @@ fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize 
     killed
 }
 
-/// Stops a member, often the leader, for longer than an election takes, at a random instant of the
-/// asking, and wakes it up in the middle of another step. Returns how many it stopped.
+/// Pauses a cosigner, often the leader, at a random instant during the requests. Resumes it during
+/// a later step, after an election has had time to finish. Returns the number of pauses.
 fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize {
-    let mut asleep: Option<(Instant, usize)> = None;
+    let mut paused: Option<(Instant, usize)> = None;
     let mut stopped = 0;
     for step in 0..heights() * KINDS.len() {
         start.wait();
         thread::sleep(Duration::from_micros(100) * rng.below(30));
-        match asleep {
+        match paused {
             Some((until, id)) if Instant::now() >= until => {
                 println!("step {step}: member {id} wakes up");
                 cluster.cont(id);
-                asleep = None;
+                paused = None;
             }
             None if rng.below::<u8>(40) == 0 => {
                 let leader = cluster.leader_seen_by(1).filter(|_| rng.below::<u8>(3) > 0);
                 let id = leader.unwrap_or_else(|| rng.pick(&cluster.ids()));
                 println!("step {step}: member {id} is stopped");
                 cluster.stop(id);
-                asleep = Some((Instant::now() + LONGER_THAN_AN_ELECTION, id));
+                paused = Some((Instant::now() + PAUSE_DURATION, id));
                 stopped += 1;
             }
             _ => {}
         }
     }
-    if let Some((_, id)) = asleep {
+
+    if let Some((_, id)) = paused {
         cluster.cont(id);
     }
     stopped
 }
 
-/// Every signature is valid, and no two of one step are for different blocks. Returns the steps that
-/// were signed, as `height/round/step`.
-fn check_endings(endings: &BTreeMap<(i64, Kind), Vec<(u8, Ending)>>) -> Vec<String> {
+/// Checks that every signature is valid and that at most one block was signed at each step. Returns
+/// the signed steps as `height/round/step`.
+fn check_outcomes(endings: &BTreeMap<(i64, Kind), Vec<(u8, SignOutcome)>>) -> Vec<String> {
     let mut signed = Vec::new();
     for ((height, kind), endings) in endings {
         let hrs = format!("{height}/0/{}", kind.step());
-        let invalid = endings.iter().find(|(_, ending)| matches!(ending, Ending::Invalid(_)));
+        let invalid = endings.iter().find(|(_, ending)| matches!(ending, SignOutcome::Invalid(_)));
         assert!(invalid.is_none(), "at {hrs}: {invalid:?}");
+
         let blocks: Vec<u8> = endings
             .iter()
-            .filter(|(_, ending)| matches!(ending, Ending::Signed(_)))
+            .filter(|(_, ending)| matches!(ending, SignOutcome::Signed(_)))
             .map(|(number, _)| *number)
             .collect();
         assert!(blocks.len() <= 1, "at {hrs} the blocks of validators {blocks:?} were signed");
@@ -129,12 +133,12 @@ fn check_endings(endings: &BTreeMap<(i64, Kind), Vec<(u8, Ending)>>) -> Vec<Stri
     signed
 }
 
-/// What befalls members while all validators ask.
-type Trouble = fn(&mut Cluster, &mut Rng, &Barrier) -> usize;
+/// Injects faults while the nodes send requests, and returns their number.
+type InjectFaults = fn(&mut Cluster, &mut Rng, &Barrier) -> usize;
 
-fn never_signs_two_blocks(shape: Shape, trouble: Trouble) {
+fn never_signs_two_blocks(shape: ClusterSpec, inject_faults: InjectFaults) {
     let mut rng = Rng::from_environment();
-    let askers: Vec<Asker> = (0..3).map(|_| Asker::listen()).collect();
+    let askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
     let shape = askers
         .iter()
         .enumerate()
@@ -144,55 +148,57 @@ fn never_signs_two_blocks(shape: Shape, trouble: Trouble) {
     let mut cluster = Cluster::new(shape);
     cluster.start_all();
 
-    let endings: Arc<Endings> = Arc::default();
+    let endings: Arc<OutcomesByStep> = Arc::default();
     let start = Arc::new(Barrier::new(askers.len() + 1));
     let validators: Vec<_> = askers
         .into_iter()
         .zip(1..)
         .map(|(mut asker, number)| {
             asker.verify_with(cluster.public_key());
-            let (start, endings) = (Arc::clone(&start), Arc::clone(&endings));
-            thread::spawn(move || validate(asker, number, &start, &endings))
+            let start = Arc::clone(&start);
+            let endings = Arc::clone(&endings);
+            thread::spawn(move || run_node(asker, number, &start, &endings))
         })
         .collect();
-    let troubles = trouble(&mut cluster, &mut rng, &start);
+    let fault_count = inject_faults(&mut cluster, &mut rng, &start);
     for validator in validators {
         validator.join().unwrap();
     }
 
-    let given = gave::collect(&cluster.logs());
-    gave::assert_one_content_per_member(&given);
-    gave::assert_one_complete_content(&given, cluster.quorum());
-    let signed = check_endings(&endings.lock().unwrap());
+    let releases = gave::collect(&cluster.logs());
+    gave::assert_one_content_per_member(&releases);
+    gave::assert_one_complete_content(&releases, cluster.quorum());
+    let signed = check_outcomes(&endings.lock().unwrap());
     for hrs in &signed {
-        let givers = gave::givers_at(&given, hrs);
-        assert!(givers >= cluster.quorum(), "the oracle missed a signature at {hrs}");
+        let signers = gave::count_signers_at(&releases, hrs);
+        assert!(signers >= cluster.quorum(), "the oracle missed a signature at {hrs}");
     }
+
     let asked = heights() * KINDS.len();
     println!(
-        "{} of {asked} steps signed, {} shares or approvals given, {troubles} members in trouble",
+        "{} of {asked} steps signed, {} shares or approvals given, {fault_count} members in trouble",
         signed.len(),
-        given.len(),
+        releases.len(),
     );
-    // Else nothing was tested.
+    // A run with few signatures or few faults proves nothing.
     assert!(signed.len() * 10 >= asked * 6, "only {} of {asked} steps were signed", signed.len());
-    assert!(troubles * 75 >= heights(), "only {troubles} members were in trouble");
+    assert!(fault_count * 75 >= heights(), "only {fault_count} members were in trouble");
 }
 
 #[test]
 #[ignore = "needs minutes; step: conflicts"]
-fn shares_never_make_two_blocks_at_one_step() {
-    never_signs_two_blocks(Shape::new(2, 3), kill_members);
+fn split_key_never_signs_two_blocks_at_one_step() {
+    never_signs_two_blocks(ClusterSpec::new(2, 3), kill_members);
 }
 
 #[test]
 #[ignore = "needs minutes; step: conflicts"]
 fn a_whole_key_never_signs_two_blocks_at_one_step() {
-    never_signs_two_blocks(Shape::file(3), kill_members);
+    never_signs_two_blocks(ClusterSpec::file(3), kill_members);
 }
 
 #[test]
 #[ignore = "needs minutes; step: conflicts"]
-fn a_whole_key_never_signs_two_blocks_while_members_sleep_longer_than_an_election() {
-    never_signs_two_blocks(Shape::file(3), freeze_members);
+fn whole_key_never_double_signs_when_cosigners_freeze_through_an_election() {
+    never_signs_two_blocks(ClusterSpec::file(3), freeze_members);
 }

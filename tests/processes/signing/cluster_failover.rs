@@ -1,51 +1,54 @@
-//! The leader dies or hangs while two followers' validators vote: how long nobody gets a signature.
+//! Measures the gap in signing when the leader dies or hangs while the nodes of both followers are
+//! voting.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::rng::Rng;
 
-/// One vote in so much time, as a chain with very fast blocks would have it.
-const PACE: Duration = Duration::from_millis(50);
+/// The time between votes, as on a chain with very fast blocks.
+const VOTE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Longest time without a signature that a leader's death may cost.
-const LONGEST_WHEN_DEAD: Duration = Duration::from_millis(500);
+/// The longest permitted gap between signatures when the leader dies.
+const MAX_GAP_AFTER_KILL: Duration = Duration::from_millis(500);
 
-/// The same when the leader hangs: nothing tells that it does, but time.
-const LONGEST_WHEN_HUNG: Duration = Duration::from_millis(1500);
+/// The longest permitted gap when the leader hangs, which only a timeout can detect.
+const MAX_GAP_AFTER_HANG: Duration = Duration::from_millis(1500);
 
-/// What happens to the leader.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum LeaderFailure {
     /// `kill -9`: its connections break at once.
     Dies,
     /// SIGSTOP: its connections stay open, and nothing is answered.
     Hangs,
 }
 
-/// How long CometBFT goes on asking for one vote.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long CometBFT retries one vote.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const FAILOVERS: usize = 10;
 const VOTES_BEFORE: i64 = 10;
 const VOTES_AFTER: i64 = 20;
 
-/// Both validators ask for the same vote at once; both must get a signature. Returns when the later
-/// one had it.
-fn vote(askers: &mut [&mut Asker], height: i64) -> Instant {
-    let ask = Ask::new(Kind::Prevote, height, [7; 32]);
+/// Both nodes request the same vote concurrently, and both must get a signature. Returns the time
+/// of the later reply.
+fn vote(askers: &mut [&mut MockNode], height: i64) -> Instant {
+    let ask = NodeRequest::new(Kind::Prevote, height, [7; 32]);
     thread::scope(|scope| {
         let threads: Vec<_> = askers
             .iter_mut()
-            .map(|asker| scope.spawn(|| (asker.ask(&ask, PATIENCE), Instant::now())))
+            .map(|asker| scope.spawn(|| (asker.ask(&ask, VOTE_TIMEOUT), Instant::now())))
             .collect();
         threads
             .into_iter()
             .map(|thread| {
                 let (ending, at) = thread.join().unwrap();
-                assert!(matches!(ending, Ending::Signed(_)), "height {height} is lost: {ending:?}");
+                assert!(
+                    matches!(ending, SignOutcome::Signed(_)),
+                    "height {height} is lost: {ending:?}"
+                );
                 at
             })
             .max()
@@ -53,21 +56,23 @@ fn vote(askers: &mut [&mut Asker], height: i64) -> Instant {
     })
 }
 
-/// Two followers' validators vote at a steady pace while the leader meets its fate in between, at
-/// `phase` of the pace. Returns the longest time between two signatures.
+/// The followers' nodes vote at a steady rate. The leader fails between two votes, after a delay of
+/// `phase`. Returns the longest gap between two signatures.
 fn fail_over(
     cluster: &mut Cluster,
-    askers: &mut [Asker],
+    askers: &mut [MockNode],
     height: &mut i64,
-    (fate, phase): (Fate, Duration),
+    (failure, phase): (LeaderFailure, Duration),
 ) -> Duration {
     let leader = cluster.wait_leader();
-    let (mut followers, mut longest) = (Vec::new(), Duration::ZERO);
+    let mut followers = Vec::new();
+    let mut longest_gap = Duration::ZERO;
     for (index, asker) in askers.iter_mut().enumerate() {
         if index + 1 != leader {
             followers.push(asker);
         }
     }
+
     let end = *height + VOTES_BEFORE + VOTES_AFTER;
     let kill_at = *height + VOTES_BEFORE;
     let mut last = vote(&mut followers, *height);
@@ -75,28 +80,30 @@ fn fail_over(
         *height += 1;
         if *height == kill_at {
             thread::sleep(phase);
-            match fate {
-                Fate::Dies => cluster.kill(leader),
-                Fate::Hangs => cluster.stop(leader),
+            match failure {
+                LeaderFailure::Dies => cluster.kill(leader),
+                LeaderFailure::Hangs => cluster.stop(leader),
             }
         }
-        let signed = vote(&mut followers, *height);
-        longest = longest.max(signed - last);
-        thread::sleep(PACE.saturating_sub(last.elapsed()));
-        last = signed;
+
+        let signed_at = vote(&mut followers, *height);
+        longest_gap = longest_gap.max(signed_at - last);
+        thread::sleep(VOTE_INTERVAL.saturating_sub(last.elapsed()));
+        last = signed_at;
     }
+
     *height += 1;
-    match fate {
-        Fate::Dies => cluster.start(leader),
-        Fate::Hangs => cluster.cont(leader),
+    match failure {
+        LeaderFailure::Dies => cluster.start(leader),
+        LeaderFailure::Hangs => cluster.cont(leader),
     }
     cluster.wait_ready(leader);
-    longest
+    longest_gap
 }
 
-fn fail_over_often(shape: Shape, fate: Fate, limit: Duration) {
+fn assert_failovers_within(shape: ClusterSpec, failure: LeaderFailure, limit: Duration) {
     let mut rng = Rng::from_environment();
-    let mut askers: Vec<Asker> = (0..3).map(|_| Asker::listen()).collect();
+    let mut askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
     let shape = askers
         .iter()
         .enumerate()
@@ -111,10 +118,11 @@ fn fail_over_often(shape: Shape, fate: Fate, limit: Duration) {
     let mut gaps = Vec::new();
     for _ in 0..FAILOVERS {
         let phase = Duration::from_millis(rng.below(50));
-        gaps.push(fail_over(&mut cluster, &mut askers, &mut height, (fate, phase)));
+        gaps.push(fail_over(&mut cluster, &mut askers, &mut height, (failure, phase)));
     }
+
     gaps.sort();
-    println!("leader {fate:?}: longest time without a signature in each failover: {gaps:?}");
+    println!("leader {failure:?}: longest time without a signature in each failover: {gaps:?}");
     let longest = gaps.last().copied().unwrap();
     assert!(longest <= limit, "{longest:?} without a signature; all failovers: {gaps:?}");
 }
@@ -122,23 +130,23 @@ fn fail_over_often(shape: Shape, fate: Fate, limit: Duration) {
 #[test]
 #[ignore = "measures time, so it needs the release binary; step: failover"]
 fn followers_sign_again_half_a_second_after_the_leader_died() {
-    fail_over_often(Shape::new(2, 3), Fate::Dies, LONGEST_WHEN_DEAD);
+    assert_failovers_within(ClusterSpec::new(2, 3), LeaderFailure::Dies, MAX_GAP_AFTER_KILL);
 }
 
 #[test]
 #[ignore = "measures time, so it needs the release binary; step: failover"]
 fn followers_sign_again_soon_after_the_leader_hangs() {
-    fail_over_often(Shape::new(2, 3), Fate::Hangs, LONGEST_WHEN_HUNG);
+    assert_failovers_within(ClusterSpec::new(2, 3), LeaderFailure::Hangs, MAX_GAP_AFTER_HANG);
 }
 
 #[test]
 #[ignore = "measures time, so it needs the release binary; step: failover"]
-fn around_a_whole_key_followers_sign_again_half_a_second_after_the_leader_died() {
-    fail_over_often(Shape::file(3), Fate::Dies, LONGEST_WHEN_DEAD);
+fn whole_key_followers_sign_again_half_a_second_after_the_leader_died() {
+    assert_failovers_within(ClusterSpec::file(3), LeaderFailure::Dies, MAX_GAP_AFTER_KILL);
 }
 
 #[test]
 #[ignore = "measures time, so it needs the release binary; step: failover"]
-fn around_a_whole_key_followers_sign_again_soon_after_the_leader_hangs() {
-    fail_over_often(Shape::file(3), Fate::Hangs, LONGEST_WHEN_HUNG);
+fn whole_key_followers_sign_again_soon_after_the_leader_hangs() {
+    assert_failovers_within(ClusterSpec::file(3), LeaderFailure::Hangs, MAX_GAP_AFTER_HANG);
 }

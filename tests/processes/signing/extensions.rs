@@ -1,24 +1,26 @@
-//! Vote extensions of a megabyte, of both kinds, through real processes: signed, and kept out of the way.
+//! Real processes sign one-megabyte vote extensions, with and without replay protection, in bounded
+//! memory.
 
 use std::path::Path;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::wait::TIMEOUT;
 
 const MEGABYTE: usize = 1 << 20;
-/// What a node may take at any time, in KiB.
-const MOST_MEMORY_KIB: u64 = 120 * 1024;
+/// The limit on a cosigner's peak memory.
+const MAX_MEMORY_KIB: u64 = 120 * 1024;
 
-/// Validators on sockets without encryption: without optimisation it takes seconds for a megabyte.
-fn fast_askers(directory: &Path, members: usize) -> Vec<Asker> {
+/// Creates nodes on Unix sockets, which are unencrypted. An unoptimised build takes seconds to
+/// encrypt a megabyte.
+fn fast_askers(directory: &Path, members: usize) -> Vec<MockNode> {
     let address = |id: usize| format!("unix://{}", directory.join(id.to_string()).display());
-    (0..members).map(|id| Asker::listen_on(&address(id))).collect()
+    (0..members).map(|id| MockNode::listen_on(&address(id))).collect()
 }
 
-/// A cluster with a validator of its own for each member.
-fn cluster(shape: Shape, mut askers: Vec<Asker>) -> (Cluster, Vec<Asker>) {
-    let addresses: Vec<String> = askers.iter().map(Asker::address).collect();
+/// Starts a cluster in which each cosigner has its own node.
+fn cluster(shape: ClusterSpec, mut askers: Vec<MockNode>) -> (Cluster, Vec<MockNode>) {
+    let addresses: Vec<String> = askers.iter().map(MockNode::address).collect();
     let shape = addresses
         .iter()
         .zip(1..)
@@ -29,91 +31,115 @@ fn cluster(shape: Shape, mut askers: Vec<Asker>) -> (Cluster, Vec<Asker>) {
     (cluster, askers)
 }
 
-fn precommit(height: i64, extension: &[u8], non_rp: Option<&[u8]>) -> Ask {
-    let mut ask = Ask::new(Kind::Precommit, height, [3; 32]);
+fn precommit(height: i64, extension: &[u8], non_rp: Option<&[u8]>) -> NodeRequest {
+    let mut ask = NodeRequest::new(Kind::Precommit, height, [3; 32]);
     ask.extension = Some(extension.to_vec());
     ask.non_rp = non_rp.map(<[u8]>::to_vec);
     ask
 }
 
-fn signed(asker: &mut Asker, ask: &Ask) {
+fn assert_signed(asker: &mut MockNode, ask: &NodeRequest) {
     let ending = asker.ask(ask, TIMEOUT);
-    assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
 }
 
 #[test]
-fn a_megabyte_is_signed_by_two_of_three_from_the_leader_and_from_a_follower() {
+fn one_megabyte_extension_is_signed_through_the_leader_and_a_follower() {
     let (mut cluster, mut askers) =
-        cluster(Shape::new(2, 3), (0..3).map(|_| Asker::listen()).collect());
+        cluster(ClusterSpec::new(2, 3), (0..3).map(|_| MockNode::listen()).collect());
     let leader = cluster.wait_leader();
     let follower = if leader == 1 { 2 } else { 1 };
+
     let extension = vec![0xe7; MEGABYTE];
     for (height, at) in [(1, leader), (2, follower), (3, leader), (4, follower)] {
-        // The validator's side of this test takes no reply of more than 10 KiB.
-        signed(&mut askers[at - 1], &precommit(height, &extension, None));
+        // The mock node rejects replies over 10 KiB, so the reply cannot echo the extension.
+        assert_signed(&mut askers[at - 1], &precommit(height, &extension, None));
         println!("height {height} at member {at}: {:?}", askers[at - 1].took());
     }
-    // Another extension for the same vote, from another place.
+
+    // The same vote may be signed with another extension, through another cosigner.
     let ask = precommit(4, &vec![0xe8; MEGABYTE], None);
-    signed(&mut askers[leader - 1], &ask);
+    assert_signed(&mut askers[leader - 1], &ask);
+
     let long = precommit(5, &vec![0; MEGABYTE + 1], None);
     let refused = askers[follower - 1].ask(&long, TIMEOUT);
-    assert!(matches!(&refused, Ending::Refused(why) if why.contains("the limit is 1048576")));
-    // Where the settings do not say v2, nothing raw is signed.
+    assert!(
+        matches!(&refused, SignOutcome::Refused(reason) if reason.contains("the limit is 1048576"))
+    );
+
+    // Extensions without replay protection are refused unless the settings enable them.
     let refused = askers[follower - 1].ask(&precommit(5, b"", Some(b"raw")), TIMEOUT);
-    let named = |why: &str| why.contains("non_rp_extensions = true");
-    assert!(matches!(&refused, Ending::Refused(why) if named(why)), "{refused:?}");
+    let names_setting = |reason: &str| reason.contains("non_rp_extensions = true");
+    assert!(
+        matches!(&refused, SignOutcome::Refused(reason) if names_setting(reason)),
+        "{refused:?}"
+    );
+
     for id in cluster.ids() {
         cluster.terminate(id);
     }
 }
 
+/// Repeated precommits with two one-megabyte extensions keep every cosigner within its memory
+/// limit.
 #[test]
 #[ignore = "needs minutes; step: large"]
-fn two_megabytes_of_v2_again_and_again_make_no_node_grow() {
+fn repeated_large_v2_extensions_stay_within_the_memory_limit() {
     let sockets = tempfile::tempdir().unwrap();
     let askers = fast_askers(sockets.path(), 3);
-    let (mut cluster, mut askers) = cluster(Shape::new(2, 3).v2(), askers);
+    let (mut cluster, mut askers) = cluster(ClusterSpec::new(2, 3).v2(), askers);
     let leader = cluster.wait_leader();
     let follower = if leader == 1 { 2 } else { 1 };
+
     for (height, at, raw) in [(1, leader, b"".as_slice()), (2, follower, b""), (3, leader, b"raw")]
     {
-        signed(&mut askers[at - 1], &precommit(height, b"", Some(raw)));
+        assert_signed(&mut askers[at - 1], &precommit(height, b"", Some(raw)));
     }
+
     for height in 4..64 {
         let at = if height % 2 == 0 { leader } else { follower };
-        let (bytes, raw) = (vec![0xe7; MEGABYTE], vec![0x5a; MEGABYTE]);
-        signed(&mut askers[at - 1], &precommit(height, &bytes, Some(&raw)));
+        let bytes = vec![0xe7; MEGABYTE];
+        let raw = vec![0x5a; MEGABYTE];
+        assert_signed(&mut askers[at - 1], &precommit(height, &bytes, Some(&raw)));
     }
+
     for id in cluster.ids() {
-        let (now, most) = (cluster.resident_kib(id), cluster.peak_kib(id));
-        println!("member {id} of leader {leader}: {now} KiB now, {most} KiB at most");
-        assert!(most < MOST_MEMORY_KIB, "member {id}: {most} KiB");
+        let resident = cluster.resident_kib(id);
+        let peak = cluster.peak_kib(id);
+        println!("member {id} of leader {leader}: {resident} KiB now, {peak} KiB at most");
+        assert!(peak < MAX_MEMORY_KIB, "member {id}: {peak} KiB");
     }
-    // An extension that is the vote of another chain is not signed raw.
+
+    // An extension without replay protection is refused if it could be read as a canonical vote.
+    // Bytes that only begin like a vote are signed.
     let vote = b"\x76\x08\x02\x11\x39\x30\0\0\0\0\0\0";
     let refused = askers[leader - 1].ask(&precommit(64, b"", Some(&[0])), TIMEOUT);
-    assert!(matches!(&refused, Ending::Refused(why) if why.contains("canonical vote")));
-    signed(&mut askers[leader - 1], &precommit(64, b"", Some(vote)));
+    assert!(matches!(&refused, SignOutcome::Refused(reason) if reason.contains("canonical vote")));
+    assert_signed(&mut askers[leader - 1], &precommit(64, b"", Some(vote)));
+
     for id in cluster.ids() {
         cluster.terminate(id);
     }
 }
 
+/// A whole key signs both kinds of one-megabyte extension, as a standalone signer and in a cluster.
 #[test]
-fn one_whole_key_signs_both_megabytes_alone_and_among_three() {
+fn whole_key_signs_both_large_extensions_standalone_and_in_a_cluster() {
     for members in [1, 3] {
         let sockets = tempfile::tempdir().unwrap();
         let askers = fast_askers(sockets.path(), members);
-        let (mut cluster, mut askers) = cluster(Shape::file(members).v2(), askers);
+        let (mut cluster, mut askers) = cluster(ClusterSpec::file(members).v2(), askers);
         if members > 1 {
             cluster.wait_leader();
         }
+
         for height in 1..6 {
             let at = usize::try_from(height).unwrap() % members;
-            let (bytes, raw) = (vec![1; MEGABYTE], vec![2; MEGABYTE]);
-            signed(&mut askers[at], &precommit(height, &bytes, Some(&raw)));
+            let bytes = vec![1; MEGABYTE];
+            let raw = vec![2; MEGABYTE];
+            assert_signed(&mut askers[at], &precommit(height, &bytes, Some(&raw)));
         }
+
         for id in cluster.ids() {
             cluster.terminate(id);
         }

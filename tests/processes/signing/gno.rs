@@ -1,4 +1,5 @@
-//! gno.land: its files, and a node that knows its signers by their key.
+//! Support for gno.land: its key and state files, and its node, which authenticates signers by
+//! their public key.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -9,28 +10,30 @@ use std::time::Duration;
 use cosigner::privval::secret_connection::handshake;
 use serde_json::Value;
 
-use crate::support::cli::{run, told};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::cli::{run, run_ok};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::holders::reload;
 use crate::support::process::{Process, tail};
 use crate::support::{http, ports, secret, wait};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const VERSION: &str = "v1.7.1";
 
-/// A throwaway key of a node, and its state after height 6.
+/// A node's throwaway key. `STATE` is its sign state after height 6.
 const KEY: &str = include_str!("../../fixtures/gno/key.json");
 const STATE: &str = include_str!("../../fixtures/gno/state.json");
 const ADDRESS: &str = "g1sgc5nr7mahjmr2eupwa4xvnv2gqzdm7v52cvdt";
 
 #[test]
-fn its_key_and_state_files_are_read_and_its_address_is_printed() {
+fn gno_key_and_state_files_are_read_and_the_address_is_printed() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
-    let (key, state, alone) =
-        (path("key.json"), path("state.json"), directory.path().join("alone"));
+    let key = path("key.json");
+    let state = path("state.json");
+    let home = directory.path().join("alone");
     secret::write(Path::new(&key), KEY);
     fs::write(&state, STATE).unwrap();
+
     let chain = ["--chain-id", "dev", "--bech32-prefix", "g"];
     let members = [
         "--cosigner",
@@ -42,48 +45,52 @@ fn its_key_and_state_files_are_read_and_its_address_is_printed() {
         "--out",
         &path("shares"),
     ];
-    let said = told(
-        &alone,
+    let output = run_ok(
+        &home,
         &[&["split-key", "--key-file", &key, "--state-file", &state][..], &chain, &members]
             .concat(),
         "",
     );
-    assert!(said.contains(ADDRESS) && said.contains("6/0/3"), "{said}");
+    assert!(output.contains(ADDRESS) && output.contains("6/0/3"), "{output}");
 
-    told(
-        &alone,
+    run_ok(
+        &home,
         &[&["init", "--backend", "file", "--path", &key, "--state-height", "2"][..], &chain]
             .concat(),
         "",
     );
-    assert!(told(&alone, &["address"], "").contains(ADDRESS));
-    assert_eq!(told(&alone, &["address", "--format", "gno"], "").trim(), ADDRESS);
-    let (code, said) = run(&alone, &["state", "import", "--from", "cometbft", &state], "");
-    assert!(code == 2 && said.contains("--from gno"), "{said}");
-    assert!(told(&alone, &["state", "import", "--from", "gno", &state], "").contains("6/0/3"));
+    assert!(run_ok(&home, &["address"], "").contains(ADDRESS));
+    assert_eq!(run_ok(&home, &["address", "--format", "gno"], "").trim(), ADDRESS);
+    let (code, output) = run(&home, &["state", "import", "--from", "cometbft", &state], "");
+    assert!(code == 2 && output.contains("--from gno"), "{output}");
+    assert!(run_ok(&home, &["state", "import", "--from", "gno", &state], "").contains("6/0/3"));
 
-    // Without sign bytes it could be a file of tmkms, whose steps are one lower.
+    // Without sign bytes, the file could come from tmkms, whose step numbers are one lower.
     fs::write(&state, r#"{"height":"9","round":"0","step":2}"#).unwrap();
     let init = ["init", "--backend", "file", "--path", &key, "--state-file", &state];
     assert_eq!(run(&directory.path().join("other"), &[&init[..], &chain].concat(), "").0, 2);
+
     secret::write(
         directory.path().join("mixed.json"),
         KEY.replace(ADDRESS, "g1jg8mtutu9khhfwc4nxmuhcpftf0pajdhfvsqf5"),
     );
     let init = ["init", "--backend", "file", "--path", &path("mixed.json"), "--never-signed"];
-    let (code, said) = run(&directory.path().join("other"), &[&init[..], &chain].concat(), "");
-    assert!(code == 2 && said.contains("does not match the key's address"), "{said}");
+    let (code, output) = run(&directory.path().join("other"), &[&init[..], &chain].concat(), "");
+    assert!(code == 2 && output.contains("does not match the key's address"), "{output}");
 }
 
+/// All cosigners present the same identity key on `tcp://`. A cosigner without `identity.json` uses
+/// a new key for each connection.
 #[test]
-fn all_members_show_one_key_on_tcp_unless_they_have_no_identity() {
+fn cosigners_present_one_identity_key_on_tcp_unless_the_file_is_missing() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let listeners =
         [(); 2].map(|()| runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap());
     let address = |id: usize| format!("tcp://{}", listeners[id - 1].local_addr().unwrap());
     let mut cluster =
-        Cluster::new(Shape::new(2, 2).validator(1, address(1)).validator(2, address(2)));
-    let shown = |id: usize| {
+        Cluster::new(ClusterSpec::new(2, 2).validator(1, address(1)).validator(2, address(2)));
+
+    let presented_key = |id: usize| {
         let next = async {
             loop {
                 let (reader, writer) = listeners[id - 1].accept().await.unwrap().0.into_split();
@@ -95,26 +102,28 @@ fn all_members_show_one_key_on_tcp_unless_they_have_no_identity() {
                 }
             }
         };
-        runtime.block_on(async { tokio::time::timeout(PATIENCE, next).await }).unwrap()
+        runtime.block_on(async { tokio::time::timeout(WAIT_TIMEOUT, next).await }).unwrap()
     };
+
     cluster.start_all();
-    let printed = told(cluster.home(1), &["peer-id", "--format", "hex"], "");
-    assert!([1, 1, 2].into_iter().all(|id| shown(id) == printed));
+    let printed = run_ok(cluster.home(1), &["peer-id", "--format", "hex"], "");
+    assert!([1, 1, 2].into_iter().all(|id| presented_key(id) == printed));
 
     cluster.terminate(2);
     fs::remove_file(cluster.home(2).join("identity.json")).unwrap();
     cluster.start(2);
-    let [one, other] = [2, 2].map(shown);
-    assert!(one != other && one != printed);
-    let made = told(cluster.home(2), &["peer-id", "--new", "--format", "hex"], "");
+    let [first, second] = [2, 2].map(presented_key);
+    assert!(first != second && first != printed);
+
+    let new_identity = run_ok(cluster.home(2), &["peer-id", "--new", "--format", "hex"], "");
     cluster.wait_ready(2);
     reload(&cluster, 2);
-    wait::until(PATIENCE, || cluster.log(2), || shown(2) == made);
+    wait::until(WAIT_TIMEOUT, || cluster.log(2), || presented_key(2) == new_identity);
 
     let other = r#"{"priv_key":{"type":"tendermint/PrivKeySecp256k1","value":"AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="}}"#;
     fs::write(cluster.home(2).join("identity.json"), other).unwrap();
-    let (code, said) = run(cluster.home(2), &["peer-id", "--format", "hex"], "");
-    assert!(code == 2 && said.contains("each tcp:// connection uses a new key"), "{said}");
+    let (code, output) = run(cluster.home(2), &["peer-id", "--format", "hex"], "");
+    assert!(code == 2 && output.contains("each tcp:// connection uses a new key"), "{output}");
 }
 
 /// A real `gnoland` with one validator, on loopback.
@@ -132,11 +141,13 @@ impl Gnoland {
             .unwrap();
         assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
         let program = PathBuf::from(String::from_utf8(built.stdout).unwrap().trim_end());
+
         let node = Self {
             program,
             directory: tempfile::tempdir().unwrap(),
             rpc: ([127, 0, 0, 1], ports::free()).into(),
         };
+
         let config = node.path("data/config/config.toml");
         assert!(
             node.command()
@@ -147,6 +158,7 @@ impl Gnoland {
                 .status
                 .success()
         );
+
         node.edit(|config| {
             config["rpc"]["laddr"] = format!("tcp://{}", node.rpc).into();
             config["p2p"]["laddr"] = format!("tcp://127.0.0.1:{}", ports::free()).into();
@@ -197,36 +209,40 @@ impl Gnoland {
             .cloned()
     }
 
-    /// Waits for at least this height, and returns the one that there is.
+    /// Waits until the chain reaches `height`, and returns its current height.
     fn wait_height(&self, height: i64) -> i64 {
         let now =
             || self.get("/status")?["sync_info"]["latest_block_height"].as_str()?.parse().ok();
-        wait::some(PATIENCE, || tail(&self.path("log"), 20), || now().filter(|now| *now >= height))
+        wait::some(
+            WAIT_TIMEOUT,
+            || tail(&self.path("log"), 20),
+            || now().filter(|now| *now >= height),
+        )
     }
 }
 
-/// The node makes blocks with its own key. Then that is split, and signs 50 more, of which the leader sees only half.
+/// The node first signs with its own key file. The key is then split, and the cluster signs 50 more
+/// blocks. The leader is killed halfway.
 #[test]
 #[ignore = "needs Go; step: nodes"]
-fn shares_make_blocks_while_the_leader_dies() {
+fn gno_node_keeps_producing_blocks_when_the_leader_is_killed() {
     let node = Gnoland::new();
-    let mut own = node.start(&["--lazy"]);
+    let mut local_signing = node.start(&["--lazy"]);
     node.wait_height(3);
-    own.terminate();
+    local_signing.terminate();
 
     let address = match std::env::var("COSIGNER_NODE_TRANSPORT").as_deref() {
         Ok("unix") => format!("unix://{}", node.path("privval.sock").display()),
         _ => format!("tcp://127.0.0.1:{}", ports::free()),
     };
-    let (key, state) = (
-        node.path("data/secrets/priv_validator_key.json"),
-        node.path("data/secrets/priv_validator_state.json"),
-    );
+    let key = node.path("data/secrets/priv_validator_key.json");
+    let state = node.path("data/secrets/priv_validator_state.json");
     let begin = vec!["--state-file".to_owned(), state.display().to_string()];
-    let shape = Shape { chain: "dev", begin, ..Shape::new(2, 3) }.key_file(key.clone());
+    let shape = ClusterSpec { chain: "dev", begin, ..ClusterSpec::new(2, 3) }.key_file(key.clone());
     let mut cluster = Cluster::new(shape.validator_of_all(&address).give_up_after("never"));
     fs::remove_file(key).unwrap();
-    let signers = told(cluster.home(2), &["peer-id", "--format", "hex"], "");
+
+    let signers = run_ok(cluster.home(2), &["peer-id", "--format", "hex"], "");
     node.edit(|config| {
         let listener = &mut config["consensus"]["priv_validator"]["tmkms_listener"];
         listener["listen_addr"] = address.clone().into();
@@ -235,12 +251,14 @@ fn shares_make_blocks_while_the_leader_dies() {
             listener["allowed_kms_pubkeys"] = vec![signers.trim()].into();
         }
     });
+
     cluster.start_all();
     let _running = node.start(&[]);
     let first = node.wait_height(3) + 1;
     node.wait_height(first + 25);
     cluster.kill(cluster.wait_leader());
     let last = node.wait_height(first + 51) - 1;
+
     let round = |height| {
         node.get(&format!("/commit?height={height}")).unwrap()["signed_header"]["commit"]["precommits"][0]["round"].clone()
     };

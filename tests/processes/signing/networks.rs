@@ -1,4 +1,5 @@
-//! Known networks: requests recorded from their forks of CometBFT, and what set-up does for them.
+//! Known networks: replays requests recorded from their forks of CometBFT, and checks how the
+//! set-up commands treat them.
 
 use std::fs;
 use std::path::Path;
@@ -12,11 +13,11 @@ use prost::Message as _;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::{Ceremony, and, cosigner, run, with};
-use crate::support::cli::told;
-use crate::support::cluster::{Cluster, Shape, edit};
-use crate::support::findings::found;
+use crate::support::cli::run_ok;
+use crate::support::cluster::{Cluster, ClusterSpec, edit};
+use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, all_reshare, reload};
 use crate::support::votes::signs;
 use crate::support::wait::TIMEOUT;
@@ -57,15 +58,16 @@ impl Recording {
         Self { chain, algorithm, data, directory }
     }
 
-    /// Starts cosigners as set-up leaves them, and a node that all of them dial.
-    fn start(&self, shape: Shape) -> (Cluster, Asker) {
-        let mut node = Asker::listen_for(self.chain);
+    /// Starts cosigners with the settings that set-up writes, and a node that all of them dial.
+    fn start(&self, shape: ClusterSpec) -> (Cluster, MockNode) {
+        let mut node = MockNode::listen_for(self.chain);
         let shape = shape
             .chain(self.chain)
             .algorithm(self.algorithm)
             .key_file(self.directory.path().join("key.json"))
             .validator_of_all(&node.address());
         let mut cluster = Cluster::new(shape);
+
         node.verify_with(cluster.public_key());
         if self.chain == BERACHAIN {
             node.use_vote_encoding(VoteEncoding::NoTimestamp);
@@ -90,7 +92,7 @@ fn message(exchange: &Value, field: &str) -> Sum {
     proto::Message::decode_length_delimited(bytes.as_slice()).unwrap().sum.unwrap()
 }
 
-/// Takes the signatures out of a reply: that of the message, and that of its extension.
+/// Removes and returns the signatures of a reply: the message's, then the extension's.
 fn take_signatures(reply: &mut Sum) -> (Vec<u8>, Vec<u8>) {
     use std::mem::take;
     match reply {
@@ -115,13 +117,14 @@ fn replace_setting(cluster: &Cluster, id: usize, from: &str, to: &str) {
 
 #[test]
 fn replies_with_deterministic_signatures_equal_the_recorded_ones() {
-    let (berachain, celestia) = (Recording::berachain(), Recording::celestia());
+    let berachain = Recording::berachain();
+    let celestia = Recording::celestia();
     for (recording, shape) in [
-        (&berachain, Shape::new(2, 3)),
-        (&berachain, Shape::file(3)),
-        (&berachain, Shape::file(1)),
-        (&celestia, Shape::file(3)),
-        (&celestia, Shape::file(1)),
+        (&berachain, ClusterSpec::new(2, 3)),
+        (&berachain, ClusterSpec::file(3)),
+        (&berachain, ClusterSpec::file(1)),
+        (&celestia, ClusterSpec::file(3)),
+        (&celestia, ClusterSpec::file(1)),
     ] {
         let (cluster, mut node) = recording.start(shape);
         for exchange in recording.exchanges() {
@@ -138,7 +141,7 @@ fn replies_with_deterministic_signatures_equal_the_recorded_ones() {
 #[test]
 fn frost_signatures_for_celestia_verify_over_the_recorded_sign_bytes() {
     let recording = Recording::celestia();
-    let (cluster, mut node) = recording.start(Shape::new(2, 3));
+    let (cluster, mut node) = recording.start(ClusterSpec::new(2, 3));
     let verifier = Verifier::new(&cluster.public_key()).unwrap();
     let verifies = |bytes: &[u8], signature| {
         verifier.accepts(bytes, &Signature::new(Algorithm::Ed25519, signature))
@@ -165,15 +168,15 @@ fn berachain_state_files_are_imported_and_their_last_vote_is_repeated() {
     let path = recording.directory.path().join("state.json");
     for (name, state) in recording.data["priv_validator_state_after"].as_object().unwrap() {
         fs::write(&path, state.to_string()).unwrap();
-        let shape = Shape::file(1).begin("--state-file", path.display());
+        let shape = ClusterSpec::file(1).begin("--state-file", path.display());
         let (cluster, mut node) = recording.start(shape);
-        let shown = told(cluster.home(1), &["state", "show", "--json"], "");
-        assert!(shown.contains(state["signbytes"].as_str().unwrap()), "{name}: {shown}");
+        let output = run_ok(cluster.home(1), &["state", "show", "--json"], "");
+        assert!(output.contains(state["signbytes"].as_str().unwrap()), "{name}: {output}");
 
         let (_, fields) = VoteEncoding::parse_any(&hex_field(state, "signbytes")).unwrap();
         let is_vote = matches!(fields, Fields::Vote(_));
-        let ending = node.ask(&Ask { fields, extension: None, non_rp: None }, TIMEOUT);
-        let Ending::Signed(signed) = ending else { panic!("{name}: {ending:?}") };
+        let ending = node.ask(&NodeRequest { fields, extension: None, non_rp: None }, TIMEOUT);
+        let SignOutcome::Signed(signed) = ending else { panic!("{name}: {ending:?}") };
         assert_eq!(BASE64.encode(signed.signature), state["signature"], "{name}");
         if is_vote {
             assert_eq!(signed.timestamp.unwrap().seconds, Timestamp::GO_ZERO.seconds(), "{name}");
@@ -184,8 +187,9 @@ fn berachain_state_files_are_imported_and_their_last_vote_is_repeated() {
 #[test]
 fn a_berachain_export_has_the_sign_bytes_that_the_node_would_write() {
     let recording = Recording::berachain();
-    let (mut cluster, mut node) = recording.start(Shape::new(2, 3));
+    let (mut cluster, mut node) = recording.start(ClusterSpec::new(2, 3));
     let exchange = recording.exchanges().find(|exchange| exchange["name"] == "precommit").unwrap();
+
     let leader = cluster.wait_leader();
     let applied = || cluster.status(leader)["raft_applied"].as_u64();
     let before = applied();
@@ -194,7 +198,7 @@ fn a_berachain_export_has_the_sign_bytes_that_the_node_would_write() {
 
     cluster.terminate(leader);
     let out = cluster.directory().join("exported.json");
-    told(cluster.home(leader), &["state", "export", "--out", out.to_str().unwrap()], "");
+    run_ok(cluster.home(leader), &["state", "export", "--out", out.to_str().unwrap()], "");
     let exported: Value = serde_json::from_slice(&fs::read(out).unwrap()).unwrap();
     assert_eq!(hex_field(&exported, "signbytes"), hex_field(exchange, "sign_bytes"));
     assert_eq!(exported["signature"], BASE64.encode(hex_field(exchange, "signature")));
@@ -202,7 +206,7 @@ fn a_berachain_export_has_the_sign_bytes_that_the_node_would_write() {
 
 #[test]
 fn changing_the_vote_encoding_permits_no_second_block_and_a_wrong_one_is_reported() {
-    for shape in [Shape::new(2, 3), Shape::file(1)] {
+    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let recording = Recording::berachain();
         let (mut cluster, mut node) = recording.start(shape);
         signs(&mut node, 5);
@@ -213,29 +217,29 @@ fn changing_the_vote_encoding_permits_no_second_block_and_a_wrong_one_is_reporte
                 replace_setting(&cluster, id, &format!("\"{from}\""), &format!("\"{to}\""));
                 reload(&cluster, id);
             }
-            let other_block = node.ask(&Ask::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
-            let is_denied =
-                matches!(&other_block, Ending::Refused(text) if text.contains("conflicting data"));
+            let other_block =
+                node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+            let is_denied = matches!(&other_block, SignOutcome::Refused(text) if text.contains("conflicting data"));
             assert!(is_denied, "{other_block:?}");
 
-            let next = node.ask(&Ask::new(Kind::Precommit, height + 1, [1; 32]), TIMEOUT);
+            let next = node.ask(&NodeRequest::new(Kind::Precommit, height + 1, [1; 32]), TIMEOUT);
             if to == "standard" {
-                assert!(matches!(next, Ending::Invalid(_)), "{next:?}");
-                let finding = found(&cluster, 1, "validator_mismatch");
+                assert!(matches!(next, SignOutcome::Invalid(_)), "{next:?}");
+                let finding = wait_finding(&cluster, 1, "validator_mismatch");
                 assert!(finding.contains("Set vote_encoding = \"no_timestamp\""), "{finding}");
             } else {
-                assert!(matches!(next, Ending::Signed(_)), "{next:?}");
+                assert!(matches!(next, SignOutcome::Signed(_)), "{next:?}");
                 cluster.wait_all_ready();
             }
         }
     }
 }
 
-/// The chain id is not a known one, so only the other cosigners can supply the setting.
+/// The chain ID is not a known one, so only the other cosigners can supply the setting.
 #[test]
 fn the_vote_encoding_survives_a_reshare_and_a_new_cosigner_inherits_it() {
-    let mut node = Asker::listen();
-    let shape = Shape::new(2, 3).chain_setting("vote_encoding", "no_timestamp");
+    let mut node = MockNode::listen();
+    let shape = ClusterSpec::new(2, 3).chain_setting("vote_encoding", "no_timestamp");
     let mut cluster = Cluster::new(shape.validator_of_all(&node.address()));
     node.verify_with(cluster.public_key());
     node.use_vote_encoding(VoteEncoding::NoTimestamp);
@@ -252,12 +256,12 @@ fn the_vote_encoding_survives_a_reshare_and_a_new_cosigner_inherits_it() {
 #[test]
 fn a_refused_compact_block_is_a_finding_until_the_setting_is_fixed() {
     let recording = Recording::celestia();
-    let (cluster, mut node) = recording.start(Shape::file(1).raw_bytes(&[1], "off"));
+    let (cluster, mut node) = recording.start(ClusterSpec::file(1).raw_bytes(&[1], "off"));
     let block = recording.exchanges().find(|exchange| exchange["name"] == "compact block").unwrap();
 
     assert_ne!(node.exchange(&message(block, "request")), message(block, "reply"));
     signs(&mut node, 1);
-    let finding = found(&cluster, 1, "raw_bytes_refused");
+    let finding = wait_finding(&cluster, 1, "raw_bytes_refused");
     assert!(finding.contains("set raw_bytes = \"celestia\""), "{finding}");
 
     replace_setting(&cluster, 1, "\"off\"", "\"celestia\"");
@@ -270,12 +274,12 @@ fn a_refused_compact_block_is_a_finding_until_the_setting_is_fixed() {
 #[test]
 fn config_check_and_doctor_name_the_settings_that_a_home_lacks() {
     let ceremony = Ceremony::new();
-    ceremony.split_with("--chain-id", BERACHAIN).done();
+    ceremony.split_with("--chain-id", BERACHAIN).assert_success();
     assert!(!ceremony.check(1).stderr.contains("vote_encoding"));
 
     ceremony.edit(1, "cosigner.toml", "\nvote_encoding", "\n# vote_encoding");
     let remedy = "set vote_encoding = \"no_timestamp\"";
-    ceremony.check(1).refused(0, &["warning: chain mainnet-beacon-80094", remedy]);
+    ceremony.check(1).assert_fails(0, &["warning: chain mainnet-beacon-80094", remedy]);
     let doctor = cosigner(&["doctor", "--home", ceremony.home(1).to_str().unwrap()]);
     assert!(doctor.stdout.contains(remedy), "{}", doctor.stdout);
 }
@@ -285,7 +289,7 @@ fn heimdall_and_greenfield_are_refused_before_anything_is_written() {
     for (chain, name) in [("heimdallv2-137", "Heimdall"), ("greenfield_1017-1", "Greenfield")] {
         let ceremony = Ceremony::new();
         let home = ceremony.path("home");
-        let on_a_member = |args: &[&str]| {
+        let member_args = |args: &[&str]| {
             let args = args.iter().map(|&arg| arg.to_owned()).collect();
             and(args, &["--chain-id", chain, "--threshold", "2", "--home", &home])
         };
@@ -293,12 +297,12 @@ fn heimdall_and_greenfield_are_refused_before_anything_is_written() {
             with(ceremony.args(), "--chain-id", chain),
             with(ceremony.init_args(0), "--chain-id", chain),
             with(ceremony.init_args(3), "--chain-id", chain),
-            on_a_member(&["keygen"]),
-            on_a_member(&["share", "import", "--from", "horcrux", "shard.json", "--state-later"]),
+            member_args(&["keygen"]),
+            member_args(&["share", "import", "--from", "horcrux", "shard.json", "--state-later"]),
         ] {
-            run(&args).refused(2, &[name, "not supported"]);
+            run(&args).assert_fails(2, &[name, "not supported"]);
         }
-        ceremony.nothing_written();
+        ceremony.assert_nothing_written();
     }
 }
 
@@ -310,20 +314,20 @@ fn the_limits_of_a_network_are_printed_at_set_up() {
         ("bbn-1", "register before you migrate the key"),
         (BERACHAIN, "must stay on the node"),
     ] {
-        Ceremony::new().split_with("--chain-id", chain).refused(0, &[limit]);
+        Ceremony::new().split_with("--chain-id", chain).assert_fails(0, &[limit]);
     }
 
     // A real Union key file cannot be read, and the reason comes first.
     let ceremony = Ceremony::new();
     ceremony.write("key.json", "{}");
-    ceremony.split_with("--chain-id", "union-1").refused(2, &["BN254"]);
+    ceremony.split_with("--chain-id", "union-1").assert_fails(2, &["BN254"]);
 }
 
 #[test]
 fn set_up_does_not_advise_removing_a_key_file_that_the_node_needs() {
     let ceremony = Ceremony::new();
     for args in [ceremony.args(), ceremony.init_args(0)] {
-        let report = run(&with(args, "--chain-id", "story-1")).done();
+        let report = run(&with(args, "--chain-id", "story-1")).assert_success();
         let report = report.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(report.contains("Leave the key file on the node"), "{report}");
         assert!(report.contains("storyvalcons1"), "{report}");
@@ -334,7 +338,7 @@ fn set_up_does_not_advise_removing_a_key_file_that_the_node_needs() {
 }
 
 #[test]
-fn the_page_about_networks_lists_every_entry_of_the_table() {
+fn networks_page_lists_every_known_network() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/networks.md");
     let page = fs::read_to_string(page).unwrap();
     for network in cosigner::config::NETWORKS {

@@ -1,29 +1,31 @@
-//! A vote that is asked for while nothing can be signed stays open, and is answered once it can be.
+//! A vote that is requested during an outage stays pending, and is answered when signing resumes.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::wait;
 
-/// Longer than an attempt, and than what a node waits between two tries.
+/// Longer than one signing attempt, and longer than a node's delay between retries.
 const OUTAGE: Duration = Duration::from_millis(2500);
 
 #[test]
-fn a_vote_waits_for_the_quorum_and_is_signed_without_being_asked_for_again() {
-    let mut asker = Asker::listen();
-    let shape = Shape::new(2, 3).validator(1, asker.address()).give_up_after("never");
+fn vote_waits_for_the_quorum_and_is_signed_when_it_returns() {
+    let mut asker = MockNode::listen();
+    let shape = ClusterSpec::new(2, 3).validator(1, asker.address()).give_up_after("never");
     let mut cluster = Cluster::new(shape);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
-    let first = asker.ask(&Ask::new(Kind::Prevote, 1, [1; 32]), Duration::from_secs(30));
-    assert!(matches!(first, Ending::Signed(_)), "{first:?}");
+
+    let first = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [1; 32]), Duration::from_secs(30));
+    assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
+
     for id in [2, 3] {
         cluster.kill(id);
     }
-    let next = Ask::new(Kind::Prevote, 2, [2; 32]);
-    let began = Instant::now();
+    let next = NodeRequest::new(Kind::Prevote, 2, [2; 32]);
+    let started_at = Instant::now();
     let ending = thread::scope(|scope| {
         scope.spawn(|| {
             thread::sleep(OUTAGE);
@@ -31,11 +33,14 @@ fn a_vote_waits_for_the_quorum_and_is_signed_without_being_asked_for_again() {
         });
         asker.ask(&next, Duration::from_secs(60))
     });
-    assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
-    assert!(began.elapsed() >= OUTAGE);
-    // A node has 50 tries: one is for some 4 s, not for a tenth of a second.
-    let (tries, seconds) = (u64::from(asker.retries()), began.elapsed().as_secs());
+    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+    assert!(started_at.elapsed() >= OUTAGE);
+
+    // A node has only 50 tries, so each must last about 4 s rather than a tenth of a second.
+    let tries = u64::from(asker.retries());
+    let seconds = started_at.elapsed().as_secs();
     assert!(tries <= 1 + seconds / 4, "{tries} more tries in {seconds} s");
+
     let is_logged = || {
         let log = cluster.log(1);
         log.lines().any(|line| line.contains("2/0/2") && line.contains("\"signed\""))

@@ -1,4 +1,5 @@
-//! Raw bytes, through real processes: both forms, with shares and with a whole key, beside votes.
+//! Signing raw bytes with real processes: in both request forms, with shares and with a whole key,
+//! and concurrently with votes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +11,12 @@ use cosigner::types::{ChainId, PublicKey};
 use ed25519_dalek::{Signature, VerifyingKey};
 use sha2::{Digest as _, Sha256};
 
-use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::gave::LOG_LEVEL;
 use crate::support::wait::TIMEOUT;
 
-/// What no log may ever show.
+/// A payload that must never appear in a log.
 const SECRET: &[u8] = b"bytes of the application";
 
 fn plain(bytes: &[u8]) -> SignBytesRequest {
@@ -30,7 +31,7 @@ fn celestia(raw_bytes: &[u8], unique_id: &str) -> SignBytesRequest {
     }
 }
 
-/// `"COMET::RAW_BYTES::SIGN"`, then the request with its length in front.
+/// Builds Celestia's sign bytes: `"COMET::RAW_BYTES::SIGN"`, then the length-prefixed request.
 fn celestia_bytes(raw_bytes: &[u8], unique_id: &str) -> Vec<u8> {
     let mut request = Vec::new();
     for (tag, field) in [(0x0a, CHAIN.as_bytes()), (0x12, raw_bytes), (0x1a, unique_id.as_bytes())]
@@ -42,7 +43,7 @@ fn celestia_bytes(raw_bytes: &[u8], unique_id: &str) -> Vec<u8> {
     [b"COMET::RAW_BYTES::SIGN".as_slice(), &length, &request].concat()
 }
 
-fn ask(asker: &mut Asker, request: SignBytesRequest) -> SignBytesResponse {
+fn ask(asker: &mut MockNode, request: SignBytesRequest) -> SignBytesResponse {
     match asker.exchange(&Sum::SignBytesRequest(request)) {
         Sum::SignBytesResponse(response) => response,
         other => panic!("{other:?}"),
@@ -61,22 +62,25 @@ fn refusal(response: &SignBytesResponse) -> &str {
     &response.error.as_ref().unwrap().description
 }
 
-fn assert_votes(asker: &mut Asker, heights: std::ops::Range<i64>) {
+fn assert_votes(asker: &mut MockNode, heights: std::ops::Range<i64>) {
     for height in heights {
         for kind in KINDS {
-            let ending = asker.ask(&Ask::new(kind, height, [3; 32]), TIMEOUT);
-            assert!(matches!(ending, Ending::Signed(_)), "height {height}, {kind:?}: {ending:?}");
+            let ending = asker.ask(&NodeRequest::new(kind, height, [3; 32]), TIMEOUT);
+            assert!(
+                matches!(ending, SignOutcome::Signed(_)),
+                "height {height}, {kind:?}: {ending:?}"
+            );
         }
     }
 }
 
-/// The sign bytes of a vote for another block at a height that was signed.
+/// Returns the sign bytes of a precommit for a different block than [`assert_votes`] signs.
 fn conflicting_vote(height: i64) -> Vec<u8> {
-    let fields = Ask::new(Kind::Precommit, height, [4; 32]).fields;
+    let fields = NodeRequest::new(Kind::Precommit, height, [4; 32]).fields;
     sign_bytes(&ChainId::new(CHAIN).unwrap(), &fields)
 }
 
-fn started(shape: Shape, askers: &mut [&mut Asker]) -> Cluster {
+fn started(shape: ClusterSpec, askers: &mut [&mut MockNode]) -> Cluster {
     let mut cluster = Cluster::new(shape.give_up_after("never").log_level(LOG_LEVEL));
     askers.iter_mut().for_each(|asker| asker.verify_with(cluster.public_key()));
     cluster.start_all();
@@ -84,13 +88,15 @@ fn started(shape: Shape, askers: &mut [&mut Asker]) -> Cluster {
     cluster
 }
 
-/// Votes go on at one member while another one is asked for raw bytes without pause.
-fn signs_beside_votes(shape: Shape) -> Cluster {
-    let (mut voter, mut asker) = (Asker::listen(), Asker::listen());
+/// One cosigner serves votes while another receives a continuous stream of raw bytes requests.
+fn sign_concurrently_with_votes(shape: ClusterSpec) -> Cluster {
+    let mut voter = MockNode::listen();
+    let mut asker = MockNode::listen();
     let shape = shape.validator(1, voter.address()).validator(2, asker.address());
     let cluster = started(shape, &mut [&mut voter, &mut asker]);
     let public_key = cluster.public_key();
     assert_votes(&mut voter, 1..2);
+
     let done = Arc::new(AtomicBool::new(false));
     let asking = {
         let done = Arc::clone(&done);
@@ -107,9 +113,11 @@ fn signs_beside_votes(shape: Shape) -> Cluster {
             signed
         })
     };
+
     assert_votes(&mut voter, 2..30);
     done.store(true, Ordering::Relaxed);
     let signed = asking.join().unwrap();
+
     let raw = &cluster.status(2)["chains"][0]["raw"];
     assert_eq!((raw["signed"].as_u64(), raw["refused"].as_u64()), (Some(signed), Some(signed)));
     assert_eq!(cluster.status(2)["chains"][0]["counts"]["signed"], 0, "raw bytes are no votes");
@@ -118,12 +126,13 @@ fn signs_beside_votes(shape: Shape) -> Cluster {
 
 fn assert_logged(cluster: &Cluster, member: usize, bytes: &[u8]) {
     let digest = hex::encode(Sha256::digest(bytes));
-    let said = format!("\"sha256\":\"{}\"", digest.get(..8).unwrap());
+    let field = format!("\"sha256\":\"{}\"", digest.get(..8).unwrap());
     let logs = cluster.logs();
-    let line = logs[member - 1].lines().find(|line| line.contains(&said)).unwrap();
-    for said in ["\"signed\"", "\"kind\":\"raw\"", &format!("\"length\":{}", bytes.len())] {
-        assert!(line.contains(said), "no {said} in {line}");
+    let line = logs[member - 1].lines().find(|line| line.contains(&field)).unwrap();
+    for field in ["\"signed\"", "\"kind\":\"raw\"", &format!("\"length\":{}", bytes.len())] {
+        assert!(line.contains(field), "no {field} in {line}");
     }
+
     let secret = std::str::from_utf8(SECRET).unwrap();
     for log in &logs {
         assert!(!log.contains(secret) && !log.contains(&hex::encode(SECRET)));
@@ -136,51 +145,60 @@ fn stop(mut cluster: Cluster) {
     }
 }
 
+/// A 2-of-3 cluster signs CometBFT v1 raw bytes concurrently with votes, and each signer logs its
+/// share.
 #[test]
-fn two_of_three_sign_v1s_bytes_while_votes_go_on() {
-    let cluster = signs_beside_votes(Shape::new(2, 3).raw_bytes(&[1, 2, 3], "sign_bytes"));
+fn split_key_signs_v1_raw_bytes_concurrently_with_votes() {
+    let cluster =
+        sign_concurrently_with_votes(ClusterSpec::new(2, 3).raw_bytes(&[1, 2, 3], "sign_bytes"));
     let bytes = [SECRET, &0_u64.to_be_bytes()].concat();
     assert_logged(&cluster, 2, &bytes);
     let digest = hex::encode(Sha256::digest(&bytes));
-    let gave = |log: &&String| {
+
+    let logged_share = |log: &&String| {
         let mut lines = log.lines().filter(|line| line.contains("cosigner::gave"));
         lines.any(|line| line.contains("\"kind\":\"raw\"") && line.contains(&digest))
     };
-    // The coordinator also asks the third member if the first signing set is late.
-    let givers = cluster.logs().iter().filter(gave).count();
-    assert!(givers >= 2, "each member that gave a share logs it, but only {givers} did");
+    // The coordinator also asks the third cosigner if the first signing set is slow.
+    let signers = cluster.logs().iter().filter(logged_share).count();
+    assert!(signers >= 2, "each member that gave a share logs it, but only {signers} did");
     stop(cluster);
 }
 
+/// A cluster with a whole key signs CometBFT v1 raw bytes concurrently with votes.
 #[test]
-fn a_cluster_around_a_key_file_signs_v1s_bytes_while_votes_go_on() {
-    let cluster = signs_beside_votes(Shape::file(3).raw_bytes(&[1, 2, 3], "sign_bytes"));
+fn whole_key_cluster_signs_v1_raw_bytes_concurrently_with_votes() {
+    let cluster =
+        sign_concurrently_with_votes(ClusterSpec::file(3).raw_bytes(&[1, 2, 3], "sign_bytes"));
     assert_logged(&cluster, 2, &[SECRET, &0_u64.to_be_bytes()].concat());
     stop(cluster);
 }
 
 #[test]
-fn two_of_three_sign_celestias_bytes_without_a_member_that_has_it_off() {
-    let mut asker = Asker::listen();
-    let shape = Shape::new(2, 3).raw_bytes(&[1, 2], "celestia").validator(1, asker.address());
+fn celestia_raw_bytes_are_signed_although_one_cosigner_disables_them() {
+    let mut asker = MockNode::listen();
+    let shape = ClusterSpec::new(2, 3).raw_bytes(&[1, 2], "celestia").validator(1, asker.address());
     let cluster = started(shape, &mut [&mut asker]);
+
     for number in 0..6 {
         let id = format!("job {number}");
         let response = ask(&mut asker, celestia(SECRET, &id));
         assert_signed(&response, cluster.public_key(), &celestia_bytes(SECRET, &id));
     }
     assert_logged(&cluster, 1, &celestia_bytes(SECRET, "job 0"));
+
     let like_a_vote = b"\x04\x0a\x02ab";
     let response = ask(&mut asker, celestia(like_a_vote, "compactBlock"));
     let expected = celestia_bytes(like_a_vote, "compactBlock");
     assert_signed(&response, cluster.public_key(), &expected);
+
     assert_refuses_everything_else(&mut asker);
     assert_votes(&mut asker, 1..3);
     assert_eq!(asker.accepted(), 1, "the connection stays");
     stop(cluster);
 }
 
-fn assert_refuses_everything_else(asker: &mut Asker) {
+fn assert_refuses_everything_else(asker: &mut MockNode) {
     let response = ask(asker, plain(SECRET));
     assert!(refusal(&response).contains("raw_bytes = \"celestia\""), "{response:?}");
     let response = ask(asker, celestia(SECRET, ""));
@@ -191,12 +209,14 @@ fn assert_refuses_everything_else(asker: &mut Asker) {
     assert_eq!(refusal(&ask(asker, garbled)), "error signing bytes: the unique ID is not UTF-8");
 }
 
+/// A standalone signer signs raw bytes in the configured form, for each of the two forms.
 #[test]
 #[ignore = "needs a core to itself; step: heavy"]
-fn a_node_alone_signs_both_forms_with_its_key_file() {
-    let mut asker = Asker::listen();
-    let shape = Shape::file(1).raw_bytes(&[1], "sign_bytes").validator(1, asker.address());
+fn standalone_signer_signs_both_forms_of_raw_bytes() {
+    let mut asker = MockNode::listen();
+    let shape = ClusterSpec::file(1).raw_bytes(&[1], "sign_bytes").validator(1, asker.address());
     let cluster = started(shape, &mut [&mut asker]);
+
     assert_signed(&ask(&mut asker, plain(SECRET)), cluster.public_key(), SECRET);
     assert_signed(&ask(&mut asker, plain(b"")), cluster.public_key(), b"");
     let long = vec![b'x'; 1024 * 1024];
@@ -207,8 +227,8 @@ fn a_node_alone_signs_both_forms_with_its_key_file() {
     assert_logged(&cluster, 1, SECRET);
     stop(cluster);
 
-    let mut asker = Asker::listen();
-    let shape = Shape::file(1).raw_bytes(&[1], "celestia").validator(1, asker.address());
+    let mut asker = MockNode::listen();
+    let shape = ClusterSpec::file(1).raw_bytes(&[1], "celestia").validator(1, asker.address());
     let cluster = started(shape, &mut [&mut asker]);
     let response = ask(&mut asker, celestia(SECRET, "job"));
     assert_signed(&response, cluster.public_key(), &celestia_bytes(SECRET, "job"));
@@ -217,9 +237,10 @@ fn a_node_alone_signs_both_forms_with_its_key_file() {
 
 #[test]
 #[ignore = "needs a core to itself; step: heavy"]
-fn a_mebibyte_of_raw_bytes_travels_between_members() {
-    let mut asker = Asker::listen();
-    let shape = Shape::new(2, 3).raw_bytes(&[1, 2, 3], "sign_bytes").validator(3, asker.address());
+fn cluster_signs_a_mebibyte_of_raw_bytes() {
+    let mut asker = MockNode::listen();
+    let shape =
+        ClusterSpec::new(2, 3).raw_bytes(&[1, 2, 3], "sign_bytes").validator(3, asker.address());
     let cluster = started(shape, &mut [&mut asker]);
     let long = vec![b'x'; 1024 * 1024];
     assert_signed(&ask(&mut asker, plain(&long)), cluster.public_key(), &long);
@@ -227,9 +248,9 @@ fn a_mebibyte_of_raw_bytes_travels_between_members() {
 }
 
 #[test]
-fn raw_bytes_are_off_unless_a_chain_turns_them_on_and_the_connection_stays() {
-    for shape in [Shape::new(2, 3), Shape::file(1)] {
-        let mut asker = Asker::listen();
+fn raw_bytes_are_refused_by_default_without_closing_the_connection() {
+    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
+        let mut asker = MockNode::listen();
         let cluster = started(shape.validator(1, asker.address()), &mut [&mut asker]);
         for request in [plain(SECRET), celestia(SECRET, "job")] {
             let response = ask(&mut asker, request);
@@ -237,6 +258,7 @@ fn raw_bytes_are_off_unless_a_chain_turns_them_on_and_the_connection_stays() {
                             conflicting vote (raw_bytes = \"off\" for this chain)";
             assert_eq!(refusal(&response), expected);
         }
+
         assert_votes(&mut asker, 1..3);
         assert_eq!(asker.accepted(), 1);
         let refused = cluster.logs()[0].matches("request refused").count();

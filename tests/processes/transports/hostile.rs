@@ -1,5 +1,5 @@
-//! Validators that are broken or hostile, against real processes: one of them costs itself its
-//! connection, and nobody else anything.
+//! Tests real processes against broken or malicious nodes. Such a node may lose its own connection,
+//! but must not affect any other node.
 
 pub mod handshakes;
 pub mod line;
@@ -10,23 +10,23 @@ pub mod streams;
 pub mod wire;
 
 use self::line::Listener;
-use self::rig::{Bad, Case, Rig, during};
-use self::streams::FLOOD;
-use crate::support::cluster::Shape;
+use self::rig::{Case, MaliciousNode, Rig, repeat_for};
+use self::streams::FLOOD_DURATION;
+use crate::support::cluster::ClusterSpec;
 
-/// Most log lines a second, signatures apart, however fast a validator asks.
-const MOST_LINES_A_SECOND: usize = 45;
+/// The limit on log lines other than signatures, however fast a node sends requests.
+const MAX_LOG_LINES_PER_SECOND: usize = 45;
 
-fn alone() -> Shape {
-    Shape::file(1)
+fn standalone() -> ClusterSpec {
+    ClusterSpec::file(1)
 }
 
-fn cluster() -> Shape {
-    Shape::new(2, 3)
+fn cluster() -> ClusterSpec {
+    ClusterSpec::new(2, 3)
 }
 
-/// One validator that misbehaves, on `tcp://` or on a unix socket.
-fn rig(shape: Shape, unix: bool) -> (Rig, Bad, Option<tempfile::TempDir>) {
+/// Starts a rig with one malicious node, on `tcp://` or on a Unix socket.
+fn rig(shape: ClusterSpec, unix: bool) -> (Rig, MaliciousNode, Option<tempfile::TempDir>) {
     let folder = unix.then(|| tempfile::tempdir().unwrap());
     let listener = match &folder {
         Some(folder) => Listener::unix(folder.path().join("privval.sock")),
@@ -36,47 +36,50 @@ fn rig(shape: Shape, unix: bool) -> (Rig, Bad, Option<tempfile::TempDir>) {
     (rig, bad.remove(0), folder)
 }
 
-fn survives_messages(shape: Shape, unix: bool) {
+fn survives_messages(shape: ClusterSpec, unix: bool) {
     let (mut rig, mut bad, _folder) = rig(shape, unix);
     let messages = messages::all();
     println!("{} messages", messages.len());
     for message in messages {
-        message.play(&mut bad);
-        rig.unharmed(&mut bad);
+        message.check(&mut bad);
+        rig.assert_unharmed(&mut bad);
     }
-    // What any signer is sent by `cosigner conformance`.
+
+    // The malformed messages that `cosigner conformance` sends to any signer.
     for (name, body) in
         cosigner::conformance::malformed(crate::support::cluster::CHAIN, bad.heights.unsigned())
     {
         println!("case: {name}");
-        bad.line().send_message(&body).unwrap();
-        match bad.line().receive() {
+        bad.connection().send_message(&body).unwrap();
+        match bad.connection().receive() {
             Ok(reply) => assert!(reply.is_empty() || !messages::description(&reply).is_empty()),
             Err(_) => bad.hang_up(),
         }
-        rig.unharmed(&mut bad);
+        rig.assert_unharmed(&mut bad);
     }
-    rig.play(&mut bad, streams::cuts());
+
+    rig.run_cases(&mut bad, streams::cuts());
     streams::shortened(&mut bad);
-    rig.unharmed(&mut bad);
+    rig.assert_unharmed(&mut bad);
     rig.finish(vec![bad]);
 }
 
+/// Malformed messages neither crash a standalone signer nor disturb its other node.
 #[test]
 #[ignore = "needs a core to itself; step: heavy"]
-fn messages_that_make_no_sense_harm_nobody_alone() {
-    survives_messages(alone(), false);
+fn standalone_signer_survives_malformed_messages() {
+    survives_messages(standalone(), false);
 }
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn messages_that_make_no_sense_harm_nobody_in_a_cluster() {
+fn cluster_survives_malformed_messages() {
     survives_messages(cluster(), false);
 }
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn messages_that_make_no_sense_and_floods_harm_nobody_with_a_bls_key() {
+fn bls_cluster_survives_malformed_messages_and_floods() {
     let bls = || cluster().algorithm(cosigner::types::Algorithm::Bls12381);
     survives_messages(bls(), false);
     survives_floods(bls());
@@ -84,113 +87,130 @@ fn messages_that_make_no_sense_and_floods_harm_nobody_with_a_bls_key() {
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn messages_that_make_no_sense_harm_nobody_on_a_unix_socket() {
-    survives_messages(alone(), true);
+fn standalone_signer_survives_malformed_messages_on_a_unix_socket() {
+    survives_messages(standalone(), true);
 }
 
-/// `step`: a good request is cut off after every such number of bytes.
-fn survives_streams(shape: Shape, unix: bool, step: usize) {
+/// `step` is the distance in bytes between the points at which a valid request is truncated.
+fn survives_streams(shape: ClusterSpec, unix: bool, step: usize) {
     let (mut rig, mut bad, _folder) = rig(shape, unix);
-    rig.play(&mut bad, streams::breaks());
+    rig.run_cases(&mut bad, streams::breaks());
     streams::truncated(&mut bad, step);
-    rig.unharmed(&mut bad);
+    rig.assert_unharmed(&mut bad);
     rig.finish(vec![bad]);
 }
 
+/// Broken streams neither crash a standalone signer nor disturb its other node.
 #[test]
 #[ignore = "needs a core to itself; step: heavy"]
-fn streams_that_break_harm_nobody_alone() {
-    survives_streams(alone(), false, 1);
+fn standalone_signer_survives_broken_streams() {
+    survives_streams(standalone(), false, 1);
 }
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn streams_that_break_harm_nobody_in_a_cluster() {
+fn cluster_survives_broken_streams() {
     survives_streams(cluster(), false, 9);
 }
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn streams_that_break_harm_nobody_on_a_unix_socket() {
-    survives_streams(alone(), true, 3);
+fn standalone_signer_survives_broken_streams_on_a_unix_socket() {
+    survives_streams(standalone(), true, 3);
 }
 
-fn survives_handshakes(shape: Shape) {
+fn survives_handshakes(shape: ClusterSpec) {
     let (mut rig, mut bad, _) = rig(shape, false);
-    rig.play(&mut bad, handshakes::all());
+    rig.run_cases(&mut bad, handshakes::all());
     rig.finish(vec![bad]);
 }
 
+/// Invalid handshakes and frames neither crash a standalone signer nor disturb its other node.
 #[test]
-fn wrong_handshakes_and_frames_harm_nobody_alone() {
-    survives_handshakes(alone());
+fn standalone_signer_survives_invalid_handshakes_and_frames() {
+    survives_handshakes(standalone());
 }
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn wrong_handshakes_and_frames_harm_nobody_in_a_cluster() {
+fn cluster_survives_invalid_handshakes_and_frames() {
     survives_handshakes(cluster());
 }
 
-/// All at once, each by a validator of its own.
-fn survives_slowness(shape: Shape) {
+/// Runs all slow cases concurrently, each on its own node.
+fn survives_slowness(shape: ClusterSpec) {
     let cases: Vec<Case> = handshakes::slow().into_iter().chain(streams::slow()).collect();
     let listeners = cases.iter().map(|_| Listener::tcp()).collect();
     let (mut rig, bad) = Rig::new(shape, listeners);
+
     let playing: Vec<_> = cases
         .into_iter()
         .zip(bad)
         .map(|(case, mut bad)| {
             std::thread::spawn(move || {
                 println!("case: {}", case.name);
-                (case.does)(&mut bad);
+                (case.run)(&mut bad);
                 bad
             })
         })
         .collect();
-    let mut bad: Vec<Bad> = playing.into_iter().map(|thread| thread.join().unwrap()).collect();
+
+    let mut bad: Vec<MaliciousNode> =
+        playing.into_iter().map(|thread| thread.join().unwrap()).collect();
     for bad in &mut bad {
-        rig.unharmed(bad);
+        rig.assert_unharmed(bad);
     }
     rig.finish(bad);
 }
 
+/// Stalling nodes are disconnected from a standalone signer, and do not disturb its other node.
 #[test]
-fn slow_validators_harm_nobody_alone() {
-    survives_slowness(alone());
+fn standalone_signer_survives_stalling_nodes() {
+    survives_slowness(standalone());
 }
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn slow_validators_harm_nobody_in_a_cluster() {
+fn cluster_survives_stalling_nodes() {
     survives_slowness(cluster());
 }
 
-fn survives_floods(shape: Shape) {
+fn survives_floods(shape: ClusterSpec) {
     let (mut rig, mut bad, _) = rig(shape, false);
     for flood in streams::floods() {
-        let (votes, lines) = (rig.votes(), rig.log_lines());
-        let answers = during(FLOOD, || (flood.does)(&mut bad));
-        let (votes, lines) = (rig.votes() - votes, rig.log_lines() - lines);
+        let votes = rig.votes();
+        let lines = rig.log_lines();
+        let answers = repeat_for(FLOOD_DURATION, || (flood.run)(&mut bad));
+        let votes = rig.votes() - votes;
+        let lines = rig.log_lines() - lines;
         println!("{}: {answers} answers, {votes} votes, {lines} lines", flood.name);
-        let seconds = FLOOD.as_secs();
-        if let Some(most) = flood.most {
-            assert!(answers <= most * seconds + 1, "{answers} refusals in {FLOOD:?}");
+
+        let seconds = FLOOD_DURATION.as_secs();
+        if let Some(max_per_second) = flood.max_per_second {
+            assert!(
+                answers <= max_per_second * seconds + 1,
+                "{answers} refusals in {FLOOD_DURATION:?}"
+            );
         }
-        assert!(votes >= 2 * seconds, "{votes} votes of the other validator in {FLOOD:?}");
-        assert!(lines <= MOST_LINES_A_SECOND * FLOOD.as_secs() as usize, "{lines} lines");
-        rig.unharmed(&mut bad);
+        assert!(votes >= 2 * seconds, "{votes} votes of the other validator in {FLOOD_DURATION:?}");
+        assert!(
+            lines <= MAX_LOG_LINES_PER_SECOND * FLOOD_DURATION.as_secs() as usize,
+            "{lines} lines"
+        );
+        rig.assert_unharmed(&mut bad);
     }
     rig.finish(vec![bad]);
 }
 
+/// A standalone signer limits its refusals and log lines during a flood, and keeps serving its
+/// other node.
 #[test]
-fn floods_harm_nobody_alone() {
-    survives_floods(alone());
+fn standalone_signer_survives_request_floods() {
+    survives_floods(standalone());
 }
 
 #[test]
 #[ignore = "needs minutes; step: hostile"]
-fn floods_harm_nobody_in_a_cluster() {
+fn cluster_survives_request_floods() {
     survives_floods(cluster());
 }

@@ -1,4 +1,4 @@
-//! The list, as it stands in `guards.toml`.
+//! Parses the list of guards in `guards.toml`.
 
 use std::fs;
 
@@ -6,79 +6,78 @@ use serde::Deserialize;
 
 use crate::code::root;
 
-/// What is true in the copy while a guard is taken out.
-const OUT: &str = "OUT";
+/// The placeholder in `either` for the condition that the guard is disabled.
+const DISABLED_PLACEHOLDER: &str = "OUT";
 
-/// One guard.
+/// A condition in the product's code that enforces an invariant.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Guard {
-    /// Names it, for `scripts/guards NAME`.
+    /// The name for `scripts/guards NAME`.
     pub name: String,
-    /// The invariant, or what else it protects.
+    /// The invariant or other property that the guard protects.
     pub keeps: String,
-    /// What it says no to.
+    /// What the guard rejects.
     pub what: String,
-    /// Where it is.
+    /// The file that contains the guard.
     pub file: String,
-    /// The code that it is.
+    /// The guard's code.
     old: String,
-    /// What is there without it.
+    /// The code that replaces `old` when the guard is disabled.
     new: Option<String>,
-    /// Instead: both in one.
+    /// An alternative to `new`: code for both cases, which branches on `DISABLED_PLACEHOLDER`.
     either: Option<String>,
-    /// What else must be changed.
+    /// Further edits that disabling the guard requires.
     #[serde(default)]
-    also: Vec<Also>,
-    /// What fails without it: all of these.
+    also: Vec<SupportingEdit>,
+    /// The tests that must all fail without the guard.
     pub tests: Vec<Test>,
 }
 
-/// A change that does no harm by itself.
+/// A supporting edit that is harmless by itself.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Also {
-    /// The guard's own if it is not said.
+struct SupportingEdit {
+    /// Defaults to the guard's file.
     file: Option<String>,
     old: String,
     new: String,
 }
 
-/// One change of the copy.
+/// One text replacement in the scratch copy.
 pub struct Edit {
-    /// The file.
     pub file: String,
-    /// Stands there exactly once.
+    /// The text to replace, which must occur exactly once.
     pub old: String,
-    /// Comes into its place.
     pub new: String,
 }
 
-/// A test of the library, `NAME`, or of a file below `tests/processes/`, `FILE/NAME`.
+/// A library test, written `NAME`, or a test below `tests/processes/`, written `FILE/NAME`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(from = "String")]
 pub struct Test {
     /// `lib` or the file's name.
     pub file: String,
-    /// The function.
+    /// The name of the test function.
     pub name: String,
 }
 
 impl Guard {
-    /// All that is changed so that it can be taken out while the program runs.
+    /// The edits that make it possible to disable the guard at run time.
     pub fn edits(&self) -> Vec<Edit> {
         let Self { name, file, old, new, either, also, .. } = self;
-        let out = format!("crate::is_out({name:?})");
-        let both = match (new, either) {
+        let is_disabled = format!("crate::is_out({name:?})");
+        let switchable = match (new, either) {
             (Some(new), None) => {
-                let both = format!("if {out} {{ {new} }} else {{ {old} }}");
+                let switchable = format!("if {is_disabled} {{ {new} }} else {{ {old} }}");
                 let is_statement = old.trim_end().ends_with([';', '}']);
-                if is_statement { both } else { format!("({both})") }
+                if is_statement { switchable } else { format!("({switchable})") }
             }
-            (None, Some(either)) => either.replace(OUT, &out),
+            (None, Some(either)) => either.replace(DISABLED_PLACEHOLDER, &is_disabled),
             _ => panic!("{name}: one of `new` and `either`"),
         };
-        let own = Edit { file: file.clone(), old: old.clone(), new: both };
+
+        let own = Edit { file: file.clone(), old: old.clone(), new: switchable };
         let also = also.iter().map(|also| Edit {
             file: also.file.as_ref().unwrap_or(file).clone(),
             old: also.old.clone(),
@@ -101,7 +100,7 @@ struct File {
     guard: Vec<Guard>,
 }
 
-/// All of them, in the order of the list.
+/// All guards, in the order of the list.
 pub fn guards() -> Vec<Guard> {
     let text = fs::read_to_string(root().join("tests/guards/guards.toml")).unwrap();
     toml::from_str::<File>(&text).unwrap_or_else(|error| panic!("{error}")).guard

@@ -1,6 +1,8 @@
-//! A copy of the project in which each guard can be taken out while the program runs, so that one build does
-//! for all. It has a target directory of its own: no program that could be run without its guards ever
-//! lies where somebody would look for one.
+//! A copy of the project in which any guard can be disabled at run time, so that one build serves
+//! for all guards.
+//!
+//! The copy has its own target directory, so that a binary with switchable guards can never be
+//! mistaken for the real one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -12,17 +14,18 @@ use std::time::{Duration, Instant};
 use super::list::{Edit, Guard, Test, guards};
 use crate::code::root;
 
-/// Minutes on a machine that does nothing else.
-const LONGEST_BUILD: Duration = Duration::from_mins(40);
-/// Tests that a missing guard brings to wait for ever have failed.
-const LONGEST_RUN: Duration = Duration::from_mins(2);
+/// The build takes minutes even on an idle machine.
+const BUILD_TIMEOUT: Duration = Duration::from_mins(40);
+/// Tests that hang without their guard count as failed after this time.
+const RUN_TIMEOUT: Duration = Duration::from_mins(2);
 /// The run with all guards in place has dozens of tests from one file.
 const BASELINE_TIMEOUT: Duration = Duration::from_mins(20);
 
-/// Names the guard that is out, or several with `+` between them; not one of the names that the tests hide from the programs they start.
-const VARIABLE: &str = "GUARD_TAKEN_OUT";
+/// The variable that names the disabled guard, or several joined by `+`. It has no `COSIGNER_`
+/// prefix, because the tests hide such variables from the processes that they start.
+const DISABLED_GUARD_VARIABLE: &str = "GUARD_TAKEN_OUT";
 
-/// At the end of each `lib.rs` of the copy.
+/// The code that is appended to each `lib.rs` of the copy.
 const SWITCH: &str = r#"
 /// Whether a guard is taken out.
 pub(crate) fn is_out(guard: &str) -> bool {
@@ -35,58 +38,62 @@ pub struct Scratch {
     tree: PathBuf,
     target: PathBuf,
     log: PathBuf,
-    /// Those that hold the tests.
-    programs: Vec<(String, PathBuf)>,
+    /// The name and path of each test binary.
+    binaries: Vec<(String, PathBuf)>,
 }
 
-/// What a run of tests came to.
-pub struct Ran {
-    /// The names of those that failed.
+/// The result of running some tests.
+pub struct TestRun {
+    /// The names of the tests that failed.
     pub failed: BTreeSet<String>,
-    /// They did not end, or ended the process.
-    pub broke: Option<&'static str>,
+    /// The reason, if the run timed out or the process exited without reporting a failed test.
+    pub aborted: Option<&'static str>,
 }
 
 impl Scratch {
-    /// The project as it stands in the working tree, with every guard to take out, and the tests of those
-    /// that are chosen.
+    /// Copies the working tree with a switch for every guard, and builds the tests of the `chosen`
+    /// guards.
     pub fn build(chosen: &[Guard]) -> Self {
         let mut scratch = Self::copy();
         scratch.borrow_dependencies(&our_target());
         let files = chosen.iter().flat_map(|guard| &guard.tests).map(|test| test.file.as_str());
-        scratch.make_programs(&files.collect());
+        scratch.build_test_binaries(&files.collect());
         scratch
     }
 
-    /// The same, not built.
+    /// Copies the working tree with a switch for every guard, without building it.
     pub fn copy() -> Self {
         let place = our_target().join("guards");
-        let (tree, target) = (place.join("tree"), place.join("target"));
-        let (log, programs) = (place.join("log"), Vec::new());
+        let tree = place.join("tree");
+        let target = place.join("target");
+        let log = place.join("log");
+        let programs = Vec::new();
         fs::create_dir_all(&tree).unwrap();
-        let scratch = Self { tree, target, log, programs };
+        let scratch = Self { tree, target, log, binaries: programs };
         scratch.copy_all(&guards());
         scratch
     }
 
-    /// A file of the copy.
+    /// Reads a file of the copy.
     pub fn read(&self, file: &str) -> String {
         fs::read_to_string(self.tree.join(file)).unwrap()
     }
 
-    /// What was built of other packages need not be built again.
+    /// Copies the compiled dependencies from our target directory, to avoid building them again.
     fn borrow_dependencies(&self, ours: &Path) {
-        let (from, to) = (ours.join("debug"), self.target.join("debug"));
+        let from = ours.join("debug");
+        let to = self.target.join("debug");
         if to.exists() || !from.join("deps").exists() {
             return;
         }
+
         for part in ["deps", "build", ".fingerprint"] {
             fs::create_dir_all(to.join(part)).unwrap();
             for entry in fs::read_dir(from.join(part)).unwrap() {
                 let path = entry.unwrap().path();
                 let name = path.file_name().unwrap().to_str().unwrap();
-                let is_program = path.is_file() && path.extension().is_none();
-                if !name.contains("cosigner") && !is_program {
+                let is_binary = path.is_file() && path.extension().is_none();
+                if !name.contains("cosigner") && !is_binary {
                     let copied =
                         Command::new("cp").arg("-a").arg(&path).arg(to.join(part)).status();
                     assert!(copied.unwrap().success(), "cp {}", path.display());
@@ -100,6 +107,7 @@ impl Scratch {
         for edit in guards.iter().flat_map(Guard::edits) {
             edits.entry(edit.file.clone()).or_default().push(edit);
         }
+
         let files = self.files();
         for file in &files {
             let from = root().join(file);
@@ -110,19 +118,21 @@ impl Scratch {
             if file.ends_with("src/lib.rs") {
                 content = [b"#![allow(unused)]\n", content.as_slice(), SWITCH.as_bytes()].concat();
             }
+
             let to = self.tree.join(file);
-            // A file that has not changed keeps its time, or all would be built again.
-            if fs::read(&to).is_ok_and(|there| there == content) {
+            // Do not touch an unchanged file, or Cargo would rebuild everything.
+            if fs::read(&to).is_ok_and(|existing| existing == content) {
                 continue;
             }
             fs::create_dir_all(to.parent().unwrap()).unwrap();
             fs::write(&to, content).unwrap();
             fs::set_permissions(&to, fs::metadata(from).unwrap().permissions()).unwrap();
         }
+
         self.remove_all_but(&files);
     }
 
-    /// Everything that is, or would be, under version control.
+    /// All files that Git tracks or does not ignore.
     fn files(&self) -> BTreeSet<String> {
         let listed = Command::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -136,13 +146,13 @@ impl Scratch {
     }
 
     fn remove_all_but(&self, files: &BTreeSet<String>) {
-        let mut waiting = vec![self.tree.clone()];
-        while let Some(directory) = waiting.pop() {
+        let mut pending = vec![self.tree.clone()];
+        while let Some(directory) = pending.pop() {
             for entry in fs::read_dir(directory).unwrap() {
                 let path = entry.unwrap().path();
                 let name = path.strip_prefix(&self.tree).unwrap().to_str().unwrap();
                 if path.is_dir() {
-                    waiting.push(path);
+                    pending.push(path);
                 } else if !files.contains(name) {
                     fs::remove_file(path).unwrap();
                 }
@@ -150,65 +160,71 @@ impl Scratch {
         }
     }
 
-    fn make_programs(&mut self, files: &BTreeSet<&str>) {
+    fn build_test_binaries(&mut self, files: &BTreeSet<&str>) {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["test", "--locked", "--no-run", "--target-dir"]).arg(&self.target);
-        for program in files.iter().map(|file| program_of(file)).collect::<BTreeSet<_>>() {
-            match program {
+        for binary in files.iter().map(|file| binary_of(file)).collect::<BTreeSet<_>>() {
+            match binary {
                 "lib" => cargo.arg("--lib"),
                 name => cargo.args(["--test", name]),
             };
         }
-        // Debug information only takes time.
+        // Debug information would only slow the build down.
         cargo.env_remove("CARGO_TARGET_DIR").env("CARGO_PROFILE_DEV_DEBUG", "0");
         cargo.env("CARGO_TERM_COLOR", "never");
-        let (ended, said) = self.run_bounded(cargo, LONGEST_BUILD);
-        assert!(ended.is_some_and(|status| status.success()), "{said}");
-        // `Executable unittests src/lib.rs (PATH)`, `Executable tests/NAME/main.rs (PATH)`.
-        for line in said.lines().filter_map(|line| line.trim().strip_prefix("Executable ")) {
+
+        let (exit_status, output) = self.run_bounded(cargo, BUILD_TIMEOUT);
+        assert!(exit_status.is_some_and(|status| status.success()), "{output}");
+
+        // Cargo prints `Executable unittests src/lib.rs (PATH)` or `Executable tests/NAME/main.rs
+        // (PATH)`.
+        for line in output.lines().filter_map(|line| line.trim().strip_prefix("Executable ")) {
             let (source, path) = line.trim_end_matches(')').split_once(" (").unwrap();
             let source = source.trim_end_matches("/main.rs");
             let name = source.rsplit(['/', ' ']).next().unwrap().trim_end_matches(".rs");
-            self.programs.push((name.to_owned(), self.tree.join(path)));
+            self.binaries.push((name.to_owned(), self.tree.join(path)));
         }
     }
 
-    /// Runs tests of one file, without the guard of this name, or with all of them.
-    pub fn run(&self, file: &str, tests: &[&Test], out: Option<&str>) -> Ran {
-        let mut all = Ran { failed: BTreeSet::new(), broke: None };
+    /// Runs tests from one file, with the `disabled` guard switched off, or with all guards if it
+    /// is `None`.
+    pub fn run(&self, file: &str, tests: &[&Test], disabled: Option<&str>) -> TestRun {
+        let mut combined = TestRun { failed: BTreeSet::new(), aborted: None };
         // Both crates have a library.
-        for (_, program) in self.programs.iter().filter(|(name, _)| name == program_of(file)) {
-            let Ran { failed, broke } = self.run_program(program, tests, out);
-            all.failed.extend(failed);
-            all.broke = all.broke.or(broke);
+        for (_, binary) in self.binaries.iter().filter(|(name, _)| name == binary_of(file)) {
+            let TestRun { failed, aborted: broke } = self.run_binary(binary, tests, disabled);
+            combined.failed.extend(failed);
+            combined.aborted = combined.aborted.or(broke);
         }
-        all
+        combined
     }
 
-    fn run_program(&self, program: &Path, tests: &[&Test], out: Option<&str>) -> Ran {
+    fn run_binary(&self, program: &Path, tests: &[&Test], disabled: Option<&str>) -> TestRun {
         let mut program = Command::new(program);
         program.args(tests.iter().map(|test| &test.name));
-        match out {
-            Some(guard) => program.env(VARIABLE, guard),
-            None => program.env_remove(VARIABLE),
+        match disabled {
+            Some(guard) => program.env(DISABLED_GUARD_VARIABLE, guard),
+            None => program.env_remove(DISABLED_GUARD_VARIABLE),
         };
-        let timeout = if out.is_some() { LONGEST_RUN } else { BASELINE_TIMEOUT };
-        let (ended, said) = self.run_bounded(program, timeout);
-        let failed = said.lines().filter_map(|line| line.strip_suffix(" ... FAILED"));
+        let timeout = if disabled.is_some() { RUN_TIMEOUT } else { BASELINE_TIMEOUT };
+        let (exit_status, output) = self.run_bounded(program, timeout);
+
+        let failed = output.lines().filter_map(|line| line.strip_suffix(" ... FAILED"));
         let failed = failed.filter_map(|line| line.strip_prefix("test ")?.rsplit("::").next());
         let failed: BTreeSet<String> = failed.map(str::to_owned).collect();
-        let broke = match ended {
+        let broke = match exit_status {
             None => Some("did not end"),
             Some(status) if !status.success() && failed.is_empty() => Some("ended the process"),
             Some(_) => None,
         };
-        Ran { failed, broke }
+        TestRun { failed, aborted: broke }
     }
 
-    /// `None` if it did not end in time; and what it said.
-    fn run_bounded(&self, mut command: Command, longest: Duration) -> (Option<ExitStatus>, String) {
+    /// Runs a command, and returns its exit status and output. The status is `None` after a
+    /// timeout.
+    fn run_bounded(&self, mut command: Command, timeout: Duration) -> (Option<ExitStatus>, String) {
         let log = File::create(&self.log).unwrap();
-        // What cargo tells this test would name the programs of the working tree, not of the copy.
+        // These variables from Cargo name the working tree's binaries, not the copy's.
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_some_and(|name| name.starts_with("CARGO_BIN_EXE_")) {
                 command.env_remove(name);
@@ -216,12 +232,13 @@ impl Scratch {
         }
         command.current_dir(&self.tree).stdin(Stdio::null()).process_group(0);
         command.stdout(log.try_clone().unwrap()).stderr(log);
+
         let mut child = command.spawn().unwrap();
-        let until = Instant::now() + longest;
-        let ended = loop {
+        let deadline = Instant::now() + timeout;
+        let exit_status = loop {
             match child.try_wait().unwrap() {
                 Some(status) => break Some(status),
-                None if Instant::now() > until => {
+                None if Instant::now() > deadline => {
                     let group = rustix::process::Pid::from_child(&child);
                     let _ =
                         rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
@@ -231,7 +248,7 @@ impl Scratch {
                 None => std::thread::sleep(Duration::from_millis(20)),
             }
         };
-        (ended, String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned())
+        (exit_status, String::from_utf8_lossy(&fs::read(&self.log).unwrap()).into_owned())
     }
 }
 
@@ -245,28 +262,30 @@ fn our_target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from)
 }
 
-/// The program that holds a file of tests.
-fn program_of(file: &str) -> &'static str {
+/// The test binary that contains the tests of `file`.
+fn binary_of(file: &str) -> &'static str {
     if file == "lib" { "lib" } else { "processes" }
 }
 
-/// All edits at their places in the text as it was.
+/// Applies all edits, each located in the original text.
 fn edited(text: String, edits: &[Edit]) -> String {
-    let mut places: Vec<(usize, &Edit)> = Vec::new();
+    let mut positions: Vec<(usize, &Edit)> = Vec::new();
     for edit in edits {
         let mut found = text.match_indices(&edit.old);
-        let (Some((at, _)), None) = (found.next(), found.next()) else {
+        let (Some((offset, _)), None) = (found.next(), found.next()) else {
             panic!("{}: see scripts/guards --check", edit.file)
         };
-        places.push((at, edit));
+        positions.push((offset, edit));
     }
-    places.sort_by_key(|(at, _)| *at);
-    let (mut done, mut from) = (String::new(), 0);
-    for (at, edit) in places {
-        assert!(from <= at, "{}: two guards share code", edit.file);
-        done.push_str(&text[from..at]);
-        done.push_str(&edit.new);
-        from = at + edit.old.len();
+    positions.sort_by_key(|(offset, _)| *offset);
+
+    let mut result = String::new();
+    let mut from = 0;
+    for (offset, edit) in positions {
+        assert!(from <= offset, "{}: two guards share code", edit.file);
+        result.push_str(&text[from..offset]);
+        result.push_str(&edit.new);
+        from = offset + edit.old.len();
     }
-    done + &text[from..]
+    result + &text[from..]
 }

@@ -1,4 +1,4 @@
-//! Key generation and resharing: what comes out signs, and every cheat is named.
+//! Tests that DKG and resharing produce working shares, and identify every malicious dealer.
 
 use curve25519_dalek::scalar::Scalar;
 use serde_json::Value;
@@ -29,12 +29,13 @@ fn reshare(from: &Dealt, dealers: &[u64], t: u16, receivers: &[u64]) -> Plan {
     Plan::reshare([7; 32], threshold, ids(receivers), &key(from), &dealers).unwrap()
 }
 
-/// What all dealers of the plan deal.
+/// Runs every dealer of the plan.
 fn deal_all(plan: &Plan, from: Option<&Dealt>) -> (Dealings, Parts) {
-    let (mut dealings, mut parts) = (Dealings::new(), Parts::new());
+    let mut dealings = Dealings::new();
+    let mut parts = Parts::new();
     for dealer in plan.dealers() {
         let share = from.map(|from| &from.shares[&dealer]);
-        let rng = &mut Seeded::new(dealer.get().into());
+        let rng = &mut SeededRng::new(dealer.get().into());
         let (dealing, dealt) = plan.deal(dealer, share, rng).unwrap();
         dealings.insert(dealer, dealing);
         for (receiver, part) in dealt {
@@ -49,16 +50,18 @@ fn new_shares(plan: &Plan, from: Option<&Dealt>, threshold: Threshold) -> Dealt 
     let (dealings, parts) = deal_all(plan, from);
     let transcript = plan.transcript(dealings).unwrap();
     let share = |(receiver, parts)| (receiver, transcript.signing_share(receiver, &parts).unwrap());
-    let made = Dealt {
+
+    let result = Dealt {
         public_key: transcript.public_key().clone(),
         shares: parts.into_iter().map(share).collect(),
         verifying_shares: transcript.verifying_shares().clone(),
         threshold,
     };
-    for (receiver, share) in &made.shares {
-        assert_eq!(share.verifying_share(), made.verifying_shares[receiver]);
+
+    for (receiver, share) in &result.shares {
+        assert_eq!(share.verifying_share(), result.verifying_shares[receiver]);
     }
-    made
+    result
 }
 
 fn signs(dealt: &Dealt, signers: &[u64]) -> bool {
@@ -67,33 +70,34 @@ fn signs(dealt: &Dealt, signers: &[u64]) -> bool {
 }
 
 #[test]
-fn members_make_a_key_together_that_any_t_of_them_sign_with() {
-    let made = new_shares(&new_key(2, 3), None, Threshold::new(2, 3).unwrap());
-    assert!(signs(&made, &[1, 2]) && signs(&made, &[3, 1]) && !signs(&made, &[2]));
-    let made = new_shares(&new_key(3, 5), None, Threshold::new(3, 5).unwrap());
-    assert!(signs(&made, &[5, 2, 4]) && !signs(&made, &[5, 2]));
+fn dkg_generates_a_key_that_needs_a_threshold_to_sign() {
+    let generated = new_shares(&new_key(2, 3), None, Threshold::new(2, 3).unwrap());
+    assert!(signs(&generated, &[1, 2]) && signs(&generated, &[3, 1]) && !signs(&generated, &[2]));
+    let generated = new_shares(&new_key(3, 5), None, Threshold::new(3, 5).unwrap());
+    assert!(signs(&generated, &[5, 2, 4]) && !signs(&generated, &[5, 2]));
 }
 
 #[test]
-fn a_key_goes_on_under_new_shares_thresholds_and_members() {
+fn reshare_keeps_the_key_across_threshold_and_membership_changes() {
     let first = dealt(2, 3);
-    // Renewed; then to more members, without one of the old; then back.
+    // Reshare among the same members, then to five members without member 2, then back to 2-of-3.
     let renewed =
         new_shares(&reshare(&first, &[1, 3], 2, &[1, 2, 3]), Some(&first), first.threshold);
     let wide = Threshold::new(3, 5).unwrap();
     let more = reshare(&renewed, &[1, 2], 3, &[1, 3, 4, 5, 6]);
     let more = new_shares(&more, Some(&renewed), wide);
     let back = new_shares(&reshare(&more, &[3, 4, 6], 2, &[1, 2, 6]), Some(&more), first.threshold);
-    for (made, few, enough) in
+
+    for (reshared, few, enough) in
         [(&renewed, &[2][..], &[1, 2][..]), (&more, &[3, 6], &[3, 5, 6]), (&back, &[2], &[2, 6])]
     {
-        assert_eq!(made.public_key, first.public_key);
-        assert!(signs(made, enough) && !signs(made, few));
+        assert_eq!(reshared.public_key, first.public_key);
+        assert!(signs(reshared, enough) && !signs(reshared, few));
     }
 }
 
 #[test]
-fn shares_from_before_and_after_do_not_combine() {
+fn shares_from_before_and_after_a_reshare_do_not_combine() {
     let first = dealt(2, 3);
     let mut mixed =
         new_shares(&reshare(&first, &[1, 2], 2, &[1, 2, 3]), Some(&first), first.threshold);
@@ -104,7 +108,7 @@ fn shares_from_before_and_after_do_not_combine() {
 }
 
 #[test]
-fn the_hash_tells_every_difference() {
+fn transcript_hash_differs_for_different_plans() {
     let first = dealt(2, 3);
     let hash = |plan: &Plan, from: Option<&Dealt>| {
         *plan.transcript(deal_all(plan, from).0).unwrap().hash()
@@ -119,39 +123,43 @@ fn the_hash_tells_every_difference() {
         hash(&reshare(&first, &[1, 2], 2, &[1, 2, 3]), Some(&first)),
         hash(&reshare(&first, &[1, 3], 2, &[1, 2, 3]), Some(&first)),
     ]);
+
     assert_eq!(hashes.len(), 6);
     assert_eq!(hash(&new_key(2, 3), None), hash(&new_key(2, 3), None));
 }
 
 #[test]
-fn a_plan_needs_its_members_and_holders_of_the_key() {
+fn dkg_plan_rejects_wrong_receivers_and_invalid_dealers() {
     let first = dealt(2, 3);
     let threshold = Threshold::new(2, 3).unwrap();
     for receivers in [&[1, 2][..], &[1, 2, 3, 4]] {
         let refused = Plan::new_key([7; 32], threshold, ids(receivers)).unwrap_err();
         assert!(matches!(refused, DkgError::Receivers { .. }), "{refused}");
     }
-    let alone = Plan::new_key([7; 32], Threshold::new(1, 1).unwrap(), ids(&[1]));
-    assert!(matches!(alone, Err(DkgError::Receivers { .. })));
+    let single = Plan::new_key([7; 32], Threshold::new(1, 1).unwrap(), ids(&[1]));
+    assert!(matches!(single, Err(DkgError::Receivers { .. })));
 
     let plan = |dealers: &[(u64, u64)]| {
-        let share = |(dealer, of): &(u64, u64)| (id(*dealer), first.verifying_shares[&id(*of)]);
+        let share =
+            |(dealer, owner): &(u64, u64)| (id(*dealer), first.verifying_shares[&id(*owner)]);
         let dealers = dealers.iter().map(share).collect();
         Plan::reshare([7; 32], threshold, ids(&[1, 2, 3]), &key(&first), &dealers).err()
     };
+
     assert_eq!(plan(&[(1, 1), (2, 2)]), None);
     assert_eq!(plan(&[(1, 1)]), Some(DkgError::NotTheKey(ids(&[1]))));
     assert_eq!(plan(&[(1, 1), (2, 3)]), Some(DkgError::NotTheKey(ids(&[1, 2]))));
 }
 
 #[test]
-fn nothing_is_dealt_without_the_own_share_or_randomness() {
+fn dkg_dealing_requires_a_valid_dealer_and_a_working_rng() {
     let first = dealt(2, 3);
     let plan = reshare(&first, &[1, 2], 2, &[1, 2, 3]);
     let deal = |plan: &Plan, me, share: Option<u64>| {
-        let share = share.map(|of| &first.shares[&id(of)]);
-        plan.deal(id(me), share, &mut Seeded::new(1)).err()
+        let share = share.map(|owner| &first.shares[&id(owner)]);
+        plan.deal(id(me), share, &mut SeededRng::new(1)).err()
     };
+
     assert_eq!(deal(&plan, 1, Some(1)), None);
     for (me, share) in [(1, Some(2)), (1, None), (3, Some(3))] {
         assert_eq!(deal(&plan, me, share), Some(DkgError::NotADealer(id(me))));
@@ -159,21 +167,22 @@ fn nothing_is_dealt_without_the_own_share_or_randomness() {
     for (me, share) in [(4, None), (1, Some(1))] {
         assert_eq!(deal(&new_key(2, 3), me, share), Some(DkgError::NotADealer(id(me))));
     }
-    let broken = |rng: &mut Broken| new_key(2, 3).deal(id(1), None, rng).err();
-    assert!(matches!(broken(&mut Broken::Fails), Some(DkgError::Randomness(_))));
+
+    let broken = |rng: &mut BrokenRng| new_key(2, 3).deal(id(1), None, rng).err();
+    assert!(matches!(broken(&mut BrokenRng::Fails), Some(DkgError::Randomness(_))));
     for byte in [0, 9] {
-        assert_eq!(broken(&mut Broken::Repeats(byte)), Some(DkgError::NotRandom));
+        assert_eq!(broken(&mut BrokenRng::Repeats(byte)), Some(DkgError::NotRandom));
     }
 }
 
-/// Who is named for what if `spoil` has changed the dealings.
-fn named(
+/// Builds the transcript after `tamper` has changed the dealings.
+fn tampered_transcript(
     plan: &Plan,
     from: Option<&Dealt>,
-    spoil: impl FnOnce(&mut Dealings),
+    tamper: impl FnOnce(&mut Dealings),
 ) -> Result<Transcript, DkgError> {
     let mut dealings = deal_all(plan, from).0;
-    spoil(&mut dealings);
+    tamper(&mut dealings);
     plan.transcript(dealings)
 }
 
@@ -182,48 +191,58 @@ fn invalid(member: u64, fault: DkgFault) -> DkgError {
 }
 
 #[test]
-fn whoever_deals_something_else_is_named() {
+fn dkg_identifies_the_dealer_of_an_invalid_dealing() {
     let first = dealt(2, 3);
-    let (fresh, moved) = (new_key(2, 3), reshare(&first, &[1, 2], 2, &[1, 2, 3]));
-    // Somebody else's dealing: its proof is for another member, its share another one.
+    let fresh = new_key(2, 3);
+    let moved = reshare(&first, &[1, 2], 2, &[1, 2, 3]);
+
+    // A copy of another dealer's dealing has that dealer's proof and share.
     let copied = |dealings: &mut Dealings| {
         let copy = dealings[&id(1)].clone();
         dealings.insert(id(2), copy);
     };
-    assert_eq!(named(&fresh, None, copied).unwrap_err(), invalid(2, DkgFault::Proof));
-    let refused = named(&moved, Some(&first), copied).unwrap_err();
+    assert_eq!(tampered_transcript(&fresh, None, copied).unwrap_err(), invalid(2, DkgFault::Proof));
+    let refused = tampered_transcript(&moved, Some(&first), copied).unwrap_err();
     assert_eq!(refused, invalid(2, DkgFault::NotItsShare));
     assert_eq!(
         refused.to_string(),
         "cosigner 2 contributed something other than its own share of the key"
     );
-    // For another threshold.
+
+    // A dealing for another threshold.
     let higher = |dealings: &mut Dealings| {
         dealings.insert(id(2), deal_all(&new_key(3, 3), None).0.remove(&id(2)).unwrap());
     };
-    assert_eq!(named(&fresh, None, higher).unwrap_err(), invalid(2, DkgFault::Threshold));
-    // Too few, and one too many.
+    assert_eq!(
+        tampered_transcript(&fresh, None, higher).unwrap_err(),
+        invalid(2, DkgFault::Threshold)
+    );
+
+    // One dealer is missing, and one is unexpected.
     let other = |dealings: &mut Dealings| {
         let dealing = dealings.remove(&id(2)).unwrap();
         dealings.insert(id(4), dealing);
     };
-    let refused = named(&fresh, None, other).unwrap_err();
+    let refused = tampered_transcript(&fresh, None, other).unwrap_err();
     assert_eq!(refused, DkgError::WrongDealers { missing: ids(&[2]), foreign: ids(&[4]) });
 }
 
 #[test]
-fn a_false_part_is_seen_by_its_receiver_and_by_whoever_is_shown_it() {
+fn invalid_share_part_is_detected_by_receiver_and_third_parties() {
     let plan = new_key(2, 3);
     let (dealings, mut parts) = deal_all(&plan, None);
     let transcript = plan.transcript(dealings).unwrap();
     let mut own = parts.remove(&id(1)).unwrap();
-    let of_another = parts.remove(&id(3)).unwrap().remove(&id(2)).unwrap();
-    assert!(transcript.accepts(id(2), id(3), &of_another));
-    assert!(!transcript.accepts(id(2), id(1), &of_another));
-    assert!(!transcript.accepts(id(4), id(1), &of_another), "who is no dealer");
-    own.insert(id(2), of_another);
+
+    let foreign_part = parts.remove(&id(3)).unwrap().remove(&id(2)).unwrap();
+    assert!(transcript.accepts(id(2), id(3), &foreign_part));
+    assert!(!transcript.accepts(id(2), id(1), &foreign_part));
+    assert!(!transcript.accepts(id(4), id(1), &foreign_part), "who is no dealer");
+
+    own.insert(id(2), foreign_part);
     let refused = transcript.signing_share(id(1), &own).err();
     assert_eq!(refused, Some(invalid(2, DkgFault::Part)));
+
     own.remove(&id(2));
     let refused = transcript.signing_share(id(1), &own).err();
     let missing = DkgError::WrongDealers { missing: ids(&[2]), foreign: ids(&[]) };
@@ -231,19 +250,22 @@ fn a_false_part_is_seen_by_its_receiver_and_by_whoever_is_shown_it() {
 }
 
 #[test]
-fn a_dealing_travels_as_bytes_of_one_length() {
+fn dealing_encoding_round_trips_and_rejects_invalid_bytes() {
     let first = dealt(2, 3);
-    let (fresh, moved) = (new_key(2, 3), reshare(&first, &[1, 2], 2, &[1, 2, 3]));
+    let fresh = new_key(2, 3);
+    let moved = reshare(&first, &[1, 2], 2, &[1, 2, 3]);
     for (plan, from) in [(&fresh, None), (&moved, Some(&first))] {
         let dealing = deal_all(plan, from).0.remove(&id(1)).unwrap();
         let bytes = dealing.to_bytes();
         assert_eq!(bytes.len(), 128);
         assert_eq!(Dealing::from_bytes(plan, &bytes), Ok(dealing));
+
         let longer = [bytes.as_slice(), &[0]].concat();
         for wrong in [&bytes[1..], &bytes[..40], &longer] {
             assert_eq!(Dealing::from_bytes(plan, wrong), Err(DkgFault::Threshold));
         }
-        // The identity, and a point of order 8 beside a good one.
+
+        // The identity as the first commitment.
         let mut identity = bytes.clone();
         identity[..32].copy_from_slice(&[&[1][..], &[0; 31]].concat());
         assert!(matches!(Dealing::from_bytes(plan, &identity), Err(DkgFault::Point(_))));
@@ -251,26 +273,27 @@ fn a_dealing_travels_as_bytes_of_one_length() {
 }
 
 #[test]
-fn a_proof_holds_for_its_dealer_and_nothing_else() {
+fn dkg_rejects_a_tampered_dealer_proof() {
     let first = dealt(2, 3);
     for (plan, from) in
         [(new_key(2, 3), None), (reshare(&first, &[1, 2], 2, &[1, 2, 3]), Some(&first))]
     {
         let (mut dealings, _) = deal_all(&plan, from);
+
         let bytes = dealings[&id(1)].to_bytes();
-        for at in [64, 96, 127] {
+        for offset in [64, 96, 127] {
             let mut changed = bytes.clone();
-            changed[at] ^= 0x10;
+            changed[offset] ^= 0x10;
             dealings.insert(id(1), Dealing::from_bytes(&plan, &changed).unwrap());
             let refused = plan.transcript(dealings.clone()).unwrap_err();
-            assert_eq!(refused, invalid(1, DkgFault::Proof), "byte {at}");
+            assert_eq!(refused, invalid(1, DkgFault::Proof), "byte {offset}");
         }
     }
 }
 
-/// The key generation that `frost-core` tests itself with.
+/// Uses the DKG test vectors of `frost-core`.
 #[test]
-fn reproduces_the_key_generation_of_other_implementations() {
+fn dkg_matches_the_frost_core_test_vectors() {
     let vectors: Value = serde_json::from_str(ZF).unwrap();
     let inputs = &vectors["inputs"];
     let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
@@ -282,10 +305,13 @@ fn reproduces_the_key_generation_of_other_implementations() {
         let all = commitments.iter().chain([&input["proof_of_knowledge"]]).flat_map(bytes);
         (member, Dealing::from_bytes(&plan, &all.collect::<Vec<u8>>()).unwrap())
     };
+
     let transcript = plan.transcript(members().map(dealing).collect()).unwrap();
     assert_eq!(transcript.public_key().as_bytes(), bytes(&inputs["verifying_key"]));
+
     for (me, input) in members() {
-        // Each entry has the parts that the member got. Its own is its polynomial at its id.
+        // Each entry lists the parts received from the other members. The member's own part is its
+        // polynomial evaluated at its ID.
         let scalar = |name: &str| {
             let bytes = bytes(&input[name]).try_into().unwrap();
             Option::<Scalar>::from(Scalar::from_canonical_bytes(bytes)).unwrap()
@@ -295,6 +321,7 @@ fn reproduces_the_key_generation_of_other_implementations() {
         let others = input["signing_shares"].as_object().unwrap();
         let others = others.iter().map(|(from, value)| (id(from.parse().unwrap()), part(value)));
         let parts = others.chain([(me, own)]).collect();
+
         let share = transcript.signing_share(me, &parts).unwrap();
         assert_eq!(share.to_bytes().as_slice(), bytes(&input["signing_share"]));
         let public = transcript.verifying_shares()[&me].to_bytes();

@@ -1,9 +1,9 @@
-//! Public shares tell their threshold, and whether they are those of a key.
+//! Tests of deriving the threshold from public shares, and of detecting shares of another key.
 
 use super::*;
 
 fn dealt(seed: u8, t: u16, n: u16) -> Dealt {
-    deal(&[seed; 32], Threshold::new(t, n).unwrap(), &mut Seeded::new(seed.into())).unwrap()
+    deal(&[seed; 32], Threshold::new(t, n).unwrap(), &mut SeededRng::new(seed.into())).unwrap()
 }
 
 fn key(dealt: &Dealt) -> VerifyingKey {
@@ -15,7 +15,7 @@ fn id(number: u64) -> MemberId {
 }
 
 #[test]
-fn shares_tell_how_many_of_them_sign() {
+fn threshold_is_derived_from_the_verifying_shares() {
     for (t, n) in [(2, 2), (2, 3), (3, 3), (3, 4), (3, 5), (5, 5), (4, 7), (8, 15)] {
         let dealt = dealt(1, t, n);
         assert_eq!(threshold_of(&key(&dealt), &dealt.verifying_shares), Some(t), "{t} of {n}");
@@ -23,29 +23,45 @@ fn shares_tell_how_many_of_them_sign() {
 }
 
 #[test]
-fn shares_that_are_not_all_of_this_key_tell_nothing() {
+fn inconsistent_verifying_shares_yield_no_threshold() {
     let (dealt, other) = (dealt(1, 3, 5), dealt(2, 3, 5));
-    let of = |key: &VerifyingKey, change: &dyn Fn(&mut BTreeMap<MemberId, VerifyingShare>)| {
-        let mut shares = dealt.verifying_shares.clone();
-        change(&mut shares);
-        threshold_of(key, &shares)
-    };
-    assert_eq!(of(&key(&other), &|_| ()), None, "another public key");
-    assert_eq!(of(&key(&dealt), &|shares| shares.clear()), None);
-    assert_eq!(of(&key(&dealt), &|shares| shares.retain(|member, _| *member < id(3))), None);
+    let threshold_after =
+        |key: &VerifyingKey, change: &dyn Fn(&mut BTreeMap<MemberId, VerifyingShare>)| {
+            let mut shares = dealt.verifying_shares.clone();
+            change(&mut shares);
+            threshold_of(key, &shares)
+        };
+
+    assert_eq!(threshold_after(&key(&other), &|_| ()), None, "another public key");
+    assert_eq!(threshold_after(&key(&dealt), &|shares| shares.clear()), None);
+    assert_eq!(
+        threshold_after(&key(&dealt), &|shares| shares.retain(|member, _| *member < id(3))),
+        None
+    );
+
     for member in 1..=5 {
         let foreign = other.verifying_shares[&id(member)];
         let change = |shares: &mut BTreeMap<_, _>| {
             shares.insert(id(member), foreign);
         };
-        assert_eq!(of(&key(&dealt), &change), None, "member {member} has that of another key");
-        for with in (1..=5).filter(|with| *with != member) {
+        assert_eq!(
+            threshold_after(&key(&dealt), &change),
+            None,
+            "member {member} has that of another key"
+        );
+
+        for partner in (1..=5).filter(|partner| *partner != member) {
             let swap = |shares: &mut BTreeMap<_, _>| {
-                let [one, two] = [member, with].map(|it| dealt.verifying_shares[&id(it)]);
+                let [one, two] =
+                    [member, partner].map(|number| dealt.verifying_shares[&id(number)]);
                 shares.insert(id(member), two);
-                shares.insert(id(with), one);
+                shares.insert(id(partner), one);
             };
-            assert_eq!(of(&key(&dealt), &swap), None, "{member} and {with} are swapped");
+            assert_eq!(
+                threshold_after(&key(&dealt), &swap),
+                None,
+                "{member} and {partner} are swapped"
+            );
         }
     }
 }

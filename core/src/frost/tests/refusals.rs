@@ -1,4 +1,4 @@
-//! Everything that must not pass.
+//! Tests that invalid points, shares and signatures are rejected.
 
 use curve25519_dalek::constants::{ED25519_BASEPOINT_POINT, EIGHT_TORSION};
 use curve25519_dalek::scalar::Scalar;
@@ -41,10 +41,8 @@ fn bad_points() -> Vec<([u8; 32], PointFault)> {
         (minus_zero, PointFault::NotCanonical),
     ];
     for torsion in EIGHT_TORSION {
-        let fault = match torsion == EIGHT_TORSION[0] {
-            true => PointFault::Identity,
-            false => PointFault::Torsion,
-        };
+        let fault =
+            if torsion == EIGHT_TORSION[0] { PointFault::Identity } else { PointFault::Torsion };
         points.push((torsion.compress().to_bytes(), fault));
         if fault == PointFault::Torsion {
             let mixed = ED25519_BASEPOINT_POINT * Scalar::from(99_u8) + torsion;
@@ -55,7 +53,7 @@ fn bad_points() -> Vec<([u8; 32], PointFault)> {
 }
 
 #[test]
-fn every_bad_point_is_refused_wherever_points_come_in() {
+fn invalid_points_are_rejected_as_keys_and_verifying_shares() {
     let good = ED25519_BASEPOINT_POINT.compress().to_bytes();
     for (bytes, fault) in bad_points() {
         let refused = |kind| FrostError::Point { kind, fault };
@@ -69,34 +67,40 @@ fn every_bad_point_is_refused_wherever_points_come_in() {
 }
 
 #[test]
-fn whatever_commitment_is_taken_in_is_of_prime_order() {
+fn decoded_commitments_have_prime_order() {
     let raw = |halves: [[u8; 32]; 2]| RawCommitment(halves.as_flattened().try_into().unwrap());
     let good = ED25519_BASEPOINT_POINT;
     let bytes = good.compress().to_bytes();
     let refused = |kind, fault| Err(FrostError::Point { kind, fault });
-    let (hiding, binding) = (PointKind::HidingCommitment, PointKind::BindingCommitment);
+    let hiding = PointKind::HidingCommitment;
+    let binding = PointKind::BindingCommitment;
+
     for small in EIGHT_TORSION {
-        let alone = small.compress().to_bytes();
-        assert_eq!(raw([alone, bytes]).decode(), refused(hiding, PointFault::Identity));
-        assert_eq!(raw([bytes, alone]).decode(), refused(binding, PointFault::Identity));
+        let small_bytes = small.compress().to_bytes();
+        assert_eq!(raw([small_bytes, bytes]).decode(), refused(hiding, PointFault::Identity));
+        assert_eq!(raw([bytes, small_bytes]).decode(), refused(binding, PointFault::Identity));
+
         let mixed = (good + small).compress().to_bytes();
-        let taken = raw([mixed, mixed]).decode().unwrap();
-        assert_eq!([taken.hiding(), taken.binding()], [&good.mul_by_cofactor(); 2]);
+        let decoded = raw([mixed, mixed]).decode().unwrap();
+        assert_eq!([decoded.hiding(), decoded.binding()], [&good.mul_by_cofactor(); 2]);
         let pure = raw([bytes, bytes]).decode().unwrap();
-        assert_eq!(taken.encoded(), pure.encoded());
+        assert_eq!(decoded.encoded(), pure.encoded());
         let both = [raw([mixed, mixed]), raw([bytes, bytes])];
-        assert_eq!(RawCommitment::decode_all(&both), Ok(vec![taken, pure]));
-        let one_is_bad = [raw([bytes, bytes]), raw([bytes, alone])];
+        assert_eq!(RawCommitment::decode_all(&both), Ok(vec![decoded, pure]));
+
+        let one_is_bad = [raw([bytes, bytes]), raw([bytes, small_bytes])];
         let fault = Err(FrostError::Point { kind: binding, fault: PointFault::Identity });
         assert_eq!(RawCommitment::decode_all(&one_is_bad), fault);
     }
-    let mut none = [0; 32];
-    none[0] = 2;
-    assert_eq!(raw([none, bytes]).decode(), refused(hiding, PointFault::NotOnCurve));
-    assert_eq!(raw([bytes, none]).decode(), refused(binding, PointFault::NotOnCurve));
-    let other = [0xff; 32];
-    assert_eq!(raw([other, bytes]).decode(), refused(hiding, PointFault::NotCanonical));
-    assert_eq!(raw([bytes, other]).decode(), refused(binding, PointFault::NotCanonical));
+
+    let mut off_curve = [0; 32];
+    off_curve[0] = 2;
+    assert_eq!(raw([off_curve, bytes]).decode(), refused(hiding, PointFault::NotOnCurve));
+    assert_eq!(raw([bytes, off_curve]).decode(), refused(binding, PointFault::NotOnCurve));
+
+    let non_canonical = [0xff; 32];
+    assert_eq!(raw([non_canonical, bytes]).decode(), refused(hiding, PointFault::NotCanonical));
+    assert_eq!(raw([bytes, non_canonical]).decode(), refused(binding, PointFault::NotCanonical));
 }
 
 #[test]
@@ -106,6 +110,7 @@ fn a_signing_share_is_a_canonical_scalar_and_not_zero() {
     assert_eq!(refused(ORDER), Some(FrostError::ShareNotCanonical));
     assert_eq!(refused(plus_order([1; 32])), Some(FrostError::ShareNotCanonical));
     assert_eq!(refused([0xff; 32]), Some(FrostError::ShareNotCanonical));
+
     let largest = std::array::from_fn(|index| ORDER[index] - u8::from(index == 0));
     let share = SigningShare::from_bytes(&largest).unwrap();
     assert_eq!(*share.to_bytes(), largest);
@@ -113,36 +118,40 @@ fn a_signing_share_is_a_canonical_scalar_and_not_zero() {
 }
 
 #[test]
-fn no_nonces_without_randomness() {
-    let mut rng = Seeded::new(1);
+fn nonce_generation_fails_if_the_rng_fails() {
+    let mut rng = SeededRng::new(1);
     let hedge = HedgeSecret::random(&mut rng).unwrap();
-    assert!(matches!(commit(&hedge, &mut Broken::Fails), Err(FrostError::Randomness(_))));
-    assert!(matches!(HedgeSecret::random(&mut Broken::Fails), Err(FrostError::Randomness(_))));
+    assert!(matches!(commit(&hedge, &mut BrokenRng::Fails), Err(FrostError::Randomness(_))));
+    assert!(matches!(HedgeSecret::random(&mut BrokenRng::Fails), Err(FrostError::Randomness(_))));
 }
 
 #[test]
-fn a_generator_that_repeats_itself_makes_no_nonce_twice() {
-    let hedge = HedgeSecret::random(&mut Seeded::new(1)).unwrap();
+fn repeating_rng_does_not_cause_nonce_reuse() {
+    let hedge = HedgeSecret::random(&mut SeededRng::new(1)).unwrap();
     let mut seen = BTreeSet::new();
     for _ in 0..10 {
-        let (nonces, _) = commit(&hedge, &mut Broken::Repeats(0)).unwrap();
+        let (nonces, _) = commit(&hedge, &mut BrokenRng::Repeats(0)).unwrap();
         assert!(seen.insert(nonces.hiding().to_bytes()));
         assert!(seen.insert(nonces.binding().to_bytes()));
     }
-    // Nor do two processes that both have such a generator now, but had a good one at the start.
-    let other = HedgeSecret::random(&mut Seeded::new(2)).unwrap();
-    let (nonces, _) = commit(&other, &mut Broken::Repeats(0)).unwrap();
+
+    // Two processes do not repeat each other's nonces either, if their generators worked at
+    // startup.
+    let other = HedgeSecret::random(&mut SeededRng::new(2)).unwrap();
+    let (nonces, _) = commit(&other, &mut BrokenRng::Repeats(0)).unwrap();
     assert!(seen.insert(nonces.hiding().to_bytes()));
 }
 
 #[test]
-fn refuses_to_sign_under_a_replaced_commitment_or_for_others() {
+fn signing_rejects_a_replaced_commitment_or_a_non_signer() {
     let dealt = dealt(2, 3);
     let mut original = session(&dealt, &[1, 2], b"message", 1);
     let mut replaced = original.commitments.clone();
     let stranger = session(&dealt, &[1, 2], b"message", 2).commitments[&id(1)].clone();
-    let (named, own) = (Box::new(stranger.raw()), Box::new(replaced[&id(1)].raw()));
+    let named = Box::new(stranger.raw());
+    let own = Box::new(replaced[&id(1)].raw());
     replaced.insert(id(1), stranger);
+
     let package = SigningPackage::new(&key(&dealt), &replaced, b"message").unwrap();
     let nonces = original.nonces.remove(&id(1)).unwrap();
     let refused = sign(nonces, id(1), &dealt.shares[&id(1)], &package);
@@ -152,18 +161,19 @@ fn refuses_to_sign_under_a_replaced_commitment_or_for_others() {
     let refused = sign(nonces, id(3), &dealt.shares[&id(3)], &original.package);
     let signers = vec![id(1), id(2)];
     assert_eq!(refused, Err(FrostError::NotASigner { member: id(3), signers }));
-    let nobody = SigningPackage::new(&key(&dealt), &BTreeMap::new(), b"message");
-    assert_eq!(nobody.err(), Some(FrostError::NoSigners));
+    let no_signers = SigningPackage::new(&key(&dealt), &BTreeMap::new(), b"message");
+    assert_eq!(no_signers.err(), Some(FrostError::NoSigners));
 }
 
 #[test]
-fn a_signer_that_was_shown_another_list_or_message_is_named() {
+fn signer_with_a_different_signing_package_is_a_culprit() {
     let dealt = dealt(3, 5);
     let signers = [1, 3, 4];
     let other_list = |commitments: &mut BTreeMap<_, _>| {
         let stranger = session(&dealt, &signers, b"message", 8).commitments[&id(1)].clone();
         commitments.insert(id(1), stranger);
     };
+
     for (message, replace) in [(b"message", true), (b"Message", false)] {
         let Session { mut nonces, commitments, package } = session(&dealt, &signers, b"message", 1);
         let mut shown = commitments;
@@ -171,6 +181,7 @@ fn a_signer_that_was_shown_another_list_or_message_is_named() {
             other_list(&mut shown);
         }
         let shown = SigningPackage::new(&key(&dealt), &shown, message).unwrap();
+
         let mut shares = BTreeMap::new();
         for number in signers {
             let package = if number == 4 { &shown } else { &package };
@@ -178,6 +189,7 @@ fn a_signer_that_was_shown_another_list_or_message_is_named() {
             let share = sign(nonces, id(number), &dealt.shares[&id(number)], package).unwrap();
             shares.insert(id(number), share);
         }
+
         let refused = package.aggregate(&shares, &dealt.verifying_shares).unwrap_err();
         assert_eq!(refused, FrostError::InvalidShares { culprits: culprits(&[4]) });
     }
@@ -198,23 +210,25 @@ fn shares_of_two_sessions_do_not_combine() {
             mix.insert(id(*number), second[&id(*number)]);
         }
         let result = package.aggregate(&mix, &dealt.verifying_shares);
-        match foreign.is_empty() {
-            true => key(&dealt).verify(b"message", &result.unwrap()).unwrap(),
-            false => assert_eq!(result.unwrap_err().culprits(), &culprits(&foreign)),
+        if foreign.is_empty() {
+            key(&dealt).verify(b"message", &result.unwrap()).unwrap()
+        } else {
+            assert_eq!(result.unwrap_err().culprits(), &culprits(&foreign))
         }
     }
 }
 
 #[test]
-fn names_exactly_those_whose_shares_are_wrong() {
+fn aggregation_blames_exactly_the_signers_with_invalid_shares() {
     let dealt = dealt(4, 7);
     let signers = [2_u64, 3, 5, 7];
-    let spoil: [fn(RawShare) -> RawShare; 4] = [
+    let corruptions: [fn(RawShare) -> RawShare; 4] = [
         |share| RawShare(plus_order(share.0)),
         |_| RawShare([0; 32]),
         |_| RawShare([0xff; 32]),
         |share| RawShare((Scalar::from_bytes_mod_order(share.0) + Scalar::ONE).to_bytes()),
     ];
+
     for mask in 1..16_u64 {
         let (package, mut shares) = signed(&dealt, session(&dealt, &signers, b"message", mask));
         let mut wrong = Vec::new();
@@ -222,13 +236,15 @@ fn names_exactly_those_whose_shares_are_wrong() {
             let member = id(number);
             if mask >> bit & 1 == 1 {
                 let share = shares.get_mut(&member).unwrap();
-                *share = spoil[(bit + mask as usize) % 4](*share);
+                *share = corruptions[(bit + mask as usize) % 4](*share);
                 wrong.push(number);
             }
-            let alone =
+
+            let verdict =
                 package.verify_share(member, &dealt.verifying_shares[&member], shares[&member]);
-            assert_eq!(alone.is_err(), mask >> bit & 1 == 1);
+            assert_eq!(verdict.is_err(), mask >> bit & 1 == 1);
         }
+
         let refused = package.aggregate(&shares, &dealt.verifying_shares).unwrap_err();
         assert_eq!(refused, FrostError::InvalidShares { culprits: culprits(&wrong) });
         assert_eq!(refused.culprits(), &culprits(&wrong));
@@ -237,10 +253,11 @@ fn names_exactly_those_whose_shares_are_wrong() {
 
 #[test]
 fn shares_whose_errors_cancel_out_still_give_the_signature() {
-    // The aggregate is what counts; nobody is accused over a valid one.
+    // Only the aggregate matters. No signer is blamed if it is valid.
     let dealt = dealt(2, 3);
     let (package, mut shares) = signed(&dealt, session(&dealt, &[1, 2], b"message", 1));
     let expected = package.aggregate(&shares, &dealt.verifying_shares).unwrap();
+
     for (number, change) in [(1, Scalar::ONE), (2, -Scalar::ONE)] {
         let share = shares.get_mut(&id(number)).unwrap();
         *share = RawShare((Scalar::from_bytes_mod_order(share.0) + change).to_bytes());
@@ -258,7 +275,8 @@ fn missing_and_foreign_signers_are_not_culprits() {
         other.extend(foreign.iter().map(|&number| (id(number), shares[&id(1)])));
         other.retain(|member, _| !missing.contains(&u64::from(member.get())));
         let refused = package.aggregate(&other, &dealt.verifying_shares).unwrap_err();
-        let (missing, foreign) = (culprits(missing), culprits(foreign));
+        let missing = culprits(missing);
+        let foreign = culprits(foreign);
         assert_eq!(refused, FrostError::WrongSigners { missing, foreign });
         assert!(refused.culprits().is_empty());
     }
@@ -274,8 +292,8 @@ fn missing_and_foreign_signers_are_not_culprits() {
 #[test]
 fn shares_under_another_key_give_no_signature() {
     let dealt = dealt(2, 3);
-    let seed = Threshold::new(2, 3).unwrap();
-    let other = deal(&[43; 32], seed, &mut Seeded::new(1)).unwrap();
+    let threshold = Threshold::new(2, 3).unwrap();
+    let other = deal(&[43; 32], threshold, &mut SeededRng::new(1)).unwrap();
     let (package, shares) = signed(&other, session(&dealt, &[1, 2], b"message", 1));
     let refused = package.aggregate(&shares, &dealt.verifying_shares).unwrap_err();
     assert_eq!(refused.culprits(), &culprits(&[1, 2]));
@@ -290,20 +308,22 @@ fn a_signature_with_any_bit_changed_is_refused() {
     let signature = package.aggregate(&shares, &dealt.verifying_shares).unwrap();
     let key = key(&dealt);
     key.verify(b"message", &signature).unwrap();
+
     assert_eq!(key.verify(b"massage", &signature), Err(FrostError::InvalidSignature));
     for bit in 0..512 {
         let mut changed = signature;
         changed[bit / 8] ^= 1 << (bit % 8);
         assert_eq!(key.verify(b"message", &changed), Err(FrostError::InvalidSignature));
     }
+
     let (commitment, response) = signature.split_at(32);
-    let again = [commitment, &plus_order(response.try_into().unwrap())].concat();
-    let again = again.try_into().unwrap();
-    assert_eq!(key.verify(b"message", &again), Err(FrostError::InvalidSignature));
+    let non_canonical = [commitment, &plus_order(response.try_into().unwrap())].concat();
+    let non_canonical = non_canonical.try_into().unwrap();
+    assert_eq!(key.verify(b"message", &non_canonical), Err(FrostError::InvalidSignature));
 }
 
 #[test]
-fn a_signature_that_only_a_lax_check_accepts_is_refused() {
+fn signature_that_fails_strict_verification_is_rejected() {
     // R = identity and z = ca: the plain check of RFC 8032 accepts it.
     let secret = SigningShare::from_bytes(&[1; 32]).unwrap();
     let public_key = secret.verifying_share().to_bytes();
@@ -311,6 +331,7 @@ fn a_signature_that_only_a_lax_check_accepts_is_refused() {
     let identity = EIGHT_TORSION[0].compress().to_bytes();
     let z = hash::challenge(&identity, &public_key, b"message") * secret.scalar();
     let signature = [identity, z.to_bytes()].as_flattened().try_into().unwrap();
+
     let lax = ed25519_dalek::VerifyingKey::from_bytes(&public_key).unwrap();
     assert!(lax.verify(b"message", &ed25519_dalek::Signature::from_bytes(&signature)).is_ok());
     assert_eq!(key.verify(b"message", &signature), Err(FrostError::InvalidSignature));

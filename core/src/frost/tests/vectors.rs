@@ -1,7 +1,7 @@
-//! RFC 9591 Appendix E.1 and the other set of numbers that `frost-ed25519` tests itself with.
+//! The test vectors of RFC 9591 Appendix E.1, and a second set from `frost-ed25519`.
 //!
-//! A third set there, with identifiers 129, 256 and 257, guards against sorting identifiers by
-//! their bytes. Members are numbered 1 to 15 here, where both orders are the same.
+//! That crate has a third set with identifiers 129, 256 and 257, which catches sorting identifiers
+//! by their bytes. It is omitted because both orders are the same for member IDs 1 to 15.
 
 use curve25519_dalek::scalar::Scalar;
 use serde_json::Value;
@@ -44,6 +44,7 @@ fn keys(inputs: &Value, public_key: &str) -> (VerifyingKey, BTreeMap<MemberId, S
         assert_eq!(*share.scalar(), expected);
         shares.insert(member, share);
     }
+
     let key = VerifyingKey::from_public_key(&PublicKey::ed25519(public_key)).unwrap();
     (key, shares)
 }
@@ -53,23 +54,26 @@ fn reproduces_every_value(vectors: &str, public_key: &str) {
     let (key, shares) = keys(&vectors["inputs"], public_key);
     let message = bytes(&vectors["inputs"]["message"]);
 
-    let (mut nonces, mut commitments) = (BTreeMap::new(), BTreeMap::new());
+    let mut nonces = BTreeMap::new();
+    let mut commitments = BTreeMap::new();
     for entry in list(&vectors["round_one_outputs"], "outputs") {
         let member = member(entry);
         // The RFC's secret is the encoded share.
         let secret = shares[&member].to_bytes();
-        let (made, public) = Nonces::generate(
+        let (generated, public) = Nonces::generate(
             (&bytes32(&entry["hiding_nonce_randomness"]), secret.as_slice()),
             (&bytes32(&entry["binding_nonce_randomness"]), secret.as_slice()),
         );
-        assert_eq!(made.hiding().to_bytes(), bytes32(&entry["hiding_nonce"]));
-        assert_eq!(made.binding().to_bytes(), bytes32(&entry["binding_nonce"]));
+
+        assert_eq!(generated.hiding().to_bytes(), bytes32(&entry["hiding_nonce"]));
+        assert_eq!(generated.binding().to_bytes(), bytes32(&entry["binding_nonce"]));
         let halves = ["hiding_nonce_commitment", "binding_nonce_commitment"];
         let expected = halves.map(|half| bytes(&entry[half])).concat();
         assert_eq!(public.encoded().as_slice(), expected);
-        assert_eq!(made.commitment(), public.raw());
+        assert_eq!(generated.commitment(), public.raw());
         assert_eq!(public.raw().decode().unwrap(), public);
-        nonces.insert(member, made);
+
+        nonces.insert(member, generated);
         commitments.insert(member, public);
     }
 
@@ -84,27 +88,28 @@ fn reproduces_every_value(vectors: &str, public_key: &str) {
         assert_eq!(factor.to_bytes(), bytes32(&entry["binding_factor"]));
     }
 
-    let mut made = BTreeMap::new();
+    let mut signature_shares = BTreeMap::new();
     for entry in list(&vectors["round_two_outputs"], "outputs") {
         let member = member(entry);
         let share = sign(nonces.remove(&member).unwrap(), member, &shares[&member], &package);
         assert_eq!(share.as_ref().unwrap().0, bytes32(&entry["sig_share"]));
-        made.insert(member, share.unwrap());
+        signature_shares.insert(member, share.unwrap());
     }
+
     let verifying_shares =
         shares.iter().map(|(member, share)| (*member, share.verifying_share())).collect();
-    let signature = package.aggregate(&made, &verifying_shares).unwrap();
+    let signature = package.aggregate(&signature_shares, &verifying_shares).unwrap();
     assert_eq!(signature.as_slice(), bytes(&vectors["final_output"]["sig"]));
     assert_eq!(package.group_commitment(), signature.first_chunk().unwrap());
     key.verify(&message, &signature).unwrap();
 }
 
 #[test]
-fn reproduces_every_value_of_the_rfc() {
+fn frost_matches_the_rfc_test_vectors() {
     reproduces_every_value(RFC, "group_public_key");
 }
 
 #[test]
-fn reproduces_every_value_of_frost_ed25519() {
+fn frost_matches_the_frost_ed25519_test_vectors() {
     reproduces_every_value(ZF, "verifying_key_key");
 }

@@ -1,3 +1,5 @@
+//! Tests of the sign bytes against CometBFT's test vectors, and of parsing them back.
+
 use ed25519_dalek::{Signer as _, SigningKey};
 use proptest::prelude::*;
 
@@ -38,7 +40,8 @@ fn a_precommit_has_the_bytes_and_signature_of_cometbft() {
 
 #[test]
 fn an_extension_has_the_bytes_and_signature_of_cometbft() {
-    let (height, round) = (Height::new(12345).unwrap(), Round::new(2).unwrap());
+    let height = Height::new(12345).unwrap();
+    let round = Round::new(2).unwrap();
     let written = extension_sign_bytes(&chain(), height, round, b"ext");
     let expected = "250a03657874113930000000000000190200000000000000220c746573742d636861696e2d31";
     assert_eq!(hex::encode(&written), expected);
@@ -50,8 +53,9 @@ fn an_extension_has_the_bytes_and_signature_of_cometbft() {
 }
 
 #[test]
-fn an_empty_extension_in_round_0_leaves_both_out() {
-    let (height, round) = (Height::new(12345).unwrap(), Round::new(0).unwrap());
+fn extension_sign_bytes_omit_an_empty_extension_and_round_zero() {
+    let height = Height::new(12345).unwrap();
+    let round = Round::new(0).unwrap();
     let written = extension_sign_bytes(&chain(), height, round, &[]);
     assert_eq!(hex::encode(written), "17113930000000000000220c746573742d636861696e2d31");
 }
@@ -63,14 +67,14 @@ fn a_nil_prevote_at_the_epoch_keeps_its_empty_timestamp() {
 }
 
 #[test]
-fn gos_zero_time_is_written_out() {
+fn go_zero_time_is_encoded_explicitly() {
     let written = sign_bytes(&chain(), &nil_prevote(Timestamp::GO_ZERO));
     let expected = ["260801110100000000000000", "2a0b", GO_ZERO_TIME, "320c", CHAIN_HEX];
     assert_eq!(written, bytes(&expected));
 }
 
 #[test]
-fn a_proposal_writes_its_proof_of_lock_round_in_ten_bytes_if_there_is_none() {
+fn proposal_encodes_a_missing_pol_round_in_ten_bytes() {
     let head = "780820113930000000000000";
     let expected = [head, "20ffffffffffffffffff012a48", BLOCK, "3208", TIME, "3a0c", CHAIN_HEX];
     assert_eq!(sign_bytes(&chain(), &proposal(0, -1)), bytes(&expected));
@@ -93,22 +97,25 @@ fn an_empty_block_id_is_nil() {
 }
 
 #[test]
-fn reads_only_what_it_would_write() {
+fn sign_bytes_parser_rejects_non_canonical_input() {
     let refused = |hex: &[&str]| parse_sign_bytes(&bytes(hex)).unwrap_err();
+
     // The empty vote of CometBFT's own tests: no type, no chain.
     assert_eq!(refused(&["0d2a0b", GO_ZERO_TIME]), CanonicalError::Type(0));
     assert_eq!(refused(&[""]), CanonicalError::Malformed);
     assert_eq!(refused(&["05"]), CanonicalError::Malformed);
-    // A written-out zero round, a repeated height, an empty block id, a padded length.
+
+    // An explicit zero round, a repeated height, an empty block ID and a padded length.
     let tail = "2a00320c746573742d636861696e2d31";
     for (length, middle) in
         [("24", "190000000000000000"), ("24", "110100000000000000"), ("1f", "22021200")]
     {
-        let read = refused(&[length, "0801110100000000000000", middle, tail]);
-        assert_eq!(read, CanonicalError::NotCanonical, "{middle}");
+        let error = refused(&[length, "0801110100000000000000", middle, tail]);
+        assert_eq!(error, CanonicalError::NotCanonical, "{middle}");
     }
     assert_eq!(refused(&["9b00", "0801110100000000000000", tail]), CanonicalError::NotCanonical);
-    // A hash of three bytes, a negative height, an unknown field.
+
+    // A one-byte hash, a negative height and an unknown field.
     assert_eq!(
         refused(&["20", "0801110100000000000000", "22030a01aa", tail]),
         CanonicalError::HashLength(1)
@@ -125,7 +132,7 @@ fn reads_only_what_it_would_write() {
 
 proptest! {
     #[test]
-    fn reads_back_what_it_wrote(fields in any_fields()) {
+    fn canonical_sign_bytes_round_trip(fields in any_fields()) {
         let written = sign_bytes(&chain(), &fields);
         prop_assert_eq!(parse_sign_bytes(&written), Ok((chain(), fields)));
     }
@@ -137,17 +144,19 @@ proptest! {
     }
 
     #[test]
-    fn reads_any_bytes_without_panic(
+    fn sign_bytes_parser_never_panics(
         fields in any_fields(),
         noise in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         random in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
         let _ = parse_sign_bytes(&random);
+
         let mut damaged = sign_bytes(&chain(), &fields);
         for (position, byte) in noise {
             let position = position.index(damaged.len());
             damaged[position] = byte;
         }
+
         if let Ok((chain, fields)) = parse_sign_bytes(&damaged) {
             prop_assert_eq!(sign_bytes(&chain, &fields), damaged);
         }

@@ -1,4 +1,4 @@
-//! What is let pass as raw bytes, and what never is.
+//! Tests of which raw bytes may be signed.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ fn plain(bytes: &[u8]) -> Result<RawAllowed, RawRefused> {
 }
 
 #[test]
-fn refuses_each_form_that_the_chain_has_not_turned_on() {
+fn raw_signing_refuses_formats_that_are_not_enabled() {
     let message = RawMessage::Plain(b"hello, world".to_vec());
     let off = RawAllowed::new(&chain(), &Dialect::default(), &message);
     assert_eq!(off, Err(RawRefused::Off { configured: RawBytes::Off }));
@@ -39,29 +39,32 @@ fn refuses_each_form_that_the_chain_has_not_turned_on() {
 }
 
 #[test]
-fn an_empty_extension_without_replay_protection_is_allowed_and_nothing_that_consensus_signs() {
+fn non_rp_extension_may_be_empty_but_not_a_consensus_message() {
     let allowed = RawAllowed::non_rp_extension(&V2, &Bytes::new()).unwrap();
     assert_eq!(allowed.as_bytes(), b"");
-    // The shortest that consensus could sign is one byte: the length of nothing.
+
+    // The shortest message that consensus could sign is one byte: a length prefix of zero.
     let refused = RawAllowed::non_rp_extension(&V2, &Bytes::from_static(&[0]));
     assert_eq!(refused, Err(RawRefused::Consensus("canonical vote")));
-    let elsewhere = Bytes::from_static(b"COMET::RAW_BYTES::SIGN anything");
-    let refused = RawAllowed::non_rp_extension(&V2, &elsewhere);
+
+    let celestia_bytes = Bytes::from_static(b"COMET::RAW_BYTES::SIGN anything");
+    let refused = RawAllowed::non_rp_extension(&V2, &celestia_bytes);
     assert_eq!(refused, Err(RawRefused::CelestiaPrefix));
 }
 
 #[test]
-fn builds_celestias_bytes_itself() {
-    let (raw_bytes, unique_id) = (b"data".to_vec(), "job".to_owned());
+fn celestia_sign_bytes_are_built_from_the_request() {
+    let raw_bytes = b"data".to_vec();
+    let unique_id = "job".to_owned();
     let message = RawMessage::Celestia { raw_bytes, unique_id };
     let allowed = RawAllowed::new(&chain(), &CELESTIA, &message).unwrap();
     let expected = b"COMET::RAW_BYTES::SIGN\x19\x0a\x0ctest-chain-1\x12\x04data\x1a\x03job";
     assert_eq!(allowed.as_bytes(), expected);
 }
 
-/// What celestia-core has signed at every proposal.
+/// celestia-core requests this signature for every proposal.
 #[test]
-fn signs_celestias_compact_blocks_which_are_protobuf_with_its_length_in_front() {
+fn celestia_compact_blocks_are_allowed_as_raw_bytes() {
     let blob = [&b"\x0a\x20"[..], &[0xb1; 32], b"\x10\x0c\x18\xb0\x02"].concat();
     let mut block = Vec::new();
     put_bytes(&mut block, 1, &[0xa5; 32]);
@@ -69,8 +72,10 @@ fn signs_celestias_compact_blocks_which_are_protobuf_with_its_length_in_front() 
     put_bytes(&mut block, 4, &sign_bytes(&chain(), &precommit())[1..]);
     block.extend(b"\x28\xb0\x02");
     (0..4).for_each(|part| put_bytes(&mut block, 6, &[part; 32]));
+
     let raw_bytes = delimited(&block);
     assert!(plain(&raw_bytes).is_err(), "bare bytes of this form could be a vote");
+
     let unique_id = "compactBlock".to_owned();
     let message = RawMessage::Celestia { raw_bytes: raw_bytes.clone(), unique_id };
     let allowed = RawAllowed::new(&chain(), &CELESTIA, &message).unwrap();
@@ -80,9 +85,10 @@ fn signs_celestias_compact_blocks_which_are_protobuf_with_its_length_in_front() 
 }
 
 #[test]
-fn celestias_request_needs_a_name_and_bytes() {
+fn celestia_request_requires_a_unique_id_and_raw_bytes() {
     let refused = |raw_bytes: &[u8], unique_id: &str| {
-        let (raw_bytes, unique_id) = (raw_bytes.to_vec(), unique_id.to_owned());
+        let raw_bytes = raw_bytes.to_vec();
+        let unique_id = unique_id.to_owned();
         let message = RawMessage::Celestia { raw_bytes, unique_id };
         RawAllowed::new(&chain(), &CELESTIA, &message).unwrap_err().to_string()
     };
@@ -91,17 +97,18 @@ fn celestias_request_needs_a_name_and_bytes() {
 }
 
 #[test]
-fn signs_nothing_in_celestias_name_that_was_not_asked_for_as_celestias() {
-    let (raw_bytes, unique_id) = (b"data".to_vec(), "job".to_owned());
+fn plain_raw_bytes_with_the_celestia_prefix_are_refused() {
+    let raw_bytes = b"data".to_vec();
+    let unique_id = "job".to_owned();
     let message = RawMessage::Celestia { raw_bytes, unique_id };
     let allowed = RawAllowed::new(&chain(), &CELESTIA, &message).unwrap();
     assert_eq!(plain(allowed.as_bytes()), Err(RawRefused::CelestiaPrefix));
 }
 
 #[test]
-fn refuses_a_vote_also_with_foreign_fields_and_long_numbers() {
+fn raw_check_refuses_votes_with_unknown_fields_or_padded_varints() {
     let vote = Err(RawRefused::Consensus("canonical vote"));
-    // type 1 as a two-byte varint, then field 15 that nobody knows.
+    // Type 1 as a two-byte varint, followed by the unknown field 15.
     assert_eq!(plain(&[5, 8, 0x81, 0, 0x78, 1]), vote);
     assert_eq!(plain(&[0]), vote);
     // The length with bits beyond the 64th, which Go's generated decoders drop.
@@ -109,8 +116,8 @@ fn refuses_a_vote_also_with_foreign_fields_and_long_numbers() {
 }
 
 #[test]
-fn refuses_a_vote_whose_known_fields_have_other_types() {
-    // The height as a varint: a decoder may take it for a field that it does not know.
+fn raw_check_refuses_votes_with_unexpected_wire_types() {
+    // The height as a varint, which a decoder may skip as an unknown field.
     let other =
         Err(RawRefused::Consensus("length-delimited protobuf message (the format of a vote)"));
     assert_eq!(plain(&[4, 8, 1, 0x10, 5]), other);
@@ -120,23 +127,26 @@ fn refuses_a_vote_whose_known_fields_have_other_types() {
 }
 
 #[test]
-fn lets_pass_what_has_another_length_or_is_no_protobuf() {
+fn raw_check_allows_a_wrong_length_prefix_or_invalid_protobuf() {
     let mut vote = sign_bytes(&chain(), &precommit());
     assert!(plain(&vote).is_err());
     vote.push(0);
     assert!(plain(&vote).is_ok(), "no decoder of sign bytes takes more than its length");
     assert!(plain(b"").is_ok());
-    // Wire types 6 and 7 are nobody's, and a length must not lead out of the message.
+
+    // Wire types 6 and 7 do not exist, and a field must not extend past the end of the message.
     for bytes in [&[1, 0x0e][..], &[1, 0x0f], &[3, 0x0a, 9, 0], &[2, 8, 0x80], &[3, 0x09, 0, 0]] {
         assert!(plain(bytes).is_ok(), "{bytes:02x?}");
     }
 }
 
 #[test]
-fn of_32_bytes_refuses_the_nil_votes_of_every_chain_id_that_has_such() {
-    // Each byte of the chain id takes one from the timestamp, or from height and round.
-    let numbers =
-        |most: u32| (0..=most).map(|bytes| if bytes == 0 { 0 } else { 1 << (7 * (bytes - 1)) });
+fn raw_check_refuses_32_byte_nil_votes_and_extensions() {
+    // To stay at 32 bytes, a longer chain ID needs a shorter timestamp or a zero round.
+    let numbers = |max_bytes: u32| {
+        (0..=max_bytes).map(|bytes| if bytes == 0 { 0 } else { 1 << (7 * (bytes - 1)) })
+    };
+
     let mut lengths = BTreeSet::new();
     for length in 1..=50 {
         let chain = ChainId::new("m".repeat(length)).unwrap();
@@ -147,7 +157,8 @@ fn of_32_bytes_refuses_the_nil_votes_of_every_chain_id_that_has_such() {
                 [(VoteKind::Prevote, 0), (VoteKind::Precommit, 0), (VoteKind::Precommit, 1)]
             {
                 let timestamp = Timestamp::new(seconds, i32::try_from(nanos).unwrap()).unwrap();
-                let (height, round) = (Height::new(7).unwrap(), Round::new(round).unwrap());
+                let height = Height::new(7).unwrap();
+                let round = Round::new(round).unwrap();
                 let vote = sign_bytes(
                     &chain,
                     &Fields::Vote(Vote { kind, height, round, block_id: None, timestamp }),
@@ -163,61 +174,65 @@ fn of_32_bytes_refuses_the_nil_votes_of_every_chain_id_that_has_such() {
             }
         }
     }
+
     assert_eq!(
         lengths,
         (1..=16).filter(|length| *length != 15).collect(),
         "no timestamp has one byte"
     );
+
     let extension =
         extension_sign_bytes(&chain(), Height::new(7).unwrap(), Round::new(0).unwrap(), b"6bytes");
     assert!(extension.len() == 32 && plain(&extension).is_err());
 }
 
 #[test]
-fn of_32_bytes_lets_the_hashes_pass_that_only_look_like_protobuf() {
+fn raw_check_allows_32_byte_hashes_that_resemble_protobuf() {
     let hashes =
         (0..200_000_u32).map(|number| <[u8; 32]>::from(Sha256::digest(number.to_be_bytes())));
-    let alike: Vec<[u8; 32]> =
+    let protobuf_like: Vec<[u8; 32]> =
         hashes.filter(|hash| hash[0] == 31 && is_message(&hash[1..])).collect();
-    assert!(alike.len() > 3, "{}", alike.len());
-    assert!(alike.iter().all(|hash| plain(hash).is_ok()));
-    // One byte longer, the same is refused.
-    assert!(plain(&[&[32, 0x03], &alike[0][1..]].concat()).is_err());
+    assert!(protobuf_like.len() > 3, "{}", protobuf_like.len());
+    assert!(protobuf_like.iter().all(|hash| plain(hash).is_ok()));
+    // The same content is refused if it is one byte longer.
+    assert!(plain(&[&[32, 0x03], &protobuf_like[0][1..]].concat()).is_err());
 }
 
 #[test]
-fn refuses_more_than_a_mebibyte() {
+fn raw_check_refuses_more_than_one_mebibyte() {
     let found = MAX_RAW_BYTES + 1;
     assert_eq!(plain(&vec![b'x'; found]), Err(RawRefused::TooLong { found }));
     assert!(plain(&vec![b'x'; MAX_RAW_BYTES]).is_ok());
-    let (raw_bytes, unique_id) = (vec![b'x'; MAX_RAW_BYTES], "job".to_owned());
+
+    let raw_bytes = vec![b'x'; MAX_RAW_BYTES];
+    let unique_id = "job".to_owned();
     let message = RawMessage::Celestia { raw_bytes, unique_id };
     let refused = RawAllowed::new(&chain(), &CELESTIA, &message);
     assert!(matches!(refused, Err(RawRefused::TooLong { .. })), "with what is put around it");
 }
 
 #[test]
-fn debug_shows_no_byte() {
+fn raw_message_debug_output_hides_the_bytes() {
     let message = RawMessage::Plain(b"hello, world".to_vec());
     assert_eq!(format!("{message:?}"), "Plain(12 bytes)");
     assert_eq!(format!("{:?}", plain(b"hello, world").unwrap()), "RawAllowed(12 bytes)");
 }
 
-/// A number in so many bytes more than it needs.
-fn long_varint(value: u64, more: usize, out: &mut Vec<u8>) {
+/// Writes a varint with up to `padding` more bytes than it needs.
+fn long_varint(value: u64, padding: usize, out: &mut Vec<u8>) {
     let start = out.len();
     encode_varint(value, out);
-    for _ in 0..more.min(10 - (out.len() - start)) {
+    for _ in 0..padding.min(10 - (out.len() - start)) {
         *out.last_mut().unwrap() |= 0x80;
         out.push(0);
     }
 }
 
-/// Field number and type, and what stands behind it: for type 2 without its length.
+/// A field's tag and value. For wire type 2, the value excludes the length.
 type Field = (u64, Vec<u8>);
 
-/// The fields of a message.
-fn cut(mut body: &[u8]) -> Vec<Field> {
+/// Splits a message body into its fields.
+fn split_fields(mut body: &[u8]) -> Vec<Field> {
     let mut fields = Vec::new();
     while !body.is_empty() {
         let tag = decode_varint(&mut body).unwrap();
@@ -237,33 +252,34 @@ fn cut(mut body: &[u8]) -> Vec<Field> {
     fields
 }
 
-/// The message of these fields, with its length in front and each number so much too long.
-fn join(fields: &[Field], more: &[usize]) -> Vec<u8> {
-    let mut more = more.iter().copied().cycle();
+/// Encodes the fields as a length-prefixed message, and pads its varints as `padding` specifies.
+fn join(fields: &[Field], padding: &[usize]) -> Vec<u8> {
+    let mut padding = padding.iter().copied().cycle();
     let mut body = Vec::new();
     for (tag, value) in fields {
-        // Longer tags than five bytes are refused by decoders that read them as 32 bits.
-        long_varint(*tag, more.next().unwrap() % 4, &mut body);
+        // Decoders that read tags as 32 bits reject tags longer than five bytes.
+        long_varint(*tag, padding.next().unwrap() % 4, &mut body);
         if tag & 7 == 2 {
-            long_varint(value.len() as u64, more.next().unwrap(), &mut body);
+            long_varint(value.len() as u64, padding.next().unwrap(), &mut body);
         }
         body.extend_from_slice(value);
     }
+
     let mut bytes = Vec::new();
-    long_varint(body.len() as u64, more.next().unwrap(), &mut bytes);
+    long_varint(body.len() as u64, padding.next().unwrap(), &mut bytes);
     bytes.extend(body);
     bytes
 }
 
-/// What a decoder of CometBFT takes for something that consensus signs.
-fn is_taken_for_consensus(bytes: &[u8]) -> bool {
+/// Whether the bytes decode as a canonical vote, proposal or extension.
+fn decodes_as_consensus(bytes: &[u8]) -> bool {
     proto::CanonicalVote::decode_length_delimited(bytes).is_ok()
         || proto::CanonicalProposal::decode_length_delimited(bytes).is_ok()
         || proto::CanonicalVoteExtension::decode_length_delimited(bytes).is_ok()
 }
 
-/// `decode_length_delimited` does not mind what comes behind.
-fn is_of_its_own_length(bytes: &[u8]) -> bool {
+/// Whether the length prefix is exact. `decode_length_delimited` ignores trailing bytes.
+fn has_exact_length_prefix(bytes: &[u8]) -> bool {
     let mut body = bytes;
     decode_varint(&mut body).is_ok_and(|length| length == body.len() as u64)
 }
@@ -298,21 +314,21 @@ fn any_field() -> impl Strategy<Value = Field> {
 
 proptest! {
     #[test]
-    fn never_lets_a_vote_a_proposal_or_an_extension_of_any_chain_pass(bytes in any_canonical()) {
+    fn raw_check_refuses_every_canonical_consensus_message(bytes in any_canonical()) {
         prop_assert!(plain(&bytes).is_err());
         prop_assert!(RawAllowed::non_rp_extension(&V2, &bytes.clone().into()).is_err());
     }
 
     #[test]
-    fn what_celestia_has_signed_is_never_taken_for_consensus(bytes in any_canonical()) {
+    fn celestia_sign_bytes_never_decode_as_a_consensus_message(bytes in any_canonical()) {
         let message = RawMessage::Celestia { raw_bytes: bytes, unique_id: "x".into() };
         let allowed = RawAllowed::new(&chain(), &CELESTIA, &message).unwrap();
         prop_assert!(allowed.as_bytes().starts_with(CELESTIA_PREFIX));
-        prop_assert!(!is_taken_for_consensus(allowed.as_bytes()));
+        prop_assert!(!decodes_as_consensus(allowed.as_bytes()));
     }
 
     #[test]
-    fn never_lets_them_pass_in_another_order_with_foreign_fields_and_long_numbers(
+    fn raw_check_refuses_reencoded_consensus_messages(
         bytes in any_canonical(),
         foreign in proptest::collection::vec(any_field(), 0..4),
         seed in any::<u64>(),
@@ -320,20 +336,22 @@ proptest! {
     ) {
         let mut body = bytes.as_slice();
         decode_varint(&mut body).unwrap();
-        let mut fields = cut(body);
+        let mut fields = split_fields(body);
         prop_assert_eq!(&join(&fields, &[0]), &bytes, "cut and joined again it is the same");
+
         let twice = fields.first().cloned();
         fields.extend(twice);
         fields.extend(foreign);
         fields.sort_by_key(|field| {
             <[u8; 32]>::from(Sha256::digest(format!("{seed} {field:?}")))
         });
+
         let joined = join(&fields, &more);
         prop_assert!(joined.len() == HASH_BYTES || plain(&joined).is_err());
     }
 
     #[test]
-    fn never_lets_damaged_ones_pass_that_still_decode(
+    fn raw_check_refuses_corrupted_consensus_messages_that_still_decode(
         bytes in any_canonical(),
         flips in proptest::collection::vec((any::<prop::sample::Index>(), 0..8_u8), 1..4),
     ) {
@@ -342,25 +360,25 @@ proptest! {
             let place = place.index(damaged.len());
             damaged[place] ^= 1 << bit;
         }
-        if damaged.len() != HASH_BYTES && is_of_its_own_length(&damaged) && is_taken_for_consensus(&damaged) {
+        if damaged.len() != HASH_BYTES && has_exact_length_prefix(&damaged) && decodes_as_consensus(&damaged) {
             prop_assert!(plain(&damaged).is_err());
         }
     }
 
     #[test]
-    fn never_lets_anything_pass_that_decodes(body in proptest::collection::vec(any::<u8>(), 0..24)) {
+    fn raw_check_refuses_random_bytes_that_decode_as_consensus(body in proptest::collection::vec(any::<u8>(), 0..24)) {
         let mut bytes = vec![u8::try_from(body.len()).unwrap()];
         bytes.extend(body);
-        if is_taken_for_consensus(&bytes) {
+        if decodes_as_consensus(&bytes) {
             prop_assert!(plain(&bytes).is_err());
         }
     }
 
     #[test]
-    fn what_passes_is_signed_as_it_is(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn allowed_raw_bytes_are_unchanged(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         if let Ok(allowed) = plain(&bytes) {
             prop_assert_eq!(allowed.as_bytes(), &bytes);
-            prop_assert!(bytes.len() == HASH_BYTES || !(is_of_its_own_length(&bytes) && is_taken_for_consensus(&bytes)));
+            prop_assert!(bytes.len() == HASH_BYTES || !(has_exact_length_prefix(&bytes) && decodes_as_consensus(&bytes)));
         }
     }
 }

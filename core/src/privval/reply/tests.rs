@@ -1,3 +1,5 @@
+//! Tests of the replies against the bytes that CometBFT writes and reads.
+
 use prost::Message as _;
 
 use super::super::fixtures::{
@@ -33,7 +35,7 @@ fn vote_echo(change: impl FnOnce(&mut proto::Vote)) -> Echo {
     echo(&message(proto::message::Sum::SignVoteRequest(request)))
 }
 
-/// `PubKeyResponse` as CometBFT v0.34 to v0.40 knows it.
+/// `PubKeyResponse` as defined in CometBFT v0.34 to v0.40.
 #[derive(Clone, PartialEq, prost::Message)]
 struct OldPubKeyResponse {
     #[prost(message, optional, tag = "1")]
@@ -42,7 +44,7 @@ struct OldPubKeyResponse {
     error: Option<proto::RemoteSignerError>,
 }
 
-/// `PubKeyResponse` as v1 and v2 know it.
+/// `PubKeyResponse` as defined in v1 and v2.
 #[derive(Clone, PartialEq, prost::Message)]
 struct NewPubKeyResponse {
     #[prost(message, optional, tag = "2")]
@@ -54,55 +56,62 @@ struct NewPubKeyResponse {
 }
 
 #[test]
-fn every_release_finds_the_public_key_in_one_reply() {
+fn public_key_reply_decodes_in_old_and_new_cometbft_formats() {
     let version = Version::V1;
     let written = Reply::PublicKey { key: public_key(), version }.encode();
     assert_eq!(Reply::PublicKey { key: public_key(), version: Version::V2 }.encode(), written);
     let expected = ["51124f0a220a20", PUBLIC_KEY, "1a20", PUBLIC_KEY, "220765643235353139"];
     assert_eq!(written, bytes(&expected));
+
     let response = &written[3..];
     let old = OldPubKeyResponse::decode(response).unwrap();
     let key = hex::decode(PUBLIC_KEY).unwrap();
     let sum = Some(proto::public_key::Sum::Ed25519(key.clone()));
     assert_eq!(old, OldPubKeyResponse { pub_key: Some(proto::PublicKey { sum }), error: None });
+
     let new = NewPubKeyResponse::decode(response).unwrap();
     let pub_key_type = "ed25519".to_owned();
     assert_eq!(new, NewPubKeyResponse { error: None, pub_key_bytes: key, pub_key_type });
 }
 
-/// The curve's generator, with one coordinate and with both.
+/// The secp256k1 generator, compressed and uncompressed.
 const POINT: &str = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
-const WHOLE_POINT: &str = "0479be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798\
+const UNCOMPRESSED_POINT: &str = "0479be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798\
                            483ada7726a3c4655da4fbfc0e1108a8fd17b448a68554199c47d08ffb10d4b8";
 
 #[test]
-fn keys_of_other_algorithms_are_written_as_the_validators_line_writes_them() {
+fn non_ed25519_key_replies_match_the_cometbft_version() {
     let encoded = |algorithm, key: &str, version| {
         let key = PublicKey::new(algorithm, hex::decode(key).unwrap()).unwrap();
         Reply::PublicKey { key, version }.encode()
     };
     let name = |algorithm: Algorithm| hex::encode(algorithm.name());
+
     for version in [Version::V1, Version::V2] {
         let algorithm = Algorithm::Secp256k1;
         let expected = ["5512530a231221", POINT, "1a21", POINT, "2209", &name(algorithm)];
         assert_eq!(encoded(algorithm, POINT, version), bytes(&expected));
+
         let algorithm = Algorithm::MlDsa65;
         let key = "5a".repeat(1952);
         let head = "d71e 12d41e 0aa30f 22a00f".replace(' ', "");
         let expected = [head.as_str(), key.as_str(), "1aa00f", &key, "2209", &name(algorithm)];
         assert_eq!(encoded(algorithm, &key, version), bytes(&expected));
     }
-    let (algorithm, name) = (Algorithm::Secp256k1Eth, name(Algorithm::Secp256k1Eth));
+
+    let algorithm = Algorithm::Secp256k1Eth;
+    let name = name(Algorithm::Secp256k1Eth);
     let expected = ["5812560a232a21", POINT, "1a21", POINT, "220c", &name];
     assert_eq!(encoded(algorithm, POINT, Version::V1), bytes(&expected));
+
     let head = "99011296010a432241";
-    let expected = [head, WHOLE_POINT, "1a41", WHOLE_POINT, "220c", &name];
+    let expected = [head, UNCOMPRESSED_POINT, "1a41", UNCOMPRESSED_POINT, "220c", &name];
     assert_eq!(encoded(algorithm, POINT, Version::V2), bytes(&expected));
 }
 
-/// Three signatures of 3309 bytes each: more than that, and validators would not read it.
+/// Three signatures of 3309 bytes each come close to the longest reply that a node accepts.
 #[test]
-fn a_vote_with_the_longest_signatures_fits_into_what_validators_read() {
+fn vote_with_the_longest_signatures_fits_the_node_reply_limit() {
     let longest = || Signature::new(Algorithm::MlDsa65, vec![0xcc; 3309]);
     let extension = ExtensionSignature { replay_protected: longest(), non_rp: Some(longest()) };
     let v2 = Dialect { version: Version::V2, non_rp_extensions: true, ..Dialect::default() };
@@ -116,7 +125,8 @@ fn a_vote_with_the_longest_signatures_fits_into_what_validators_read() {
 fn a_signed_vote_repeats_the_request_without_its_extension() {
     let reply =
         vote_echo(|_| ()).signed(signature(0xcc), time(), extension_signature(0xdd)).unwrap();
-    let (signature, extension_signature) = ("cc".repeat(64), "dd".repeat(64));
+    let signature = "cc".repeat(64);
+    let extension_signature = "dd".repeat(64);
     let expected = [
         "fd0122fa010af701080210b96018022248",
         BLOCK,
@@ -164,6 +174,7 @@ fn a_signed_proposal_repeats_the_request() {
 fn a_repeated_vote_carries_the_timestamp_that_was_signed_first() {
     let first = Timestamp::new(1_704_164_600, 1).unwrap();
     let reply = vote_echo(|_| ()).signed(signature(1), first, extension_signature(2)).unwrap();
+
     let read = proto::Message::decode_length_delimited(reply.encode().as_slice()).unwrap();
     let Some(proto::message::Sum::SignedVoteResponse(response)) = read.sum else {
         panic!("a signed vote")
@@ -174,7 +185,7 @@ fn a_repeated_vote_carries_the_timestamp_that_was_signed_first() {
 }
 
 #[test]
-fn a_reply_fits_every_node_however_long_the_extension_is() {
+fn vote_reply_stays_small_with_a_large_extension() {
     let echo = vote_echo(|vote| {
         vote.extension = vec![7; 1024 * 1024];
         vote.height = i64::MAX;
@@ -186,10 +197,11 @@ fn a_reply_fits_every_node_however_long_the_extension_is() {
 }
 
 #[test]
-fn an_extension_signature_is_sent_exactly_if_it_was_asked_for() {
+fn extension_signature_is_sent_if_and_only_if_requested() {
     let asked = vote_echo(|vote| vote.extension.clear());
     let missing = asked.signed(signature(1), time(), None);
     assert_eq!(missing, Err(ReplyError::ExtensionSignatureMissing));
+
     let not_asked = vote_echo(|vote| {
         vote.r#type = 1;
         vote.extension.clear();
@@ -199,7 +211,7 @@ fn an_extension_signature_is_sent_exactly_if_it_was_asked_for() {
 }
 
 #[test]
-fn errors_have_the_bytes_of_cometbft() {
+fn wrong_chain_replies_match_the_cometbft_bytes() {
     let text = |text: &str| hex::encode(text);
     let vote = ["2c222a0a11220212002a0b", GO_ZERO_TIME, "12151213", &text("unable to sign vote")];
     assert_eq!(Reply::wrong_chain(ReplyKind::Vote).encode(), bytes(&vote));
@@ -213,7 +225,7 @@ fn errors_have_the_bytes_of_cometbft() {
 }
 
 #[test]
-fn a_refusal_has_the_words_of_cometbft() {
+fn error_replies_use_the_cometbft_wording() {
     let description = |kind| match Reply::error(kind, "conflicting data") {
         Reply::Error { description, .. } => description,
         other => panic!("{other:?}"),
@@ -223,10 +235,11 @@ fn a_refusal_has_the_words_of_cometbft() {
 }
 
 #[test]
-fn a_long_description_is_cut_between_characters() {
+fn long_error_description_is_truncated_at_a_character_boundary() {
     let reply = Reply::error(ReplyKind::Vote, "é".repeat(100_000));
     let written = reply.encode();
     assert!(written.len() < 2200, "{}", written.len());
+
     let read = proto::Message::decode_length_delimited(written.as_slice()).unwrap();
     let Some(proto::message::Sum::SignedVoteResponse(response)) = read.sum else {
         panic!("a signed vote response")
@@ -236,24 +249,28 @@ fn a_long_description_is_cut_between_characters() {
 }
 
 #[test]
-fn ping_and_the_empty_message_are_as_short_as_they_can_be() {
+fn ping_and_empty_replies_have_minimal_encodings() {
     assert_eq!(Reply::Ping.encode(), bytes(&["024200"]));
     assert_eq!(Reply::Empty.encode(), [0]);
 }
 
 #[test]
-fn both_signatures_of_an_extension_of_v2_are_sent_or_none() {
+fn v2_reply_carries_both_extension_signatures_or_neither() {
     let v2 = Dialect { version: Version::V2, non_rp_extensions: true, ..Dialect::default() };
     for raw in [b"".as_slice(), b"raw"] {
         let mut request = vote_request();
         request.vote.as_mut().unwrap().non_rp_extension = raw.to_vec();
         let body = message(proto::message::Sum::SignVoteRequest(request));
         let Ok(Request::Sign { echo, .. }) = parse_for(&body, &v2) else { panic!("a request") };
-        let alone = echo.clone().signed(signature(1), time(), extension_signature(2));
-        assert_eq!(alone, Err(ReplyError::NonRpSignatureMissing));
-        let (replay_protected, non_rp) = (signature(2), Some(signature(3)));
+
+        let one_signature = echo.clone().signed(signature(1), time(), extension_signature(2));
+        assert_eq!(one_signature, Err(ReplyError::NonRpSignatureMissing));
+
+        let replay_protected = signature(2);
+        let non_rp = Some(signature(3));
         let both = Some(ExtensionSignature { replay_protected, non_rp });
         let reply = echo.clone().signed(signature(1), time(), both.clone()).unwrap();
+
         let read = proto::Message::decode_length_delimited(reply.encode().as_slice()).unwrap();
         let Some(proto::message::Sum::SignedVoteResponse(response)) = read.sum else {
             panic!("a signed vote")
@@ -262,6 +279,7 @@ fn both_signatures_of_an_extension_of_v2_are_sent_or_none() {
         assert_eq!(vote.extension_signature, vec![2; 64]);
         assert_eq!(vote.non_rp_extension_signature, vec![3; 64]);
         assert_eq!((vote.extension, vote.non_rp_extension), (vec![], vec![]));
+
         assert_eq!(
             echo.signed(signature(1), time(), None),
             Err(ReplyError::ExtensionSignatureMissing)

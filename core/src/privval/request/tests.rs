@@ -1,3 +1,5 @@
+//! Tests of parsing and validating a node's requests.
+
 use proptest::prelude::*;
 
 use super::super::fixtures::{
@@ -7,7 +9,7 @@ use super::super::fixtures::{
 use super::*;
 use crate::privval::{RawBytes, Version, sign_bytes};
 
-/// The vector's request after a change.
+/// Encodes the vote request of the test vector after applying `change`.
 fn changed_vote(change: impl FnOnce(&mut proto::SignVoteRequest, &mut proto::Vote)) -> Vec<u8> {
     let mut request = vote_request();
     let mut vote = request.vote.take().unwrap();
@@ -49,6 +51,7 @@ fn reads_the_vote_request_of_cometbft() {
     ]);
     assert_eq!(frame.len(), 0x8b);
     assert_eq!(frame, changed_vote(|_, _| ()));
+
     let Ok(Request::Sign { chain, request, echo }) = parse(&frame) else { panic!("a request") };
     assert_eq!(chain, CHAIN);
     assert_eq!(request.fields, precommit());
@@ -63,16 +66,18 @@ fn reads_a_proposal_request() {
 }
 
 #[test]
-fn reads_the_requests_that_sign_nothing() {
+fn parses_public_key_ping_raw_and_unknown_requests() {
     let key = proto::PubKeyRequest { chain_id: CHAIN.to_owned() };
     let expected = Request::PublicKey { chain: CHAIN.to_owned() };
     assert_eq!(parse(&message(Sum::PubKeyRequest(key))), Ok(expected));
     assert_eq!(parse(&bytes(&["3a00"])), Ok(Request::Ping));
-    // v1 SignBytes, and Celestia's request with a chain id, bytes and an id.
+
+    // v1's SignBytes, and Celestia's request with a chain ID, bytes and a unique ID.
     let plain =
         |bytes: &[u8]| Request::Raw { chain: None, message: RawMessage::Plain(bytes.into()) };
     assert_eq!(parse(&bytes(&["4a020a00"])), Ok(plain(b"")));
     assert_eq!(parse(&bytes(&["4a050a03612d31"])), Ok(plain(b"a-1")));
+
     let celestia = |raw_bytes: &[u8], unique_id: &str| Request::Raw {
         chain: Some("a-1".to_owned()),
         message: RawMessage::Celestia { raw_bytes: raw_bytes.into(), unique_id: unique_id.into() },
@@ -81,14 +86,15 @@ fn reads_the_requests_that_sign_nothing() {
     assert_eq!(parse(&bytes(&["4a0c0a03612d311202ffff1a0131"])), Ok(celestia(&ff, "1")));
     assert_eq!(parse(&bytes(&["4a090a03612d311202ffff"])), Ok(celestia(&ff, "")));
     assert_eq!(parse(&bytes(&["4a080a03612d311a0131"])), Ok(celestia(b"", "1")));
-    // Nothing, a field from the future, a response.
+
+    // An empty message, an unknown field and a response.
     assert_eq!(parse(&[]), Ok(Request::Unknown));
     assert_eq!(parse(&bytes(&["fa0100"])), Ok(Request::Unknown));
     assert_eq!(parse(&bytes(&["4200"])), Ok(Request::Unknown));
 }
 
 #[test]
-fn asks_for_an_extension_signature_exactly_where_every_release_wants_one() {
+fn extension_is_signed_only_for_non_nil_precommits_unless_skipped() {
     let extension = |kind: i32, nil: bool, bytes: &[u8], skip: bool| {
         let body = changed_vote(|request, vote| {
             request.skip_extension_signing = skip;
@@ -104,7 +110,9 @@ fn asks_for_an_extension_signature_exactly_where_every_release_wants_one() {
             other => panic!("{other:?}"),
         }
     };
-    let (prevote, precommit) = (1, 2);
+
+    let prevote = 1;
+    let precommit = 2;
     assert_eq!(extension(precommit, false, b"ext", false), Ok(Some(Extension::new("ext"))));
     assert_eq!(extension(precommit, false, b"", false), Ok(Some(Extension::new(""))));
     assert_eq!(extension(precommit, false, b"ext", true), Ok(None));
@@ -112,12 +120,14 @@ fn asks_for_an_extension_signature_exactly_where_every_release_wants_one() {
     assert_eq!(extension(precommit, true, b"", false), Ok(None));
     assert_eq!(extension(prevote, false, b"", false), Ok(None));
     assert_eq!(extension(prevote, true, b"", false), Ok(None));
+
     for skip in [false, true] {
         for (kind, nil) in [(precommit, true), (prevote, false), (prevote, true)] {
             let refused = Err(InvalidRequest::UnexpectedExtension);
             assert_eq!(extension(kind, nil, b"ext", skip), refused);
         }
     }
+
     assert_eq!(
         InvalidRequest::UnexpectedExtension.to_string(),
         "unexpected vote extension - extensions are only allowed in non-nil precommits"
@@ -125,7 +135,7 @@ fn asks_for_an_extension_signature_exactly_where_every_release_wants_one() {
 }
 
 #[test]
-fn an_absent_timestamp_is_gos_zero_and_an_empty_one_the_epoch() {
+fn absent_timestamp_is_go_zero_time_and_empty_is_the_epoch() {
     let timestamp = |value| sign_request(&changed_vote(|_, vote| vote.timestamp = value)).fields;
     assert_eq!(timestamp(None).timestamp(), Timestamp::GO_ZERO);
     let epoch = Timestamp::new(0, 0).unwrap();
@@ -145,11 +155,13 @@ fn a_block_id_is_nil_only_if_all_of_it_is_empty() {
         });
         sign_request(&body).fields.block_id().cloned()
     };
+
     assert_eq!(block_id(vec![], 0, vec![]), None);
     assert_eq!(block_id(vec![0xaa; 32], 7, vec![0xbb; 32]), Some(block()));
     assert!(block_id(vec![0; 32], 0, vec![]).is_some());
     assert!(block_id(vec![], 1, vec![]).is_some());
     assert!(block_id(vec![], 0, vec![0; 32]).is_some());
+
     let absent = changed_vote(|_, vote| {
         vote.block_id = None;
         vote.extension.clear();
@@ -158,7 +170,7 @@ fn a_block_id_is_nil_only_if_all_of_it_is_empty() {
 }
 
 #[test]
-fn refuses_a_vote_that_cannot_be_signed_with_an_answer_of_its_kind() {
+fn invalid_vote_request_gets_a_vote_error_reply() {
     type Change = fn(&mut proto::SignVoteRequest, &mut proto::Vote);
     let length = |what, expected, found| InvalidRequest::Length { what, expected, found };
     let cases: [(Change, InvalidRequest); 14] = [
@@ -192,16 +204,18 @@ fn refuses_a_vote_that_cannot_be_signed_with_an_answer_of_its_kind() {
         (|_, vote| vote.non_rp_extension = vec![1], InvalidRequest::NonRpExtension),
         (|_, vote| vote.block_id = None, InvalidRequest::UnexpectedExtension),
     ];
+
     for (change, reason) in cases {
         assert_eq!(refusal(&changed_vote(change)), (ReplyKind::Vote, reason));
     }
+
     let empty = proto::SignVoteRequest { vote: None, ..vote_request() };
     let refused = refusal(&message(Sum::SignVoteRequest(empty)));
     assert_eq!(refused, (ReplyKind::Vote, InvalidRequest::MissingVote));
 }
 
 #[test]
-fn refuses_a_proposal_that_cannot_be_signed_with_an_answer_of_its_kind() {
+fn invalid_proposal_request_gets_a_proposal_error_reply() {
     type Change = fn(&mut proto::Proposal);
     let cases: [(Change, InvalidRequest); 6] = [
         (|proposal| proposal.r#type = 0, InvalidRequest::ProposalType(0)),
@@ -214,9 +228,11 @@ fn refuses_a_proposal_that_cannot_be_signed_with_an_answer_of_its_kind() {
             InvalidRequest::Length { what: "block hash", expected: 32, found: 20 },
         ),
     ];
+
     for (change, reason) in cases {
         assert_eq!(refusal(&changed_proposal(change)), (ReplyKind::Proposal, reason));
     }
+
     let empty = proto::SignProposalRequest { proposal: None, ..proposal_request() };
     let refused = refusal(&message(Sum::SignProposalRequest(empty)));
     assert_eq!(refused, (ReplyKind::Proposal, InvalidRequest::MissingProposal));
@@ -229,7 +245,7 @@ fn refuses_a_public_key_request_without_a_chain() {
 }
 
 #[test]
-fn gives_no_answer_to_what_is_not_protobuf_and_one_to_what_is_not_valid() {
+fn malformed_request_gets_no_reply_and_invalid_request_gets_an_error() {
     let malformed = parse(b"GET / HTTP/1.1\r\n\r\n").unwrap_err();
     assert!(matches!(malformed, RequestError::Malformed(_)));
     assert_eq!(malformed.reply(), None);
@@ -246,7 +262,7 @@ fn gives_no_answer_to_what_is_not_protobuf_and_one_to_what_is_not_valid() {
 
 proptest! {
     #[test]
-    fn reads_any_bytes_without_panic(
+    fn request_parser_never_panics(
         random in proptest::collection::vec(any::<u8>(), 0..300),
         noise in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
     ) {
@@ -264,7 +280,7 @@ proptest! {
 }
 
 #[test]
-fn refuses_raw_bytes_for_no_chain_and_under_a_name_that_is_no_text() {
+fn raw_request_with_an_invalid_chain_id_or_unique_id_is_refused() {
     let reason = |hex: &str| match parse(&bytes(&[hex])) {
         Err(RequestError::Invalid { kind: ReplyKind::Bytes, reason }) => reason.to_string(),
         other => panic!("{other:?}"),
@@ -280,7 +296,7 @@ fn refuses_raw_bytes_for_no_chain_and_under_a_name_that_is_no_text() {
 const V2: Dialect =
     Dialect { version: Version::V2, non_rp_extensions: true, raw_bytes: RawBytes::Off };
 
-/// The extension of a vote request of v2, or why it is refused.
+/// Parses a v2 vote request, and returns its extension or the reason for refusing it.
 fn v2_extension(
     kind: i32,
     nil: bool,
@@ -296,6 +312,7 @@ fn v2_extension(
             vote.block_id = None;
         }
     });
+
     match parse_for(&body, &V2) {
         Ok(Request::Sign { request, .. }) => Ok(request.extension),
         Err(RequestError::Invalid { kind: ReplyKind::Vote, reason }) => Err(reason),
@@ -304,13 +321,15 @@ fn v2_extension(
 }
 
 #[test]
-fn where_a_chain_wants_it_every_extension_has_bytes_without_replay_protection() {
-    let (prevote, precommit) = (1, 2);
+fn every_extension_has_non_rp_bytes_when_they_are_enabled() {
+    let prevote = 1;
+    let precommit = 2;
     for raw in [b"".as_slice(), b"raw bytes"] {
         let both = Extension::new("").with_non_rp(raw.to_vec());
         assert_eq!(v2_extension(precommit, false, raw, false), Ok(Some(both)));
         assert_eq!(v2_extension(precommit, false, raw, true), Ok(None));
     }
+
     for (kind, nil) in [(precommit, true), (prevote, false)] {
         assert_eq!(v2_extension(kind, nil, b"", false), Ok(None));
         let refused = Err(InvalidRequest::UnexpectedExtension);
@@ -319,14 +338,15 @@ fn where_a_chain_wants_it_every_extension_has_bytes_without_replay_protection() 
 }
 
 #[test]
-fn an_extension_without_replay_protection_that_could_be_a_vote_of_any_chain_is_refused() {
-    let elsewhere = ChainId::new("another-chain").unwrap();
+fn non_rp_extension_containing_consensus_sign_bytes_is_refused() {
+    let other_chain = ChainId::new("another-chain").unwrap();
     for fields in [precommit(), proposal_fields(3, 1)] {
-        let refused = v2_extension(2, false, &sign_bytes(&elsewhere, &fields), false);
+        let refused = v2_extension(2, false, &sign_bytes(&other_chain, &fields), false);
         assert!(matches!(refused, Err(InvalidRequest::RawRefused(RawRefused::Consensus(_)))));
     }
+
     let hrs = precommit().hrs();
-    let extension = Extension::new("x").sign_bytes(&elsewhere, hrs);
+    let extension = Extension::new("x").sign_bytes(&other_chain, hrs);
     let refused = v2_extension(2, false, &extension, false);
     assert!(matches!(refused, Err(InvalidRequest::RawRefused(_))), "{refused:?}");
 }

@@ -8,13 +8,13 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BootId(pub [u8; 16]);
 
-/// The random tag of one start of a cosigner, on the disk and in the boot record. If a copy of the
-/// disk was started meanwhile, the two differ.
+/// The random tag of one start of a cosigner, stored on the disk and in the boot record. The two
+/// differ if a copy of the disk has been started since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tag(pub [u8; 16]);
 
 impl BootId {
-    /// The id of the present boot.
+    /// The ID of the current boot.
     ///
     /// # Errors
     /// An error if the kernel does not provide it.
@@ -34,16 +34,17 @@ impl BootId {
 
 impl Tag {
     /// A tag that no disk ever has.
-    pub const NOBODYS: Self = Self([0; 16]);
+    pub const NONE: Self = Self([0; 16]);
 
-    /// That of a node alone that has started. Its disk has none: nobody could tell it what it has forgotten.
-    pub const ALONE: Self = Self([1; 16]);
+    /// The tag of a standalone signer that has started. Its disk stores no tag, because it has no
+    /// peers from which to recover after a mismatch.
+    pub const STANDALONE: Self = Self([1; 16]);
 
-    /// Draws a new random tag.
+    /// Generates a random tag.
     ///
     /// # Errors
     /// An error if the system's random generator fails.
-    pub fn draw() -> io::Result<Self> {
+    pub fn random() -> io::Result<Self> {
         let mut tag = [0; 16];
         getrandom::fill(&mut tag).map_err(io::Error::other)?;
         Ok(Self(tag))
@@ -67,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_names_its_boot_and_always_the_same() {
+    fn boot_id_is_stable_and_parsed_strictly() {
         assert_eq!(BootId::present().unwrap(), BootId::present().unwrap());
         let id = BootId::parse("0b95ab38-f8b5-45a5-9d3c-6e9d4fdfcf5e\n").unwrap();
         assert_eq!(id.to_string(), "0b95ab38f8b545a59d3c6e9d4fdfcf5e");
@@ -79,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn every_start_is_tagged_anew() {
-        assert_ne!(Tag::draw().unwrap(), Tag::draw().unwrap());
+    fn random_start_tags_differ() {
+        assert_ne!(Tag::random().unwrap(), Tag::random().unwrap());
     }
 }

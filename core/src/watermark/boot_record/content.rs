@@ -1,11 +1,16 @@
-//! What a boot record says of a disk (I8). Pure functions.
+//! Compares the content of a boot record with a disk, because a rolled-back disk must not sign
+//! (I8). Pure functions.
+//!
+//! A boot record is a file in memory. It has each file's sequence number, which every write raises,
+//! and a tag that identifies the start that wrote it.
 
 use std::collections::BTreeMap;
 
 use super::{BootId, Tag, Unproven};
 
-/// Writes of a file that its boot record may have missed: one by a process that was killed, and one by each start that failed since.
-const MOST_UNSEEN_WRITES: u64 = 8;
+/// How many writes of a file its boot record may have missed: one by a killed process, and one by
+/// each failed start since.
+const MAX_UNRECORDED_WRITES: u64 = 8;
 
 /// The content of a valid boot record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,17 +21,19 @@ pub struct BootRecordContent {
 }
 
 impl BootRecordContent {
-    /// Written in this boot, by the start with this tag. `files` has the sequence number of each file, by name.
+    /// The content that the start with `tag` wrote in `boot`. `files` has the sequence number of
+    /// each file, by name.
     pub const fn new(boot: BootId, tag: Tag, files: BTreeMap<String, u64>) -> Self {
         Self { boot, tag, files }
     }
 
-    /// Whether it was written in this boot.
-    pub(crate) fn is_of(&self, boot: BootId) -> bool {
+    /// Whether the boot record was written in `boot`.
+    pub(crate) fn is_from_boot(&self, boot: BootId) -> bool {
         self.boot == boot
     }
 
-    /// It proves a disk if it is of this boot, has the tag on the disk, and no file there is older than it says.
+    /// Proves a disk if the boot record is from `boot`, has the disk's tag, and no file on the disk
+    /// is older than recorded.
     pub(crate) fn proves(
         &self,
         boot: BootId,
@@ -39,27 +46,35 @@ impl BootRecordContent {
         if self.tag != *tag {
             return Err(Unproven::OtherTag { witness: self.tag, disk: *tag });
         }
-        self.reached_by(disk)
+        self.check_no_lost_writes(disk)
     }
 
-    /// Why the disk has certainly gone back in time in this boot, if it has.
+    /// Returns the evidence that the disk was rolled back during `boot`, if there is any.
     pub(crate) fn contradicts(
         &self,
         boot: BootId,
         disk: &BTreeMap<String, u64>,
     ) -> Option<Unproven> {
-        self.reached_by(disk).err().filter(|_| self.is_of(boot))
+        self.check_no_lost_writes(disk).err().filter(|_| self.is_from_boot(boot))
     }
 
-    /// Whether a file was written far more often than it has seen: by somebody else, such as the member from which it was copied.
-    /// Its number then says nothing about what was signed here.
+    /// Whether a file's sequence number is far above the recorded one. Another process then wrote
+    /// the file, such as a peer from which it was copied, so the number says nothing about what
+    /// this cosigner signed.
     pub(crate) fn is_far_behind(&self, name: &str, seq: u64) -> bool {
-        self.files.get(name).is_some_and(|seen| seq > seen.saturating_add(MOST_UNSEEN_WRITES))
+        self.files
+            .get(name)
+            .is_some_and(|recorded| seq > recorded.saturating_add(MAX_UNRECORDED_WRITES))
     }
 
     /// Checks that every recorded file exists on the disk and is not older.
-    pub(super) fn reached_by(&self, disk: &BTreeMap<String, u64>) -> Result<(), Unproven> {
-        let lost = |(name, seq): (&String, &u64)| Unproven::of(name, *seq, disk.get(name).copied());
+    pub(super) fn check_no_lost_writes(
+        &self,
+        disk: &BTreeMap<String, u64>,
+    ) -> Result<(), Unproven> {
+        let lost = |(name, seq): (&String, &u64)| {
+            Unproven::from_counts(name, *seq, disk.get(name).copied())
+        };
         self.files.iter().find_map(lost).map_or(Ok(()), Err)
     }
 }

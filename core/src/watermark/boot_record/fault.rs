@@ -12,15 +12,15 @@ pub enum Unproven {
     /// interrupted start.
     #[error("the boot record is missing or incomplete")]
     NoWitness,
-    /// The boot record is of an earlier boot.
+    /// The boot record is from an earlier boot.
     #[error("the boot record is from boot {witness}, but the current boot is {present}")]
     OtherBoot {
         /// The boot in the boot record.
         witness: BootId,
-        /// The present boot.
+        /// The current boot.
         present: BootId,
     },
-    /// Another copy of this disk was started since, or this disk was put back.
+    /// Another copy of this disk has been started since, or this disk was rolled back.
     #[error(
         "the boot record is from start {witness}, but the disk is from start {disk}, so the disk \
          may be a copy or may have been rolled back"
@@ -54,7 +54,7 @@ pub enum Unproven {
 /// A boot record file that cannot be used or written.
 #[derive(Debug, thiserror::Error)]
 pub enum BootRecordError {
-    /// The directory is not in memory. A boot record on a disk could be put back together with it.
+    /// The directory is not in memory. A boot record on a disk could be rolled back with that disk.
     #[error(
         "{} is not in memory (its file system type is {found:#x}, not tmpfs). Keep the boot record \
          under /run. In a container, use the host's /run",
@@ -66,7 +66,7 @@ pub enum BootRecordError {
         /// `f_type` of `statfs(2)`.
         found: u32,
     },
-    /// Other users have too many rights.
+    /// The permissions give other users too much access.
     #[error(
         "the permissions of {} are {mode:04o}, which gives other users access. Run \
          `chmod {allowed:o} {}`",
@@ -80,8 +80,8 @@ pub enum BootRecordError {
         /// The permission bits that are allowed.
         allowed: u32,
     },
-    /// The path leads to a directory or device, a file with several names, or one that was removed
-    /// meanwhile.
+    /// The path leads to a directory, a device, a file with several hard links, or a file that was
+    /// removed after it was opened.
     #[error(
         "{} is not a regular file with exactly one hard link. Remove it and restart",
         path.display()
@@ -90,7 +90,7 @@ pub enum BootRecordError {
         /// The file.
         path: PathBuf,
     },
-    /// Another process of the same member runs on this machine.
+    /// Another process on this machine holds the lock, such as a second copy of this cosigner.
     #[error(
         "another cosigner of this member runs on this machine and is using {}. Two processes with \
          the same member ID could double sign. Stop and disable one of them",
@@ -117,7 +117,7 @@ pub enum BootRecordError {
     TooMany {
         /// The number of files.
         found: usize,
-        /// The most that it can hold.
+        /// The maximum number of files.
         most: u16,
     },
     /// The boot record cannot be invalidated, so it still proves an older state of the disk.
@@ -132,7 +132,7 @@ pub enum BootRecordError {
         /// The system's error.
         source: io::Error,
     },
-    /// The system refused an operation.
+    /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
         /// The directory, or the file.
@@ -145,8 +145,9 @@ pub enum BootRecordError {
 }
 
 impl Unproven {
-    /// Whether a disk has lost writes of a file: `disk` is how often the one there was written, if there is one.
-    pub fn of(name: &str, witness: u64, disk: Option<u64>) -> Option<Self> {
+    /// Returns why a file has lost writes, if it has. `witness` is its sequence number in the boot
+    /// record. `disk` is its sequence number on disk, or `None` if it is missing or unreadable.
+    pub fn from_counts(name: &str, witness: u64, disk: Option<u64>) -> Option<Self> {
         let name = name.to_owned();
         match disk {
             None => Some(Self::Gone { name, witness }),
@@ -157,14 +158,14 @@ impl Unproven {
 }
 
 impl BootRecordError {
-    /// Whether there is a boot record, which this user may not open.
+    /// Whether a boot record exists that this user may not open.
     pub fn is_of_another_user(&self) -> bool {
         let Self::Io { path, source, .. } = self else { return false };
-        // In a directory that this user may not enter, nobody can say that there is none.
+        // If this user may not enter the directory, assume that the boot record exists.
         source.kind() == io::ErrorKind::PermissionDenied && path.try_exists().unwrap_or(true)
     }
 
-    /// For `map_err`: names the operation that the system refused.
+    /// For `map_err`: names the operation that failed.
     pub(super) fn io(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { path, action, source }

@@ -1,5 +1,5 @@
-//! The format of a boot record: a header, then one entry for each file. No entry crosses a page, so
-//! a killed process leaves each one as before or as intended. Numbers are big-endian.
+//! The format of a boot record: a header, then one entry for each file. No entry crosses a page
+//! boundary, so a killed process leaves each entry either old or new. Numbers are big-endian.
 //!
 //! | bytes of the header | what |
 //! |---|---|
@@ -39,10 +39,10 @@ const MAX_NAME_BYTES: usize = 64;
 
 /// The name of a file, encoded for an entry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Name([u8; NAME_FIELD_BYTES]);
+pub(super) struct EncodedName([u8; NAME_FIELD_BYTES]);
 
 /// Decodes the boot record of any owner.
-pub(super) fn of_anybody(content: &[u8]) -> Option<BootRecordContent> {
+pub(super) fn from_bytes_of_any_owner(content: &[u8]) -> Option<BootRecordContent> {
     let owner = content.get(OWNER)?.try_into().ok()?;
     from_bytes(content, &owner)
 }
@@ -54,11 +54,14 @@ pub(super) fn from_bytes(content: &[u8], owner: &[u8; 32]) -> Option<BootRecordC
     let (first, entries) = sectors.split_first()?;
     let (_, rest) = first.split_first_chunk::<16>()?;
     let (boot, rest) = rest.split_first_chunk()?;
-    let (boot, tag) = (BootId(*boot), Tag(*rest.first_chunk()?));
+    let boot = BootId(*boot);
+    let tag = Tag(*rest.first_chunk()?);
+
     // This compares magic, version, number of entries, owner and checksum at once.
     if *first != header(u16::try_from(entries.len()).ok()?, boot, tag, owner) {
         return None;
     }
+
     let mut files = BTreeMap::new();
     for bytes in entries {
         let (seq, name) = read_entry(bytes)?;
@@ -69,7 +72,7 @@ pub(super) fn from_bytes(content: &[u8], owner: &[u8; 32]) -> Option<BootRecordC
     Some(BootRecordContent { boot, tag, files })
 }
 
-impl Name {
+impl EncodedName {
     /// Returns `None` if no watermark file can have this name.
     pub(super) fn new(name: &str) -> Option<Self> {
         let length = u8::try_from(name.len()).ok()?;
@@ -83,12 +86,12 @@ impl Name {
 /// Encodes a header.
 pub(super) fn header(entries: u16, boot: BootId, tag: Tag, owner: &[u8; 32]) -> [u8; ENTRY_BYTES] {
     let start = MAGIC.into_iter().chain(VERSION.to_be_bytes()).chain(entries.to_be_bytes());
-    sealed(&padded(start.chain([0; 4]).chain(boot.0).chain(tag.0).chain(*owner)))
+    with_checksum(&padded(start.chain([0; 4]).chain(boot.0).chain(tag.0).chain(*owner)))
 }
 
 /// Encodes an entry.
-pub(super) fn entry(seq: u64, name: &Name) -> [u8; ENTRY_BYTES] {
-    sealed(&padded(seq.to_be_bytes().into_iter().chain(name.0)))
+pub(super) fn entry(seq: u64, name: &EncodedName) -> [u8; ENTRY_BYTES] {
+    with_checksum(&padded(seq.to_be_bytes().into_iter().chain(name.0)))
 }
 
 /// Decodes an entry. Only bytes that [`entry`] would write are accepted.
@@ -97,10 +100,10 @@ fn read_entry(bytes: &[u8; ENTRY_BYTES]) -> Option<(u64, String)> {
     let (length, rest) = rest.split_first()?;
     let name = std::str::from_utf8(rest.get(..usize::from(*length))?).ok()?;
     let seq = u64::from_be_bytes(*seq);
-    (entry(seq, &Name::new(name)?) == *bytes).then(|| (seq, name.to_owned()))
+    (entry(seq, &EncodedName::new(name)?) == *bytes).then(|| (seq, name.to_owned()))
 }
 
-fn sealed(body: &[u8; BODY_BYTES]) -> [u8; ENTRY_BYTES] {
+fn with_checksum(body: &[u8; BODY_BYTES]) -> [u8; ENTRY_BYTES] {
     padded(body.iter().copied().chain(Sha256::digest(body)))
 }
 

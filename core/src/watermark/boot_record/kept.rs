@@ -1,4 +1,4 @@
-//! A boot record's file while its process lives.
+//! Keeps a boot record's file open and locked for the life of its process.
 
 use std::fs::File;
 use std::io;
@@ -9,18 +9,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::{BootRecordError, Sharing, place};
 use crate::fs::LockFile;
 
-/// The locked file. Whoever empties the directory (a logout, another unit that stops) takes neither what it knows nor the lock:
-/// the next write makes it anew.
+/// The locked file of a boot record. A logout or another stopping systemd unit may empty the
+/// directory. The next write then recreates the file with its content and its locks.
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct BootRecordFile {
     dir: PathBuf,
     path: PathBuf,
     file: Mutex<LockFile>,
-    /// Files that no other process may write meanwhile, whatever home they are in.
+    /// The lock files that keep other processes from signing with the same chain and key, from any
+    /// home directory.
     locks: Mutex<Vec<(PathBuf, Sharing, LockFile)>>,
 }
 
-impl Kept {
+impl BootRecordFile {
     pub(super) fn open(dir: &Path, path: PathBuf) -> Result<Self, BootRecordError> {
         let file = Mutex::new(place::open(dir, &path)?);
         Ok(Self { dir: dir.to_owned(), path, file, locks: Mutex::default() })
@@ -43,25 +44,25 @@ impl Kept {
     }
 
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.present()?.write_all_at(bytes, offset)
+        self.ensure_exists()?.write_all_at(bytes, offset)
     }
 
-    /// The file, made anew if it was removed.
-    pub(super) fn present(&self) -> io::Result<MutexGuard<'_, LockFile>> {
+    /// Returns the file, after recreating it if it was removed.
+    pub(super) fn ensure_exists(&self) -> io::Result<MutexGuard<'_, LockFile>> {
         let mut file = self.file();
         if file.metadata()?.nlink() == 0 {
-            match self.made_anew(&file) {
-                Ok(anew) => *file = anew,
-                // Another process has begun meanwhile: only one of the two may sign.
-                Err(why @ BootRecordError::InUse { .. }) => return Err(io::Error::other(why)),
-                // There is no room for it any more, as on a machine without a place for it.
+            match self.recreate(&file) {
+                Ok(recreated) => *file = recreated,
+                // Another process has started in the meantime. Only one of the two may sign.
+                Err(error @ BootRecordError::InUse { .. }) => return Err(io::Error::other(error)),
+                // The file cannot be recreated. Continue as on a machine without a boot record.
                 Err(_) => {}
             }
         }
         Ok(file)
     }
 
-    fn made_anew(&self, removed: &File) -> Result<LockFile, BootRecordError> {
+    fn recreate(&self, removed: &File) -> Result<LockFile, BootRecordError> {
         let file = place::open(&self.dir, &self.path)?;
         let copy = || {
             let mut content = vec![0; usize::try_from(removed.metadata()?.len()).unwrap_or(0)];
@@ -70,8 +71,9 @@ impl Kept {
             file.write_all_at(&content, 0)
         };
         copy().map_err(BootRecordError::io(&self.path, "write"))?;
+
         for (path, sharing, lock) in self.locks().iter_mut() {
-            if lock.metadata().is_ok_and(|it| it.nlink() == 0) {
+            if lock.metadata().is_ok_and(|metadata| metadata.nlink() == 0) {
                 *lock = place::open_in(&self.dir, path, *sharing)?;
             }
         }

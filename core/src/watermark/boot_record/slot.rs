@@ -1,57 +1,64 @@
-//! The entry of one file in the boot record. The writer of that file holds it.
+//! The entry of one file in the boot record. The writer of that file owns the entry.
 
 use std::io;
 use std::sync::Arc;
 
-use super::format::{Name, entry};
-use super::kept::Kept;
+use super::format::{EncodedName, entry};
+use super::kept::BootRecordFile;
 
 /// Notes the writes to one file. Only [`super::BootRecord::begin`] creates it.
 #[derive(Debug)]
 pub struct BootRecordSlot {
-    file: Arc<Kept>,
+    file: Arc<BootRecordFile>,
     offset: u64,
     name: String,
-    field: Name,
+    encoded_name: EncodedName,
     seq: u64,
     /// The same file's entry in another boot record.
-    beside: Option<Box<Self>>,
+    mirror: Option<Box<Self>>,
 }
 
 impl BootRecordSlot {
     /// Prepares an entry without writing it. Returns `None` if the name is invalid.
-    pub(super) fn new(file: &Arc<Kept>, offset: u64, name: &str, seq: u64) -> Option<Self> {
-        let field = Name::new(name)?;
+    pub(super) fn new(
+        file: &Arc<BootRecordFile>,
+        offset: u64,
+        name: &str,
+        seq: u64,
+    ) -> Option<Self> {
+        let field = EncodedName::new(name)?;
         Some(Self {
             file: Arc::clone(file),
             offset,
             name: name.to_owned(),
-            field,
+            encoded_name: field,
             seq,
-            beside: None,
+            mirror: None,
         })
     }
 
     /// Notes that the file has reached a sequence number. Call this after the write to the disk and
-    /// before the release of any share for it (I3, I8).
+    /// before the release of any signature share for it, so that the boot record never proves a
+    /// disk that has lost a signature (I3, I8).
     ///
     /// # Errors
-    /// An error if the number is lower than the last one, or the system's error. The content of the
-    /// boot record is then unknown.
+    /// An error if the number is lower than the last one, or an I/O error. The content of the boot
+    /// record is then unknown.
     pub fn note(&mut self, seq: u64) -> io::Result<()> {
         if seq < self.seq {
-            let lower = format!("{} was at write {}, not at {seq}", self.name, self.seq);
-            return Err(io::Error::other(lower));
+            let message = format!("{} was at write {}, not at {seq}", self.name, self.seq);
+            return Err(io::Error::other(message));
         }
-        self.file.write_at(&entry(seq, &self.field), self.offset)?;
+
+        self.file.write_at(&entry(seq, &self.encoded_name), self.offset)?;
         self.seq = seq;
-        self.beside.as_mut().map_or(Ok(()), |beside| beside.note(seq))
+        self.mirror.as_mut().map_or(Ok(()), |mirror| mirror.note(seq))
     }
 
     /// Notes every write in another boot record, too.
     #[must_use]
-    pub fn with_beside(self, other: Option<Self>) -> Self {
-        Self { beside: other.map(Box::new), ..self }
+    pub fn with_mirror(self, other: Option<Self>) -> Self {
+        Self { mirror: other.map(Box::new), ..self }
     }
 
     /// The name of the file.
@@ -59,10 +66,10 @@ impl BootRecordSlot {
         &self.name
     }
 
-    /// The same slot, whose boot record cannot be written.
+    /// The same slot with a boot record that cannot be written.
     #[cfg(test)]
     pub(in crate::watermark) fn broken(mut self) -> Self {
-        self.file = Arc::new(Kept::broken());
+        self.file = Arc::new(BootRecordFile::broken());
         self
     }
 }

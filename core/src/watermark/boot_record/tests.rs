@@ -1,4 +1,4 @@
-//! The boot record over restarts, reboots, copies and put-back disks.
+//! Tests the boot record across restarts, reboots, copies and rolled-back disks.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
@@ -18,15 +18,15 @@ fn files(files: &[(&str, u64)]) -> Files {
     files.iter().map(|(name, seq)| ((*name).to_owned(), *seq)).collect()
 }
 
-/// A directory in memory, as `/run/cosigner` is.
-struct Run(TempDir);
+/// A directory in memory, like `/run/cosigner`.
+struct RunDir(TempDir);
 
-impl Run {
+impl RunDir {
     fn new() -> Self {
         Self(tempfile::tempdir_in("/dev/shm").unwrap())
     }
 
-    /// Left by a process that has begun with these and ended.
+    /// The directory as a process leaves it after it has recorded these files and exited.
     fn left_with(files: &Files) -> Self {
         let run = Self::new();
         run.open().begin(&TAG, files).unwrap();
@@ -56,12 +56,13 @@ impl Run {
 
 #[test]
 fn a_restart_in_the_same_boot_is_proven_and_a_first_start_is_not() {
-    let run = Run::new();
+    let run = RunDir::new();
     assert_eq!(run.proves(&[]), Err(Unproven::NoWitness));
     let (lock, mut slots) = run.open().begin(&TAG, &files(&[("a", 4), ("b", 9)])).unwrap();
     slots.get_mut("a").unwrap().note(5).unwrap();
     slots.get_mut("a").unwrap().note(6).unwrap();
     drop((lock, slots));
+
     assert_eq!(run.proves(&[("a", 6), ("b", 9)]), Ok(()));
     let expected = Unproven::Lower { name: "a".to_owned(), witness: 6, disk: 5 };
     assert_eq!(run.proves(&[("a", 5), ("b", 9)]), Err(expected));
@@ -69,45 +70,47 @@ fn a_restart_in_the_same_boot_is_proven_and_a_first_start_is_not() {
 
 #[test]
 fn a_disk_that_is_ahead_of_its_boot_record_is_current() {
-    let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
     assert_eq!(run.proves(&[("a", 5), ("b", 9)]), Ok(()), "killed between disk and witness");
     assert_eq!(run.proves(&[("a", 4), ("b", 900)]), Ok(()), "raised offline");
     assert_eq!(run.proves(&[("a", 4), ("b", 9), ("c", 1)]), Ok(()), "a chain was added");
 }
 
 #[test]
-fn each_file_has_its_own_sequence_and_none_makes_up_for_another() {
-    let run = Run::left_with(&files(&[("a", 4), ("b", 9), ("incarnations", 2)]));
-    for (disk, name, boot_record, lower) in [
+fn boot_record_checks_the_sequence_number_of_each_file() {
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9), ("incarnations", 2)]));
+    for (disk, name, recorded, lower) in [
         ([("a", 40), ("b", 8), ("incarnations", 2)], "b", 9, 8),
         ([("a", 3), ("b", 90), ("incarnations", 20)], "a", 4, 3),
         ([("a", 40), ("b", 90), ("incarnations", 1)], "incarnations", 2, 1),
     ] {
-        let expected = Unproven::Lower { name: name.to_owned(), witness: boot_record, disk: lower };
+        let expected = Unproven::Lower { name: name.to_owned(), witness: recorded, disk: lower };
         assert_eq!(run.proves(&disk), Err(expected.clone()));
         assert_eq!(run.open().contradicts(&files(&disk)), Some(expected));
     }
+
     let gone = Unproven::Gone { name: "b".to_owned(), witness: 9 };
     assert_eq!(run.proves(&[("a", 4), ("c", 9), ("incarnations", 2)]), Err(gone));
 }
 
 #[test]
-fn after_a_reboot_the_boot_record_says_nothing() {
-    let run = Run::left_with(&files(&[("a", 4)]));
+fn boot_record_is_ignored_after_a_reboot() {
+    let run = RunDir::left_with(&files(&[("a", 4)]));
     let present = BootId([9; 16]);
     let rebooted = BootRecord::open_in_boot(run.0.path(), &OWNER, present).unwrap();
     let expected = Unproven::OtherBoot { witness: BOOT, present };
     assert_eq!(rebooted.proves(&TAG, &files(&[("a", 4)])), Err(expected));
     assert_eq!(rebooted.contradicts(&files(&[("a", 3)])), None);
-    assert!(!rebooted.is_of_this_boot() && !Run::new().open().is_of_this_boot());
+    assert!(!rebooted.is_of_this_boot() && !RunDir::new().open().is_of_this_boot());
+
     drop(rebooted);
     assert!(run.open().is_of_this_boot());
 }
 
 #[test]
-fn of_two_copies_of_a_disk_only_the_one_that_started_last_is_proven() {
+fn boot_record_proves_only_the_most_recently_started_disk_copy() {
     let disk = files(&[("a", 4)]);
-    let run = Run::left_with(&disk);
+    let run = RunDir::left_with(&disk);
     let renewed = Tag([3; 16]);
     run.open().begin(&renewed, &disk).unwrap();
     let expected = Unproven::OtherTag { witness: renewed, disk: TAG };
@@ -116,11 +119,12 @@ fn of_two_copies_of_a_disk_only_the_one_that_started_last_is_proven() {
 }
 
 #[test]
-fn a_copy_cannot_start_while_the_process_or_any_of_its_writers_lives() {
-    let in_use = |run: &Run| matches!(run.try_open(), Err(BootRecordError::InUse { .. }));
-    let run = Run::new();
+fn boot_record_stays_locked_until_all_writers_are_dropped() {
+    let in_use = |run: &RunDir| matches!(run.try_open(), Err(BootRecordError::InUse { .. }));
+    let run = RunDir::new();
     let boot_record = run.open();
     assert!(in_use(&run));
+
     let (lock, mut slots) = boot_record.begin(&TAG, &files(&[("a", 4), ("b", 9)])).unwrap();
     assert!(in_use(&run));
     drop(lock);
@@ -132,8 +136,8 @@ fn a_copy_cannot_start_while_the_process_or_any_of_its_writers_lives() {
 }
 
 #[test]
-fn looking_at_the_boot_record_leaves_it_as_it_is() {
-    let run = Run::left_with(&files(&[("a", 4)]));
+fn reading_the_boot_record_does_not_modify_it() {
+    let run = RunDir::left_with(&files(&[("a", 4)]));
     let before = run.content();
     run.proves(&[("a", 3)]).unwrap_err();
     drop(BootRecord::open_in_boot(run.0.path(), &OWNER, BootId([9; 16])).unwrap());
@@ -142,27 +146,28 @@ fn looking_at_the_boot_record_leaves_it_as_it_is() {
 }
 
 #[test]
-fn after_a_start_that_is_not_proven_the_boot_record_proves_nothing_and_still_contradicts() {
-    let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
+fn disowned_boot_record_proves_nothing_but_detects_rollback() {
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
     run.open().disown().unwrap();
     let disk = [("a", 4), ("b", 9)];
-    let expected = Unproven::OtherTag { witness: Tag::NOBODYS, disk: TAG };
+    let expected = Unproven::OtherTag { witness: Tag::NONE, disk: TAG };
     assert_eq!(run.proves(&disk), Err(expected), "the disk that it was written for");
     assert_eq!(run.open().contradicts(&files(&disk)), None);
     let older = Unproven::Lower { name: "a".to_owned(), witness: 4, disk: 3 };
     assert_eq!(run.open().contradicts(&files(&[("a", 3), ("b", 9)])), Some(older));
 
-    let never = Run::new();
+    let never = RunDir::new();
     never.open().disown().unwrap();
     assert_eq!(never.proves(&[]), Err(Unproven::NoWitness));
 }
 
 #[test]
-fn a_beginning_that_is_cut_short_proves_nothing_and_contradicts_an_older_disk() {
+fn interrupted_boot_record_setup_proves_nothing_but_detects_rollback() {
     let disk = files(&[("a", 4), ("b", 9)]);
-    let run = Run::left_with(&disk);
-    let (old, renewed) = (run.content(), Tag([3; 16]));
-    let begun = Run::new();
+    let run = RunDir::left_with(&disk);
+    let old = run.content();
+    let renewed = Tag([3; 16]);
+    let begun = RunDir::new();
     begun.open().begin(&renewed, &disk).unwrap();
     let new = begun.content();
 
@@ -172,19 +177,21 @@ fn a_beginning_that_is_cut_short_proves_nothing_and_contradicts_an_older_disk() 
     let slots = boot_record.write_entries(&disk).unwrap();
     drop((boot_record, slots));
     assert_eq!(run.content()[ENTRY_BYTES..], new[ENTRY_BYTES..]);
-    let nobodys = Err(Unproven::OtherTag { witness: Tag::NOBODYS, disk: TAG });
+    let nobodys = Err(Unproven::OtherTag { witness: Tag::NONE, disk: TAG });
     assert_eq!(run.proves(&[("a", 4), ("b", 9)]), nobodys);
     assert!(run.open().contradicts(&files(&[("a", 4), ("b", 8)])).is_some());
-    // With another file there is none until the end.
+
+    // If the set of files has changed, there is no valid boot record until the header is written.
     let boot_record = run.open();
     drop(boot_record.write_entries(&files(&[("a", 4), ("b", 9), ("c", 1)])).unwrap());
     drop(boot_record);
     assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
-    // Not even all entries.
+
+    // Interrupted before the entries are written.
     run.open().invalidate().unwrap();
     assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
 
-    // What begins does so anew: nothing of a longer one stays.
+    // A new boot record keeps nothing of a longer previous one.
     fs::write(run.path(), old).unwrap();
     run.open().begin(&TAG, &files(&[("b", 9)])).unwrap();
     assert_eq!(run.proves(&[("b", 9)]), Ok(()));
@@ -192,41 +199,46 @@ fn a_beginning_that_is_cut_short_proves_nothing_and_contradicts_an_older_disk() 
 }
 
 #[test]
-fn a_beginning_that_fails_leaves_what_contradicts_a_disk_and_nothing_that_proves_one() {
+fn failed_boot_record_setup_proves_nothing_but_detects_rollback() {
     let disk = files(&[("a", 4)]);
-    let run = Run::left_with(&disk);
+    let run = RunDir::left_with(&disk);
     for wrong in [String::new(), "x".repeat(65)] {
         let failed = run.open().begin(&TAG, &files(&[(&wrong, 1)]));
         assert!(matches!(failed, Err(BootRecordError::Name { name }) if name == wrong));
     }
+
     let many: Files = (0..65_536).map(|number| (number.to_string(), 1)).collect();
     let failed = run.open().begin(&TAG, &many);
     assert!(matches!(failed, Err(BootRecordError::TooMany { found: 65_536, .. })));
-    let expected = Unproven::OtherTag { witness: Tag::NOBODYS, disk: TAG };
+    let expected = Unproven::OtherTag { witness: Tag::NONE, disk: TAG };
     assert_eq!(run.proves(&[("a", 4)]), Err(expected), "what is given now is not witnessed");
     assert!(run.open().contradicts(&files(&[("a", 3)])).is_some());
+
     let longest = "x".repeat(64);
     run.open().begin(&TAG, &files(&[(&longest, u64::MAX)])).unwrap();
     assert_eq!(run.proves(&[(&longest, u64::MAX)]), Ok(()));
 }
 
 #[test]
-fn a_boot_record_that_is_not_whole_is_none() {
-    let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
+fn corrupt_boot_record_is_treated_as_missing() {
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
     let whole = run.content();
     assert!(format::from_bytes(&whole, &OWNER).is_some());
+
     for byte in 0..whole.len() {
         let mut content = whole.clone();
         content[byte] ^= 0x20;
         assert_eq!(format::from_bytes(&content, &OWNER), None, "byte {byte}");
         assert_eq!(format::from_bytes(&whole[..byte], &OWNER), None, "{byte} bytes");
     }
+
     let doubled = [&whole[..256], &whole[128..256]].concat();
     assert_eq!(format::from_bytes(&doubled, &OWNER), None);
     assert_eq!(format::from_bytes(&[&whole[..], &[0]].concat(), &OWNER), None);
-    let mut of_another = OWNER;
-    of_another[31] ^= 1;
-    assert_eq!(format::from_bytes(&whole, &of_another), None);
+    let mut other_owner = OWNER;
+    other_owner[31] ^= 1;
+    assert_eq!(format::from_bytes(&whole, &other_owner), None);
+
     fs::write(run.path(), "nonsense").unwrap();
     assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
     run.open().begin(&TAG, &files(&[("a", 4)])).unwrap();
@@ -234,47 +246,56 @@ fn a_boot_record_that_is_not_whole_is_none() {
 }
 
 #[test]
-fn a_slot_never_goes_down_and_touches_no_other() {
-    let run = Run::new();
-    let (_witnessing, mut slots) = run.open().begin(&TAG, &files(&[("a", 4), ("b", 9)])).unwrap();
+fn boot_record_slot_never_decreases_or_changes_other_slots() {
+    let run = RunDir::new();
+    let (_lock, mut slots) = run.open().begin(&TAG, &files(&[("a", 4), ("b", 9)])).unwrap();
     let a = slots.get_mut("a").unwrap();
     assert_eq!(a.name(), "a");
+
     let before = run.content();
     assert!(a.note(3).unwrap_err().to_string().contains("a was at write 4, not at 3"));
     a.note(4).unwrap();
     assert_eq!(run.content(), before);
+
     a.note(u64::MAX).unwrap();
     let after = run.content();
     assert_eq!((&after[..128], &after[256..]), (&before[..128], &before[256..]));
-    let said = format::from_bytes(&after, &OWNER).unwrap();
-    assert_eq!(said.files, files(&[("a", u64::MAX), ("b", 9)]));
+    let content = format::from_bytes(&after, &OWNER).unwrap();
+    assert_eq!(content.files, files(&[("a", u64::MAX), ("b", 9)]));
 }
 
 #[test]
-fn writers_note_at_the_same_time_and_need_no_more_room() {
-    let run = Run::new();
+fn concurrent_boot_record_writes_allocate_no_extra_space() {
+    let run = RunDir::new();
     let names: Vec<String> = (0..200).map(|number| format!("file-{number}")).collect();
     let disk: Files = names.iter().map(|name| (name.clone(), 1)).collect();
-    let (_witnessing, slots) = run.open().begin(&TAG, &disk).unwrap();
-    let room = |run: &Run| {
+    let (_lock, slots) = run.open().begin(&TAG, &disk).unwrap();
+
+    let room = |run: &RunDir| {
         let metadata = fs::metadata(run.path()).unwrap();
         (metadata.len(), metadata.blocks())
     };
-    let begun = room(&run);
-    assert!(begun.0 == 201 * 128 && begun.1 * 512 >= begun.0, "{begun:?}");
+
+    let initial_size = room(&run);
+    assert!(
+        initial_size.0 == 201 * 128 && initial_size.1 * 512 >= initial_size.0,
+        "{initial_size:?}"
+    );
+
     std::thread::scope(|scope| {
         for mut slot in slots.into_values() {
             scope.spawn(move || (2..50).for_each(|seq| slot.note(seq).unwrap()));
         }
     });
-    assert_eq!(room(&run), begun);
-    let said = format::from_bytes(&run.content(), &OWNER).unwrap();
-    assert!(said.files.values().all(|seq| *seq == 49) && said.files.len() == 200);
+
+    assert_eq!(room(&run), initial_size);
+    let content = format::from_bytes(&run.content(), &OWNER).unwrap();
+    assert!(content.files.values().all(|seq| *seq == 49) && content.files.len() == 200);
 }
 
 #[test]
-fn a_node_alone_is_contradicted_only_by_a_file_that_is_older_or_gone() {
-    let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
+fn boot_record_contradicts_only_a_stale_or_missing_file() {
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
     let contradicts = |disk: &[(&str, u64)]| run.open().contradicts(&files(disk)).is_some();
     assert!(!contradicts(&[("a", 4), ("b", 9)]));
     assert!(!contradicts(&[("a", 5), ("b", 9), ("c", 1)]));
@@ -283,10 +304,10 @@ fn a_node_alone_is_contradicted_only_by_a_file_that_is_older_or_gone() {
 }
 
 #[test]
-fn how_often_a_file_was_written_is_known_by_the_boot_records_of_all_owners_and_places_of_this_boot()
-{
+fn write_counts_are_read_from_all_boot_records_of_this_boot() {
     let places = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
     let present = BootId::present().unwrap();
+
     for (place, owner, boot, written) in [
         (0, 1, present, [("a", 4), ("b", 1)]),
         (0, 2, present, [("a", 6), ("c", 1)]),
@@ -296,6 +317,7 @@ fn how_often_a_file_was_written_is_known_by_the_boot_records_of_all_owners_and_p
         let left = BootRecord::open_in_boot(places[place].path(), &[owner; 32], boot).unwrap();
         left.begin(&TAG, &files(&written)).unwrap();
     }
+
     let written = places.iter().flat_map(|place| BootRecord::writes_in(place.path()));
     let mut written: Vec<_> = written.collect();
     written.sort();
@@ -304,74 +326,83 @@ fn how_often_a_file_was_written_is_known_by_the_boot_records_of_all_owners_and_p
 }
 
 #[test]
-fn a_file_that_is_gone_is_remembered_until_it_is_there_again() {
-    let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
-    assert_eq!(run.open().with_gone(files(&[("a", 5)])), files(&[("a", 5), ("b", 9)]));
-    assert_eq!(run.open().with_gone(files(&[("a", 5), ("b", 2)])), files(&[("a", 5), ("b", 10)]));
+fn boot_record_remembers_a_missing_file_until_it_returns() {
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
+    assert_eq!(run.open().merge_counts(files(&[("a", 5)])), files(&[("a", 5), ("b", 9)]));
+    assert_eq!(
+        run.open().merge_counts(files(&[("a", 5), ("b", 2)])),
+        files(&[("a", 5), ("b", 10)])
+    );
 }
 
 #[test]
-fn members_of_one_cluster_share_a_key_and_nobody_else_does() {
-    let run = Run::new();
+fn key_lock_is_shared_only_within_one_cluster() {
+    let run = RunDir::new();
     let open = |owner: u8| BootRecord::open_in_boot(run.0.path(), &[owner; 32], BOOT).unwrap();
-    let [one, two, other, alone] = [1, 2, 3, 4].map(open);
-    let (ours, theirs) = (Sharing::MembersOf([7; 32]), Sharing::MembersOf([8; 32]));
-    let is_refused = |it: &BootRecord, sharing| {
-        matches!(it.lock_file("a", sharing), Err(BootRecordError::InUse { .. }))
+    let [one, two, other, standalone] = [1, 2, 3, 4].map(open);
+    let our_cluster = Sharing::MembersOf([7; 32]);
+    let their_cluster = Sharing::MembersOf([8; 32]);
+    let is_refused = |boot_record: &BootRecord, sharing| {
+        matches!(boot_record.lock_file("a", sharing), Err(BootRecordError::InUse { .. }))
     };
-    one.lock_file("a", ours).unwrap();
-    two.lock_file("a", ours).unwrap();
-    assert!(is_refused(&other, theirs) && is_refused(&alone, Sharing::Nobody));
+
+    one.lock_file("a", our_cluster).unwrap();
+    two.lock_file("a", our_cluster).unwrap();
+    assert!(is_refused(&other, their_cluster) && is_refused(&standalone, Sharing::Nobody));
+
     drop((one, two));
-    other.lock_file("a", theirs).unwrap();
+    other.lock_file("a", their_cluster).unwrap();
     drop(other);
-    alone.lock_file("a", Sharing::Nobody).unwrap();
-    assert!(is_refused(&open(1), ours));
+    standalone.lock_file("a", Sharing::Nobody).unwrap();
+    assert!(is_refused(&open(1), our_cluster));
 }
 
 #[test]
-fn a_boot_record_that_is_removed_is_made_anew_with_its_lock() {
-    let run = Run::new();
+fn deleted_boot_record_is_recreated_with_its_lock() {
+    let run = RunDir::new();
     let boot_record = run.open();
     boot_record.lock_file("a", Sharing::Nobody).unwrap();
     let (_lock, mut slots) = boot_record.begin(&TAG, &files(&[("a", 4), ("b", 9)])).unwrap();
+
     let lock = run.path().with_file_name("a.lock");
     for gone in [run.path(), lock.clone()] {
         fs::remove_file(gone).unwrap();
     }
+
     slots.get_mut("a").unwrap().note(5).unwrap();
     assert!(matches!(run.try_open(), Err(BootRecordError::InUse { .. })));
     assert!(File::open(lock).unwrap().try_lock().is_err());
-    let said = format::from_bytes(&run.content(), &OWNER).unwrap();
-    assert_eq!(said.files, files(&[("a", 5), ("b", 9)]));
+    let content = format::from_bytes(&run.content(), &OWNER).unwrap();
+    assert_eq!(content.files, files(&[("a", 5), ("b", 9)]));
 
-    // Another process was quicker: this one writes nothing more.
+    // Another process has created the file first, so further writes fail.
     fs::remove_file(run.path()).unwrap();
     let _other = run.open();
     assert!(slots.get_mut("a").unwrap().note(6).is_err());
 }
 
 #[test]
-fn a_boot_record_has_room_for_every_file() {
+fn boot_record_holds_hundreds_of_files() {
     let disk: Files = (1..=600).map(|number| (number.to_string(), number)).collect();
-    let run = Run::left_with(&disk);
+    let run = RunDir::left_with(&disk);
     assert_eq!(run.open().proves(&TAG, &disk), Ok(()));
 }
 
 #[test]
-fn what_is_not_in_memory_is_refused() {
+fn boot_record_directory_must_be_on_a_memory_filesystem() {
     let refused = BootRecord::open_in_boot(Path::new("/proc/self"), &OWNER, BOOT).unwrap_err();
     assert!(matches!(&refused, BootRecordError::NotInMemory { found: 0x9fa0, .. }), "{refused}");
     assert!(refused.to_string().contains("/proc/self is not in memory"), "{refused}");
 }
 
 #[test]
-fn the_boot_record_and_its_directory_are_made_for_their_owner_alone() {
-    let run = Run::new();
+fn boot_record_and_its_directory_have_owner_only_permissions() {
+    let run = RunDir::new();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
     let dir = run.0.path().join("cosigner");
     BootRecord::open(&dir, &OWNER).unwrap();
     assert_eq!(mode(&dir), 0o700);
+
     let file = dir.join("cosigner-abababababababab.witness");
     assert_eq!(mode(&file), 0o600);
 
@@ -392,14 +423,16 @@ fn the_boot_record_and_its_directory_are_made_for_their_owner_alone() {
 }
 
 #[test]
-fn a_link_or_anything_else_in_the_place_of_the_boot_record_is_refused() {
-    let run = Run::left_with(&files(&[("a", 4)]));
+fn boot_record_path_must_not_be_a_link_or_directory() {
+    let run = RunDir::left_with(&files(&[("a", 4)]));
     let other = run.0.path().join("other");
     fs::hard_link(run.path(), &other).unwrap();
     assert!(matches!(run.try_open(), Err(BootRecordError::NotPlain { .. })));
+
     fs::remove_file(run.path()).unwrap();
     symlink(&other, run.path()).unwrap();
     assert!(matches!(run.try_open(), Err(BootRecordError::Io { action: "open", .. })));
+
     fs::remove_file(run.path()).unwrap();
     fs::create_dir(run.path()).unwrap();
     assert!(matches!(run.try_open(), Err(BootRecordError::Io { action: "open", .. })));

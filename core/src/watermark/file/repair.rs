@@ -1,29 +1,33 @@
-//! Repairs a damaged watermark file.
+//! Opens a watermark file without writing it, and repairs or replaces a damaged one.
+//!
+//! A repair never goes below a slot that can still be read (I2), and keeps that slot's ceiling. It
+//! cannot know what a lost slot held, so the caller must supply a record that covers every
+//! signature.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::{WatermarkFile, Watermarked, newest_on};
+use super::{WatermarkFile, Watermarked, read_newest};
 use crate::types::{ChainId, Height, KeyId, UnixMillis};
 use crate::watermark::create;
 use crate::watermark::disk::{FileDisk, SlotDisk as _};
 use crate::watermark::fault::{Fault, FileError};
 use crate::watermark::merge::merge;
-use crate::watermark::pair::{check_owner, follows, newest, readable};
+use crate::watermark::pair::{check_owner, check_successor, newest, readable};
 use crate::watermark::rule::Record;
 use crate::watermark::slot::{Stored, file_name};
-use crate::watermark::transition::{Lifts, Transition};
+use crate::watermark::transition::{LiftedLimits, Transition};
 
 /// A watermark file opened by a cosigner that can ask its peers for a lost record (I8).
 #[derive(Debug)]
 pub enum Opened {
-    /// The file is whole.
+    /// The file is intact.
     Whole(ReadFile),
-    /// One slot is lost, or both.
+    /// One or both slots are lost.
     Damaged {
         /// The highest record that can still be read. The lost one may have been higher.
         best: Option<Record>,
-        /// Writes the file anew.
+        /// The handle that rewrites the file.
         mend: Repair,
     },
 }
@@ -38,8 +42,8 @@ pub struct Repair {
     readable: Vec<Stored>,
 }
 
-/// A whole file, locked and read, but not written yet. The start compares its sequence number with
-/// the boot record (I8), and each write would raise that number.
+/// An intact file that is locked and read, but not yet written. Startup must first compare its
+/// sequence number with the boot record (I8), because each write would raise that number.
 #[derive(Debug)]
 pub struct ReadFile {
     path: PathBuf,
@@ -47,7 +51,8 @@ pub struct ReadFile {
     stored: Stored,
 }
 
-/// A sequence number above all that was written until then: more than one write in a microsecond is impossible.
+/// A sequence number above any that a file can have reached by `time`. A file cannot be written
+/// more than once per microsecond.
 #[must_use]
 pub const fn sequence_at(time: UnixMillis) -> u64 {
     time.0.saturating_mul(1000)
@@ -68,8 +73,9 @@ impl ReadFile {
         WatermarkFile::open_on(disk, &path, &stored.chain, &stored.key)
     }
 
-    /// The same for a file that may be an older one. Its sequence numbers go on above the time: whatever copy of this file was
-    /// written before has lower ones, also if it was written more often.
+    /// Like [`Self::begin`], for a file that may be a stale copy. Its sequence numbers continue
+    /// above [`sequence_at`] for `now`. Every copy that was written earlier then has lower numbers,
+    /// even if it was written more often.
     ///
     /// # Errors
     /// [`FileError`] as for [`WatermarkFile::open`].
@@ -77,15 +83,19 @@ impl ReadFile {
         self,
         now: UnixMillis,
     ) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
-        let (path, record) = (self.path.clone(), self.stored.record.clone());
-        let (chain, key) = (self.stored.chain.clone(), self.stored.key);
-        let written = self.into_repair().put(&record, sequence_at(now));
+        let path = self.path.clone();
+        let record = self.stored.record.clone();
+        let chain = self.stored.chain.clone();
+        let key = self.stored.key;
+
+        let written = self.into_repair().persist(&record, sequence_at(now));
         match written {
-            // A full disk still has the place of this file.
+            // A full disk has no room for a replacement, but the existing file is still writable.
             Err(FileError { fault: Fault::Io { source, .. }, .. })
                 if source.kind() == ErrorKind::StorageFull => {}
             written => written?,
         }
+
         WatermarkFile::open_on(FileDisk::open(&path)?, &path, &chain, &key)
     }
 
@@ -100,8 +110,9 @@ impl WatermarkFile {
     /// file, if a record from the peers can repair it.
     ///
     /// # Errors
-    /// [`FileError`] if it is missing, another chain's or key's, open elsewhere, readable by
-    /// others, of another version, contradicts itself, or cannot be written.
+    /// [`FileError`] if the file is missing, already open, accessible to other users or not
+    /// writable. Also if it belongs to another chain or key, has another format version, or
+    /// contradicts itself.
     pub fn open_for_recovery(
         dir: &Path,
         chain: &ChainId,
@@ -111,6 +122,7 @@ impl WatermarkFile {
         let mut disk = FileDisk::open(&path)?;
         let error = |fault| FileError::new(&path, fault);
         let content = disk.read().map_err(Fault::io("read")).map_err(error)?;
+
         match newest(&content) {
             Ok(stored) => {
                 check_owner(&stored, chain, key).map_err(error)?;
@@ -123,8 +135,8 @@ impl WatermarkFile {
                 | Fault::SequenceGap { .. },
             ) => {
                 let readable = readable(&content, chain, key).map_err(error)?;
-                let mend = Repair { path, disk, chain: chain.clone(), key: *key, readable };
-                Ok(Opened::Damaged { best: mend.best(), mend })
+                let repair = Repair { path, disk, chain: chain.clone(), key: *key, readable };
+                Ok(Opened::Damaged { best: repair.highest_readable(), mend: repair })
             }
             // The file contradicts itself: its record must not be replaced.
             Err(other) => Err(error(other)),
@@ -138,7 +150,7 @@ impl WatermarkFile {
     pub fn read(dir: &Path, chain: &ChainId, key: &KeyId) -> Result<ReadFile, FileError> {
         let path = dir.join(file_name(chain, key));
         let mut disk = FileDisk::open(&path)?;
-        let stored = newest_on(&mut disk, chain, key);
+        let stored = read_newest(&mut disk, chain, key);
         let stored = stored.map_err(|fault| FileError::new(&path, fault))?;
         Ok(ReadFile { path, disk, stored })
     }
@@ -147,8 +159,8 @@ impl WatermarkFile {
     /// above the new record was signed. The lowest ceiling that can still be read is kept.
     ///
     /// # Errors
-    /// [`FileError`] if the file is whole, another chain's or key's, or open elsewhere; if a
-    /// readable slot is higher than the new record (I2); or if the system refuses.
+    /// [`FileError`] if the file is intact or already open, or belongs to another chain or key.
+    /// Also if a readable slot is higher than the new record (I2), or on an I/O error.
     pub fn repair(
         dir: &Path,
         chain: &ChainId,
@@ -157,13 +169,14 @@ impl WatermarkFile {
     ) -> Result<(), FileError> {
         match Self::open_for_recovery(dir, chain, key)? {
             Opened::Whole(file) => Err(FileError::new(&file.path, Fault::NotDamaged)),
-            Opened::Damaged { mend, .. } => mend.put(record, 0),
+            Opened::Damaged { mend: repair, .. } => repair.persist(record, 0),
         }
     }
 
-    /// Replaces the record of a file, whole or damaged, as [`Self::write`] and [`Self::repair`] do, with sequence numbers above
-    /// `after`: so often was the file written in this boot. The caller guarantees that nothing above the new record was
-    /// signed, so that what the disk may have forgotten does not matter any more.
+    /// Replaces the record of an intact or damaged file, as [`Self::write`] and [`Self::repair`]
+    /// do. The new sequence numbers are above `after`, the highest number that the file has reached
+    /// in this boot. The caller guarantees that nothing above the new record was signed, so any
+    /// writes that the disk has lost no longer matter.
     ///
     /// # Errors
     /// [`FileError`] as for [`Self::write`] and [`Self::repair`].
@@ -175,12 +188,12 @@ impl WatermarkFile {
         after: u64,
     ) -> Result<(), FileError> {
         match Self::open_for_recovery(dir, chain, key)? {
-            Opened::Whole(file) => file.into_repair().put(record, after),
-            Opened::Damaged { mend, .. } => mend.put(record, after),
+            Opened::Whole(file) => file.into_repair().persist(record, after),
+            Opened::Damaged { mend: repair, .. } => repair.persist(record, after),
         }
     }
 
-    /// Replaces a file, whole or damaged, by the result of [`Event::Raise`] or [`Event::Reset`].
+    /// Replaces an intact or damaged file with the result of [`Event::Raise`] or [`Event::Reset`].
     /// A raised file gets sequence numbers above `after`.
     ///
     /// [`Event::Raise`]: crate::watermark::Event::Raise
@@ -197,8 +210,10 @@ impl WatermarkFile {
     ) -> Result<(), FileError> {
         let record = transition.record();
         match transition.lifts {
-            Lifts::CeilingAndWatermark => Self::reset_to(dir, chain, key, record),
-            Lifts::Nothing | Lifts::Ceiling => Self::raise(dir, chain, key, record, after),
+            LiftedLimits::CeilingAndWatermark => Self::reset_to(dir, chain, key, record),
+            LiftedLimits::Nothing | LiftedLimits::Ceiling => {
+                Self::raise(dir, chain, key, record, after)
+            }
         }
     }
 
@@ -225,13 +240,13 @@ impl Repair {
     /// above this record was signed. The lowest ceiling that can still be read is kept.
     ///
     /// # Errors
-    /// [`FileError`] if a readable slot is higher (I2), if the file is no longer in its place, or
-    /// if the system refuses.
+    /// [`FileError`] if a readable slot is higher (I2), if the file was moved or replaced, or on an
+    /// I/O error.
     pub fn write(self, record: &Record) -> Result<(WatermarkFile, Watermarked), FileError> {
         self.write_after(record, 0)
     }
 
-    /// The same with sequence numbers above `after`.
+    /// Like [`Self::write`], but with sequence numbers above `after`.
     ///
     /// # Errors
     /// [`FileError`] as for [`Self::write`].
@@ -240,13 +255,13 @@ impl Repair {
         record: &Record,
         after: u64,
     ) -> Result<(WatermarkFile, Watermarked), FileError> {
-        self.put(record, after)?;
+        self.persist(record, after)?;
         let disk = FileDisk::open(&self.path)?;
         let (file, _, receipt) = WatermarkFile::open_on(disk, &self.path, &self.chain, &self.key)?;
         Ok((file, receipt))
     }
 
-    /// The same for the result of a transition.
+    /// Like [`Self::write_after`], but for the result of a transition.
     ///
     /// # Errors
     /// [`FileError`] as for [`Self::write`].
@@ -258,18 +273,20 @@ impl Repair {
         self.write_after(transition.record(), after)
     }
 
-    fn put(&self, record: &Record, after: u64) -> Result<(), FileError> {
+    fn persist(&self, record: &Record, after: u64) -> Result<(), FileError> {
         self.replace(record, after).map_err(|fault| FileError::new(&self.path, fault))
     }
 
     fn replace(&self, record: &Record, after: u64) -> Result<(), Fault> {
         for stored in &self.readable {
-            follows(&stored.record, record)?;
+            check_successor(&stored.record, record)?;
         }
+
         let record = self
             .readable
             .iter()
             .fold(record.clone(), |record, stored| record.keeping_limits_of(&stored.record));
+
         // Never overwrite another file that has taken its place.
         if !self.disk.is_in_place().map_err(Fault::io("inspect"))? {
             return Err(Fault::Moved);
@@ -277,17 +294,18 @@ impl Repair {
         create::replace(&self.path, &self.readable, after, &self.chain, &self.key, &record)
     }
 
-    /// The highest readable record. After damage the sequence numbers do not tell which one is
-    /// right.
-    fn best(&self) -> Option<Record> {
-        let best = self.readable.iter().map(|stored| &stored.record).max_by_key(|it| it.hrs())?;
+    /// The highest readable record. In a damaged file, the sequence numbers do not show which
+    /// record is correct.
+    fn highest_readable(&self) -> Option<Record> {
+        let best =
+            self.readable.iter().map(|stored| &stored.record).max_by_key(|record| record.hrs())?;
         let marks = self.readable.iter().map(|stored| stored.record.mark());
         let best = merge(Some(best), marks, best.at()).unwrap_or_else(|| best.clone());
-        let elsewhere = self.readable.iter().find_map(|stored| stored.record.elsewhere());
+        let elsewhere = self.readable.iter().find_map(|stored| stored.record.inactive_reason());
         Some(best.with_ceiling(self.lowest_ceiling()).with_elsewhere(elsewhere))
     }
 
     fn lowest_ceiling(&self) -> Option<Height> {
-        self.readable.iter().filter_map(|stored| stored.record.set_ceiling()).min()
+        self.readable.iter().filter_map(|stored| stored.record.configured_ceiling()).min()
     }
 }

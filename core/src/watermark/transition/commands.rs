@@ -3,13 +3,13 @@
 use super::{FileCondition, Refusal};
 use crate::types::{Height, UnixMillis};
 use crate::watermark::key_state::KeyState;
-use crate::watermark::merge::{Told, highest};
-use crate::watermark::rule::{Elsewhere, Mark, Record};
+use crate::watermark::merge::{PeerReport, highest};
+use crate::watermark::rule::{InactiveReason, Mark, Record};
 
 pub(super) fn set_ceiling(own: &Record, ceiling: Option<Height>) -> Result<Record, Refusal> {
     // An inactive key passes its ceiling on to its peers, so that ceiling must be removable. Any
     // other change is refused, because the operator would expect it to activate the key.
-    let removes_ceiling = ceiling.is_none() && own.set_ceiling().is_some();
+    let removes_ceiling = ceiling.is_none() && own.configured_ceiling().is_some();
     if !own.state().is_active() && !removes_ceiling {
         return Err(Refusal::Inactive);
     }
@@ -21,12 +21,12 @@ pub(super) fn hand_over(own: &Record) -> Result<Record, Refusal> {
     if own.state() == KeyState::Staged {
         return Err(Refusal::Staged);
     }
-    Ok(own.clone().with_elsewhere(Some(Elsewhere::HandedOver)))
+    Ok(own.clone().with_elsewhere(Some(InactiveReason::HandedOver)))
 }
 
 pub(super) fn leave_out(own: &Record) -> Record {
     if own.state().is_active() {
-        own.clone().with_elsewhere(Some(Elsewhere::LeftOut))
+        own.clone().with_elsewhere(Some(InactiveReason::LeftOut))
     } else {
         own.clone()
     }
@@ -42,7 +42,7 @@ pub(super) fn raise(
     let floor = Record::floor(height, now);
     let Some(own) = own else { return Ok(floor) };
 
-    // A repair or an activation may repeat the present height.
+    // A repair or an activation may repeat the current height.
     let may_repeat = file == FileCondition::Damaged || !own.state().is_active();
     if let Some(recorded) = own.hrs()
         && (floor.hrs() < Some(recorded) || (floor.hrs() == Some(recorded) && !may_repeat))
@@ -50,14 +50,14 @@ pub(super) fn raise(
         return Err(Refusal::NotHigher(recorded));
     }
 
-    // A refused start tells the operator to raise the file. That does not mean that the other
+    // A refused start asks the operator to raise the file. Doing so does not mean that the other
     // signer has stopped.
     let stays_inactive = match file {
         FileCondition::Current => false,
-        FileCondition::Unverified => own.elsewhere() == Some(Elsewhere::HandedOver),
+        FileCondition::Unverified => own.inactive_reason() == Some(InactiveReason::HandedOver),
         FileCondition::RolledBack | FileCondition::Damaged => true,
     };
-    Ok(floor.with_elsewhere(own.elsewhere().filter(|_| stays_inactive)))
+    Ok(floor.with_elsewhere(own.inactive_reason().filter(|_| stays_inactive)))
 }
 
 /// Importing the last signature of the other signer activates the key.
@@ -71,10 +71,10 @@ pub(super) fn import(
         return Err(Refusal::NotHigher(recorded));
     }
 
-    // I1: at the recorded height, round and step, both must name the same content.
+    // One step has only one content (I1), so at the recorded step, both must name the same one.
     match highest([own.mark().cloned(), last.cloned()]) {
-        Some(mark) if own.mark() != Some(&mark) => Ok(Record::moved_in(mark, now)),
-        // A node with a remote signer writes such a file, too.
+        Some(mark) if own.mark() != Some(&mark) => Ok(Record::imported(mark, now)),
+        // A node that uses a remote signer also has a state file without a signature.
         None if !own.state().is_active() => Err(Refusal::NeverSigned),
         _ => Ok(own.clone().with_elsewhere(None)),
     }
@@ -92,7 +92,7 @@ pub(super) fn reset(own: Option<&Record>, now: UnixMillis) -> Result<Record, Ref
 pub(super) fn begin(
     own: &Record,
     last: &Mark,
-    active: &[Told],
+    active: &[PeerReport],
     now: UnixMillis,
 ) -> Result<Record, Refusal> {
     if own.state().is_active() {
@@ -103,5 +103,5 @@ pub(super) fn begin(
     let peer_marks = active.iter().map(|peer| peer.record.mark());
     let marks = peer_marks.chain([own.mark(), Some(last)]);
     let mark = highest(marks.map(Option::<&Mark>::cloned)).ok_or(Refusal::NeverSigned)?;
-    Ok(Record::moved_in(mark, now))
+    Ok(Record::imported(mark, now))
 }

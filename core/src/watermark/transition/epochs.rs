@@ -1,12 +1,15 @@
-//! Gives each change of a limit its epoch, whichever event has caused it.
+//! Assigns an epoch to each change of a limit, regardless of the event that caused it.
+//!
+//! A *limit* is a ceiling (the highest height that may be signed) or a handover to another signer.
+//! Its *epoch* is its version, by which peers distinguish a new limit from one that was lifted.
 
 use super::Event;
 use crate::types::UnixMillis;
 use crate::watermark::epoch::Epochs;
-use crate::watermark::rule::{Elsewhere, Record};
+use crate::watermark::rule::{InactiveReason, Record};
 
-/// The epochs of `next`, which an event has made of `own`.
-pub(super) fn after(
+/// The epochs for `next`, the record that `event` has produced from `own`.
+pub(super) fn after_event(
     own: Option<&Record>,
     next: &Record,
     event: Event<'_>,
@@ -15,11 +18,12 @@ pub(super) fn after(
     let mut epochs = own.map_or(Epochs::NONE, Record::epochs);
     let peers = peer_records(event);
 
-    // A command counts even if it repeats the present state, because it is a new decision.
+    // A command counts even if it repeats the current state, because it is a new decision.
     if matches!(event, Event::SetCeiling(_)) {
         epochs.ceiling = epochs.ceiling.next(now);
-    } else if next.set_ceiling() != own.and_then(Record::set_ceiling) {
-        let holders = peers.iter().filter(|peer| peer.set_ceiling() == next.set_ceiling());
+    } else if next.configured_ceiling() != own.and_then(Record::configured_ceiling) {
+        let holders =
+            peers.iter().filter(|peer| peer.configured_ceiling() == next.configured_ceiling());
         epochs.ceiling = epochs.ceiling.adopting(holders.map(|peer| peer.epochs().ceiling), now);
     }
 
@@ -34,7 +38,7 @@ pub(super) fn after(
 }
 
 fn is_handed_over(record: &Record) -> bool {
-    record.elsewhere() == Some(Elsewhere::HandedOver)
+    record.inactive_reason() == Some(InactiveReason::HandedOver)
 }
 
 /// The records from which an event can adopt a limit.

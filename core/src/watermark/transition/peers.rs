@@ -1,11 +1,16 @@
-//! Events that bring the records of other cosigners (I8). Only [`follow`] activates a key.
+//! Events that deliver the records of other cosigners, from which a rolled-back disk regains its
+//! watermark (I8). Only [`follow`] activates a key.
+//!
+//! The *limits* of a record are its ceiling, its handover and its minimum share generation. A chain
+//! is *unserved* if this cosigner does not sign for it. It is *left out* if the cosigner was
+//! started without it, so that another signer may have used the key.
 
 use super::{Refusal, Reports, suspension};
 use crate::types::UnixMillis;
 use crate::watermark::merge::{merge, merge_records};
-use crate::watermark::rule::{Elsewhere, Record};
+use crate::watermark::rule::{InactiveReason, Record};
 
-/// The own record with the highest watermark and the limits that enough peers report.
+/// The local record, with the highest watermark and the limits that enough peers report.
 pub(super) fn merged(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
     let changed = merge_records(own, reports.told, reports.threshold, now);
     let record = changed.or_else(|| own.cloned()).unwrap_or_else(|| Record::never_signed(now));
@@ -15,9 +20,11 @@ pub(super) fn merged(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis
 pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
     let record = merged(own, reports, now);
 
-    // A report may be outdated, or come from a disk that was rolled back.
-    let elsewhere = record.elsewhere().or(own.and_then(Record::elsewhere));
-    record.with_elsewhere(elsewhere).noting_suspension(suspension::reported(own, reports))
+    // Never activate the key here: a report may be outdated, or come from a rolled-back disk.
+    let inactive_reason = record.inactive_reason().or(own.and_then(Record::inactive_reason));
+    record
+        .with_elsewhere(inactive_reason)
+        .suspended_if_left_out(suspension::reported_height(own, reports))
 }
 
 pub(super) fn learn_unserved(
@@ -28,14 +35,16 @@ pub(super) fn learn_unserved(
     let record = merged(own, reports, now);
 
     // A disk that does not know the chain may have left it out before it was rolled back.
-    let unknown = own.is_none().then_some(Elsewhere::LeftOut);
-    let elsewhere = own.and_then(Record::elsewhere).or(record.elsewhere()).or(unknown);
-    record.with_elsewhere(elsewhere)
+    let unknown = own.is_none().then_some(InactiveReason::LeftOut);
+    let inactive_reason =
+        own.and_then(Record::inactive_reason).or(record.inactive_reason()).or(unknown);
+    record.with_elsewhere(inactive_reason)
 }
 
 pub(super) fn store_unserved(own: Option<&Record>, learnt: &Record, is_damaged: bool) -> Record {
     if !is_damaged {
-        // A reshare may have raised the file since the recovery read it (I2).
+        // A reshare may have raised the file since the recovery read it, and a watermark never goes
+        // down (I2).
         let newer = own.filter(|own| learnt.hrs() < own.hrs());
         return newer.unwrap_or(learnt).clone().keeping_limits_of(learnt);
     }
@@ -45,8 +54,8 @@ pub(super) fn store_unserved(own: Option<&Record>, learnt: &Record, is_damaged: 
     let record = raised.or_else(|| own.cloned()).unwrap_or_else(|| learnt.clone());
 
     // The lost slot may have said that the chain was left out.
-    let known = own.and_then(Record::elsewhere).or(learnt.elsewhere());
-    record.keeping_limits_of(learnt).with_elsewhere(known.or(Some(Elsewhere::LeftOut)))
+    let known = own.and_then(Record::inactive_reason).or(learnt.inactive_reason());
+    record.keeping_limits_of(learnt).with_elsewhere(known.or(Some(InactiveReason::LeftOut)))
 }
 
 pub(super) fn follow(
@@ -57,7 +66,7 @@ pub(super) fn follow(
     if own.state().is_active() {
         return Err(Refusal::AlreadyActive);
     }
-    // Peers that are still active may be about to reach the same verdict.
+    // Peers that are still active may be about to suspend the key, too.
     if own.suspended_at().is_some() {
         return Err(Refusal::Inactive);
     }

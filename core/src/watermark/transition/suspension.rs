@@ -1,19 +1,21 @@
-//! Suspending a key because of a foreign vote, and resuming it.
+//! Suspends a key because of a foreign vote, and resumes it. A foreign vote is one on the chain
+//! that has this key's signature, but that the cosigners did not sign.
 
 use super::{Event, Refusal, Reports};
 use crate::privval::Fields;
 use crate::types::{Height, UnixMillis};
 use crate::watermark::merge::highest;
-use crate::watermark::rule::{Elsewhere, Mark, Record};
+use crate::watermark::rule::{InactiveReason, Mark, Record};
 
 /// The watermark rises to the vote, so that no command can activate the key below it (I2).
 pub(super) fn suspend(own: &Record, vote: &Fields, now: UnixMillis) -> Result<Record, Refusal> {
     if !own.state().is_active() {
         return Err(Refusal::Inactive);
     }
+
     let foreign = Mark::bytes_unknown(vote.hrs());
     let mark = highest([own.mark().cloned(), Some(foreign.clone())]).unwrap_or(foreign);
-    // Height 0 has no votes, and stands for "not suspended" in the file.
+    // Height 0 has no votes, and means "not suspended" in the file.
     Ok(Record::at_mark(mark, now).suspended(vote.hrs().height.max(Height::FIRST)))
 }
 
@@ -24,24 +26,26 @@ pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Re
     Ok(Record::floor(own.hrs().map_or(height, |own| own.height.max(height)), now))
 }
 
-/// The suspension that peers report, unless anything else keeps the key inactive. `resume` lifts a
-/// suspension on another operator's word, so it must not hide that a chain was taken out.
-pub(super) fn reported(own: Option<&Record>, reports: Reports<'_>) -> Option<Height> {
-    let records = reports.told.iter().map(|told| &told.record).chain(own);
+/// The suspension height that peers report, or `None` if any record is inactive for another reason.
+/// `resume` lifts a suspension on another operator's approval, so a suspension must not hide that
+/// the chain was removed or handed over.
+pub(super) fn reported_height(own: Option<&Record>, reports: Reports<'_>) -> Option<Height> {
+    let records = reports.told.iter().map(|peer| &peer.record).chain(own);
     let inactive = records.filter(|record| !record.state().is_active());
     inactive.map(Record::suspended_at).collect::<Option<Vec<Height>>>()?.into_iter().max()
 }
 
 /// Carries a suspension over to the next record, unless an operator has activated the key or it was
 /// handed over.
-pub(super) fn keep(own: &Record, next: Record, event: Event<'_>) -> Record {
+pub(super) fn carry_over(own: &Record, next: Record, event: Event<'_>) -> Record {
     let Some(height) = own.suspended_at() else { return next };
     let is_command = matches!(
         event,
         Event::Resume(_) | Event::Raise(..) | Event::Import(_) | Event::Begin { .. } | Event::Reset
     );
-    match next.elsewhere() {
-        Some(Elsewhere::HandedOver) => next,
+
+    match next.inactive_reason() {
+        Some(InactiveReason::HandedOver) => next,
         None if is_command => next,
         _ => next.suspended(height),
     }
@@ -53,7 +57,7 @@ mod tests {
     use super::*;
     use crate::privval::{Vote, VoteKind};
     use crate::types::{ChainId, KeyId, Round, Threshold, Timestamp};
-    use crate::watermark::{KeyState, Stored, Told, WatermarkFile, peek};
+    use crate::watermark::{KeyState, PeerReport, Stored, WatermarkFile, peek};
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
@@ -62,7 +66,8 @@ mod tests {
     }
 
     fn vote(at: i64) -> Fields {
-        let (kind, round) = (VoteKind::Precommit, Round::new(0).unwrap());
+        let kind = VoteKind::Precommit;
+        let round = Round::new(0).unwrap();
         let timestamp = Timestamp::GO_ZERO;
         Fields::Vote(Vote { kind, height: height(at), round, block_id: None, timestamp })
     }
@@ -92,8 +97,9 @@ mod tests {
     #[test]
     fn only_a_suspended_key_resumes_and_only_an_active_one_is_suspended() {
         let active = Record::floor(height(5), NOW);
-        let inactive = [Event::HandOver, Event::LeaveOut].map(|it| after(&active, it).unwrap());
-        for own in inactive.iter().chain([&Record::before_begin(NOW)]) {
+        let inactive =
+            [Event::HandOver, Event::LeaveOut].map(|event| after(&active, event).unwrap());
+        for own in inactive.iter().chain([&Record::staged(NOW)]) {
             assert_eq!(after(own, Event::Resume(height(30))), Err(Refusal::NotSuspended));
             assert_eq!(after(own, Event::Suspend(&vote(9))), Err(Refusal::Inactive));
         }
@@ -104,9 +110,12 @@ mod tests {
         let active = Record::floor(height(5), NOW);
         let left_out = after(&active, Event::LeaveOut).unwrap();
         let learnt = |own: Option<&Record>, other: &Record| {
-            let told = [suspended().into(), other.clone().into()];
-            let reports =
-                Reports { told: &told, threshold: Threshold::new(2, 3).unwrap(), lowest: 0 };
+            let peer_reports = [suspended().into(), other.clone().into()];
+            let reports = Reports {
+                told: &peer_reports,
+                threshold: Threshold::new(2, 3).unwrap(),
+                lowest: 0,
+            };
             transition(own, Event::Learn(reports), NOW).unwrap().record().state()
         };
 
@@ -117,11 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn no_report_of_peers_and_no_reshare_ends_a_suspension() {
-        let (own, threshold) = (suspended(), Threshold::new(2, 3).unwrap());
+    fn peer_reports_and_reshares_do_not_end_a_suspension() {
+        let own = suspended();
+        let threshold = Threshold::new(2, 3).unwrap();
         let ahead = Record::floor(height(50), NOW);
-        let (told, records) = (vec![Told::from(ahead.clone()); 2], vec![ahead.clone(); 2]);
-        let reports = Reports { told: &told, threshold, lowest: 0 };
+        let peer_reports = vec![PeerReport::from(ahead.clone()); 2];
+        let records = vec![ahead.clone(); 2];
+        let reports = Reports { told: &peer_reports, threshold, lowest: 0 };
 
         assert_eq!(after(&own, Event::Follow(reports)), Err(Refusal::Inactive));
         for event in [
@@ -151,18 +162,20 @@ mod tests {
     }
 
     #[test]
-    fn a_suspension_and_a_reset_are_durable_and_earlier_releases_read_a_key_that_is_left_out() {
+    fn suspension_and_reset_persist_and_older_releases_read_left_out() {
         let dir = tempfile::tempdir().unwrap();
-        let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+        let chain = ChainId::new("c").unwrap();
+        let key = KeyId::from_bytes([1; 32]);
         let reset = after(&Record::never_signed(NOW), Event::Reset).unwrap();
         WatermarkFile::create(dir.path(), &chain, &key, &reset).unwrap();
         let (mut file, own, _) = WatermarkFile::open(dir.path(), &chain, &key).unwrap();
+
         file.commit(&transition(Some(&own), Event::Suspend(&vote(9)), NOW).unwrap()).unwrap();
 
         let stored = peek(dir.path(), &chain, &key).unwrap();
         assert_eq!(stored.record.state(), KeyState::Suspended(height(9)));
         assert_eq!(stored.record.reset_at(), Some(NOW));
-        let earlier = Stored::from_bytes(&stored.to_bytes().unwrap()).unwrap();
-        assert_eq!(earlier.record.state(), KeyState::LeftOut);
+        let older_release = Stored::from_bytes(&stored.to_bytes().unwrap()).unwrap();
+        assert_eq!(older_release.record.state(), KeyState::LeftOut);
     }
 }

@@ -1,9 +1,10 @@
-//! The diagram of the design page, and what every event keeps, on all small values.
+//! Tests the state diagram of the design page, and exhaustively checks on small values what every
+//! event preserves.
 
 use super::{Event, FileCondition, Refusal, Reports, transition};
 use crate::privval::{BlockId, Fields, Vote, VoteKind};
 use crate::types::{Height, Round, Threshold, Timestamp, UnixMillis};
-use crate::watermark::{Elsewhere, KeyState, Mark, Record, Told};
+use crate::watermark::{InactiveReason, KeyState, Mark, PeerReport, Record};
 
 const THEN: UnixMillis = UnixMillis(7_000);
 const NOW: UnixMillis = UnixMillis(9_000);
@@ -37,7 +38,8 @@ fn records_of(marks: &[Option<Mark>], generations: &[u32]) -> Vec<Record> {
     let mut records = Vec::new();
     for mark in marks {
         for ceiling in [None, Some(height(5))] {
-            for elsewhere in [None, Some(Elsewhere::LeftOut), Some(Elsewhere::HandedOver)] {
+            for elsewhere in [None, Some(InactiveReason::LeftOut), Some(InactiveReason::HandedOver)]
+            {
                 for &lowest in generations {
                     let record = Record::from_parts(mark.clone(), THEN, 3).with_lowest(lowest);
                     records.push(record.with_ceiling(ceiling).with_elsewhere(elsewhere));
@@ -52,12 +54,14 @@ fn records() -> Vec<Record> {
     records_of(&marks(), &[0, 2])
 }
 
-/// Every answer of up to two peers.
-fn answers() -> Vec<Vec<Told>> {
+/// Every combination of reports from up to two peers.
+fn answers() -> Vec<Vec<PeerReport>> {
     let records = records_of(&[None, floor(1), Some(vote(5, 1)), Some(vote(6, 1))], &[1]);
-    let told =
-        |record: Record| [true, false].map(|is_served| Told { record: record.clone(), is_served });
-    let peers: Vec<Told> = records.into_iter().flat_map(told).collect();
+    let reports_for = |record: Record| {
+        [true, false].map(|is_served| PeerReport { record: record.clone(), is_served })
+    };
+    let peers: Vec<PeerReport> = records.into_iter().flat_map(reports_for).collect();
+
     let mut answers = vec![Vec::new()];
     for (index, first) in peers.iter().enumerate() {
         answers.push(vec![first.clone()]);
@@ -66,19 +70,19 @@ fn answers() -> Vec<Vec<Told>> {
     answers
 }
 
-fn reports(told: &[Told]) -> Reports<'_> {
-    Reports { told, threshold: Threshold::new(2, 3).unwrap(), lowest: 0 }
+fn reports(peer_reports: &[PeerReport]) -> Reports<'_> {
+    Reports { told: peer_reports, threshold: Threshold::new(2, 3).unwrap(), lowest: 0 }
 }
 
 /// A record in each state: staged, active, active up to height 9, left out, handed over.
 fn in_each_state() -> [Record; 5] {
     let active = Record::at_mark(vote(5, 1), THEN);
     [
-        Record::before_begin(THEN),
+        Record::staged(THEN),
         active.clone(),
         active.clone().with_ceiling(Some(height(9))),
-        active.clone().with_elsewhere(Some(Elsewhere::LeftOut)),
-        active.with_elsewhere(Some(Elsewhere::HandedOver)),
+        active.clone().with_elsewhere(Some(InactiveReason::LeftOut)),
+        active.with_elsewhere(Some(InactiveReason::HandedOver)),
     ]
 }
 
@@ -98,9 +102,11 @@ fn up_to(ceiling: i64) -> KeyState {
 }
 
 #[test]
-fn commands_move_a_key_as_the_diagram_shows() {
-    let (limited, lower) = (Ok(up_to(9)), Ok(up_to(7)));
-    let (is_staged, is_inactive) = (Err(Refusal::Staged), Err(Refusal::Inactive));
+fn commands_change_key_state_as_in_the_diagram() {
+    let limited = Ok(up_to(9));
+    let lower = Ok(up_to(7));
+    let is_staged = Err(Refusal::Staged);
+    let is_inactive = Err(Refusal::Inactive);
 
     let set_ceiling = Event::SetCeiling(Some(height(7)));
     assert_leads_to(set_ceiling, [is_inactive, lower, lower, is_inactive, is_inactive]);
@@ -123,7 +129,7 @@ fn commands_move_a_key_as_the_diagram_shows() {
 }
 
 #[test]
-fn raising_a_doubtful_file_activates_no_key() {
+fn raising_a_stale_or_damaged_file_does_not_activate_the_key() {
     let raise = |file| Event::Raise(height(6), file);
     let limited = Ok(up_to(9));
 
@@ -138,12 +144,13 @@ fn raising_a_doubtful_file_activates_no_key() {
 }
 
 #[test]
-fn peers_move_a_key_as_the_diagram_shows() {
-    let [_, active, _, left_out, handed_over] = in_each_state().map(Told::from);
+fn peer_reports_change_key_state_as_in_the_diagram() {
+    let [_, active, _, left_out, handed_over] = in_each_state().map(PeerReport::from);
     let limited = Ok(up_to(9));
 
     let all_active = [active.clone(), active.clone()];
-    let (is_active, too_few) = (Err(Refusal::AlreadyActive), Err(Refusal::TooFewActive));
+    let is_active = Err(Refusal::AlreadyActive);
+    let too_few = Err(Refusal::TooFewActive);
     assert_leads_to(
         Event::Follow(reports(&all_active)),
         [ACTIVE, is_active, is_active, ACTIVE, too_few],
@@ -166,21 +173,26 @@ fn peers_move_a_key_as_the_diagram_shows() {
 #[track_caller]
 fn assert_only_tightens(own: &Record, event: Event<'_>) -> Option<Record> {
     let next = transition(Some(own), event, NOW).ok()?.record().clone();
-    assert!(next.lowest() >= own.lowest(), "{own:?}, {event:?}");
+
+    assert!(next.min_generation() >= own.min_generation(), "{own:?}, {event:?}");
     if !matches!(event, Event::Reset) {
         assert!(next.hrs() >= own.hrs(), "{own:?}, {event:?}");
     }
     if let (Some(ceiling), false) =
-        (own.set_ceiling(), matches!(event, Event::Reset | Event::SetCeiling(_)))
+        (own.configured_ceiling(), matches!(event, Event::Reset | Event::SetCeiling(_)))
     {
-        assert!(next.set_ceiling().is_some_and(|next| next <= ceiling), "{own:?}, {event:?}");
+        assert!(
+            next.configured_ceiling().is_some_and(|next| next <= ceiling),
+            "{own:?}, {event:?}"
+        );
     }
     Some(next)
 }
 
 #[test]
-fn no_command_lowers_a_watermark_or_lifts_a_limit_that_it_is_not_for() {
-    let (marks, records) = (marks(), records());
+fn commands_never_lower_a_watermark_or_lift_a_limit_as_a_side_effect() {
+    let marks = marks();
+    let records = records();
     let mut events = vec![Event::HandOver, Event::LeaveOut, Event::Reset, Event::SetCeiling(None)];
     events.extend([1, 5, 6].map(|to| Event::Raise(height(to), FileCondition::Current)));
     events.extend(marks.iter().map(|mark| Event::Import(mark.as_ref())));
@@ -198,14 +210,18 @@ fn no_command_lowers_a_watermark_or_lifts_a_limit_that_it_is_not_for() {
 }
 
 #[test]
-fn no_report_of_a_recovery_or_a_reshare_activates_a_key() {
+fn recovery_and_reshare_reports_never_activate_a_key() {
     let records = records();
-    for told in &answers() {
-        let held: Vec<Record> = told.iter().map(|peer| peer.record.clone()).collect();
-        let threshold = reports(told).threshold;
+    for peer_reports in &answers() {
+        let held: Vec<Record> = peer_reports.iter().map(|peer| peer.record.clone()).collect();
+        let threshold = reports(peer_reports).threshold;
         let join = Event::JoinHolders { records: &held, threshold, lowest: 0, has_share: true };
         for own in &records {
-            for event in [Event::Learn(reports(told)), Event::LearnUnserved(reports(told)), join] {
+            for event in [
+                Event::Learn(reports(peer_reports)),
+                Event::LearnUnserved(reports(peer_reports)),
+                join,
+            ] {
                 let next = assert_only_tightens(own, event).unwrap();
                 assert!(own.state().is_active() || !next.state().is_active(), "{own:?}, {event:?}");
             }

@@ -1,4 +1,4 @@
-//! Which keys are taken, and what is signed with them.
+//! Tests for which KMS keys are accepted, and for the signatures that they return.
 
 use serde_json::json;
 
@@ -8,24 +8,25 @@ use crate::backend::tests_support::raw;
 
 #[test]
 fn signs_a_vote_and_its_extension() {
-    let kms = KmsFault::start(SEED);
+    let kms = MockKms::start(SEED);
     let mut key = open(&kms);
     assert_eq!(*key.public_key(), public_key(&kms));
     assert_eq!(key.message_limit(), Some(4096));
+
     let case = case(&key, Some(b"extension".to_vec()));
     let signed = key.sign(Permit::Approved(case.approved)).unwrap();
-    assert!(holds(&key, &case.vote, signed.vote.as_ref()));
-    assert!(holds(&key, &case.extension.unwrap(), signed.extension.as_ref()));
+    assert!(is_valid_signature(&key, &case.vote, signed.vote.as_ref()));
+    assert!(is_valid_signature(&key, &case.extension.unwrap(), signed.extension.as_ref()));
     assert_eq!(kms.calls(Call::Sign), 2);
 }
 
 #[test]
 fn signs_raw_bytes_up_to_the_same_limit() {
-    let kms = KmsFault::start(SEED);
+    let kms = MockKms::start(SEED);
     let mut key = open(&kms);
     let bytes = raw(4096).as_bytes().to_vec();
     let signed = key.sign(Permit::Raw(raw(4096))).and_then(Signatures::single).unwrap();
-    assert!(holds(&key, &bytes, Some(&signed)));
+    assert!(is_valid_signature(&key, &bytes, Some(&signed)));
     assert_eq!(
         key.sign(Permit::Raw(raw(4097))).and_then(Signatures::single),
         Err(KeyFault::TooLong { length: 4097, limit: 4096 })
@@ -35,30 +36,30 @@ fn signs_raw_bytes_up_to_the_same_limit() {
 
 #[test]
 fn vote_and_extension_are_signed_at_the_same_time() {
-    let kms = KmsFault::start(SEED);
+    let kms = MockKms::start(SEED);
     let mut key = open(&kms);
-    // One after the other they would take longer than a call may.
+    // Two sequential calls would take 500 ms, which exceeds the limit asserted below.
     kms.answer_to(Call::Sign, Answer::Slow(Duration::from_millis(250)));
     let case = case(&key, Some(b"extension".to_vec()));
-    let begun = Instant::now();
+    let started = Instant::now();
     key.sign(Permit::Approved(case.approved)).unwrap();
-    assert!(begun.elapsed() < Duration::from_millis(490), "took {:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_millis(490), "took {:?}", started.elapsed());
 }
 
 #[test]
-fn an_alias_is_resolved_once_and_signing_names_the_key() {
-    let kms = KmsFault::start(SEED);
+fn alias_is_resolved_once_and_signing_uses_the_arn() {
+    let kms = MockKms::start(SEED);
     let mut key = AwsKms::connect_with(setup(&kms, ALIAS), None).unwrap();
     sign(&mut key).unwrap();
     sign(&mut key).unwrap();
-    forget_holds(&mut key);
+    clear_health_cache(&mut key);
     key.health().unwrap();
     assert_eq!(kms.key_ids(), [ALIAS, ARN, ARN, ARN]);
 }
 
 #[test]
-fn a_key_that_is_not_the_expected_one_is_never_used() {
-    let kms = KmsFault::start(SEED);
+fn unexpected_kms_key_is_refused_at_startup() {
+    let kms = MockKms::start(SEED);
     let expected = PublicKey::ed25519([9; 32]);
     let fault = open_fault(&kms, Some(&expected));
     assert_eq!(fault, KeyFault::WrongKey { expected, found: public_key(&kms) });
@@ -66,11 +67,12 @@ fn a_key_that_is_not_the_expected_one_is_never_used() {
 }
 
 #[test]
-fn a_key_that_turns_out_another_one_later_is_not_used() {
-    let kms = KmsFault::start(SEED);
+fn unexpected_kms_key_found_after_startup_is_not_used() {
+    let kms = MockKms::start(SEED);
     kms.answer(Answer::Closed);
     let expected = public_key(&kms);
     let mut key = AwsKms::connect_with(setup(&kms, ALIAS), Some(&expected)).unwrap();
+
     kms.answer(Answer::OtherKey);
     assert!(matches!(sign(&mut key), Err(KeyFault::WrongKey { .. })));
     assert!(matches!(key.health(), Err(KeyFault::WrongKey { .. })));
@@ -80,7 +82,7 @@ fn a_key_that_turns_out_another_one_later_is_not_used() {
 }
 
 #[test]
-fn keys_of_other_kinds_are_refused_with_what_is_needed() {
+fn unsupported_kms_key_error_names_the_required_type() {
     for (field, value, words) in [
         ("KeySpec", json!("ECC_NIST_P256"), ["ECC_NIST_P256", "ECC_NIST_EDWARDS25519"]),
         ("KeySpec", json!(null), ["missing", "ECC_NIST_EDWARDS25519"]),
@@ -91,7 +93,7 @@ fn keys_of_other_kinds_are_refused_with_what_is_needed() {
             ["ED25519_PH_SHA_512", "ED25519_SHA_512"],
         ),
     ] {
-        let kms = KmsFault::start(SEED);
+        let kms = MockKms::start(SEED);
         kms.answer(Answer::With(json!({ field: value })));
         let fault = open_fault(&kms, Some(&public_key(&kms)));
         assert!(matches!(fault, KeyFault::Unfit(_)), "{fault}");
@@ -104,22 +106,23 @@ fn keys_of_other_kinds_are_refused_with_what_is_needed() {
 
 #[test]
 fn a_public_key_must_be_the_44_bytes_of_rfc_8410() {
-    let right = "302a300506032b6570032100";
-    let key = KmsFault::start(SEED).public_key();
+    let prefix = "302a300506032b6570032100";
+    let key = MockKms::start(SEED).public_key();
     let key = key.as_bytes();
     let point = hex::encode(key);
+
     for der in [
         String::new(),
         point.clone(),
-        format!("{right}{point}00"),
-        format!("{right}{}", hex::encode(&key[1..])),
+        format!("{prefix}{point}00"),
+        format!("{prefix}{}", hex::encode(&key[1..])),
         format!("302a300506032b656e032100{point}"),
-        // The neutral point: its signatures hold for anything.
-        format!("{right}01{}", "00".repeat(31)),
+        // The identity point, for which a signature can be valid for any message.
+        format!("{prefix}01{}", "00".repeat(31)),
         // Not a point.
-        format!("{right}02{}", "00".repeat(31)),
+        format!("{prefix}02{}", "00".repeat(31)),
     ] {
-        let kms = KmsFault::start(SEED);
+        let kms = MockKms::start(SEED);
         let der = base64::Engine::encode(
             &base64::engine::general_purpose::STANDARD,
             hex::decode(&der).unwrap(),
@@ -130,8 +133,8 @@ fn a_public_key_must_be_the_44_bytes_of_rfc_8410() {
 }
 
 #[test]
-fn an_answer_that_names_another_key_is_not_used() {
-    let kms = KmsFault::start(SEED);
+fn response_with_a_different_key_id_is_rejected() {
+    let kms = MockKms::start(SEED);
     let mut key = open(&kms);
     let other = "arn:aws:kms:us-east-1:111122223333:key/other";
     for id in [json!(other), json!(null)] {
@@ -139,17 +142,19 @@ fn an_answer_that_names_another_key_is_not_used() {
         let fault = sign(&mut key).unwrap_err();
         assert!(matches!(&fault, KeyFault::Other(text) if text.contains(ARN)), "{fault}");
     }
+
     kms.answer(Answer::With(json!({ "KeyId": other })));
     assert!(matches!(open_fault(&kms, None), KeyFault::Other(_)));
     kms.answer(Answer::With(json!({ "KeyId": "alias/validator" })));
     assert!(matches!(open_fault(&kms, None), KeyFault::Other(_)));
+
     kms.answer(Answer::Right);
     sign(&mut key).unwrap();
 }
 
 #[test]
-fn a_signature_of_other_bytes_or_of_another_key_never_comes_out() {
-    let kms = KmsFault::start(SEED);
+fn invalid_ed25519_signatures_from_kms_are_rejected() {
+    let kms = MockKms::start(SEED);
     let mut key = open(&kms);
     for answer in [
         Answer::OtherBytes,
@@ -159,7 +164,7 @@ fn a_signature_of_other_bytes_or_of_another_key_never_comes_out() {
     ] {
         kms.answer_to(Call::Sign, answer);
         assert_eq!(sign(&mut key), Err(KeyFault::BadSignature));
-        // That the public key can be read is no sign of health now.
+        // The health check reports the fault, although the public key is still readable.
         assert_eq!(key.health(), Err(KeyFault::BadSignature));
         kms.answer(Answer::Right);
         sign(&mut key).unwrap();
@@ -168,18 +173,21 @@ fn a_signature_of_other_bytes_or_of_another_key_never_comes_out() {
 }
 
 #[test]
-fn more_than_4096_bytes_are_refused_without_asking() {
-    let kms = KmsFault::start(SEED);
+fn messages_over_4096_bytes_are_refused_without_calling_kms() {
+    let kms = MockKms::start(SEED);
     let mut key = open(&kms);
-    let around = |payload: usize| {
+    let with_extension = |payload: usize| {
         let case = case(&key, Some(vec![1; payload]));
         (case.extension.as_ref().unwrap().len(), case.approved)
     };
+
     // Sign bytes are the extension and some fields around it.
-    let (length, _) = around(4000);
-    let fitting = 4000 + (4096 - length);
-    let (exact, over) = (around(fitting), around(fitting + 1));
+    let (length, _) = with_extension(4000);
+    let max_payload = 4000 + (4096 - length);
+    let exact = with_extension(max_payload);
+    let over = with_extension(max_payload + 1);
     assert_eq!((exact.0, over.0), (4096, 4097));
+
     key.sign(Permit::Approved(exact.1)).unwrap();
     let before = kms.calls(Call::Sign);
     assert_eq!(
@@ -187,13 +195,13 @@ fn more_than_4096_bytes_are_refused_without_asking() {
         Err(KeyFault::TooLong { length: 4097, limit: 4096 })
     );
     assert_eq!(kms.calls(Call::Sign), before);
-    // It says nothing about the key.
+    // An oversized message does not make the key unhealthy.
     assert_eq!(key.health(), Ok(()));
 }
 
 #[test]
-fn opens_signs_and_ends_on_a_thread_of_another_runtime() {
-    let kms = KmsFault::start(SEED);
+fn kms_key_can_be_used_and_dropped_inside_another_runtime() {
+    let kms = MockKms::start(SEED);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut key = open(&kms);
@@ -206,24 +214,25 @@ fn opens_signs_and_ends_on_a_thread_of_another_runtime() {
 fn secp256k1_keys_sign_hashes_for_both_algorithms() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
         for seed in 1..10 {
-            let kms = KmsFault::start_of(algorithm, [seed; 32]);
+            let kms = MockKms::start_of(algorithm, [seed; 32]);
             let mut key = open(&kms);
             assert_eq!(*key.public_key(), public_key(&kms));
-            // Of a hash there is no limit: extensions are as large as they are.
+
+            // Only a digest is sent, so the size of an extension is not limited.
             assert_eq!(key.message_limit(), None);
             let case = case(&key, Some(vec![7; 100_000]));
             let signed = key.sign(Permit::Approved(case.approved)).unwrap();
-            assert!(holds(&key, &case.vote, signed.vote.as_ref()));
-            assert!(holds(&key, &case.extension.unwrap(), signed.extension.as_ref()));
+            assert!(is_valid_signature(&key, &case.vote, signed.vote.as_ref()));
+            assert!(is_valid_signature(&key, &case.extension.unwrap(), signed.extension.as_ref()));
             assert_eq!(key.health(), Ok(()));
         }
     }
 }
 
 #[test]
-fn wrong_signatures_of_a_secp256k1_key_never_come_out() {
+fn invalid_secp256k1_signatures_from_kms_are_rejected() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
-        let kms = KmsFault::start_of(algorithm, SEED);
+        let kms = MockKms::start_of(algorithm, SEED);
         let mut key = open(&kms);
         for answer in [
             Answer::OtherBytes,
@@ -240,8 +249,8 @@ fn wrong_signatures_of_a_secp256k1_key_never_come_out() {
 }
 
 #[test]
-fn a_key_of_another_algorithm_than_is_set_is_refused_with_both() {
-    for (kept, set, words) in [
+fn kms_algorithm_mismatch_error_names_both_algorithms() {
+    for (actual, configured, words) in [
         (Algorithm::Secp256k1, Algorithm::Ed25519, ["ECC_SECG_P256K1", "\"ed25519\""]),
         (
             Algorithm::Ed25519,
@@ -249,12 +258,13 @@ fn a_key_of_another_algorithm_than_is_set_is_refused_with_both() {
             ["ECC_NIST_EDWARDS25519", "\"secp256k1eth\""],
         ),
     ] {
-        let kms = KmsFault::start_of(kept, SEED);
+        let kms = MockKms::start_of(actual, SEED);
         let mut setup = setup(&kms, ARN);
-        setup.source.algorithm = set;
+        setup.source.algorithm = configured;
+
         let fault = AwsKms::connect_with(setup, None).err().unwrap();
         assert!(matches!(fault, KeyFault::Unfit(_)), "{fault}");
-        let name = format!("\"{kept}\"");
+        let name = format!("\"{actual}\"");
         for word in words.into_iter().chain([name.as_str()]) {
             assert!(fault.to_string().contains(word), "no {word}: {fault}");
         }

@@ -1,4 +1,4 @@
-//! Tokens of SoftHSM2 in a directory of the test's own, and what is done to them from outside.
+//! A test fixture that creates SoftHSM2 tokens in a temporary directory and manipulates them.
 
 use std::env;
 use std::fs;
@@ -23,11 +23,11 @@ pub(super) const LABEL: &str = "validators";
 pub(super) const PIN: &str = "right-pin";
 pub(super) const PIN_VARIABLE: &str = "COSIGNER_TEST_PIN";
 const SO_PIN: &str = "so-pin-5678";
-/// RFC 8410: what stands before the seed in a private key's DER.
+/// The DER bytes that precede the seed in an Ed25519 private key (RFC 8410).
 const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
-const DIRECTORY: &str = "COSIGNER_TEST_TOKENS";
-/// Where Debian, and others, have it.
+const DIRECTORY_VARIABLE: &str = "COSIGNER_TEST_TOKENS";
+/// The paths of the SoftHSM2 module on Debian and other systems.
 const MODULES: [&str; 3] = [
     "/usr/lib/softhsm/libsofthsm2.so",
     "/usr/lib64/softhsm/libsofthsm2.so",
@@ -35,60 +35,65 @@ const MODULES: [&str; 3] = [
 ];
 
 /// A directory with SoftHSM2's tokens; the environment of this process points to it.
-pub(super) struct Bench {
+pub(super) struct TokenFixture {
     directory: PathBuf,
 }
 
-/// Runs `steps` in a second process of this very test, `name`, with tokens of its own.
-pub(super) fn in_a_process_of_its_own(name: &str, steps: impl FnOnce(&Bench)) {
-    if let Some(directory) = env::var_os(DIRECTORY) {
-        steps(&Bench { directory: directory.into() });
+/// Reruns the test `name` in a subprocess with its own tokens, and calls `steps` there.
+pub(super) fn run_in_subprocess(name: &str, steps: impl FnOnce(&TokenFixture)) {
+    if let Some(directory) = env::var_os(DIRECTORY_VARIABLE) {
+        steps(&TokenFixture { directory: directory.into() });
         return;
     }
+
     let directory = tempfile::tempdir().unwrap();
     let tokens = directory.path().join("tokens");
     fs::create_dir(&tokens).unwrap();
     let configuration = directory.path().join("softhsm2.conf");
     fs::write(&configuration, format!("directories.tokendir = {}\n", tokens.display())).unwrap();
-    let ran = Command::new(env::current_exe().unwrap())
+
+    let output = Command::new(env::current_exe().unwrap())
         .args(["--exact", &format!("backend::pkcs11::tests::{name}"), "--ignored", "--nocapture"])
         .env("SOFTHSM2_CONF", &configuration)
-        .env(DIRECTORY, directory.path())
+        .env(DIRECTORY_VARIABLE, directory.path())
         .env(PIN_VARIABLE, PIN)
         .output()
         .unwrap();
-    let (out, err) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success() && out.contains("1 passed"), "{out}\n{err}");
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && out.contains("1 passed"), "{out}\n{err}");
 }
 
 /// Signs a vote, its extension, and raw bytes.
-pub(super) fn signs(key: &mut dyn WholeKey) {
+pub(super) fn assert_signs(key: &mut dyn WholeKey) {
     sign(key).unwrap();
     let signed = key.sign(Permit::Raw(raw(100))).and_then(Signatures::single).unwrap();
     let verifier = Verifier::new(key.public_key()).unwrap();
     assert!(verifier.accepts(raw(100).as_bytes(), &signed));
 }
 
-/// A signature over a vote and its extension, both verified.
+/// Signs a vote and its extension, and verifies both signatures.
 pub(super) fn sign(key: &mut dyn WholeKey) -> Result<Signatures, KeyFault> {
     let public_key = key.public_key().clone();
     let (approved, vote, extension) = approval(&public_key, 5, Some(b"ext"));
     let signatures = key.sign(Permit::Approved(approved))?;
+
     let verifier = Verifier::new(&public_key).unwrap();
-    let made = [signatures.vote.clone(), signatures.extension.clone()];
-    for (bytes, signature) in [vote, extension.unwrap()].iter().zip(made) {
+    let returned = [signatures.vote.clone(), signatures.extension.clone()];
+    for (bytes, signature) in [vote, extension.unwrap()].iter().zip(returned) {
         assert!(verifier.accepts(bytes, &signature.unwrap()));
     }
     Ok(signatures)
 }
 
-impl Bench {
+impl TokenFixture {
     pub(super) fn module(&self) -> PathBuf {
-        let there = MODULES.iter().map(PathBuf::from).find(|path| path.exists());
-        there.expect("libsofthsm2.so: install softhsm2 and opensc")
+        let installed = MODULES.iter().map(PathBuf::from).find(|path| path.exists());
+        installed.expect("libsofthsm2.so: install softhsm2 and opensc")
     }
 
-    /// The module with what other tokens do, each thing from [`Self::turn_on`] to [`Self::turn_off`].
+    /// Builds a module that simulates the quirks of other tokens. A quirk is active from
+    /// [`Self::turn_on`] until [`Self::turn_off`].
     pub(super) fn odd_module(&self) -> PathBuf {
         let [source, library] =
             ["odd_token.c", "odd_token.so"].map(|name| self.directory.join(name));
@@ -99,12 +104,12 @@ impl Bench {
         library
     }
 
-    pub(super) fn turn_on(&self, oddity: &str, how: &str) {
-        fs::write(self.directory.join(oddity), how).unwrap();
+    pub(super) fn turn_on(&self, quirk: &str, parameters: &str) {
+        fs::write(self.directory.join(quirk), parameters).unwrap();
     }
 
-    pub(super) fn turn_off(&self, oddity: &str) {
-        fs::remove_file(self.directory.join(oddity)).unwrap();
+    pub(super) fn turn_off(&self, quirk: &str) {
+        fs::remove_file(self.directory.join(quirk)).unwrap();
     }
 
     /// The key in the token [`LABEL`], with the right PIN.
@@ -119,17 +124,17 @@ impl Bench {
         }
     }
 
-    /// What is said without knowing the public key.
+    /// Returns the error from opening the key without an expected public key.
     pub(super) fn refusal(&self, source: &Pkcs11Source) -> String {
         let source = Source::Pkcs11(source.clone());
         Backends::default().open(&source, None).err().unwrap().to_string()
     }
 
-    /// Makes a token; its slot.
+    /// Creates a token and returns its slot.
     pub(super) fn token(&self, label: &str) -> u64 {
         let arguments = ["--init-token", "--free", "--label", label];
-        let said = softhsm(&[&arguments[..], &["--pin", PIN, "--so-pin", SO_PIN]].concat());
-        said.trim().rsplit(' ').next().unwrap().parse().unwrap()
+        let output = softhsm(&[&arguments[..], &["--pin", PIN, "--so-pin", SO_PIN]].concat());
+        output.trim().rsplit(' ').next().unwrap().parse().unwrap()
     }
 
     pub(super) fn generate(&self, token: &str, label: &str, id: &str) {
@@ -141,7 +146,7 @@ impl Bench {
         self.pkcs11_tool(token, PIN, &arguments);
     }
 
-    /// Puts a new key into a token from outside; its public half.
+    /// Imports a new random key into a token, and returns its public key.
     pub(super) fn import(&self, token: &str, label: &str, id: &str) -> PublicKey {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).unwrap();
@@ -150,6 +155,7 @@ impl Bench {
         let der = BASE64.encode([&PKCS8_PREFIX[..], &seed].concat());
         let pem = format!("-----BEGIN PRIVATE KEY-----\n{der}\n-----END PRIVATE KEY-----\n");
         fs::write(&path, pem).unwrap();
+
         let arguments = ["--import", path.to_str().unwrap(), "--token", token, "--label", label];
         softhsm(&[&arguments[..], &["--id", id, "--pin", PIN]].concat());
         PublicKey::ed25519(key.verifying_key().to_bytes())
@@ -161,18 +167,22 @@ impl Bench {
         }
     }
 
-    /// Before anything else in this process has initialised the module.
+    /// Clears `CKA_SIGN`. Call this before anything else in the process initialises the module.
     pub(super) fn forbid_signing(&self, token: &str, label: &str) {
         let context = Pkcs11::new(self.module()).unwrap();
         context.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)).unwrap();
         let mut slots = context.get_slots_with_token().unwrap().into_iter();
-        let is_it = |slot| context.get_token_info(slot).unwrap().label() == token;
-        let session = context.open_rw_session(slots.find(|slot| is_it(*slot)).unwrap()).unwrap();
+        let has_label = |slot| context.get_token_info(slot).unwrap().label() == token;
+
+        let session =
+            context.open_rw_session(slots.find(|slot| has_label(*slot)).unwrap()).unwrap();
         session.login(UserType::User, Some(&PIN.to_owned().into())).unwrap();
+
         let label = Attribute::Label(label.as_bytes().to_vec());
         let key = [Attribute::Class(ObjectClass::PRIVATE_KEY), label];
         let key = session.find_objects(&key).unwrap()[0];
         session.update_attributes(key, &[Attribute::Sign(false)]).unwrap();
+
         session.close().unwrap();
         context.finalize().unwrap();
     }
@@ -188,31 +198,31 @@ impl Bench {
         path
     }
 
-    /// As if the token were pulled out.
-    pub(super) fn take_away(&self) {
-        fs::rename(self.tokens(), self.away()).unwrap();
+    /// Simulates unplugging the tokens.
+    pub(super) fn unplug(&self) {
+        fs::rename(self.tokens(), self.unplugged_tokens()).unwrap();
         fs::create_dir(self.tokens()).unwrap();
     }
 
-    pub(super) fn bring_back(&self) {
-        // The module may have left a lock of its own in there.
+    pub(super) fn plug_in(&self) {
+        // The module may have left a lock file in the directory.
         fs::remove_dir_all(self.tokens()).unwrap();
-        fs::rename(self.away(), self.tokens()).unwrap();
+        fs::rename(self.unplugged_tokens(), self.tokens()).unwrap();
     }
 
     fn tokens(&self) -> PathBuf {
         self.directory.join("tokens")
     }
 
-    fn away(&self) -> PathBuf {
+    fn unplugged_tokens(&self) -> PathBuf {
         self.directory.join("away")
     }
 
     fn pkcs11_tool(&self, token: &str, pin: &str, arguments: &[&str]) {
         let module = self.module();
         let module = module.to_str().unwrap();
-        let to = ["--module", module, "--token-label", token, "--login", "--pin", pin];
-        run("pkcs11-tool", &[&to[..], arguments].concat());
+        let login = ["--module", module, "--token-label", token, "--login", "--pin", pin];
+        run("pkcs11-tool", &[&login[..], arguments].concat());
     }
 }
 
@@ -221,14 +231,14 @@ fn softhsm(arguments: &[&str]) -> String {
 }
 
 fn run(program: &str, arguments: &[&str]) -> String {
-    let done = Command::new(Path::new(program)).args(arguments).output();
-    let done =
-        done.unwrap_or_else(|error| panic!("{program}: {error}: install softhsm2 and opensc"));
-    let out = String::from_utf8_lossy(&done.stdout).into_owned();
+    let output = Command::new(Path::new(program)).args(arguments).output();
+    let output =
+        output.unwrap_or_else(|error| panic!("{program}: {error}: install softhsm2 and opensc"));
+    let out = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
-        done.status.success(),
+        output.status.success(),
         "{program} {arguments:?}: {out}{}",
-        String::from_utf8_lossy(&done.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
     out
 }

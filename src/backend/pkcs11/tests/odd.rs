@@ -1,10 +1,10 @@
-//! What tokens other than SoftHSM2 do, done by `odd_token.c` in front of it.
+//! Tests for the quirks of other tokens, which `odd_token.c` simulates by wrapping SoftHSM2.
 
-use super::bench::{Bench, LABEL, in_a_process_of_its_own, signs};
+use super::bench::{LABEL, TokenFixture, assert_signs, run_in_subprocess};
 use super::*;
 use crate::backend::tests_support::raw;
 
-fn open_odd(bench: &Bench) -> Result<Box<dyn WholeKey>, String> {
+fn open_with_quirks(bench: &TokenFixture) -> Result<Box<dyn WholeKey>, String> {
     let source = Pkcs11Source { module: bench.odd_module(), ..bench.source(Some("key"), None) };
     let opened = Backends::default().open(&Source::Pkcs11(source), None);
     opened.map_err(|error| error.to_string())
@@ -12,55 +12,59 @@ fn open_odd(bench: &Bench) -> Result<Box<dyn WholeKey>, String> {
 
 #[test]
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
-fn a_token_that_died_is_noticed_though_its_module_answers_from_memory() {
-    let name = "odd::a_token_that_died_is_noticed_though_its_module_answers_from_memory";
-    in_a_process_of_its_own(name, |bench| {
+fn dead_token_is_detected_despite_cached_module_responses() {
+    let name = "odd::dead_token_is_detected_despite_cached_module_responses";
+    run_in_subprocess(name, |bench| {
         bench.token(LABEL);
         bench.generate(LABEL, "key", "01");
-        let mut key = open_odd(bench).unwrap();
-        // Some may sign and nothing else.
-        for other in [None, Some("gives-no-random-numbers")] {
-            other.inspect(|name| bench.turn_on(name, ""));
+        let mut key = open_with_quirks(bench).unwrap();
+
+        // Some tokens allow signing, but do not generate random numbers.
+        for quirk in [None, Some("gives-no-random-numbers")] {
+            quirk.inspect(|name| bench.turn_on(name, ""));
             key.health().unwrap();
+
             bench.turn_on("is-dead", "");
             for _ in 0..2 {
                 let fault = key.health().unwrap_err();
-                assert_eq!(fault.word(), "unreachable");
+                assert_eq!(fault.reason_code(), "unreachable");
                 assert!(fault.to_string().contains("CKR_DEVICE_REMOVED"), "{fault}");
             }
+
             bench.turn_off("is-dead");
             key.health().unwrap();
-            signs(key.as_mut());
+            assert_signs(key.as_mut());
         }
     });
 }
 
 #[test]
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
-fn tokens_that_open_one_kind_of_session_only_are_used_with_that() {
-    let name = "odd::tokens_that_open_one_kind_of_session_only_are_used_with_that";
-    in_a_process_of_its_own(name, |bench| {
+fn token_that_supports_only_one_session_type_can_sign() {
+    let name = "odd::token_that_supports_only_one_session_type_can_sign";
+    run_in_subprocess(name, |bench| {
         bench.token(LABEL);
         bench.generate(LABEL, "key", "01");
-        for oddity in
+
+        for quirk in
             ["opens-none-that-only-reads", "is-write-protected", "opens-no-more-that-write"]
         {
-            bench.turn_on(oddity, "");
-            signs(open_odd(bench).unwrap().as_mut());
-            bench.turn_off(oddity);
+            bench.turn_on(quirk, "");
+            assert_signs(open_with_quirks(bench).unwrap().as_mut());
+            bench.turn_off(quirk);
         }
     });
 }
 
 #[test]
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
-fn a_long_message_that_is_refused_says_nothing_about_the_key_and_a_short_one_does() {
-    let name =
-        "odd::a_long_message_that_is_refused_says_nothing_about_the_key_and_a_short_one_does";
-    in_a_process_of_its_own(name, |bench| {
+fn token_length_errors_count_as_too_long_only_above_256_bytes() {
+    let name = "odd::token_length_errors_count_as_too_long_only_above_256_bytes";
+    run_in_subprocess(name, |bench| {
         bench.token(LABEL);
         bench.generate(LABEL, "key", "01");
-        let mut key = open_odd(bench).unwrap();
+        let mut key = open_with_quirks(bench).unwrap();
+
         for (code, name) in
             [(0x150, "BUFFER_TOO_SMALL"), (0x21, "DATA_LEN_RANGE"), (0x07, "ARGUMENTS_BAD")]
         {
@@ -68,17 +72,20 @@ fn a_long_message_that_is_refused_says_nothing_about_the_key_and_a_short_one_doe
             let refused =
                 key.sign(Permit::Raw(raw(2001))).and_then(Signatures::single).unwrap_err();
             assert_eq!(refused, KeyFault::TooLong { length: 2001, limit: 2000 }, "{name}");
-            // In the same connection, which the refusal has left as it was.
-            signs(key.as_mut());
+            // The refusal has left the connection usable.
+            assert_signs(key.as_mut());
             key.health().unwrap();
 
             bench.turn_on("signs-at-most", &format!("100 {code:x}"));
             assert_eq!(
-                key.sign(Permit::Raw(raw(257))).and_then(Signatures::single).unwrap_err().word(),
+                key.sign(Permit::Raw(raw(257)))
+                    .and_then(Signatures::single)
+                    .unwrap_err()
+                    .reason_code(),
                 "too_long"
             );
             let fault = key.sign(Permit::Raw(raw(256))).and_then(Signatures::single).unwrap_err();
-            assert_eq!(fault.word(), "failed");
+            assert_eq!(fault.reason_code(), "failed");
             assert!(fault.to_string().contains(name), "{fault}");
         }
     });

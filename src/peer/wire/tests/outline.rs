@@ -1,18 +1,18 @@
-//! What a message costs to decode.
+//! Tests of the limits on the memory that decoding a message needs.
 
 use super::super::codec::{MAX_OUTLINE_BYTES, MAX_RECOVERY_ANSWER_BYTES, Outlined};
 use super::*;
 
 const WITHOUT_BULK: &str = "the message without extensions and raw bytes";
 const RECOVERY_ANSWER: &str = "an answer to a state recovery";
-/// The envelope's field that is an answer to a state recovery, and there what is given.
+/// The field numbers of a state recovery answer in the envelope, and of `given` in that answer.
 const GIVEN: [usize; 2] = [14, 3];
 
 fn check(encoded: &[u8]) -> Result<(), WireError> {
     Envelope::check(encoded)
 }
 
-/// Puts content into a field of a field of …, the outermost first.
+/// Wraps content in nested fields with these numbers, the outermost first.
 fn within(fields: &[usize], content: &[u8]) -> Vec<u8> {
     let mut encoded = content.to_vec();
     for number in fields.iter().rev() {
@@ -34,8 +34,8 @@ fn assert_too_many(encoded: &[u8], expected: &str) {
 }
 
 #[test]
-fn two_million_empty_entries_of_a_list_are_refused_before_they_are_decoded() {
-    // Signers of each kind of set, asked members, shares of each kind, ids of sets.
+fn huge_lists_of_empty_entries_are_refused_before_decoding() {
+    // The signers of each kind of set, the asked members, each kind of shares, and the set IDs.
     let lists: [&[usize]; 9] =
         [&[2, 6], &[2, 8], &[2, 9], &[20, 7], &[12], &[3, 3], &[21, 3], &[3], &[21]];
     for list in lists {
@@ -47,20 +47,22 @@ fn two_million_empty_entries_of_a_list_are_refused_before_they_are_decoded() {
 }
 
 #[test]
-fn a_list_in_many_pieces_is_refused_like_one() {
+fn size_limit_applies_to_a_list_split_across_fields() {
     let piece = within(&[2, 6], &[0x12, 0].repeat(MAX_OUTLINE_BYTES / 8));
     assert_eq!(check(&piece.repeat(3)), Ok(()));
     assert_too_many(&piece.repeat(5), WITHOUT_BULK);
+
     let piece = within(&GIVEN, &[0x12, 0].repeat(1000));
     assert_eq!(check(&piece.repeat(4)), Ok(()));
     assert_too_many(&piece.repeat(5), RECOVERY_ANSWER);
+
     let inner = within(&GIVEN[1..], &[0x12, 0].repeat(1000));
     assert_eq!(check(&within(&GIVEN[..1], &inner.repeat(4))), Ok(()));
     assert_too_many(&within(&GIVEN[..1], &inner.repeat(5)), RECOVERY_ANSWER);
 }
 
 #[test]
-fn an_answer_about_a_recovery_has_bounded_entries_and_bytes() {
+fn recovery_answer_is_limited_in_entries_and_bytes() {
     let entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
     assert_eq!(check(&within(&GIVEN, &[0x12, 0].repeat(entries))), Ok(()));
     assert_too_many(&within(&GIVEN, &[0x12, 0].repeat(entries + 1)), RECOVERY_ANSWER);
@@ -68,23 +70,27 @@ fn an_answer_about_a_recovery_has_bounded_entries_and_bytes() {
 }
 
 #[test]
-fn the_longest_messages_of_honest_members_pass() {
+fn largest_valid_messages_pass_the_size_check() {
     let sets: Vec<SigningSet> = (0..16).map(|number| set(u32::MAX - number, 15)).collect();
-    let extension = Some(Carried::Whole(pair(MAX_EXTENSION_BYTES)));
-    let of = |part| sets.iter().map(move |set| SigningSet { part, ..set.clone() });
-    let order =
-        ShareRequest { sets: Part::ALL.into_iter().flat_map(of).collect(), extension, ..order() };
+    let extension = Some(CarriedExtension::Whole(pair(MAX_EXTENSION_BYTES)));
+    let sets_for = |part| sets.iter().map(move |set| SigningSet { part, ..set.clone() });
+    let request = ShareRequest {
+        sets: Part::ALL.into_iter().flat_map(sets_for).collect(),
+        extension,
+        ..share_request()
+    };
     let forward = Forward {
         id: RequestId(u64::MAX),
         chain: chain(),
-        fields: order.fields.clone(),
+        fields: request.fields.clone(),
         extension: Some(pair(MAX_EXTENSION_BYTES)),
         deadline_ms: u32::MAX,
         deputy: true,
     };
     let raw = RawShareRequest { sets, ..raw_share_request(celestia(MAX_RAW_BYTES, MAX_RAW_BYTES)) };
+
     for message in
-        [Message::ShareRequest(order), Message::Forward(forward), Message::RawShareRequest(raw)]
+        [Message::ShareRequest(request), Message::Forward(forward), Message::RawShareRequest(raw)]
     {
         let encoded = encode(message).unwrap().0.encode_to_vec();
         assert_eq!(check(&encoded), Ok(()));
@@ -92,8 +98,9 @@ fn the_longest_messages_of_honest_members_pass() {
 }
 
 #[test]
-fn what_is_not_protobuf_is_refused() {
-    // No key, no length, less than the length, half a number, a group, no such kind.
+fn size_check_refuses_invalid_protobuf() {
+    // A truncated key, a missing length, truncated content, a truncated fixed32, a group, and an
+    // unknown wire type.
     for garbage in [&[0x80][..], &[0x12], &[0x12, 1], &[0x0d, 0], &[0x0b, 0x0c], &[0x0f]] {
         assert_eq!(check(garbage), Err(WireError::NotProtobuf), "{garbage:?}");
     }

@@ -1,4 +1,4 @@
-//! Incarnations and state recovery.
+//! Tests of the encoding of incarnations and state recovery messages.
 
 use std::sync::LazyLock;
 
@@ -7,9 +7,9 @@ use crate::protocol::Identity;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, Standing};
 use crate::protocol::{MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError};
 use crate::types::{Cluster, Member};
-use crate::watermark::{Elsewhere, Epoch, Epochs, Mark};
+use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
 
-/// As many as a cluster can have, and one more that is in none.
+/// The identities of the largest possible cluster, and one more that belongs to no member.
 static IDENTITIES: LazyLock<Vec<Identity>> =
     LazyLock::new(|| (0..=MAX_SIGNERS).map(|_| Identity::generate().unwrap()).collect());
 
@@ -33,6 +33,7 @@ static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| {
         whole,
         many,
     ];
+
     let asked = incarnation(4);
     let mut all = vec![
         Message::AskRecovery(signed_incarnation(1, 7)),
@@ -51,7 +52,7 @@ static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| {
 });
 
 pub(super) fn certificates() -> Certificates {
-    Certificates::first(&CLUSTER)
+    Certificates::from_cluster(&CLUSTER)
 }
 
 pub(super) fn messages() -> Vec<Message> {
@@ -64,7 +65,7 @@ fn incarnation(number: u64) -> Incarnation {
 
 fn signed_incarnation(member: u64, number: u64) -> SignedIncarnation {
     let identity = &IDENTITIES[member as usize - 1];
-    SignedIncarnation::begin(identity, id(member), incarnation(number)).unwrap()
+    SignedIncarnation::sign(identity, id(member), incarnation(number)).unwrap()
 }
 
 fn given(watermarks: Vec<KnownWatermark>, incarnations: Vec<SignedIncarnation>) -> RecoveryBody {
@@ -90,7 +91,7 @@ fn every_watermark() -> Vec<KnownWatermark> {
             elsewhere: None,
             suspended_at: Height::new(9).ok(),
             epochs: Epochs { ceiling: Epoch(7), handover: Epoch(8) },
-            lowest: 0,
+            min_generation: 0,
         })
         .collect()
 }
@@ -106,6 +107,7 @@ fn longest_watermark() -> KnownWatermark {
         block_id: Some(block_id),
         timestamp: Timestamp::new(-62_135_596_800, 999_999_999).unwrap(),
     });
+
     KnownWatermark {
         is_idle: true,
         chain,
@@ -115,12 +117,12 @@ fn longest_watermark() -> KnownWatermark {
         elsewhere: None,
         suspended_at: Height::new(i64::MAX).ok(),
         epochs: Epochs { ceiling: Epoch(u64::MAX), handover: Epoch(u64::MAX) },
-        lowest: 0,
+        min_generation: 0,
     }
 }
 
-/// What member 1 asks, changed on its way.
-fn bad_ask(change: impl FnOnce(&mut pb::SignedIncarnation)) -> WireError {
+/// Applies `change` to a state recovery request from cosigner 1, and returns the decoding error.
+fn bad_recovery_request(change: impl FnOnce(&mut pb::SignedIncarnation)) -> WireError {
     let Some(Body::RecoveryRequest(mut ask)) =
         encode(Message::AskRecovery(signed_incarnation(1, 7))).unwrap().0.body
     else {
@@ -130,8 +132,8 @@ fn bad_ask(change: impl FnOnce(&mut pb::SignedIncarnation)) -> WireError {
     bad(Body::RecoveryRequest(ask))
 }
 
-/// A given answer with every kind of watermark, changed on its way.
-fn answered(change: impl FnOnce(&mut pb::Given)) -> Result<RecoveryBody, WireError> {
+/// Applies `change` to an encoded answer with every kind of watermark, and decodes it.
+fn decode_changed_answer(change: impl FnOnce(&mut pb::Given)) -> Result<RecoveryBody, WireError> {
     let body = given(every_watermark(), vec![]);
     let answer = Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(4), body });
     let Some(Body::RecoveryAnswer(mut answer)) = encode(answer).unwrap().0.body else {
@@ -140,6 +142,7 @@ fn answered(change: impl FnOnce(&mut pb::Given)) -> Result<RecoveryBody, WireErr
     let Some(pb::recovery_answer::Body::Given(given)) = answer.body.as_mut() else {
         panic!("what was given");
     };
+
     change(given);
     match decode(Envelope { body: Some(Body::RecoveryAnswer(answer)) })? {
         Message::RecoveryAnswer(answer) => Ok(answer.body),
@@ -150,22 +153,23 @@ fn answered(change: impl FnOnce(&mut pb::Given)) -> Result<RecoveryBody, WireErr
 #[test]
 fn a_ceiling_of_1_from_0_2_0_means_that_the_key_is_inactive() {
     let limits = |ceiling: i64, signers: u32| {
-        let body = answered(|given| {
+        let body = decode_changed_answer(|given| {
             given.watermarks[0].ceiling = ceiling;
             given.signers = signers;
         });
         let Ok(RecoveryBody::Given { watermarks, .. }) = body else { panic!("{body:?}") };
         (watermarks[0].ceiling.map(Height::get), watermarks[0].elsewhere)
     };
-    let (legacy, current) = (0b1110, 0b1110 << 16 | 0b1110);
+    let legacy = 0b1110;
+    let current = 0b1110 << 16 | 0b1110;
 
-    assert_eq!(limits(1, legacy), (None, Some(Elsewhere::LeftOut)));
+    assert_eq!(limits(1, legacy), (None, Some(InactiveReason::LeftOut)));
     assert_eq!(limits(2, legacy), (Some(2), None));
     assert_eq!(limits(1, current), (Some(1), None));
 }
 
-fn reported(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIncarnation> {
-    match answered(|given| given.incarnations = incarnations) {
+fn decode_incarnations(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIncarnation> {
+    match decode_changed_answer(|given| given.incarnations = incarnations) {
         Ok(RecoveryBody::Given { incarnations, .. }) => incarnations,
         other => panic!("what was given, not {other:?}"),
     }
@@ -176,30 +180,36 @@ fn on_the_wire(member: u64, number: u64) -> pb::SignedIncarnation {
 }
 
 #[test]
-fn a_question_for_a_recovery_is_nonsense_unless_its_sender_has_signed_it() {
+fn recovery_request_must_be_signed_by_its_sender() {
     let forged = WireError::SignedIncarnation(SignedIncarnationError::NotSigned { member: id(1) });
     let higher = |signed_incarnation: &mut pb::SignedIncarnation| {
         signed_incarnation.incarnation.as_mut().unwrap().number += 1
     };
-    assert_eq!(bad_ask(higher), forged);
-    assert_eq!(bad_ask(|signed_incarnation| signed_incarnation.signature.clear()), forged);
+    assert_eq!(bad_recovery_request(higher), forged);
+    assert_eq!(
+        bad_recovery_request(|signed_incarnation| signed_incarnation.signature.clear()),
+        forged
+    );
+
     let other = |signed_incarnation: &mut pb::SignedIncarnation| {
         signed_incarnation.certificate = on_the_wire(2, 7).certificate
     };
     assert!(matches!(
-        bad_ask(other),
+        bad_recovery_request(other),
         WireError::SignedIncarnation(SignedIncarnationError::OtherCertificate { .. })
     ));
-    // Signed by its member, but that is not who sends it.
-    let relayed = bad_ask(|signed_incarnation| *signed_incarnation = on_the_wire(2, 7));
+
+    // The signature is valid, but the incarnation is not the sender's own.
+    let relayed =
+        bad_recovery_request(|signed_incarnation| *signed_incarnation = on_the_wire(2, 7));
     assert_eq!(relayed, WireError::OtherMember { peer: id(1), found: id(2) });
 }
 
 #[test]
-fn a_machine_with_a_certificate_of_nobody_has_taken_the_place_of_a_member() {
+fn incarnation_with_an_unknown_certificate_marks_the_member_as_replaced() {
     let new = Identity::generate().unwrap();
     let signed = |member, identity: &Identity| {
-        SignedIncarnation::begin(identity, id(member), incarnation(4)).unwrap()
+        SignedIncarnation::sign(identity, id(member), incarnation(4)).unwrap()
     };
     let incarnations = vec![signed(2, &new), signed(1, &IDENTITIES[0])];
     let body = RecoveryBody::Given {
@@ -209,6 +219,7 @@ fn a_machine_with_a_certificate_of_nobody_has_taken_the_place_of_a_member() {
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
     };
+
     let sent = encode(Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body }));
     let Ok(Message::RecoveryAnswer(answer)) = decode(sent.unwrap().0) else { panic!("refused") };
     let RecoveryBody::Given { incarnations: known, replaced, .. } = answer.body else { panic!() };
@@ -216,80 +227,89 @@ fn a_machine_with_a_certificate_of_nobody_has_taken_the_place_of_a_member() {
 }
 
 #[test]
-fn an_incarnation_of_no_member_or_beyond_its_limits_is_nonsense() {
+fn incarnation_with_an_unknown_member_or_invalid_fields_is_refused() {
     assert!(matches!(
-        bad_ask(|signed_incarnation| signed_incarnation.member = 16),
+        bad_recovery_request(|signed_incarnation| signed_incarnation.member = 16),
         WireError::Member(_)
     ));
     assert!(matches!(
-        bad_ask(|signed_incarnation| signed_incarnation.member = 0),
+        bad_recovery_request(|signed_incarnation| signed_incarnation.member = 0),
         WireError::Member(_)
     ));
     assert_eq!(
-        bad_ask(|signed_incarnation| signed_incarnation.incarnation = None),
+        bad_recovery_request(|signed_incarnation| signed_incarnation.incarnation = None),
         WireError::Missing("incarnation")
     );
     assert_eq!(
         bad(Body::RecoveryRequest(pb::RecoveryRequest { signed: None })),
         WireError::Missing("incarnation")
     );
-    let (limit, found) = (MAX_CERTIFICATE_BYTES, MAX_CERTIFICATE_BYTES + 1);
-    let long = bad_ask(|signed_incarnation| signed_incarnation.certificate.resize(found, 0));
+
+    let limit = MAX_CERTIFICATE_BYTES;
+    let found = MAX_CERTIFICATE_BYTES + 1;
+    let long =
+        bad_recovery_request(|signed_incarnation| signed_incarnation.certificate.resize(found, 0));
     assert_eq!(long, WireError::TooMany { field: "certificate", limit, found });
     let field = "signature of an incarnation";
-    let long = bad_ask(|signed_incarnation| signed_incarnation.signature.push(0));
+    let long = bad_recovery_request(|signed_incarnation| signed_incarnation.signature.push(0));
     assert_eq!(long, WireError::TooMany { field, limit: 64, found: 65 });
 
     let small: Vec<Member> = CLUSTER.members().values().take(2).cloned().collect();
     let small = Cluster::new(1, small, vec![]).unwrap();
     let envelope = encode(Message::Superseded(signed_incarnation(3, 1))).unwrap().0;
     assert_eq!(
-        super::super::decode(envelope, &Certificates::first(&small), id(1)),
+        super::super::decode(envelope, &Certificates::from_cluster(&small), id(1)),
         Err(WireError::UnknownPeer(id(3)))
     );
 }
 
 #[test]
-fn a_refusal_and_a_superseding_incarnation_count_only_signed() {
+fn recovery_refusal_and_superseded_message_require_a_valid_signature() {
     let mut forged = on_the_wire(3, 9);
     forged.signature[0] ^= 1;
     let expected =
         WireError::SignedIncarnation(SignedIncarnationError::NotSigned { member: id(3) });
     assert_eq!(bad(Body::Superseded(forged.clone())), expected);
-    let (asked, body) = (None, Some(pb::recovery_answer::Body::Refused(forged)));
+    let asked = None;
+    let body = Some(pb::recovery_answer::Body::Refused(forged));
     assert_eq!(bad(Body::RecoveryAnswer(pb::RecoveryAnswer { asked, body })), expected);
 }
 
 #[test]
-fn reported_incarnations_that_are_not_signed_are_left_out_and_the_answer_still_counts() {
+fn invalid_incarnations_are_dropped_from_a_recovery_answer() {
     let mut forged = on_the_wire(3, 9);
     forged.incarnation.as_mut().unwrap().number += 1;
     let mut stranger = on_the_wire(4, 9);
     stranger.member = 16;
-    // Signed, but by somebody who is not that member.
-    let usurped = SignedIncarnation::begin(&IDENTITIES[15], id(5), incarnation(9)).unwrap();
+    // Signed with a key that is not this member's.
+    let usurped = SignedIncarnation::sign(&IDENTITIES[15], id(5), incarnation(9)).unwrap();
     let usurped = super::super::recovery::encode_signed_incarnation(&usurped).unwrap();
     let long = pb::SignedIncarnation { certificate: vec![0; 2000], ..on_the_wire(6, 9) };
     let good = on_the_wire(7, 9);
-    assert_eq!(reported(vec![forged, stranger, usurped, long, good]), [signed_incarnation(7, 9)]);
+
+    assert_eq!(
+        decode_incarnations(vec![forged, stranger, usurped, long, good]),
+        [signed_incarnation(7, 9)]
+    );
 }
 
 #[test]
-fn of_two_reported_incarnations_of_a_member_the_higher_counts() {
+fn highest_reported_incarnation_of_a_member_is_kept() {
     for incarnations in [[(2, 9), (2, 8)], [(2, 8), (2, 9)], [(2, 9), (2, 9)]] {
         let incarnations = incarnations.map(|(member, number)| on_the_wire(member, number));
-        assert_eq!(reported(incarnations.to_vec()), [signed_incarnation(2, 9)]);
+        assert_eq!(decode_incarnations(incarnations.to_vec()), [signed_incarnation(2, 9)]);
     }
 }
 
 #[test]
-fn refuses_answers_about_recoveries_that_no_member_sends() {
+fn refuses_invalid_recovery_answers() {
     let bad_watermark = |change: fn(&mut pb::KnownWatermark)| {
-        answered(|given| change(&mut given.watermarks[0])).unwrap_err()
+        decode_changed_answer(|given| change(&mut given.watermarks[0])).unwrap_err()
     };
     assert!(matches!(bad_watermark(|known| known.chain.clear()), WireError::Chain(_)));
     assert_eq!(bad_watermark(|known| known.key.truncate(31)), length("key", 32, 31));
-    // What is garbled is not "never signed".
+
+    // A malformed watermark must not be read as "never signed".
     let hollow = |known: &mut pb::KnownWatermark| {
         known.mark = Some(pb::known_watermark::Mark::Fields(pb::Fields { kind: None }));
     };
@@ -300,17 +320,21 @@ fn refuses_answers_about_recoveries_that_no_member_sends() {
     };
     assert_eq!(bad_watermark(nowhere), WireError::Hrs(HrsError::UnknownStep(0)));
 
-    let (limit, found) = (MAX_KNOWN_WATERMARKS, MAX_KNOWN_WATERMARKS + 1);
-    let many = answered(|given| given.watermarks.resize(found, given.watermarks[0].clone()));
+    let limit = MAX_KNOWN_WATERMARKS;
+    let found = MAX_KNOWN_WATERMARKS + 1;
+    let many =
+        decode_changed_answer(|given| given.watermarks.resize(found, given.watermarks[0].clone()));
     let too_many = WireError::TooMany { field: "known watermarks", limit, found };
     assert_eq!(many, Err(too_many.clone()));
-    let incarnations =
-        answered(|given| given.incarnations = vec![pb::SignedIncarnation::default(); 16]);
+
+    let incarnations = decode_changed_answer(|given| {
+        given.incarnations = vec![pb::SignedIncarnation::default(); 16]
+    });
     assert_eq!(
         incarnations,
         Err(WireError::TooMany { field: "incarnations", limit: 15, found: 16 })
     );
-    let without = answered(|given| given.incarnation = None);
+    let without = decode_changed_answer(|given| given.incarnation = None);
     assert_eq!(without, Err(WireError::Missing("incarnation")));
 
     let answer = |asked, body| bad(Body::RecoveryAnswer(pb::RecoveryAnswer { asked, body }));
@@ -328,7 +352,7 @@ fn refuses_answers_about_recoveries_that_no_member_sends() {
 }
 
 #[test]
-fn refuses_a_present_without_an_incarnation() {
+fn refuses_a_standing_message_without_an_incarnation() {
     let standing = pb::Standing { incarnation: None, proven: true, birth: 1, incarnations: vec![] };
     assert_eq!(bad(Body::Standing(standing)), WireError::Missing("incarnation"));
 }

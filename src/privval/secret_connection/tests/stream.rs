@@ -1,11 +1,11 @@
-//! What the two directions do where frames, reads and writes do not meet.
+//! Tests of the encrypted streams when frame boundaries do not match reads and writes.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use super::*;
 
-/// What seals for a reader, and the pipe that it reads from.
+/// Returns a sealer, the pipe to write its frames to, and the reader at the other end.
 fn one_way() -> (FrameCipher, DuplexStream, SecretReader<DuplexStream>) {
     let (near, far) = duplex(1 << 16);
     let key = [7; 32].into();
@@ -14,10 +14,11 @@ fn one_way() -> (FrameCipher, DuplexStream, SecretReader<DuplexStream>) {
 }
 
 #[tokio::test]
-async fn a_dropped_read_loses_nothing() {
+async fn cancelled_frame_read_loses_no_data() {
     let (mut sealer, mut near, mut reader) = one_way();
     let mut sealed = Vec::new();
     sealer.seal(&[7; 1500], &mut sealed).unwrap();
+
     let mut received = Vec::new();
     for part in sealed.chunks(100) {
         near.write_all(part).await.unwrap();
@@ -29,6 +30,7 @@ async fn a_dropped_read_loses_nothing() {
             }
         }
     }
+
     assert_eq!(received, [7; 1500]);
 }
 
@@ -37,30 +39,34 @@ async fn a_length_may_straddle_frames_and_frames_may_be_empty() {
     let (mut sealer, mut near, reader) = one_way();
     let message = request(200).encode_length_delimited_to_vec();
     let (first, rest) = message.split_at(1);
+
     let mut sealed = Vec::new();
     for part in [b"".as_slice(), first, b"", b"", rest] {
         let length = u32::try_from(part.len()).unwrap();
         sealer.seal_frame(length, part, &mut sealed).unwrap();
     }
     near.write_all(&sealed).await.unwrap();
+
     let mut reader = MessageReader::new(reader, MAX_REQUEST_BYTES);
     assert_eq!(reader.read().await.unwrap().unwrap(), message[2..]);
 }
 
-/// Everything is there, and still the reader does not hold its thread until the end.
+/// The reader yields to other tasks even when all frames are already buffered.
 #[tokio::test]
-async fn a_flood_of_empty_frames_gives_others_their_turn() {
+async fn reader_yields_during_a_flood_of_empty_frames() {
     let (mut near, far) = duplex(1 << 20);
     let key = [7; 32].into();
     let mut sealer = FrameCipher::new(&key);
     let mut reader =
         SecretReader::new(BufReader::with_capacity(1 << 20, far), FrameCipher::new(&key));
+
     let mut sealed = Vec::new();
     for _ in 0..640 {
         sealer.seal_frame(0, b"", &mut sealed).unwrap();
     }
     sealer.seal(b"end", &mut sealed).unwrap();
     near.write_all(&sealed).await.unwrap();
+
     let mut turns = 0;
     let mut buffer = [0; 8];
     loop {
@@ -72,10 +78,11 @@ async fn a_flood_of_empty_frames_gives_others_their_turn() {
         }
         tokio::task::yield_now().await;
     }
+
     assert!(turns >= 10, "{turns} turns of others");
 }
 
-/// Remembers how long each write was, and takes what fits.
+/// Accepts every write and records its length.
 struct Recorder(Vec<usize>);
 
 impl AsyncWrite for Recorder {
@@ -98,7 +105,7 @@ impl AsyncWrite for Recorder {
 }
 
 #[tokio::test]
-async fn a_message_of_several_frames_leaves_in_one_write() {
+async fn multi_frame_message_is_sent_in_a_single_write() {
     let mut recorder = Recorder(Vec::new());
     let mut writer = SecretWriter::new(&mut recorder, FrameCipher::new(&[7; 32].into()));
     write_message(&mut writer, &[1; 3000]).await.unwrap();
@@ -106,13 +113,14 @@ async fn a_message_of_several_frames_leaves_in_one_write() {
 }
 
 #[tokio::test]
-async fn a_tampered_frame_ends_the_connection_for_good() {
+async fn tampered_frame_fails_the_connection_permanently() {
     let (mut sealer, mut near, mut reader) = one_way();
     let mut sealed = Vec::new();
     sealer.seal(b"first", &mut sealed).unwrap();
     sealer.seal(b"second", &mut sealed).unwrap();
     sealed[10] ^= 1;
     near.write_all(&sealed).await.unwrap();
+
     let mut buffer = [0; 8];
     for expected in [FrameError::Authentication, FrameError::GivenUp, FrameError::GivenUp] {
         let error = reader.read(&mut buffer).await.unwrap_err();
@@ -122,16 +130,17 @@ async fn a_tampered_frame_ends_the_connection_for_good() {
 }
 
 #[tokio::test]
-async fn a_stream_cut_within_a_frame_is_an_error_and_between_frames_an_end() {
-    for (kept, cut_off) in [(1044, false), (1043, true), (1, true)] {
+async fn eof_is_an_error_within_a_frame_but_not_between_frames() {
+    for (kept, is_truncated) in [(1044, false), (1043, true), (1, true)] {
         let (mut sealer, mut near, mut reader) = one_way();
         let mut sealed = Vec::new();
         sealer.seal(b"vote", &mut sealed).unwrap();
         near.write_all(&sealed[..kept]).await.unwrap();
         drop(near);
+
         let mut received = Vec::new();
         let read = reader.read_to_end(&mut received).await;
-        if cut_off {
+        if is_truncated {
             assert_eq!(read.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
         } else {
             assert_eq!((read.unwrap(), received.as_slice()), (4, b"vote".as_slice()));

@@ -1,4 +1,4 @@
-//! The key, the members and the chance of every execution: always the same.
+//! The key, the members and the random number generator, which are the same in every execution.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -15,8 +15,8 @@ use cosigner::types::{
 use ed25519_dalek::SigningKey;
 use rand_core::{TryCryptoRng, TryRng};
 
-/// The member that cheats.
-pub const CHEAT: u64 = 3;
+/// The member ID of the malicious cosigner.
+pub const ATTACKER: u64 = 3;
 
 pub static CHAIN: LazyLock<ChainId> = LazyLock::new(|| ChainId::new("fuzzed-1").unwrap());
 
@@ -31,7 +31,7 @@ pub static MEMBERS: LazyLock<Cluster> = LazyLock::new(|| {
 });
 
 static IDENTITIES: LazyLock<BTreeMap<MemberId, Identity>> =
-    LazyLock::new(|| (1..=3).map(|it| (id(it), Identity::generate().unwrap())).collect());
+    LazyLock::new(|| (1..=3).map(|number| (id(number), Identity::generate().unwrap())).collect());
 
 static KEYS: LazyLock<BTreeMap<MemberId, Arc<ChainKey>>> = LazyLock::new(|| {
     let threshold = Threshold::new(2, 3).unwrap();
@@ -44,10 +44,11 @@ static KEYS: LazyLock<BTreeMap<MemberId, Arc<ChainKey>>> = LazyLock::new(|| {
         generation: 1,
         verifying_shares: shares.map(|(&id, share)| (id, share.to_bytes().to_vec())).collect(),
     };
-    let key = |it| {
-        let share = dealt.shares.remove(&id(it)).unwrap();
-        let key = ChainKey::new(id(it), &listed, SetupHash([1; 32]), share).unwrap();
-        (id(it), Arc::new(key.with_dialect(DIALECT)))
+
+    let key = |number| {
+        let share = dealt.shares.remove(&id(number)).unwrap();
+        let key = ChainKey::new(id(number), &listed, SetupHash([1; 32]), share).unwrap();
+        (id(number), Arc::new(key.with_dialect(DIALECT)))
     };
     (1..=3).map(key).collect()
 });
@@ -70,12 +71,12 @@ pub fn incarnation(member: MemberId, number: u64) -> Incarnation {
     Incarnation { number, id: [u8::try_from(member.get()).unwrap(); 16] }
 }
 
-/// Only the cheat begins any but its first.
+/// Only the malicious cosigner ever has an incarnation other than its first.
 pub fn signed_incarnation(member: MemberId, number: u64) -> SignedIncarnation {
-    SignedIncarnation::begin(&IDENTITIES[&member], member, incarnation(member, number)).unwrap()
+    SignedIncarnation::sign(&IDENTITIES[&member], member, incarnation(member, number)).unwrap()
 }
 
-/// A pair of points that a nonce could have; each number has its own.
+/// A well-formed nonce commitment that is unique to `number`.
 pub fn commitment(number: u64) -> RawCommitment {
     let point = |half: u8| {
         let mut secret = [half; 32];
@@ -85,7 +86,7 @@ pub fn commitment(number: u64) -> RawCommitment {
     RawCommitment([point(1), point(2)].concat().try_into().unwrap())
 }
 
-/// SplitMix64; nothing secret is made of it.
+/// SplitMix64. It is not used for any real secret.
 pub struct Rng(pub u64);
 
 impl TryRng for Rng {

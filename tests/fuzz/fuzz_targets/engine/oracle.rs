@@ -1,4 +1,4 @@
-//! What must hold at every moment.
+//! The invariants that the engine fuzzer checks throughout an execution.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use std::sync::Once;
 use cosigner::frost::RawCommitment;
 use cosigner::privval::{Extension, Fields, RawAllowed, RawMessage, parse_sign_bytes, sign_bytes};
 use cosigner::protocol::{AnswerBody, LinkId, Message, RawAnswerBody, Signed, SigningSet};
-use cosigner::raft::Settled;
+use cosigner::raft::SettledSignature;
 use cosigner::signing::{RawVerdict, Verdict};
 use cosigner::types::{Hrs, MemberId, Signature, Timestamp};
 use tracing::field::{Field, Visit};
@@ -17,38 +17,45 @@ use tracing::{Event, Metadata, Subscriber};
 
 use super::keys::{CHAIN, DIALECT, id, key};
 
-/// What a validator has asked for.
-pub enum Asked {
+/// A node's request.
+pub enum NodeRequest {
     Vote { fields: Fields, extension: Option<Extension> },
     Raw(RawMessage),
 }
 
 #[derive(Default)]
 pub struct Oracle {
-    /// What each member has given shares for, as it noted itself.
+    /// The content for which each cosigner has released shares at each step, according to its log.
     given: BTreeMap<(MemberId, String), String>,
     signed: BTreeMap<Hrs, Fields>,
-    /// Nonces that each link has carried, those that orders have named on it, and shares that it got.
+    /// For each link: the commitments sent on it, the commitments that share requests have named,
+    /// and the number of shares released.
     sent: BTreeMap<LinkId, BTreeSet<[u8; 64]>>,
     named: BTreeMap<LinkId, BTreeSet<[u8; 64]>>,
     shares: BTreeMap<LinkId, usize>,
 }
 
 impl Oracle {
-    /// A share has left the rule of a member; this is on its disk.
-    pub fn gave(&mut self, member: MemberId, gave: &Gave, durable: Option<Hrs>) {
+    /// Checks a released share against earlier ones, and against `durable`, the watermark on disk.
+    pub fn check_released_share(
+        &mut self,
+        member: MemberId,
+        gave: &ReleasedShare,
+        durable: Option<Hrs>,
+    ) {
         if gave.kind == "raw" {
             return;
         }
-        let hrs = durable.map(|hrs| place(&hrs.to_string()));
-        assert!(Some(place(&gave.hrs)) <= hrs, "{member} gives before its write: {gave:?}");
+
+        let hrs = durable.map(|hrs| parse_hrs(&hrs.to_string()));
+        assert!(Some(parse_hrs(&gave.hrs)) <= hrs, "{member} gives before its write: {gave:?}");
         let known = self.given.entry((member, gave.hrs.clone()));
         let known = known.or_insert_with(|| gave.content.clone());
         assert_eq!(*known, gave.content, "{member} gives for two contents at {}", gave.hrs);
     }
 
-    /// The cheat's order names nonces.
-    pub fn ordered(&mut self, link: LinkId, message: &Message) {
+    /// Records the commitments that a share request from the malicious cosigner names.
+    pub fn record_share_request(&mut self, link: LinkId, message: &Message) {
         let named = self.named.entry(link).or_default();
         let mut note = |sets: &[SigningSet]| {
             let signers = sets.iter().flat_map(|set| set.signers.values());
@@ -61,8 +68,9 @@ impl Oracle {
         }
     }
 
-    /// The cheat gets a message: no more shares than there are nonces for them.
-    pub fn told(&mut self, link: LinkId, message: &Message) {
+    /// Checks a message to the malicious cosigner. It must not receive more shares than there are
+    /// nonces for them.
+    pub fn check_message(&mut self, link: LinkId, message: &Message) {
         let given = match message {
             Message::Commitments(list) => {
                 let list = list.iter().map(|RawCommitment(pair)| *pair);
@@ -80,23 +88,26 @@ impl Oracle {
             },
             _ => 0,
         };
+
         if given > 0 {
             let shares = self.shares.entry(link).or_default();
             *shares += given;
-            let (sent, named) = (self.sent.get(&link), self.named.get(&link));
+            let sent = self.sent.get(&link);
+            let named = self.named.get(&link);
             let usable =
                 sent.zip(named).map_or(0, |(sent, named)| sent.intersection(named).count());
             assert!(*shares <= usable, "{shares} shares of {usable} nonces");
         }
     }
 
-    /// Ends a validator's request.
-    pub fn replied(&mut self, asked: &Asked, verdict: &Verdict) {
-        let Asked::Vote { fields, extension } = asked else { panic!("asked for raw bytes") };
+    /// Checks the reply to a node's request.
+    pub fn check_reply(&mut self, asked: &NodeRequest, verdict: &Verdict) {
+        let NodeRequest::Vote { fields, extension } = asked else { panic!("asked for raw bytes") };
         let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = verdict else { return };
         let Signed { signature, timestamp, extension_signature } = signed;
         let fields = fields.with_timestamp(*timestamp);
-        self.signed(&fields, signature);
+        self.check_signature(&fields, signature);
+
         match (extension, extension_signature) {
             (None, None) => {}
             (Some(extension), Some(signature)) => {
@@ -108,22 +119,23 @@ impl Oracle {
         }
     }
 
-    pub fn raw_replied(&mut self, asked: &Asked, verdict: &RawVerdict) {
-        let Asked::Raw(message) = asked else { panic!("asked for a vote") };
+    pub fn check_raw_reply(&mut self, asked: &NodeRequest, verdict: &RawVerdict) {
+        let NodeRequest::Raw(message) = asked else { panic!("asked for a vote") };
         if let RawVerdict::Signed(signature) = verdict {
             let allowed = RawAllowed::new(&CHAIN, &DIALECT, message).unwrap();
             assert!(verifies(allowed.as_bytes(), signature));
         }
     }
 
-    pub fn settled(&mut self, settled: &Settled) {
+    pub fn check_settled(&mut self, settled: &SettledSignature) {
         let (chain, fields) = parse_sign_bytes(&settled.sign_bytes).unwrap();
         assert_eq!(chain, *CHAIN);
-        self.signed(&fields, &settled.signature);
+        self.check_signature(&fields, &settled.signature);
     }
 
-    /// The cheat's own share is in no signature, so all of them are of the two others.
-    fn signed(&mut self, fields: &Fields, signature: &Signature) {
+    /// Checks a signature. The malicious cosigner's share is in none, so each one comes from the
+    /// two honest cosigners.
+    fn check_signature(&mut self, fields: &Fields, signature: &Signature) {
         assert!(verifies(&sign_bytes(&CHAIN, fields), signature), "no signature of {fields:?}");
         let content = fields.with_timestamp(Timestamp::GO_ZERO);
         let known = self.signed.entry(fields.hrs()).or_insert_with(|| content.clone());
@@ -135,46 +147,46 @@ fn verifies(bytes: &[u8], signature: &Signature) -> bool {
     key(id(1)).verifier.accepts(bytes, signature)
 }
 
-/// Height, round and step.
-fn place(hrs: &str) -> Vec<i64> {
+/// Parses `height/round/step` into numbers that compare in order.
+fn parse_hrs(hrs: &str) -> Vec<i64> {
     hrs.split('/').map(|part| part.parse().unwrap()).collect()
 }
 
-/// One share, as the member notes it.
+/// A released share, as the cosigner logs it.
 #[derive(Debug, Default)]
-pub struct Gave {
+pub struct ReleasedShare {
     hrs: String,
     content: String,
     kind: String,
 }
 
 thread_local! {
-    static GAVE: RefCell<Vec<Gave>> = RefCell::default();
+    static GAVE: RefCell<Vec<ReleasedShare>> = RefCell::default();
 }
 
-struct Ear;
+struct ShareSubscriber;
 
-/// From here on it is heard what members note.
+/// Starts collecting the released shares that the cosigners log.
 pub fn listen() {
     static ONCE: Once = Once::new();
-    ONCE.call_once(|| tracing::subscriber::set_global_default(Ear).unwrap());
-    take_gave();
+    ONCE.call_once(|| tracing::subscriber::set_global_default(ShareSubscriber).unwrap());
+    take_released_shares();
 }
 
-/// What was given since the last call.
-pub fn take_gave() -> Vec<Gave> {
+/// Returns the shares that were released since the last call.
+pub fn take_released_shares() -> Vec<ReleasedShare> {
     GAVE.with_borrow_mut(std::mem::take)
 }
 
-impl Subscriber for Ear {
+impl Subscriber for ShareSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.target() == "cosigner::gave"
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut gave = Gave::default();
-        event.record(&mut gave);
-        GAVE.with_borrow_mut(|all| all.push(gave));
+        let mut share = ReleasedShare::default();
+        event.record(&mut share);
+        GAVE.with_borrow_mut(|all| all.push(share));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {
@@ -186,7 +198,7 @@ impl Subscriber for Ear {
     fn exit(&self, _: &Id) {}
 }
 
-impl Gave {
+impl ReleasedShare {
     fn put(&mut self, name: &str, text: String) {
         match name {
             "hrs" => self.hrs = text,
@@ -197,7 +209,7 @@ impl Gave {
     }
 }
 
-impl Visit for Gave {
+impl Visit for ReleasedShare {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.put(field.name(), value.to_owned());
     }

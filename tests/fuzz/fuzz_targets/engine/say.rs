@@ -1,4 +1,4 @@
-//! What the cheat says.
+//! Builds the messages that the malicious cosigner sends.
 
 use cosigner::frost::RawCommitment;
 use cosigner::peer::{self};
@@ -8,95 +8,110 @@ use cosigner::protocol::{
 use cosigner::types::{MemberId, SetupHash};
 
 use super::Bytes;
-use super::keys::{CHAIN, CHEAT, MEMBERS, commitment, id, incarnation, key, signed_incarnation};
+use super::keys::{ATTACKER, CHAIN, MEMBERS, commitment, id, incarnation, key, signed_incarnation};
 use super::world::World;
 
-/// Commitments of one message that are made anew.
-const MOST_FRESH: usize = 16;
+/// The maximum number of commitments that are generated for one message.
+const MAX_FRESH_COMMITMENTS: usize = 16;
 
 #[derive(Default)]
-pub struct Mouth {
-    /// Pairs of points that were made for it.
+pub struct Attacker {
+    /// The number of commitments generated so far.
     made: u64,
-    /// The incarnation that it has begun last.
+    /// The number of the attacker's latest incarnation.
     own: u64,
 }
 
-impl Mouth {
-    /// Whatever the bytes are, as they are or with what the cheat knows in their place.
-    pub fn say(&mut self, world: &mut World, to: MemberId, complete: bool, bytes: &mut Bytes<'_>) {
+impl Attacker {
+    /// Decodes a message from the input and sends it. With `complete`, first fills in the values
+    /// that the attacker knows.
+    pub fn send_decoded(
+        &mut self,
+        world: &mut World,
+        to: MemberId,
+        complete: bool,
+        bytes: &mut Bytes<'_>,
+    ) {
         let length = bytes.word() & 0x3ff;
-        let Some(mut message) = peer::fuzz_decode(bytes.take(length), &MEMBERS, id(CHEAT)) else {
+        let Some(mut message) = peer::fuzz_decode(bytes.take(length), &MEMBERS, id(ATTACKER))
+        else {
             return;
         };
         if complete {
             self.complete(world, to, &mut message);
         }
-        world.say(to, message);
+        world.send_from_attacker(to, message);
     }
 
-    /// Something that it has heard, from whomever, perhaps with bytes changed.
-    pub fn say_again(&mut self, world: &mut World, to: MemberId, bytes: &mut Bytes<'_>) {
-        let (index, changes) = (bytes.word(), bytes.byte());
+    /// Replays a message that either peer has sent to the attacker, possibly with changed bytes.
+    pub fn replay(&mut self, world: &mut World, to: MemberId, bytes: &mut Bytes<'_>) {
+        let index = bytes.word();
+        let changes = bytes.byte();
         if world.heard.is_empty() {
             return;
         }
+
         let back = index % world.heard.len();
         let (_, message) = &world.heard[world.heard.len() - 1 - back];
         let mut encoded = peer::fuzz_encode(message.clone()).expect("what was sent can be sent");
+
         for _ in 0..changes & 3 {
-            let (at, by) = (bytes.word() % encoded.len().max(1), bytes.byte());
+            let at = bytes.word() % encoded.len().max(1);
+            let mask = bytes.byte();
             if let Some(byte) = encoded.get_mut(at) {
-                *byte ^= by;
+                *byte ^= mask;
             }
         }
-        if let Some(mut message) = peer::fuzz_decode(&encoded, &MEMBERS, id(CHEAT)) {
+
+        if let Some(mut message) = peer::fuzz_decode(&encoded, &MEMBERS, id(ATTACKER)) {
             if changes & 4 != 0 {
                 self.complete(world, to, &mut message);
             }
-            world.say(to, message);
+            world.send_from_attacker(to, message);
         }
     }
 
-    /// It begins anew, or says who else has: of the others it has no more than their first incarnation.
-    pub fn say_of_lives(&mut self, world: &mut World, to: MemberId, how: u8) {
-        let number = u64::from(how >> 3);
-        let message = match how & 7 {
+    /// Announces a new incarnation, or claims that one is superseded. Of its peers, the attacker
+    /// knows only the first incarnation.
+    pub fn send_incarnation(&mut self, world: &mut World, to: MemberId, bits: u8) {
+        let number = u64::from(bits >> 3);
+        let message = match bits & 7 {
             0..=2 => {
                 self.own = number;
-                Message::AskRecovery(signed_incarnation(id(CHEAT), number))
+                Message::AskRecovery(signed_incarnation(id(ATTACKER), number))
             }
-            3 => Message::Superseded(signed_incarnation(id(u64::from(how >> 3 & 1) + 1), 1)),
-            4 => Message::Superseded(signed_incarnation(id(CHEAT), number)),
+            3 => Message::Superseded(signed_incarnation(id(u64::from(bits >> 3 & 1) + 1), 1)),
+            4 => Message::Superseded(signed_incarnation(id(ATTACKER), number)),
             _ => Message::Standing(Standing {
                 recorded: Vec::new(),
-                incarnation: incarnation(id(CHEAT), number),
-                state_current: how & 1 == 0,
+                incarnation: incarnation(id(ATTACKER), number),
+                state_current: bits & 1 == 0,
                 raft_generation: number,
             }),
         };
-        world.say(to, message);
+        world.send_from_attacker(to, message);
     }
 
-    /// Puts what the cheat knows into the place of what it would have to guess.
+    /// Replaces the fields that the fuzzer would have to guess with values that the attacker knows.
     fn complete(&mut self, world: &World, to: MemberId, message: &mut Message) {
-        let (its_key, setup) = (key(to).id, SetupHash([1; 32]));
+        let key_id = key(to).id;
+        let setup = SetupHash([1; 32]);
         match message {
             Message::ShareRequest(order) => {
-                (order.chain, order.key, order.setup) = (CHAIN.clone(), its_key, setup);
+                (order.chain, order.key, order.setup) = (CHAIN.clone(), key_id, setup);
                 self.complete_sets(world, to, &mut order.sets);
             }
             Message::RawShareRequest(order) => {
-                (order.chain, order.key, order.setup) = (CHAIN.clone(), its_key, setup);
+                (order.chain, order.key, order.setup) = (CHAIN.clone(), key_id, setup);
                 self.complete_sets(world, to, &mut order.sets);
             }
             Message::ApprovalRequest(ask) => {
-                (ask.chain, ask.key, ask.setup) = (CHAIN.clone(), its_key, setup);
+                (ask.chain, ask.key, ask.setup) = (CHAIN.clone(), key_id, setup);
             }
             Message::Answer(answer) => self.complete_session(world, to, &mut answer.session),
             Message::RawAnswer(answer) => self.complete_session(world, to, &mut answer.session),
             Message::Commitments(list) => {
-                list.truncate(MOST_FRESH);
+                list.truncate(MAX_FRESH_COMMITMENTS);
                 for commitment in list {
                     *commitment = self.fresh();
                 }
@@ -115,34 +130,36 @@ impl Mouth {
                     *leader = id(index % 3 + 1);
                 }
             }
-            Message::AskWatermark { chain, key } => (*chain, *key) = (CHAIN.clone(), its_key),
+            Message::AskWatermark { chain, key } => (*chain, *key) = (CHAIN.clone(), key_id),
             Message::Watermark(report) => {
-                (report.chain, report.key) = (CHAIN.clone(), its_key);
+                (report.chain, report.key) = (CHAIN.clone(), key_id);
             }
             Message::RecoveryAnswer(answer) => {
                 answer.asked = incarnation(to, 1);
                 if let RecoveryBody::Given { incarnation: own, .. } = &mut answer.body {
-                    *own = incarnation(id(CHEAT), self.own);
+                    *own = incarnation(id(ATTACKER), self.own);
                 }
             }
             _ => {}
         }
     }
 
-    /// Each signer's own nonce, if it was ever told; the byte that stands there says which, the oldest first, so
-    /// that what is named twice is the same.
+    /// Fills in one of the recipient's own commitments, if it has sent any, and fresh ones for the
+    /// other signers. The first byte of the existing value selects it, counting from the oldest, so
+    /// the same byte selects the same commitment again.
     fn complete_sets(&mut self, world: &World, to: MemberId, sets: &mut [SigningSet]) {
-        let told = heard_from(world, to, |message| match message {
+        let received = heard_from(world, to, |message| match message {
             Message::Commitments(list) => Some(list.clone()),
             _ => None,
         });
-        let told: Vec<_> = told.into_iter().rev().flatten().collect();
+        let received: Vec<_> = received.into_iter().rev().flatten().collect();
+
         for (&member, signer) in sets.iter_mut().flat_map(|set| &mut set.signers) {
-            let number = if member == id(CHEAT) { self.own.max(1) } else { 1 };
+            let number = if member == id(ATTACKER) { self.own.max(1) } else { 1 };
             signer.incarnation = incarnation(member, number);
             let which = signer.commitment.0[0];
-            signer.commitment = match pick(&told, which.into()) {
-                Some(told) if member == to => told,
+            signer.commitment = match pick(&received, which.into()) {
+                Some(received) if member == to => received,
                 _ => self.fresh(),
             };
         }
@@ -165,13 +182,17 @@ impl Mouth {
     }
 }
 
-/// Newest first.
-fn heard_from<T>(world: &World, member: MemberId, what: impl Fn(&Message) -> Option<T>) -> Vec<T> {
+/// Extracts values from the messages that `member` has sent to the attacker, newest first.
+fn heard_from<T>(
+    world: &World,
+    member: MemberId,
+    extract: impl Fn(&Message) -> Option<T>,
+) -> Vec<T> {
     let heard = world.heard.iter().rev().filter(|(from, _)| *from == member);
-    heard.filter_map(|(_, message)| what(message)).collect()
+    heard.filter_map(|(_, message)| extract(message)).collect()
 }
 
-fn pick<T: Clone>(of: &[T], which: u64) -> Option<T> {
-    let count = u64::try_from(of.len()).ok().filter(|&count| count > 0)?;
-    of.get(usize::try_from(which % count).ok()?).cloned()
+fn pick<T: Clone>(items: &[T], which: u64) -> Option<T> {
+    let count = u64::try_from(items.len()).ok().filter(|&count| count > 0)?;
+    items.get(usize::try_from(which % count).ok()?).cloned()
 }

@@ -1,4 +1,5 @@
-//! Members 1 and 2, the link between them, their disks and their time.
+//! The simulated environment: honest members 1 and 2, the link between them, their disks and the
+//! clock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -8,26 +9,26 @@ use std::time::{Duration, Instant};
 
 use cosigner::frost::HedgeSecret;
 use cosigner::protocol::{LinkId, Message};
-use cosigner::raft::Settled;
-use cosigner::signing::{Effect, Engine, EngineOptions, Input, Starting, Task, Verdict};
+use cosigner::raft::SettledSignature;
+use cosigner::signing::{Effect, Engine, EngineOptions, InitialChainState, Input, Task, Verdict};
 use cosigner::types::{Height, Incarnation, MemberId, UnixMillis};
 use cosigner::watermark::{
     JumpLimit, Record, SLOT_BYTES, SlotDisk, Stored, Transition, WatermarkFile,
 };
 
-use super::keys::{CHAIN, CHEAT, Rng, id, incarnation, key, signed_incarnation};
-use super::oracle::{Asked, Oracle, take_gave};
+use super::keys::{ATTACKER, CHAIN, Rng, id, incarnation, key, signed_incarnation};
+use super::oracle::{NodeRequest, Oracle, take_released_shares};
 
-/// When every execution begins.
+/// The wall-clock time at which every execution starts, in milliseconds.
 const WALL: u64 = 1_700_000_000_000;
-/// Nothing is signed at or below it.
+/// Nothing is signed at or below this height.
 pub const FLOOR: i64 = 1000;
-/// Most that a member wants done for one input.
-const MOST_EFFECTS: usize = 256;
-/// Most that happens by itself after one input, and in the time that passes at once.
-const MOST_STEPS: usize = 4000;
-/// Messages to the cheat that can come back.
-const MOST_HEARD: usize = 256;
+/// The maximum number of effects that an engine may produce for one input.
+const MAX_EFFECTS: usize = 256;
+/// The maximum number of internal steps after one input, and of timers in one clock advance.
+const MAX_STEPS: usize = 4000;
+/// The maximum number of messages to the attacker that are kept for replay.
+const MAX_HEARD: usize = 256;
 
 /// Both slots in memory.
 struct MemoryDisk(Vec<u8>);
@@ -47,31 +48,31 @@ impl SlotDisk for MemoryDisk {
     }
 }
 
-struct Seat {
+struct Cosigner {
     engine: Engine<Rng>,
     file: WatermarkFile<MemoryDisk>,
     writes: VecDeque<Transition>,
     is_slow: bool,
     tasks: VecDeque<Task>,
     incarnations: VecDeque<(MemberId, Incarnation)>,
-    to_cheat: Option<LinkId>,
+    attacker_link: Option<LinkId>,
 }
 
 pub struct World {
-    seats: BTreeMap<MemberId, Seat>,
-    /// Between members 1 and 2, with the receiver.
+    cosigners: BTreeMap<MemberId, Cosigner>,
+    /// Messages in transit between members 1 and 2, each with its recipient.
     wire: VecDeque<(MemberId, Message)>,
     pub is_held: bool,
-    /// What members have told the cheat.
+    /// The messages that the honest cosigners have sent to the attacker.
     pub heard: Vec<(MemberId, Message)>,
     pub oracle: Oracle,
-    began: Instant,
+    started: Instant,
     now: Instant,
     links: u64,
     tickets: u64,
-    asked: BTreeMap<u64, (MemberId, Asked)>,
+    asked: BTreeMap<u64, (MemberId, NodeRequest)>,
     verdicts: BTreeMap<u64, Verdict>,
-    replica: Arc<Mutex<Option<Settled>>>,
+    replica: Arc<Mutex<Option<SettledSignature>>>,
 }
 
 pub fn honest() -> [MemberId; 2] {
@@ -82,24 +83,24 @@ fn other(member: MemberId) -> MemberId {
     if member == id(1) { id(2) } else { id(1) }
 }
 
-/// The link between members 1 and 2, as this one numbers it.
+/// The ID that member `at` uses for the link between members 1 and 2.
 fn between(at: MemberId) -> LinkId {
     LinkId(at.get().into())
 }
 
 impl World {
-    /// Connected, with some nonces, led by member 1.
+    /// Creates a connected cluster that has exchanged some nonces and is led by member 1.
     pub fn new() -> Self {
         let began = Instant::now();
         let replica = Arc::new(Mutex::new(None));
-        let seat = |me| (me, Seat::new(me, began, &replica));
+        let seat = |me| (me, Cosigner::new(me, began, &replica));
         let mut world = Self {
-            seats: honest().map(seat).into(),
+            cosigners: honest().map(seat).into(),
             wire: VecDeque::new(),
             is_held: false,
             heard: Vec::new(),
             oracle: Oracle::default(),
-            began,
+            started: began,
             now: began,
             links: 10,
             tickets: 0,
@@ -107,12 +108,15 @@ impl World {
             verdicts: BTreeMap::new(),
             replica,
         };
+
         for at in honest() {
-            let (peer, link) = (other(at), between(at));
+            let peer = other(at);
+            let link = between(at);
             world.input(at, Input::Up { peer, link, incarnation: incarnation(peer, 1) });
-            world.cheat_up(at, 1);
+            world.connect_attacker(at, 1);
         }
         world.run();
+
         for at in honest() {
             world.input(at, Input::Leader(Some(id(1))));
             world.idle(at, 4);
@@ -121,40 +125,44 @@ impl World {
         world
     }
 
-    pub fn cheat_up(&mut self, at: MemberId, number: u64) {
+    pub fn connect_attacker(&mut self, at: MemberId, number: u64) {
         self.links += 1;
-        let (peer, link) = (id(CHEAT), LinkId(self.links));
-        self.seats.get_mut(&at).unwrap().to_cheat = Some(link);
+        let peer = id(ATTACKER);
+        let link = LinkId(self.links);
+        self.cosigners.get_mut(&at).unwrap().attacker_link = Some(link);
         self.input(at, Input::Up { peer, link, incarnation: incarnation(peer, number) });
     }
 
-    pub fn cheat_down(&mut self, at: MemberId) {
-        if let Some(link) = self.seats.get_mut(&at).unwrap().to_cheat.take() {
-            self.input(at, Input::Down { peer: id(CHEAT), link });
+    pub fn disconnect_attacker(&mut self, at: MemberId) {
+        if let Some(link) = self.cosigners.get_mut(&at).unwrap().attacker_link.take() {
+            self.input(at, Input::Down { peer: id(ATTACKER), link });
         }
     }
 
     pub fn is_up(&self, at: MemberId) -> bool {
-        self.seats[&at].to_cheat.is_some()
+        self.cosigners[&at].attacker_link.is_some()
     }
 
-    /// The cheat says something.
-    pub fn say(&mut self, to: MemberId, message: Message) {
-        let Some(link) = self.seats[&to].to_cheat else { return };
-        self.oracle.ordered(link, &message);
-        self.input(to, Input::Message { peer: id(CHEAT), link, message });
+    /// Delivers a message from the attacker, if its link is up.
+    pub fn send_from_attacker(&mut self, to: MemberId, message: Message) {
+        let Some(link) = self.cosigners[&to].attacker_link else { return };
+        self.oracle.record_share_request(link, &message);
+        self.input(to, Input::Message { peer: id(ATTACKER), link, message });
     }
 
-    pub fn ask(&mut self, at: MemberId, asked: Asked) -> u64 {
+    pub fn ask(&mut self, at: MemberId, asked: NodeRequest) -> u64 {
         self.tickets += 1;
-        let (ticket, chain) = (self.tickets, CHAIN.clone());
+        let ticket = self.tickets;
+        let chain = CHAIN.clone();
         let input = match &asked {
-            Asked::Vote { fields, extension } => {
-                let (fields, extension) = (fields.clone(), extension.clone());
+            NodeRequest::Vote { fields, extension } => {
+                let fields = fields.clone();
+                let extension = extension.clone();
                 Input::Ask { ticket, chain, fields, extension }
             }
-            Asked::Raw(message) => Input::AskRaw { ticket, chain, message: message.clone() },
+            NodeRequest::Raw(message) => Input::AskRaw { ticket, chain, message: message.clone() },
         };
+
         self.asked.insert(ticket, (at, asked));
         self.input(at, input);
         ticket
@@ -164,8 +172,8 @@ impl World {
         self.verdicts.get(&ticket)
     }
 
-    /// Requests without an answer.
-    pub fn open(&self) -> usize {
+    /// The number of unanswered requests.
+    pub fn unanswered_requests(&self) -> usize {
         self.asked.len()
     }
 
@@ -174,53 +182,55 @@ impl World {
     }
 
     pub fn set_slow(&mut self, at: MemberId, is_slow: bool) {
-        self.seats.get_mut(&at).unwrap().is_slow = is_slow;
+        self.cosigners.get_mut(&at).unwrap().is_slow = is_slow;
     }
 
-    /// One write returns, or one held message arrives.
-    pub fn one_write(&mut self, at: MemberId) -> bool {
-        let seat = self.seats.get_mut(&at).unwrap();
+    /// Finishes one pending write. Returns false if there is none.
+    pub fn finish_write(&mut self, at: MemberId) -> bool {
+        let seat = self.cosigners.get_mut(&at).unwrap();
         let Some(next) = seat.writes.pop_front() else { return false };
-        // Refuses to go back, and two contents at one place.
+        // The file refuses a lower watermark, and a second content at the same step.
         let receipt = seat.file.commit(&next).unwrap();
         self.input(at, Input::Written { chain: CHAIN.clone(), receipt });
         true
     }
 
-    pub fn one_message(&mut self) -> bool {
+    pub fn deliver_message(&mut self) -> bool {
         let Some((to, message)) = self.wire.pop_front() else { return false };
         self.input(to, Input::Message { peer: other(to), link: between(to), message });
         true
     }
 
-    /// Nothing else is to be done for a while.
+    /// Lets an engine do up to `steps` pieces of idle work.
     pub fn idle(&mut self, at: MemberId, steps: usize) {
         for _ in 0..steps {
             let now = self.now;
-            let more = self.seats.get_mut(&at).unwrap().engine.idle(now);
-            self.carry_out(at);
+            let more = self.cosigners.get_mut(&at).unwrap().engine.idle(now);
+            self.apply_effects(at);
             if !more {
                 return;
             }
         }
     }
 
-    /// The highest that a member has agreed to, and whether both may sign this high.
+    /// The highest height that either cosigner has agreed to sign.
     pub fn highest(&self) -> i64 {
-        let records = self.seats.values().map(|seat| seat.file.record().hrs());
+        let records = self.cosigners.values().map(|seat| seat.file.record().hrs());
         records.flatten().map(|hrs| hrs.height.get()).max().unwrap()
     }
 
+    /// Whether the height jump limit lets both cosigners sign at this height.
     pub fn may_all_rise_to(&self, height: i64) -> bool {
-        let (height, wall) = (Height::new(height).unwrap(), self.wall());
+        let height = Height::new(height).unwrap();
+        let wall = self.wall();
         let rises =
-            |seat: &Seat| seat.file.record().allows_rise_to(height, wall, JumpLimit::default());
-        self.seats.values().all(rises)
+            |seat: &Cosigner| seat.file.record().allows_rise_to(height, wall, JumpLimit::default());
+        self.cosigners.values().all(rises)
     }
 
-    /// Until nothing happens by itself.
+    /// Runs until no task, write or message can make progress.
     pub fn run(&mut self) {
-        for _ in 0..MOST_STEPS {
+        for _ in 0..MAX_STEPS {
             if !self.step() {
                 return;
             }
@@ -228,12 +238,12 @@ impl World {
         panic!("the members do not come to rest");
     }
 
-    /// Time goes by, timer after timer.
-    pub fn pass(&mut self, time: Duration) {
+    /// Advances the clock, and fires each timer in order.
+    pub fn advance_clock(&mut self, time: Duration) {
         let end = self.now + time;
-        for _ in 0..MOST_STEPS {
+        for _ in 0..MAX_STEPS {
             self.run();
-            let timers = self.seats.iter().map(|(&me, seat)| (seat.engine.next_timer(), me));
+            let timers = self.cosigners.iter().map(|(&me, seat)| (seat.engine.next_timer(), me));
             let Some((at, me)) = timers.min().filter(|&(at, _)| at <= end) else {
                 self.now = end;
                 return;
@@ -245,13 +255,13 @@ impl World {
     }
 
     fn wall(&self) -> UnixMillis {
-        let passed = self.now.saturating_duration_since(self.began);
+        let passed = self.now.saturating_duration_since(self.started);
         UnixMillis(WALL + u64::try_from(passed.as_millis()).unwrap())
     }
 
     fn step(&mut self) -> bool {
         for at in honest() {
-            let seat = self.seats.get_mut(&at).unwrap();
+            let seat = self.cosigners.get_mut(&at).unwrap();
             if let Some(task) = seat.tasks.pop_front() {
                 self.input(at, Input::Computed(Box::new(task.run())));
                 return true;
@@ -260,56 +270,64 @@ impl World {
                 self.input(at, Input::IncarnationStored { member, incarnation });
                 return true;
             }
-            if !seat.is_slow && self.one_write(at) {
+            if !seat.is_slow && self.finish_write(at) {
                 return true;
             }
         }
-        !self.is_held && self.one_message()
+        !self.is_held && self.deliver_message()
     }
 
     fn input(&mut self, at: MemberId, input: Input) {
-        let (now, wall) = (self.now, self.wall());
-        self.seats.get_mut(&at).unwrap().engine.handle(input, now, wall);
-        let mut effects = self.carry_out(at);
+        let now = self.now;
+        let wall = self.wall();
+        self.cosigners.get_mut(&at).unwrap().engine.handle(input, now, wall);
+        let mut effects = self.apply_effects(at);
+
         loop {
-            let engine = &mut self.seats.get_mut(&at).unwrap().engine;
+            let engine = &mut self.cosigners.get_mut(&at).unwrap().engine;
             let worked = engine.work(now) || engine.work_raw(now);
-            effects += self.carry_out(at);
+            effects += self.apply_effects(at);
             if !worked {
                 break;
             }
         }
-        assert!(effects <= MOST_EFFECTS, "{effects} effects of one input");
+
+        assert!(effects <= MAX_EFFECTS, "{effects} effects of one input");
     }
 
-    fn carry_out(&mut self, at: MemberId) -> usize {
-        let effects = self.seats.get_mut(&at).unwrap().engine.take_effects();
-        let durable = self.seats[&at].file.record().hrs();
-        for gave in take_gave() {
-            self.oracle.gave(at, &gave, durable);
+    fn apply_effects(&mut self, at: MemberId) -> usize {
+        let effects = self.cosigners.get_mut(&at).unwrap().engine.take_effects();
+        let durable = self.cosigners[&at].file.record().hrs();
+        for share in take_released_shares() {
+            self.oracle.check_released_share(at, &share, durable);
         }
+
         let count = effects.len();
         for effect in effects {
-            self.carry_out_one(at, effect);
+            self.apply_effect(at, effect);
         }
         count
     }
 
-    fn carry_out_one(&mut self, at: MemberId, effect: Effect) {
-        let seat = self.seats.get_mut(&at).unwrap();
+    fn apply_effect(&mut self, at: MemberId, effect: Effect) {
+        let seat = self.cosigners.get_mut(&at).unwrap();
         match effect {
             Effect::Send { link, message } if link == between(at) => {
                 self.wire.push_back((other(at), message));
             }
             Effect::Send { link, message } => {
-                self.oracle.told(link, &message);
-                if self.heard.len() < MOST_HEARD {
+                self.oracle.check_message(link, &message);
+                if self.heard.len() < MAX_HEARD {
                     self.heard.push((at, message));
                 }
             }
             Effect::Write { transition, .. } => seat.writes.push_back(transition),
             Effect::StoreIncarnation(signed_incarnation) => {
-                assert_eq!(signed_incarnation.member(), id(CHEAT), "nobody else has begun again");
+                assert_eq!(
+                    signed_incarnation.member(),
+                    id(ATTACKER),
+                    "nobody else has begun again"
+                );
                 seat.incarnations
                     .push_back((signed_incarnation.member(), signed_incarnation.incarnation()));
             }
@@ -317,26 +335,26 @@ impl World {
             Effect::Reply(reply) => {
                 let (asker, asked) = self.asked.remove(&reply.ticket).expect("one answer each");
                 assert_eq!(asker, at);
-                self.oracle.replied(&asked, &reply.verdict);
+                self.oracle.check_reply(&asked, &reply.verdict);
                 self.verdicts.insert(reply.ticket, reply.verdict);
             }
             Effect::RawReply(reply) => {
                 let (asker, asked) = self.asked.remove(&reply.ticket).expect("one answer each");
                 assert_eq!(asker, at);
-                self.oracle.raw_replied(&asked, &reply.verdict);
+                self.oracle.check_raw_reply(&asked, &reply.verdict);
             }
             Effect::Replicate(settled) => {
-                self.oracle.settled(&settled);
+                self.oracle.check_settled(&settled);
                 let mut replica = self.replica.lock().unwrap();
-                let hrs = |it: &Settled| it.hrs().ok();
+                let hrs = |entry: &SettledSignature| entry.hrs().ok();
                 if replica.as_ref().and_then(hrs) < hrs(&settled) {
                     *replica = Some(settled);
                 }
             }
             Effect::ForgetMembers(_)
             | Effect::RaftGeneration { .. }
-            | Effect::LetValidatorsGo
-            | Effect::LetValidatorsOfGo(_)
+            | Effect::DisconnectNodes
+            | Effect::DisconnectChainNodes(_)
             | Effect::Count(_) => {}
             Effect::BeginIncarnation { .. } | Effect::Adopt { .. } | Effect::Prove => {
                 panic!("a member whose disk is proven fences")
@@ -349,8 +367,8 @@ impl World {
     }
 }
 
-impl Seat {
-    fn new(me: MemberId, now: Instant, replica: &Arc<Mutex<Option<Settled>>>) -> Self {
+impl Cosigner {
+    fn new(me: MemberId, now: Instant, replica: &Arc<Mutex<Option<SettledSignature>>>) -> Self {
         let key = key(me);
         let record = Record::floor(Height::new(FLOOR).unwrap(), UnixMillis(WALL));
         let slot = |seq| {
@@ -363,19 +381,21 @@ impl Seat {
         let disk = MemoryDisk([slot(2), slot(1)].concat());
         let (file, record, receipt) =
             WatermarkFile::open_on(disk, Path::new("memory"), &CHAIN, &key.id).unwrap();
-        let starting = Starting {
+
+        let starting = InitialChainState {
             key: Arc::clone(key),
             record: Some(record),
             receipt: Some(receipt),
             height_jump: JumpLimit::default(),
         };
+
         let mut rng = Rng(me.get().into());
         let read = Arc::clone(replica);
         let options = EngineOptions {
             me,
             signed_incarnation: signed_incarnation(me, 1),
             start: super::starts::proven(),
-            tells_all: false,
+            announces_incarnation: false,
             keep_open: Duration::ZERO,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),
@@ -387,8 +407,11 @@ impl Seat {
             session_base: me.get().into(),
             replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
+
         let engine = Engine::new(options, rng, now, UnixMillis(WALL));
-        let (writes, tasks, incarnations) = (VecDeque::new(), VecDeque::new(), VecDeque::new());
-        Self { engine, file, writes, is_slow: false, tasks, incarnations, to_cheat: None }
+        let writes = VecDeque::new();
+        let tasks = VecDeque::new();
+        let incarnations = VecDeque::new();
+        Self { engine, file, writes, is_slow: false, tasks, incarnations, attacker_link: None }
     }
 }

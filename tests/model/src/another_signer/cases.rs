@@ -1,6 +1,6 @@
-//! Which clusters, and where each condition is missed.
+//! The clusters that are searched, and the case that needs each condition.
 
-use super::{AnotherSigner, Condition, List, Way};
+use super::{AnotherSigner, Condition, HandoverMethod, List};
 use crate::small::{self, Cases};
 
 type Case = small::Case<AnotherSigner>;
@@ -10,12 +10,12 @@ const fn list(members: &'static [usize], threshold: usize) -> List {
 }
 
 const fn ceiling(lists: &'static [List], recoveries: u8) -> AnotherSigner {
-    let way = Way::Ceiling(1);
+    let way = HandoverMethod::Ceiling(1);
     AnotherSigner { way, lists, recoveries, forgets: true, liar: None, without: None }
 }
 
 const fn exports(lists: &'static [List], recoveries: u8) -> AnotherSigner {
-    AnotherSigner { way: Way::Exports, ..ceiling(lists, recoveries) }
+    AnotherSigner { way: HandoverMethod::Exports, ..ceiling(lists, recoveries) }
 }
 
 const fn one_lies(protocol: AnotherSigner) -> AnotherSigner {
@@ -59,15 +59,17 @@ impl Cases for AnotherSigner {
         ]
     }
 
-    /// Each condition, and the smallest case in which it is missed.
+    /// Each condition, with the smallest case that fails without it.
     fn missed() -> Vec<(Condition, Case)> {
         use Condition::{
             AllExported, BeginsBelow, ExportMarks, JoinsBelow, MarkStays, NoMoreThanStop,
             OneMoreThanLie, ProvenExport, RaisedAbove, RecoversBelow, TrustOnce,
         };
         let without = |condition, name, protocol| (condition, Case { name, protocol });
-        let (below, exported) = ("2-of-3, a ceiling", "2-of-3, exported");
+        let below = "2-of-3, a ceiling";
+        let exported = "2-of-3, exported";
         let lies = one_lies(ceiling(THREE_OF_FOUR, 3));
+
         vec![
             without(JoinsBelow, "2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 0)),
             without(RecoversBelow, below, ceiling(TWO_OF_THREE, 2)),

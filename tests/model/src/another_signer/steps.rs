@@ -1,4 +1,4 @@
-//! Every step that may be next, and what it does.
+//! The steps of the handover model: which are enabled in a state, and what each does.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -6,35 +6,35 @@ use std::hash::{Hash, Hasher};
 use cosigner_core::watermark::{Event, FileCondition};
 use stateright::{Model, Property};
 
-use super::{AnotherSigner, Condition, HIGHEST, List, Member, Way};
+use super::{AnotherSigner, Condition, HandoverMethod, List, MAX_HEIGHT, Member};
 use crate::key::{self, Height, Key, apply, subsets};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Loss {
-    /// The machine reboots, with its disk as it was.
+    /// The machine reboots with its disk intact.
     Nothing,
-    /// The disk goes back to the beginning.
+    /// The disk is rolled back to its initial state.
     Older,
-    /// The state is lost, and made anew.
+    /// The state is lost and recreated.
     All,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     pub disks: Vec<Key>,
-    /// The same may happen to all members.
-    are_alike: bool,
-    /// Who has given a share at each height, as a bit each.
-    given: [u8; HIGHEST as usize + 1],
-    /// The one that has to ask the others, and what its disk has lost.
-    asking: Option<(Member, Loss)>,
+    /// All members are subject to the same faults.
+    is_symmetric: bool,
+    /// For each height, a bit mask of the members that have released a share.
+    given: [u8; MAX_HEIGHT as usize + 1],
+    /// The cosigner that is in state recovery, and what its disk has lost.
+    recovering: Option<(Member, Loss)>,
     recoveries: u8,
     list: usize,
-    /// Who has been exported from, as a bit each, and is stopped.
+    /// A bit mask of the cosigners that have been stopped and have had their state exported.
     exported: u8,
     /// The highest export.
     highest: Height,
-    /// The other signer has had the key, and the cluster runs again.
+    /// The other signer has had the key, and the cluster is running again.
     is_back: bool,
 }
 
@@ -44,23 +44,24 @@ pub enum Step {
     Export(Member),
     PutBack,
     Raise(Member),
-    /// The next members have shares.
+    /// The next member list receives shares.
     Next,
     Ask(Member, Loss),
     Trust(Member),
     Recover(Vec<Member>, Key),
 }
 
-/// Two states are one if they differ in the names of members alone that are alike.
+/// Hashes states alike if they differ only in the IDs of interchangeable members.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let of = |(member, disk): (Member, &Key)| {
+        let summary = |(member, disk): (Member, &Key)| {
             let given = self.given.map(|givers| givers & 1 << member != 0);
-            let loss = self.asking.filter(|(asking, _)| *asking == member).map(|(_, loss)| loss);
+            let loss =
+                self.recovering.filter(|(asking, _)| *asking == member).map(|(_, loss)| loss);
             (*disk, given, loss, self.exported & 1 << member != 0)
         };
-        let mut members: Vec<_> = self.disks.iter().enumerate().map(of).collect();
-        if self.are_alike {
+        let mut members: Vec<_> = self.disks.iter().enumerate().map(summary).collect();
+        if self.is_symmetric {
             members.sort_unstable();
         }
         (members, self.recoveries, self.list, self.highest, self.is_back).hash(hasher);
@@ -72,16 +73,17 @@ impl Model for AnotherSigner {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let members = self.lists.iter().flat_map(|list| list.members).max().map_or(0, |it| it + 1);
+        let members =
+            self.lists.iter().flat_map(|list| list.members).max().map_or(0, |last| last + 1);
         let ceiling = match self.way {
-            Way::Ceiling(ceiling) => Some(key::height(ceiling)),
-            Way::Exports => None,
+            HandoverMethod::Ceiling(ceiling) => Some(key::height(ceiling)),
+            HandoverMethod::Exports => None,
         };
         vec![State {
             disks: vec![Key::NEW.after(Event::SetCeiling(ceiling)).unwrap(); members],
-            are_alike: self.lists.len() == 1 && self.liar.is_none(),
+            is_symmetric: self.lists.len() == 1 && self.liar.is_none(),
             given: Default::default(),
-            asking: None,
+            recovering: None,
             recoveries: 0,
             list: 0,
             exported: 0,
@@ -93,36 +95,43 @@ impl Model for AnotherSigner {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let List { members, .. } = self.lists[state.list];
         let is_up = |member: Member| state.is_back || state.exported & 1 << member == 0;
-        let is_asking = |member: Member| state.asking.is_some_and(|(it, _)| it == member);
+        let is_asking = |member: Member| state.recovering.is_some_and(|(asker, _)| asker == member);
         let honest = || members.iter().copied().filter(|member| Some(*member) != self.liar);
+
         for member in honest().filter(|member| !is_asking(*member) && is_up(*member)) {
-            let heights = state.disks[member].mark + 1..=HIGHEST;
+            let heights = state.disks[member].mark + 1..=MAX_HEIGHT;
             steps.extend(heights.map(|height| Step::Give(member, height)));
             if state.is_back && !state.disks[member].is_active() {
                 steps.push(Step::Raise(member));
             }
         }
-        if self.way == Way::Exports && !state.is_back {
+
+        if self.way == HandoverMethod::Exports && !state.is_back {
             let may_export = |member: &Member| {
                 let is_proven = !is_asking(*member) || !self.keeps(Condition::ProvenExport);
                 is_proven && state.exported & 1 << member == 0
             };
             steps.extend(honest().filter(may_export).map(Step::Export));
-            if state.exported.count_ones() as usize >= self.exports(self.lists[state.list]) {
+            if state.exported.count_ones() as usize >= self.required_exports(self.lists[state.list])
+            {
                 steps.push(Step::PutBack);
             }
         }
-        if let Some((member, loss)) = state.asking {
-            return self.recoveries(state, member, loss, steps);
+
+        if let Some((member, loss)) = state.recovering {
+            return self.recovery_steps(state, member, loss, steps);
         }
+
         if state.recoveries < self.recoveries {
-            let losses: &[Loss] = match self.forgets {
-                true => &[Loss::Nothing, Loss::Older, Loss::All],
-                false => &[Loss::Nothing],
+            let losses: &[Loss] = if self.forgets {
+                &[Loss::Nothing, Loss::Older, Loss::All]
+            } else {
+                &[Loss::Nothing]
             };
             let asks = |member| losses.iter().map(move |loss| Step::Ask(member, *loss));
-            steps.extend(honest().filter(|it| is_up(*it)).flat_map(asks));
+            steps.extend(honest().filter(|candidate| is_up(*candidate)).flat_map(asks));
         }
+
         if (state.exported == 0 || state.is_back) && state.list + 1 < self.lists.len() {
             steps.push(Step::Next);
         }
@@ -145,44 +154,54 @@ impl Model for AnotherSigner {
             Step::PutBack => state.is_back = true,
             Step::Raise(member) => {
                 let own = state.disks[member];
-                let to = if self.keeps(Condition::RaisedAbove) { HIGHEST } else { own.mark.max(1) };
+                let to =
+                    if self.keeps(Condition::RaisedAbove) { MAX_HEIGHT } else { own.mark.max(1) };
                 let event = Event::Raise(key::height(to), FileCondition::Current);
                 state.disks[member] = own.after(event)?;
             }
             Step::Next => {
-                let former = self.lists[state.list];
+                let previous = self.lists[state.list];
                 state.list += 1;
                 let members = self.lists[state.list].members;
-                let joined = members.iter().filter(|member| !former.members.contains(member));
-                joined.for_each(|it| state.disks[*it] = self.learn(last, None, *it, former));
-                // All settle the change.
+                let joined = members.iter().filter(|member| !previous.members.contains(member));
+                joined.for_each(|joiner| {
+                    state.disks[*joiner] = self.learn(last, None, *joiner, previous)
+                });
+
+                // All members settle the change.
                 let before = state.clone();
                 for member in members {
                     let own = before.disks[*member];
                     state.disks[*member] =
                         self.learn(&before, Some(own), *member, self.lists[state.list]);
                 }
-                // Shares of different lists never combine; who has agreed to something gives it again.
-                for height in 1..=HIGHEST {
+
+                // Shares of different generations never combine. A cosigner that has agreed to a
+                // height releases a new share for it.
+                for height in 1..=MAX_HEIGHT {
                     let gives = |member: &&Member| gives_again(state.disks[**member], height);
                     let givers = members.iter().filter(gives);
-                    state.given[usize::from(height)] = givers.fold(0, |all, it| all | 1 << it);
+                    state.given[usize::from(height)] =
+                        givers.fold(0, |all, giver| all | 1 << giver);
                 }
             }
             Step::Ask(member, loss) => {
                 state.recoveries += 1;
-                state.asking = Some((member, loss));
+                state.recovering = Some((member, loss));
                 if loss != Loss::Nothing {
                     state.disks[member] = Key::NEW;
                 }
             }
-            Step::Trust(_) => state.asking = None,
+            Step::Trust(_) => state.recovering = None,
             Step::Recover(others, disk) => {
-                let (member, _) = state.asking.take()?;
+                let (member, _) = state.recovering.take()?;
                 state.disks[member] = disk;
-                // Whoever has answered gives nothing more beside what it gave before.
+
+                // The peers that answered no longer sign with the previous incarnation, so its
+                // share stays usable only if one of them has already released a share at that
+                // height.
                 let answered = others.iter().fold(0, |all, member| all | 1 << member);
-                for height in 1..=HIGHEST {
+                for height in 1..=MAX_HEIGHT {
                     let given = &mut state.given[usize::from(height)];
                     if gives_again(disk, height) {
                         *given |= 1 << member;
@@ -199,18 +218,21 @@ impl Model for AnotherSigner {
         vec![
             Property::always("both sign a height", |model: &Self, state: &State| {
                 let begins = match model.way {
-                    Way::Ceiling(ceiling) => ceiling,
-                    Way::Exports if state.is_back => state.highest,
-                    Way::Exports => HIGHEST,
+                    HandoverMethod::Ceiling(ceiling) => ceiling,
+                    HandoverMethod::Exports if state.is_back => state.highest,
+                    HandoverMethod::Exports => MAX_HEIGHT,
                 };
                 let List { members, threshold } = model.lists[state.list];
-                let liar = model.liar.filter(|liar| members.contains(liar)).map_or(0, |it| 1 << it);
+                let liar = model
+                    .liar
+                    .filter(|liar| members.contains(liar))
+                    .map_or(0, |member| 1 << member);
                 let mut above =
-                    (begins + 1..=HIGHEST).map(|height| state.given[usize::from(height)]);
+                    (begins + 1..=MAX_HEIGHT).map(|height| state.given[usize::from(height)]);
                 above.all(|givers| ((givers | liar).count_ones() as usize) < threshold)
             }),
             Property::always("too few sign below the ceiling", |model: &Self, state: &State| {
-                let Way::Ceiling(ceiling) = model.way else { return true };
+                let HandoverMethod::Ceiling(ceiling) = model.way else { return true };
                 let List { members, threshold } = model.lists[state.list];
                 let signs = |member: &&Member| {
                     Some(**member) != model.liar && state.disks[**member].permits(ceiling)
@@ -222,24 +244,27 @@ impl Model for AnotherSigner {
 }
 
 impl AnotherSigner {
-    /// What a member knows that has heard all of these holders. Nobody lies while they change.
+    /// A cosigner's key after it has heard from all these holders. No cosigner is malicious during
+    /// a membership change.
     fn learn(&self, state: &State, own: Option<Key>, member: Member, list: List) -> Key {
         let others = list.members.iter().filter(|other| **other != member);
-        let told: Vec<Key> = others.map(|other| state.disks[*other]).collect();
-        let told = self.distorted(&told, list, self.keeps(Condition::JoinsBelow));
-        let records: Vec<_> = told.into_iter().map(Key::record).collect();
-        let (threshold, has_share) = (list.threshold(), own.is_some());
+        let keys: Vec<Key> = others.map(|other| state.disks[*other]).collect();
+        let keys = self.distorted(&keys, list, self.keeps(Condition::JoinsBelow));
+        let records: Vec<_> = keys.into_iter().map(Key::record).collect();
+        let threshold = list.threshold();
+        let has_share = own.is_some();
         apply(own, Event::JoinHolders { records: &records, threshold, lowest: 0, has_share })
             .unwrap()
     }
 
-    /// How the member that asks may be proven.
-    fn recoveries(&self, state: &State, member: Member, loss: Loss, steps: &mut Vec<Step>) {
+    /// The steps by which the recovering cosigner may become proven.
+    fn recovery_steps(&self, state: &State, member: Member, loss: Loss, steps: &mut Vec<Step>) {
         let list = self.lists[state.list];
-        // The operator knows that this disk is current; a second start could have an older one.
+        // The operator knows that this disk is current. At a second start it could be stale.
         if loss == Loss::Nothing || (loss == Loss::Older && !self.keeps(Condition::TrustOnce)) {
             steps.push(Step::Trust(member));
         }
+
         let is_up = |other: &Member| state.is_back || state.exported & 1 << other == 0;
         let others = list.members.iter().copied().filter(|other| *other != member && is_up(other));
         let others: Vec<Member> = others.collect();
@@ -249,10 +274,11 @@ impl AnotherSigner {
             Loss::All => self.keeps(Condition::BeginsBelow),
         };
         let own = (loss != Loss::All).then_some(state.disks[member]);
-        for some in subsets(&others).filter(|some| some.len() == needed) {
-            for told in self.told(state, &some) {
-                let disk = self.recovered(own, &told, list, limits);
-                steps.push(Step::Recover(some.clone(), disk));
+
+        for peers in subsets(&others).filter(|peers| peers.len() == needed) {
+            for keys in self.possible_reports(state, &peers) {
+                let disk = self.recovered(own, &keys, list, limits);
+                steps.push(Step::Recover(peers.clone(), disk));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The clusters that are searched, and where each condition is missed.
+//! The clusters that are searched, and the case that needs each condition.
 
 use super::{Begin, CONTESTED, Condition, Fault};
 use crate::small::{self, Cases};
@@ -18,13 +18,13 @@ const FIVE: Begin = Begin { threshold: 3, members: 5, highest: CONTESTED, restar
 const WITH_LIAR: Begin = Begin { threshold: 4, has_liar: true, ..FIVE };
 
 const RESTARTS: Case = Case { name: "2-of-3, restarts", protocol: THREE };
-const LOST: Case = with("2-of-3, a state is lost", THREE, Fault::Lost);
-const REPLACED: Case = with("2-of-3, one replaced", THREE, Fault::Replaced);
+const LOST: Case = with_fault("2-of-3, a state is lost", THREE, Fault::Lost);
+const REPLACED: Case = with_fault("2-of-3, one replaced", THREE, Fault::Replaced);
 const LIES: Case = Case { name: "4-of-5, one lies, a restart", protocol: WITH_LIAR };
-const LIES_AND_LOST: Case = with("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost);
+const LIES_AND_LOST: Case = with_fault("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost);
 
-/// The fault takes the place of a restart.
-const fn with(name: &'static str, cluster: Begin, fault: Fault) -> Case {
+/// A case in which a fault replaces one of the restarts.
+const fn with_fault(name: &'static str, cluster: Begin, fault: Fault) -> Case {
     Case { name, protocol: Begin { fault: Some(fault), restarts: cluster.restarts - 1, ..cluster } }
 }
 
@@ -34,20 +34,20 @@ impl Cases for Begin {
     fn cases() -> Vec<Case> {
         vec![
             RESTARTS,
-            with("2-of-3, a disk goes back", THREE, Fault::Older),
+            with_fault("2-of-3, a disk goes back", THREE, Fault::Older),
             LOST,
-            with("2-of-3, one joins", Begin { highest: CONTESTED, ..THREE }, Fault::Joins),
+            with_fault("2-of-3, one joins", Begin { highest: CONTESTED, ..THREE }, Fault::Joins),
             REPLACED,
             Case { name: "3-of-5, a restart", protocol: FIVE },
-            with("3-of-5, a disk goes back", FIVE, Fault::Older),
-            with("3-of-5, a state is lost", FIVE, Fault::Lost),
-            with("3-of-5, one joins", FIVE, Fault::Joins),
-            with("3-of-5, one replaced", FIVE, Fault::Replaced),
+            with_fault("3-of-5, a disk goes back", FIVE, Fault::Older),
+            with_fault("3-of-5, a state is lost", FIVE, Fault::Lost),
+            with_fault("3-of-5, one joins", FIVE, Fault::Joins),
+            with_fault("3-of-5, one replaced", FIVE, Fault::Replaced),
             LIES,
-            with("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
+            with_fault("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
             LIES_AND_LOST,
-            with("4-of-5, one lies, one joins", WITH_LIAR, Fault::Joins),
-            with("4-of-5, one lies, one replaced", WITH_LIAR, Fault::Replaced),
+            with_fault("4-of-5, one lies, one joins", WITH_LIAR, Fault::Joins),
+            with_fault("4-of-5, one lies, one replaced", WITH_LIAR, Fault::Replaced),
         ]
     }
 

@@ -1,4 +1,4 @@
-//! What the members and the old signer know.
+//! The state of the activation model: the cosigners and the old signer.
 
 use std::hash::{Hash, Hasher};
 
@@ -7,19 +7,19 @@ use crate::key::{Height, Key};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
     pub is_careless: bool,
-    /// `None` if it is lost.
+    /// `None` if the state is lost.
     pub record: Option<Key>,
     pub copy: Option<Key>,
-    /// In memory only.
+    /// The height that the operator has approved. It is kept only in memory.
     pub approved: Option<Height>,
     pub is_proven: bool,
-    /// It has given a share at the contested height.
+    /// The cosigner has released a share at the contested height.
     pub has_given: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// All but the liar, which has no state.
+    /// All cosigners except the malicious one, which has no state.
     pub members: Vec<Member>,
     pub threshold: usize,
     /// The last signature of the old signer.
@@ -29,7 +29,7 @@ pub struct State {
     pub has_failed: bool,
 }
 
-/// Two states are one if they differ in the names of members alone.
+/// Hashes states alike if they differ only in member IDs.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let mut members = self.members.clone();
@@ -48,12 +48,12 @@ impl Member {
         self.record.map_or(0, |record| record.mark)
     }
 
-    pub fn is_left_out(&self) -> bool {
+    pub fn is_staged(&self) -> bool {
         self.record.is_some_and(|record| !record.is_active())
     }
 
-    /// An approval is dropped when it has been carried out.
+    /// Whether the cosigner is signing. An approval is dropped once it has been applied.
     pub fn signs(&self) -> bool {
-        self.is_proven && !self.is_left_out() && self.approved.is_none()
+        self.is_proven && !self.is_staged() && self.approved.is_none()
     }
 }

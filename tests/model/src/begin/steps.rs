@@ -1,4 +1,4 @@
-//! Every step that may be next, and what it does.
+//! The steps of the activation model: which are enabled in a state, and what each does.
 
 use std::fmt;
 
@@ -16,14 +16,14 @@ pub enum Step {
     OldStops,
     Approve(usize, Height),
     Withdraw(usize),
-    /// `state import` or `state raise`, which ask nobody.
+    /// `state import` or `state raise`, which consult no peer.
     Import(usize),
     Begin(usize, Key),
     /// The first of two writes, without [`Condition::OneWrite`].
     StopWaiting(usize),
     Follow(usize, Key),
     Give(usize, Height),
-    /// The boot record proves the disk, unless the member waits.
+    /// The process restarts. The boot record proves the disk, unless the key is staged.
     Kill(usize),
     Reboot(usize),
     BackUp(usize),
@@ -54,20 +54,22 @@ impl Model for Begin {
         if !state.has_stopped {
             steps.extend([Step::OldSigns, Step::OldStops]);
         }
+
         for (at, member) in state.members.iter().enumerate() {
-            if member.is_left_out() {
-                self.approvals(state, at, steps);
+            if member.is_staged() {
+                self.approval_steps(state, at, steps);
             }
             if !member.is_proven {
-                self.recoveries(state, at, steps);
+                self.recovery_steps(state, at, steps);
             } else if member.signs() {
                 let heights = member.mark() + 1..=self.highest;
                 steps.extend(heights.map(|height| Step::Give(at, height)));
-            } else if member.is_left_out() {
-                self.beginnings(state, at, steps);
-                self.followings(state, at, steps);
+            } else if member.is_staged() {
+                self.activation_steps(state, at, steps);
+                self.follow_steps(state, at, steps);
             } else {
-                // It was activated otherwise, and still rises to the state that was approved.
+                // The key was activated in another way, and the watermark still rises to the
+                // approved state.
                 let approved = served(Vec::from_iter(member.approved.map(Key::above)).as_slice());
                 let event = Event::Learn(reports(&approved, self.threshold_in(state)));
                 steps.extend(apply(member.record, event).map(|key| Step::Begin(at, key)));
@@ -76,8 +78,9 @@ impl Model for Begin {
                 steps.extend([Step::Kill(at), Step::Reboot(at)]);
             }
         }
+
         if !state.has_failed {
-            self.faults(state, steps);
+            self.fault_steps(state, steps);
         }
     }
 
@@ -90,7 +93,7 @@ impl Model for Begin {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("both sign a height", |model: &Self, state: &State| {
-                let given = state.members.iter().filter(|it| it.has_given).count();
+                let given = state.members.iter().filter(|member| member.has_given).count();
                 state.last < CONTESTED || given + model.liars() < state.threshold
             }),
             Property::always("enough approve, and too few sign", Self::can_begin),
@@ -111,20 +114,22 @@ impl Begin {
         threshold(state.threshold, self.size(state))
     }
 
-    fn approvals(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+    fn approval_steps(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
         let member = state.members[at];
         if member.approved.is_some() {
             return steps.push(Step::Withdraw(at));
         }
+
         let is_outvoted = !self.has_liar && state.threshold <= self.size(state).div_ceil(2);
         steps.extend((member.is_careless && is_outvoted).then_some(Step::Import(at)));
+
         let is_true = |height: Height| state.has_stopped && height >= state.last;
         let heights = member.mark()..=self.highest;
         let heights = heights.filter(|height| member.is_careless || is_true(*height));
         steps.extend(heights.map(|height| Step::Approve(at, height)));
     }
 
-    fn beginnings(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+    fn activation_steps(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
         let begin = |height: Height, active: &[Key]| {
             let last = Key::above(height).record();
             let event = Event::Begin { last: last.mark()?, active: &served(active) };
@@ -138,12 +143,13 @@ impl Begin {
         let agrees = |other: &&Member| other.approved == Some(height) || other.signs();
         let agreeing: Vec<&Member> = state.others(at).filter(agrees).collect();
         let needed = if self.keeps(Condition::EnoughMembers) { state.threshold } else { 1 };
-        // The liar has approved the same, if anybody asks.
+        // The malicious cosigner always claims to have approved the same state.
         for heard in subsets(&agreeing).filter(|heard| 1 + heard.len() + self.liars() >= needed) {
             let takes_mark =
                 |other: &&Member| other.signs() && self.keeps(Condition::MarksOfSigners);
             let active: Vec<Key> =
                 heard.into_iter().filter(takes_mark).filter_map(|other| other.record).collect();
+
             if !self.keeps(Condition::OneWrite) {
                 push_new(steps, Step::StopWaiting(at));
             } else if let Some(step) = begin(height, &active) {
@@ -152,53 +158,59 @@ impl Begin {
         }
     }
 
-    fn followings(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+    fn follow_steps(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
         let Member { record, approved: None, .. } = state.members[at] else { return };
-        // Without the condition, each report counts as many as sign.
+        // Without the condition, each report counts as a whole threshold.
         let weight = if self.keeps(Condition::FollowsEnough) { 1 } else { state.threshold };
-        for told in self.told(state.others(at).filter(|other| other.signs()), 1) {
-            let told = served(&told.repeat(weight));
+        for keys in self.possible_reports(state.others(at).filter(|other| other.signs()), 1) {
+            let keys = served(&keys.repeat(weight));
             if let Some(key) =
-                apply(record, Event::Follow(reports(&told, self.threshold_in(state))))
+                apply(record, Event::Follow(reports(&keys, self.threshold_in(state))))
             {
                 push_new(steps, Step::Follow(at, key));
             }
         }
     }
 
-    fn recoveries(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
-        let made_anew = (!self.keeps(Condition::LostWaits)).then_some(Key::above(FIRST));
-        let own = state.members[at].record.or(made_anew);
-        for told in self.told(state.others(at), Threshold::in_every_set(self.size(state))) {
-            push_new(steps, Step::Recover(at, self.recovered(state, own, &told)));
+    fn recovery_steps(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+        let recreated = (!self.keeps(Condition::LostWaits)).then_some(Key::above(FIRST));
+        let own = state.members[at].record.or(recreated);
+        for keys in
+            self.possible_reports(state.others(at), Threshold::in_every_set(self.size(state)))
+        {
+            push_new(steps, Step::Recover(at, self.recovered(state, own, &keys)));
         }
     }
 
-    fn recovered(&self, state: &State, own: Option<Key>, told: &[Key]) -> Key {
-        apply(own, Event::Learn(reports(&served(told), self.threshold_in(state)))).unwrap()
+    fn recovered(&self, state: &State, own: Option<Key>, keys: &[Key]) -> Key {
+        apply(own, Event::Learn(reports(&served(keys), self.threshold_in(state)))).unwrap()
     }
 
-    fn faults(&self, state: &State, steps: &mut Vec<Step>) {
+    fn fault_steps(&self, state: &State, steps: &mut Vec<Step>) {
         let all = 0..state.members.len();
         match self.fault {
             None => {}
-            Some(Fault::Older) => match state.members.iter().position(|it| it.copy.is_some()) {
-                Some(at) => steps.push(Step::PutBack(at)),
-                None => steps.extend(all.map(Step::BackUp)),
-            },
+            Some(Fault::Older) => {
+                match state.members.iter().position(|member| member.copy.is_some()) {
+                    Some(at) => steps.push(Step::PutBack(at)),
+                    None => steps.extend(all.map(Step::BackUp)),
+                }
+            }
             Some(Fault::Lost) => steps.extend(all.map(Step::Lose)),
-            Some(Fault::Joins) => self.joinings(state, all.end, steps),
-            Some(Fault::Replaced) => all.for_each(|at| self.joinings(state, at, steps)),
+            Some(Fault::Joins) => self.join_steps(state, all.end, steps),
+            Some(Fault::Replaced) => all.for_each(|at| self.join_steps(state, at, steps)),
         }
     }
 
-    /// A new machine has no record, and hears all other holders. Their disks are proven.
-    fn joinings(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
-        if !state.others(at).all(|it| it.is_proven) {
+    /// A new machine has no record, and hears from all other holders, whose disks must be proven.
+    fn join_steps(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+        if !state.others(at).all(|peer| peer.is_proven) {
             return;
         }
-        for told in self.told(state.others(at), state.others(at).count() + self.liars()) {
-            let records: Vec<_> = told.into_iter().map(Key::record).collect();
+
+        for keys in self.possible_reports(state.others(at), state.others(at).count() + self.liars())
+        {
+            let records: Vec<_> = keys.into_iter().map(Key::record).collect();
             let threshold = self.threshold_in(state);
             let event =
                 Event::JoinHolders { records: &records, threshold, lowest: 0, has_share: false };
@@ -208,12 +220,17 @@ impl Begin {
         }
     }
 
-    /// The answers of every set of at least so many, among these members and the liar.
-    fn told<'s>(&self, from: impl Iterator<Item = &'s Member>, least: usize) -> Vec<Vec<Key>> {
+    /// Every set of at least `least` reports from these peers and the malicious cosigner.
+    fn possible_reports<'s>(
+        &self,
+        from: impl Iterator<Item = &'s Member>,
+        least: usize,
+    ) -> Vec<Vec<Key>> {
         let records: Vec<Key> = from.filter_map(|member| member.record).collect();
         let lies = [FIRST, self.highest].into_iter().filter(|_| self.has_liar).map(Key::above);
         let lies: Vec<Key> =
             lies.flat_map(|key| [key, key.after(Event::LeaveOut).unwrap()]).collect();
+
         let mut all = Vec::new();
         for honest in subsets(&records).filter(|honest| honest.len() + self.liars() >= least) {
             all.extend(lies.iter().map(|lie| [&honest[..], &[*lie]].concat()));
@@ -222,16 +239,19 @@ impl Begin {
         all
     }
 
-    /// Whether any t operators can have the cluster sign from here, if nothing fails any more and the liar is silent. They approve
-    /// the last signature of the old signer, or the highest mark if that is higher: a member refuses a state below its own mark.
+    /// Whether any t operators can make the cluster sign from this state, if nothing else fails and
+    /// the malicious cosigner is silent. They approve the old signer's last signature, or the
+    /// highest watermark if that is higher, because a cosigner refuses a state below its own
+    /// watermark.
     fn can_begin(&self, state: &State) -> bool {
         let silent = Self { has_liar: false, ..*self };
         let mut proven = state.clone();
         for at in (0..state.members.len()).filter(|at| !state.members[*at].is_proven) {
-            let told: Vec<Key> = proven.others(at).filter_map(|it| it.record).collect();
-            let record = self.recovered(state, state.members[at].record, &told);
+            let keys: Vec<Key> = proven.others(at).filter_map(|peer| peer.record).collect();
+            let record = self.recovered(state, state.members[at].record, &keys);
             proven.take(Step::Recover(at, record));
         }
+
         let height = proven.members.iter().map(Member::mark).fold(state.last, Height::max);
         let mut steps = Vec::new();
         let members: Vec<usize> = (0..state.members.len()).collect();
@@ -241,21 +261,25 @@ impl Begin {
                 state.take(Step::Approve(at, height));
             }
             for &at in &set {
-                if state.members[at].is_left_out() {
-                    silent.beginnings(&state, at, &mut steps);
+                if state.members[at].is_staged() {
+                    silent.activation_steps(&state, at, &mut steps);
                 }
                 if let Some(step) = steps.drain(..).next() {
                     state.take(step);
                 }
             }
-            set.iter().all(|at| !state.members[*at].is_left_out())
+            set.iter().all(|at| !state.members[*at].is_staged())
         })
     }
 }
 
 impl State {
     fn others(&self, at: usize) -> impl Iterator<Item = &Member> {
-        self.members.iter().enumerate().filter(move |(other, _)| *other != at).map(|(_, it)| it)
+        self.members
+            .iter()
+            .enumerate()
+            .filter(move |(other, _)| *other != at)
+            .map(|(_, member)| member)
     }
 
     fn take(&mut self, step: Step) {
@@ -284,7 +308,7 @@ impl State {
             }
             Step::Kill(at) | Step::Reboot(at) => {
                 let member = &mut members[at];
-                member.is_proven &= step == Step::Kill(at) && !member.is_left_out();
+                member.is_proven &= step == Step::Kill(at) && !member.is_staged();
                 member.approved = None;
                 self.restarts += 1;
             }
@@ -297,7 +321,8 @@ impl State {
             }
             Step::Join(at, record) => {
                 match members.get_mut(at) {
-                    // The operator is the same. Shares of different generations never combine, but the old one's are still there.
+                    // The operator stays the same. Shares of different generations never combine,
+                    // but the shares that the old machine has released still exist.
                     Some(old) => {
                         let new = Member::new(old.is_careless, record);
                         *old = Member { has_given: old.has_given, ..new };

@@ -1,4 +1,4 @@
-//! Every step that may be next, and what it does.
+//! The steps of the chain check model: which are enabled in a state, and what each does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,8 +33,8 @@ struct Member {
     is_reset: bool,
 }
 
-/// The vote that is being examined, and for each member that has denied it, its generation, threshold
-/// and number of holders. Other testimonies never make a vote foreign.
+/// The vote that is being examined, and the generation, threshold and number of holders of each
+/// cosigner that has denied it. Other testimonies never make a vote foreign.
 type Inquiry = (Signed, BTreeMap<usize, (u8, usize, usize)>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -120,7 +120,7 @@ impl ChainCheck {
         member.agreements.testify(&record, &Claim::Vote(vote.fields(), VoteEncoding::Standard))
     }
 
-    /// Whether any of the members that have denied a vote would find it foreign.
+    /// Whether any of the cosigners that have denied a vote would judge it foreign.
     fn is_foreign(&self, denials: &BTreeMap<usize, (u8, usize, usize)>) -> bool {
         let statement = |(at, &(generation, t, n)): (&usize, &(u8, usize, usize))| {
             let needed = if self.keeps(Condition::ThresholdDenies) { t } else { n - t + 1 };
@@ -132,9 +132,10 @@ impl ChainCheck {
                 threshold: needed.try_into().unwrap(),
             }
         };
+
         denials.iter().any(|own| {
             let others = denials.iter().filter(|other| *other != own).map(statement);
-            judge(&statement(own), &others.map(|it| (it.member, it)).collect())
+            judge(&statement(own), &others.map(|peer| (peer.member, peer)).collect())
                 == Provenance::Foreign
         })
     }
@@ -161,8 +162,9 @@ impl ChainCheck {
         member.agreements = Agreements::above(known);
     }
 
-    fn changes(&self, state: &State, holders: &[usize], steps: &mut Vec<Step>) {
-        let (t, n) = (state.threshold, holders.len());
+    fn change_steps(&self, state: &State, holders: &[usize], steps: &mut Vec<Step>) {
+        let t = state.threshold;
+        let n = holders.len();
         if state.members.len() < MAX_MEMBERS {
             steps.push(Step::Join);
         }
@@ -214,19 +216,21 @@ impl Model for ChainCheck {
             }
             if !state.members[at].is_proven {
                 // Until a change is settled, all members are asked, including those that have left.
-                let heard: Vec<Vec<usize>> = match state.is_unsettled {
-                    true => vec![(0..state.members.len()).filter(|other| *other != at).collect()],
-                    false => subsets(&proven)
-                        .filter(|it| it.len() == holders.len().div_ceil(2))
-                        .collect(),
+                let heard: Vec<Vec<usize>> = if state.is_unsettled {
+                    vec![(0..state.members.len()).filter(|other| *other != at).collect()]
+                } else {
+                    subsets(&proven)
+                        .filter(|peers| peers.len() == holders.len().div_ceil(2))
+                        .collect()
                 };
                 steps.extend(heard.into_iter().map(|heard| Step::Recover(at, heard)));
             }
         }
+
         match (are_all_proven, state.is_unsettled) {
             (true, true) => steps.push(Step::Settle),
             (true, false) if state.generation < self.changes => {
-                self.changes(state, &holders, steps)
+                self.change_steps(state, &holders, steps)
             }
             _ => {}
         }
@@ -287,7 +291,7 @@ impl Model for ChainCheck {
                     .for_each(|at| self.learn(&mut state.members[at], highest));
                 state.is_unsettled = false;
             }
-            // All cosigners are stopped for it.
+            // All cosigners are stopped for a reset.
             Step::Reset => {
                 state.members.fill(Member { is_reset: true, ..Member::NEW });
                 (state.inquiry, state.resets) = (None, state.resets + 1);
@@ -308,7 +312,8 @@ impl Model for ChainCheck {
                 own.is_none_or(|(_, denials)| !model.is_foreign(denials))
             }),
             Property::always("a foreign vote is not noticed", |model: &Self, state: &State| {
-                let (vote, holders) = (Signed(HEIGHTS + 1, SECOND_CHAIN), state.holders());
+                let vote = Signed(HEIGHTS + 1, SECOND_CHAIN);
+                let holders = state.holders();
                 let proven = holders.iter().filter(|at| state.members[**at].is_proven).count();
                 let denials = holders.iter().filter_map(|at| model.denial(state, *at, vote));
                 proven < state.threshold || model.is_foreign(&denials.collect())

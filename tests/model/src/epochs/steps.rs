@@ -1,11 +1,12 @@
-//! Every step that may be next, and what it does.
+//! The steps of the epoch model: which are enabled in a state, and what each does.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use cosigner_core::types::{Threshold, UnixMillis};
 use cosigner_core::watermark::{
-    Epoch, Epochs, Event, FileCondition, KeyState, Record, Told, has_unconfirmed_limit, transition,
+    Epoch, Epochs, Event, FileCondition, KeyState, PeerReport, Record, has_unconfirmed_limit,
+    transition,
 };
 use stateright::{Model, Property};
 
@@ -15,7 +16,8 @@ use crate::key::{Height, Key, height, reports, subsets, threshold};
 const MARK: Height = 2;
 const CEILING: Height = 3;
 
-/// An epoch or a time. Epochs are renumbered to 2, 4, 6 and so on, so that a time fits between any two.
+/// An epoch or a time. Epochs are renumbered to 2, 4, 6 and so on, which leaves room for a time
+/// between any two.
 type Time = u8;
 
 /// Later than every renumbered epoch.
@@ -39,7 +41,7 @@ struct Member {
     /// The operator has set the limit here, and has lifted it nowhere since.
     is_counted: bool,
     is_previous_release: bool,
-    /// Member 0, where that is the liar or switches releases.
+    /// Set for member 0 if it is malicious or switches releases.
     is_special: bool,
 }
 
@@ -74,7 +76,7 @@ pub enum Step {
     Follow(usize),
 }
 
-/// Two states are one if they differ only in the names of members.
+/// Hashes states alike if they differ only in member IDs.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let mut members = self.members.clone();
@@ -143,6 +145,7 @@ impl Model for Limits {
                 );
                 continue;
             }
+
             let needed = Threshold::in_every_set(self.members);
             for heard in subsets(&self.others(at)).filter(|heard| heard.len() >= needed) {
                 if self.has_liar && heard.contains(&0) {
@@ -194,14 +197,15 @@ impl Limits {
         (0..self.members).filter(|other| *other != at).collect()
     }
 
-    /// How many honest members would sign beyond the limit.
+    /// How many honest cosigners would sign beyond the limit.
     fn signers(&self, state: &State) -> usize {
         let members = self.honest().map(|at| state.members[at]);
         members.filter(|member| member.is_proven && member.own.is_free()).count()
     }
 
-    /// On how many members the operator sets the limit before the other signer starts. The manual says
-    /// all. With right clocks, the cluster must also withstand an operator who only blocks the threshold.
+    /// On how many cosigners the operator sets the limit before the other signer starts. The manual
+    /// requires all. With correct clocks, the cluster must also withstand an operator who limits
+    /// only enough cosigners to block the threshold.
     fn limits_needed(&self) -> usize {
         let needs_all = 2 * self.threshold > self.members + 1
             || (self.has_wrong_clocks && self.keeps(Condition::AllLimited));
@@ -217,14 +221,14 @@ impl Limits {
     }
 
     fn command_steps(&self, state: &State, steps: &mut Vec<Step>) {
-        let whole: Vec<usize> = self.honest().filter(|at| !state.members[*at].is_faulty).collect();
+        let intact: Vec<usize> = self.honest().filter(|at| !state.members[*at].is_faulty).collect();
         // `state ceiling --clear` counts everywhere, but only an inactive key can be activated.
         let can_lift =
             |at: &usize| self.limit == Limit::Ceiling || !state.members[*at].own.is_free();
-        let liftable: Vec<usize> = whole.iter().copied().filter(can_lift).collect();
+        let liftable: Vec<usize> = intact.iter().copied().filter(can_lift).collect();
 
         for time in self.times(state) {
-            let uncounted = whole.iter().filter(|at| !state.members[**at].is_counted);
+            let uncounted = intact.iter().filter(|at| !state.members[**at].is_counted);
             steps.extend(uncounted.map(|at| Step::Set(*at, time)));
             let sets = subsets(&liftable).filter(|set| !set.is_empty());
             steps.extend(sets.map(|set| Step::Lift(set, time)));
@@ -284,12 +288,15 @@ impl Limits {
                         member.own = self.apply(Some(member.own), lift, time)?;
                     }
                 }
+
                 let is_orderly = !self.has_wrong_clocks
-                    && !state.members.iter().any(|it| it.is_faulty || it.is_previous_release)
                     && !state
                         .members
                         .iter()
-                        .any(|it| it.is_special && self.has_mixed_releases && it.own.epoch == 0);
+                        .any(|cosigner| cosigner.is_faulty || cosigner.is_previous_release)
+                    && !state.members.iter().any(|cosigner| {
+                        cosigner.is_special && self.has_mixed_releases && cosigner.own.epoch == 0
+                    });
                 state.must_sign |= is_orderly && lifted.len() >= self.threshold;
             }
             Step::LiftCarelessly(at, time) => {
@@ -299,13 +306,18 @@ impl Limits {
             Step::Reboot(at) => state.members[at].is_proven = false,
             Step::Restore(at) => state.fault(at, state.members[at].image, false),
             Step::LoseState(at) => {
-                let told = self.reports(state, at, &self.others(at), false);
-                let own = self.apply(None, Event::Learn(reports(&told, self.sizes())), NOW)?;
+                let answers = self.reports(state, at, &self.others(at), false);
+                let own = self.apply(
+                    None,
+                    Event::Learn(reports(&answers, self.cluster_threshold())),
+                    NOW,
+                )?;
                 state.fault(at, own, true);
             }
             Step::Replace(at) => {
                 let records = self.unversioned(state, &self.others(at));
-                let (records, threshold) = (records.as_slice(), self.sizes());
+                let records = records.as_slice();
+                let threshold = self.cluster_threshold();
                 let event = Event::JoinHolders { records, threshold, lowest: 0, has_share: false };
                 state.fault(at, self.apply(None, event, NOW)?, true);
             }
@@ -316,9 +328,9 @@ impl Limits {
                 state.must_sign = false;
             }
             Step::Recover { at, ref heard, liar_claims_limit } => {
-                let told = self.reports(state, at, heard, liar_claims_limit);
+                let answers = self.reports(state, at, heard, liar_claims_limit);
                 let member = state.members[at];
-                let own = self.recover(member.own, &told)?;
+                let own = self.recover(member.own, &answers)?;
                 state.members[at] = Member { own, is_proven: true, is_faulty: false, ..member };
             }
             Step::Follow(at) => {
@@ -326,34 +338,47 @@ impl Limits {
                     state.members[*other].is_proven && state.members[*other].own.key.is_active()
                 };
                 let active: Vec<usize> = self.others(at).into_iter().filter(signs).collect();
-                let told: Vec<Told> =
-                    self.unversioned(state, &active).into_iter().map(Told::from).collect();
-                let event = Event::Follow(reports(&told, self.sizes()));
+                let answers: Vec<PeerReport> =
+                    self.unversioned(state, &active).into_iter().map(PeerReport::from).collect();
+                let event = Event::Follow(reports(&answers, self.cluster_threshold()));
                 state.members[at].own = self.apply(Some(state.members[at].own), event, NOW)?;
             }
         }
         Some(())
     }
 
-    fn sizes(&self) -> Threshold {
+    fn cluster_threshold(&self) -> Threshold {
         threshold(self.threshold, self.members)
     }
 
     /// `None` if the recovery waits for more answers.
-    fn recover(&self, own: Versioned, told: &[Told]) -> Option<Versioned> {
-        let seen = self.distort(own, told.iter().map(|it| it.record.epochs()));
-        let waits = told.len() + 1 < self.members
+    fn recover(&self, own: Versioned, answers: &[PeerReport]) -> Option<Versioned> {
+        let seen = self.distort(own, answers.iter().map(|answer| answer.record.epochs()));
+        let waits = answers.len() + 1 < self.members
             && self.keeps(Condition::WaitsForLifters)
-            && has_unconfirmed_limit(Some(&seen.record()), told, self.sizes(), UnixMillis(0));
+            && has_unconfirmed_limit(
+                Some(&seen.record()),
+                answers,
+                self.cluster_threshold(),
+                UnixMillis(0),
+            );
         if waits {
             return None;
         }
-        let next = self.apply(Some(seen), Event::Learn(reports(told, self.sizes())), NOW)?;
+
+        let next =
+            self.apply(Some(seen), Event::Learn(reports(answers, self.cluster_threshold())), NOW)?;
         Some(if next == seen { own } else { next })
     }
 
     /// The answers in a state recovery.
-    fn reports(&self, state: &State, at: usize, heard: &[usize], claims_limit: bool) -> Vec<Told> {
+    fn reports(
+        &self,
+        state: &State,
+        at: usize,
+        heard: &[usize],
+        claims_limit: bool,
+    ) -> Vec<PeerReport> {
         let all =
             || heard.iter().chain([&at]).map(|other| state.members[*other].own.record().epochs());
         let report = |other: &usize| {
@@ -370,9 +395,10 @@ impl Limits {
         heard.iter().map(report).collect()
     }
 
-    /// Takes a condition out of the product, by changing the epoch that it sees.
+    /// Removes a condition from the product by changing the epoch that the product sees.
     fn distort(&self, own: Versioned, others: impl Iterator<Item = Epochs>) -> Versioned {
-        let highest = others.map(|it| it.handover.0.try_into().unwrap()).fold(own.epoch, Time::max);
+        let highest =
+            others.map(|epochs| epochs.handover.0.try_into().unwrap()).fold(own.epoch, Time::max);
         let epoch = match self.without {
             Some(Condition::LiftedLater) if own.is_free() => NOW,
             Some(Condition::LiftedByThreshold) if own.is_free() => highest,
@@ -389,10 +415,12 @@ impl Limits {
 }
 
 impl State {
-    /// A member's key is replaced by another. `is_over`: it has already heard its peers.
+    /// Replaces a cosigner's key after a fault. `is_over` means that it has already heard its
+    /// peers.
     fn fault(&mut self, at: usize, own: Versioned, is_over: bool) {
         (self.faults, self.must_sign) = (self.faults + 1, false);
-        let (is_proven, is_faulty) = (is_over, !is_over);
+        let is_proven = is_over;
+        let is_faulty = !is_over;
         self.members[at] = Member { own, is_proven, is_faulty, ..self.members[at] };
 
         // An operator who sees a fault during a handover starts again.

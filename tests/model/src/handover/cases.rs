@@ -1,4 +1,4 @@
-//! Which keys are handed over to whom, and where each condition is missed.
+//! The sequences of member lists that are searched, and the case that needs each condition.
 
 use super::protocol::{Condition, Files, Handover, List};
 use super::state::Member;
@@ -18,11 +18,11 @@ const fn quiet(lists: &'static [List]) -> Handover {
         lists,
         at_once: false,
         reboots: 0,
-        goes_back: None,
+        rollback: None,
         stops: false,
         liar: None,
         joined: None,
-        is_early_release: false,
+        is_older_release: false,
         without: None,
         until: None,
     }
@@ -32,25 +32,25 @@ const fn one_stops(lists: &'static [List]) -> Handover {
     Handover { stops: true, ..quiet(lists) }
 }
 
-const fn disk_goes_back(lists: &'static [List]) -> Handover {
-    Handover { reboots: 1, goes_back: Some(Files::All), ..quiet(lists) }
+const fn disk_rolled_back(lists: &'static [List]) -> Handover {
+    Handover { reboots: 1, rollback: Some(Files::All), ..quiet(lists) }
 }
 
-const fn mark_goes_back(lists: &'static [List]) -> Handover {
-    Handover { goes_back: Some(Files::Mark), ..disk_goes_back(lists) }
+const fn watermark_rolled_back(lists: &'static [List]) -> Handover {
+    Handover { rollback: Some(Files::Mark), ..disk_rolled_back(lists) }
 }
 
-/// A disk goes back over whole changes.
+/// Changes are atomic, and a disk is rolled back across them.
 const fn at_once(lists: &'static [List]) -> Handover {
-    Handover { at_once: true, ..disk_goes_back(lists) }
+    Handover { at_once: true, ..disk_rolled_back(lists) }
 }
 
-/// And member 2 has joined, but does not serve the chain yet.
+/// Like [`at_once`], but member 2 has joined and does not serve the chain yet.
 const fn one_joined(lists: &'static [List]) -> Handover {
     Handover { joined: Some(2), ..at_once(lists) }
 }
 
-/// Member 0 reboots, with its disk as it was.
+/// Member 3 is malicious, and member 0 reboots with its disk intact.
 const fn one_lies(lists: &'static [List]) -> Handover {
     Handover { reboots: 1, liar: Some(3), ..quiet(lists) }
 }
@@ -60,9 +60,10 @@ const THREE_OF_FOUR: List = list(&[0, 1, 2, 3], 3);
 const FOUR_OF_FIVE: List = list(&[0, 1, 2, 3, 4], 4);
 const THREE_OF_FIVE: List = list(&[0, 1, 2, 3, 4], 3);
 
-// As `cosigner` does it: the threshold rises with who joins, stays when one leaves, and is lowered then.
-const RENEWED: &[List] = &[TWO_OF_THREE, TWO_OF_THREE];
-const RENEWED_TWICE: &[List] = &[TWO_OF_THREE, TWO_OF_THREE, TWO_OF_THREE];
+// As in the product, the threshold rises when a member joins. When a member leaves, the threshold
+// stays the same, and is lowered afterwards.
+const RESHARED: &[List] = &[TWO_OF_THREE, TWO_OF_THREE];
+const RESHARED_TWICE: &[List] = &[TWO_OF_THREE, TWO_OF_THREE, TWO_OF_THREE];
 const JOINS: &[List] = &[TWO_OF_THREE, THREE_OF_FOUR];
 const LEAVES: &[List] = &[THREE_OF_FOUR, list(&[0, 1, 2], 3), TWO_OF_THREE];
 const ONE_MORE: &[List] = &[THREE_OF_FOUR, FOUR_OF_FIVE, THREE_OF_FIVE];
@@ -75,59 +76,59 @@ const LIAR_REPLACED: &[List] =
     &[THREE_OF_FOUR, FOUR_OF_FIVE, list(&[0, 1, 2, 4], 4), list(&[0, 1, 2, 4], 3)];
 const LIAR_STAYS: &[List] =
     &[THREE_OF_FOUR, FOUR_OF_FIVE, list(&[0, 2, 3, 4], 4), list(&[0, 2, 3, 4], 3)];
-// Who is away leaves first.
-const AWAY_REPLACED: &[List] = &[TWO_OF_THREE, list(&[0, 1], 2), list(&[0, 1, 3], 2)];
-const AWAY_TWICE: &[List] =
+// An offline member leaves before its replacement joins.
+const OFFLINE_REPLACED: &[List] = &[TWO_OF_THREE, list(&[0, 1], 2), list(&[0, 1, 3], 2)];
+const OFFLINE_TWICE: &[List] =
     &[TWO_OF_THREE, list(&[0, 1], 2), list(&[0, 1, 3], 2), list(&[0, 3], 2)];
-const TWO_AWAY: &[List] = &[THREE_OF_FIVE, list(&[0, 1, 2], 3), TWO_OF_THREE];
+const TWO_OFFLINE: &[List] = &[THREE_OF_FIVE, list(&[0, 1, 2], 3), TWO_OF_THREE];
 
-// Only without a condition.
+// Sequences for the searches that remove a condition.
 const NO_NEIGHBOURS: &[List] = &[TWO_OF_THREE, list(&[0, 1, 3], 2)];
 const TOO_FEW_STAY: &[List] = &[list(&[0, 1], 2), list(&[0, 2], 2)];
 const SHRINKS_AT_ONCE: &[List] = &[THREE_OF_FOUR, TWO_OF_THREE];
 const JOINED_STAYS: &[List] = &[TWO_OF_THREE, list(&[0, 2], 2), list(&[0, 2, 3], 2)];
 
-/// Those that take a second or two.
+/// The cases that take a second or two.
 pub fn quick() -> Vec<Case> {
     let case = |name, protocol| Case { name, protocol };
-    let early = Handover { is_early_release: true, ..one_joined(TWO_AWAY) };
+    let early = Handover { is_older_release: true, ..one_joined(TWO_OFFLINE) };
     let lies_at_once = |lists| Handover { at_once: true, ..one_lies(lists) };
     vec![
-        case("renewed twice, one stops", one_stops(RENEWED_TWICE)),
+        case("renewed twice, one stops", one_stops(RESHARED_TWICE)),
         case("one replaced, one stops", one_stops(REPLACED)),
         case("one more, one stops", one_stops(ONE_MORE)),
-        case("renewed, rebooted twice", Handover { reboots: 2, ..disk_goes_back(RENEWED) }),
+        case("renewed, rebooted twice", Handover { reboots: 2, ..disk_rolled_back(RESHARED) }),
         case("one replaced, all at once", at_once(REPLACED)),
         case("the faulty one replaced, all at once", at_once(FAULTY_REPLACED)),
         case("one out and in again, all at once", at_once(OUT_AND_IN)),
         case("one more, all at once", at_once(ONE_MORE)),
-        case("two away, one after the other, all at once", at_once(AWAY_TWICE)),
+        case("two away, one after the other, all at once", at_once(OFFLINE_TWICE)),
         case("one lies and is replaced", Handover { reboots: 0, ..one_lies(LIAR_REPLACED) }),
         case("one lies, another replaced", Handover { reboots: 0, ..one_lies(LIAR_STAYS) }),
         case("one lies and is replaced, all at once", lies_at_once(LIAR_REPLACED)),
         case("one lies, another replaced, all at once", lies_at_once(LIAR_STAYS)),
         case("one joined, one away", one_joined(JOINED_STAYS)),
-        case("one joined, two away", one_joined(TWO_AWAY)),
+        case("one joined, two away", one_joined(TWO_OFFLINE)),
         case("one joined with an earlier release, two away", early),
     ]
 }
 
-/// Those that take up to a minute or two.
+/// The cases that take up to a minute or two.
 pub fn long() -> Vec<Case> {
     let case = |name, protocol| Case { name, protocol };
     vec![
-        case("renewed twice", disk_goes_back(RENEWED_TWICE)),
-        case("one joins", disk_goes_back(JOINS)),
-        case("one joins, a watermark goes back", mark_goes_back(JOINS)),
+        case("renewed twice", disk_rolled_back(RESHARED_TWICE)),
+        case("one joins", disk_rolled_back(JOINS)),
+        case("one joins, a watermark goes back", watermark_rolled_back(JOINS)),
         case("one joins, one lies", one_lies(LIAR_JOINED)),
-        case("one leaves", disk_goes_back(LEAVES)),
-        case("one leaves, a watermark goes back", mark_goes_back(LEAVES)),
-        case("one that is away replaced", disk_goes_back(AWAY_REPLACED)),
-        case("the same, a watermark goes back", mark_goes_back(AWAY_REPLACED)),
+        case("one leaves", disk_rolled_back(LEAVES)),
+        case("one leaves, a watermark goes back", watermark_rolled_back(LEAVES)),
+        case("one that is away replaced", disk_rolled_back(OFFLINE_REPLACED)),
+        case("the same, a watermark goes back", watermark_rolled_back(OFFLINE_REPLACED)),
     ]
 }
 
-/// Each condition, and the smallest case in which it is missed.
+/// Each condition, with the smallest case that fails without it.
 pub fn missed() -> Vec<(Condition, Case)> {
     use Condition::{
         AllAnswer, AllHold, AllUse, EmptyDisagrees, EnoughAnswers, EnoughStay, FormerAsked,
@@ -138,23 +139,24 @@ pub fn missed() -> Vec<(Condition, Case)> {
     let renewed = "2-of-3 renewed";
     let away = "one that is away replaced";
     let mark = "the same, a watermark goes back";
-    let early = Handover { is_early_release: true, ..one_joined(TWO_AWAY) };
+    let early = Handover { is_older_release: true, ..one_joined(TWO_OFFLINE) };
+
     vec![
         without(Neighbours, "2-of-3, one replaced in one change", quiet(NO_NEIGHBOURS)),
-        without(EnoughStay, "2-of-2, one replaced in one change", disk_goes_back(TOO_FEW_STAY)),
-        without(OneChange, away, disk_goes_back(AWAY_REPLACED)),
-        without(MarksLearnt, away, disk_goes_back(AWAY_REPLACED)),
-        without(ProvenTakesPart, away, disk_goes_back(AWAY_REPLACED)),
-        without(ProvenTellsMark, mark, mark_goes_back(AWAY_REPLACED)),
-        without(AllHold, "3-of-4 to 2-of-3", disk_goes_back(SHRINKS_AT_ONCE)),
-        without(AllUse, renewed, one_stops(RENEWED)),
-        without(EnoughAnswers, renewed, disk_goes_back(RENEWED)),
-        without(AllAnswer, "one joins", disk_goes_back(JOINS)),
-        without(FormerAsked, mark, mark_goes_back(AWAY_REPLACED)),
+        without(EnoughStay, "2-of-2, one replaced in one change", disk_rolled_back(TOO_FEW_STAY)),
+        without(OneChange, away, disk_rolled_back(OFFLINE_REPLACED)),
+        without(MarksLearnt, away, disk_rolled_back(OFFLINE_REPLACED)),
+        without(ProvenTakesPart, away, disk_rolled_back(OFFLINE_REPLACED)),
+        without(ProvenTellsMark, mark, watermark_rolled_back(OFFLINE_REPLACED)),
+        without(AllHold, "3-of-4 to 2-of-3", disk_rolled_back(SHRINKS_AT_ONCE)),
+        without(AllUse, renewed, one_stops(RESHARED)),
+        without(EnoughAnswers, renewed, disk_rolled_back(RESHARED)),
+        without(AllAnswer, "one joins", disk_rolled_back(JOINS)),
+        without(FormerAsked, mark, watermark_rolled_back(OFFLINE_REPLACED)),
         without(EmptyDisagrees, "one joined with an earlier release, two away", early),
         without(JoinedTells, "one joined, one away", one_joined(JOINED_STAYS)),
-        without(FormerOver, away, disk_goes_back(AWAY_REPLACED)),
-        without(NoMoreThanNeeded, away, disk_goes_back(AWAY_REPLACED)),
+        without(FormerOver, away, disk_rolled_back(OFFLINE_REPLACED)),
+        without(NoMoreThanNeeded, away, disk_rolled_back(OFFLINE_REPLACED)),
         without(OneMoreThanLie, "one joins, one lies", one_lies(LIAR_JOINED)),
     ]
 }

@@ -1,21 +1,21 @@
-//! What members hold and have said, as far as it can make a difference.
+//! The state of the reshare model: what each cosigner holds and has reported.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// A member, from 0. Member 0 is the one whose disk goes back.
+/// A member ID, counted from 0. Only the disk of member 0 is rolled back.
 pub type Member = usize;
-/// Shares of the key, from 0: each change makes the next generation.
+/// A generation of shares, counted from 0. Each change creates the next one.
 pub type Generation = usize;
 pub const GENERATIONS: usize = 4;
 
-/// What a member has agreed to at the one height, with shares of whatever generation.
+/// What a cosigner has agreed to sign at the model's single height, with shares of any generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mark {
     #[default]
     Nothing,
     Content(u8),
-    /// Two contents, or nobody knows.
+    /// The content is unknown, or reports about it conflict.
     Unknown,
 }
 
@@ -49,13 +49,13 @@ impl fmt::Display for Mark {
     }
 }
 
-/// Marks that a member has told, of which any may arrive.
+/// The set of watermarks that a cosigner has reported. Any of them may arrive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Marks(u8);
 
 impl Marks {
     pub fn one(mark: Mark) -> Self {
-        let place = Mark::ALL.iter().position(|it| *it == mark).unwrap_or(0);
+        let place = Mark::ALL.iter().position(|candidate| *candidate == mark).unwrap_or(0);
         Self(1 << place)
     }
 
@@ -68,29 +68,30 @@ impl Marks {
         Self(self.0 & 0b1001 | (self.0 & 0b0010) << 1 | (self.0 & 0b0100) >> 1)
     }
 
-    /// With one more. Whoever has heard of nothing may still learn of everything else.
+    /// Adds a watermark. A set that contains [`Mark::Nothing`] collapses to it, because a cosigner
+    /// that learns nothing may still learn anything else later.
     pub fn and(self, mark: Mark) -> Self {
         let nothing = Self::one(Mark::Nothing);
         let all = Self(self.0 | Self::one(mark).0);
         if all.0 & nothing.0 != 0 { nothing } else { all }
     }
 
-    /// What can be learnt from one of these and one of those.
+    /// Every watermark that results from merging one of `self` with one of `others`.
     pub fn with(self, others: Self) -> Self {
         let both = self.each().flat_map(|mark| others.each().map(move |other| mark.with(other)));
         both.fold(Self::default(), |all, mark| Self(all.0 | Self::one(mark).0))
     }
 }
 
-/// A life of member 0: its number, then its random id.
+/// An incarnation of member 0: its number, then its random ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Life(pub u8, pub u8);
+pub struct Incarnation(pub u8, pub u8);
 
-impl Life {
+impl Incarnation {
     pub const FIRST: Self = Self(1, 2);
 }
 
-/// Some generations.
+/// A set of generations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generations(u8);
 
@@ -115,69 +116,72 @@ impl Generations {
         self.0 & ((1 << generation) - 1) == 0
     }
 
-    pub const fn without_those_before(self, generation: Generation) -> Self {
+    pub const fn drop_before(self, generation: Generation) -> Self {
         Self(self.0 & !((1 << generation) - 1))
     }
 }
 
-/// A disk, of any member.
+/// The disk of a cosigner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Disk {
     pub mark: Mark,
-    /// The highest life of member 0 that is recorded; of member 0 its own.
-    pub life: Life,
+    /// The highest recorded incarnation of member 0. On member 0, this is its own incarnation.
+    pub incarnation: Incarnation,
     pub held: Generations,
-    pub in_force: Generation,
-    /// It knows all that was signed with shares that other members had.
+    pub active: Generation,
+    /// The cosigner knows everything that was signed with the shares of previous members.
     pub is_settled: bool,
 }
 
-/// What a member tells a state recovery of member 0.
+/// A peer's answer to a state recovery of member 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
     pub mark: Mark,
-    /// The members of these generations can have signed, as far as it knows.
+    /// The generations whose members may have signed, as far as the peer knows.
     pub known: Generations,
     pub is_changing: bool,
-    /// Shares from before this generation are over.
-    pub over: Generation,
+    /// Shares from before this generation are retired.
+    pub min_generation: Generation,
 }
 
-/// A member, and everything that it has ever said: it may arrive late, or never.
+/// A cosigner, and everything that it has ever reported. A report may arrive late or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Seat {
-    /// The generations of which it is to hold a share.
+pub struct Cosigner {
+    /// The generations whose member lists include this cosigner.
     pub listed: Generations,
     pub disk: Disk,
-    /// For each generation and content: in sessions with which lives of member 0 a share was given.
+    /// For each generation and content, a bit mask of the incarnations of member 0 in whose
+    /// sessions this cosigner has released a share.
     pub given: [[u8; 2]; GENERATIONS],
-    /// Which generations it has said that it holds; that are in force here; and with which all is settled.
+    /// The generations that the cosigner has reported as held, as active and as settled.
     pub has_held: Generations,
     pub has_used: Generations,
     pub has_settled: Generations,
-    /// For each generation: the marks that it has told while it held no other.
-    pub told: [Marks; GENERATIONS],
-    /// To the present life of member 0: at any time, but only once, since a later answer says no less.
+    /// For each generation, the watermarks that it has reported while it held no other generation.
+    pub reported: [Marks; GENERATIONS],
+    /// Its answer to the current incarnation of member 0. It answers at any time, but only once,
+    /// because a later answer would report at least as much.
     pub answer: Option<Answer>,
-    /// It has joined, and does not serve the chain before its next start.
+    /// The cosigner has joined, and does not serve the chain until its next start.
     pub is_idle: bool,
     pub has_stopped: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    pub seats: Vec<Seat>,
-    /// Whether the others have told the present life of member 0 what it may have lost.
+    pub cosigners: Vec<Cosigner>,
+    /// Whether the current incarnation of member 0 has learnt from its peers what it may have lost.
     pub is_proven: bool,
     /// The disk of member 0 as it was when it was copied.
     pub copy: Option<Disk>,
-    pub is_back: bool,
-    /// The lives of member 0, in the order in which they began.
-    pub lives: Vec<Life>,
+    pub is_rolled_back: bool,
+    /// The incarnations of member 0, in the order in which they began.
+    pub incarnations: Vec<Incarnation>,
     pub signed: [bool; 2],
 }
 
-/// Two states are one if they differ in names alone: the contents, and all members but the first, are interchangeable.
+/// Hashes symmetric states alike: the two contents are interchangeable, and so are all members
+/// except member 0.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let as_they_are = (self.sorted(false), self.copy, self.signed);
@@ -185,16 +189,17 @@ impl Hash for State {
         let copy = self.copy.map(|disk| Disk { mark: disk.mark.swapped(), ..disk });
         let swapped = (self.sorted(true), copy, [other, one]);
         as_they_are.min(swapped).hash(hasher);
-        (self.is_proven, self.is_back, &self.lives).hash(hasher);
+        (self.is_proven, self.is_rolled_back, &self.incarnations).hash(hasher);
     }
 }
 
 impl State {
-    /// The members in an order that does not depend on their names, with the contents exchanged or not.
-    fn sorted(&self, is_swapped: bool) -> Vec<Seat> {
-        let mut seats = self.seats.clone();
+    /// The cosigners in an order that does not depend on their IDs, optionally with the contents
+    /// swapped.
+    fn sorted(&self, is_swapped: bool) -> Vec<Cosigner> {
+        let mut seats = self.cosigners.clone();
         if is_swapped {
-            seats.iter_mut().for_each(Seat::swap_contents);
+            seats.iter_mut().for_each(Cosigner::swap_contents);
         }
         if let Some(others) = seats.get_mut(1..) {
             others.sort_unstable();
@@ -203,11 +208,11 @@ impl State {
     }
 }
 
-impl Seat {
+impl Cosigner {
     fn swap_contents(&mut self) {
         self.disk.mark = self.disk.mark.swapped();
         self.given.iter_mut().for_each(|given| given.reverse());
-        self.told.iter_mut().for_each(|marks| *marks = marks.swapped());
+        self.reported.iter_mut().for_each(|marks| *marks = marks.swapped());
         self.answer.iter_mut().for_each(|answer| answer.mark = answer.mark.swapped());
     }
 }

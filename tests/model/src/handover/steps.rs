@@ -1,4 +1,4 @@
-//! Every step that may be next, and what it does.
+//! The steps of the reshare model: which are enabled in a state, and what each does.
 
 use std::fmt;
 use std::time::Instant;
@@ -7,34 +7,34 @@ use stateright::{Model, Property};
 
 use super::protocol::{Condition, Files, Handover};
 use super::state::{
-    Disk, GENERATIONS, Generation, Generations, Life, Mark, Marks, Member, Seat, State,
+    Cosigner, Disk, GENERATIONS, Generation, Generations, Incarnation, Mark, Marks, Member, State,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// A member is asked for a content at a height at which it has agreed to nothing.
+    /// A cosigner that has agreed to nothing yet agrees to sign a content.
     Agree(Member, u8),
-    /// A member takes a share of a generation, and continues from a mark.
+    /// A cosigner stores its share of a generation, and continues from a watermark.
     Take(Member, Generation, Mark),
-    /// It puts the generation in force.
+    /// A cosigner activates a generation.
     Use(Member, Generation),
-    /// It wipes its shares from before.
+    /// A cosigner wipes its shares from before a generation.
     Wipe(Member, Generation),
-    /// It knows what was signed with shares that are gone, and continues from a mark.
+    /// A cosigner learns what was signed with the wiped shares, and continues from a watermark.
     Settle(Member, Mark),
-    /// One that has joined starts again, and serves the chain.
+    /// A cosigner that has joined restarts, and serves the chain.
     Serve(Member),
-    /// All of that at once, for every member of the new list.
+    /// All members of the new list complete a whole change in one step.
     Change(Generation, Mark),
-    /// A member stops for ever.
+    /// A cosigner stops permanently.
     Stop(Member),
-    /// Somebody copies the disk of member 0.
+    /// A snapshot of the disk of member 0 is taken.
     Copy,
-    /// Its machine reboots; the disk goes back to the copy, or not.
-    Reboot(Life, bool),
-    /// It hears that a higher life of it is known.
-    BeginAgain(Life),
-    Answer(Member, Life),
+    /// Member 0 reboots. If the flag is set, its disk is rolled back to the snapshot.
+    Reboot(Incarnation, bool),
+    /// Member 0 learns of a higher incarnation of itself, and restarts its state recovery above it.
+    BeginAgain(Incarnation),
+    Answer(Member, Incarnation),
     Prove(Mark, Generation),
 }
 
@@ -52,21 +52,21 @@ impl Model for Handover {
         let seat = |member: Member| {
             let is_first = self.lists[0].members.contains(&member);
             let held = if is_first { Generations::only(0) } else { Generations::default() };
-            let is_in = |it: &Generation| self.lists[*it].members.contains(&member);
+            let is_in = |generation: &Generation| self.lists[*generation].members.contains(&member);
             let listed =
                 (0..self.lists.len()).filter(is_in).fold(Generations::default(), Generations::and);
             let disk = Disk {
                 mark: Mark::Nothing,
-                life: Life::FIRST,
+                incarnation: Incarnation::FIRST,
                 held,
-                in_force: 0,
+                active: 0,
                 is_settled: true,
             };
-            let seat = Seat {
+            let seat = Cosigner {
                 listed,
                 disk,
                 given: Default::default(),
-                told: [Marks::default(); GENERATIONS],
+                reported: [Marks::default(); GENERATIONS],
                 has_held: held,
                 has_used: held,
                 has_settled: held,
@@ -77,20 +77,24 @@ impl Model for Handover {
             if self.liar != Some(member) {
                 return seat;
             }
-            // What it says is what the others wait for.
-            let told = [Marks::one(Mark::Nothing); GENERATIONS];
-            let (has_held, has_used, has_settled) = (listed, listed, listed);
-            Seat { told, has_held, has_used, has_settled, has_stopped: true, ..seat }
+
+            // The malicious cosigner has already reported everything that its peers wait for.
+            let reported = [Marks::one(Mark::Nothing); GENERATIONS];
+            let has_held = listed;
+            let has_used = listed;
+            let has_settled = listed;
+            Cosigner { reported, has_held, has_used, has_settled, has_stopped: true, ..seat }
         };
+
         let mut state = State {
-            seats: (0..self.members()).map(seat).collect(),
+            cosigners: (0..self.members()).map(seat).collect(),
             is_proven: true,
             copy: None,
-            is_back: false,
-            lives: vec![Life::FIRST],
+            is_rolled_back: false,
+            incarnations: vec![Incarnation::FIRST],
             signed: [false; 2],
         };
-        self.tell_all(&mut state);
+        self.propagate(&mut state);
         vec![state]
     }
 
@@ -104,75 +108,76 @@ impl Model for Handover {
         let mut state = last.clone();
         match step {
             Step::Agree(member, content) => {
-                state.seats[member].disk.mark = Mark::Content(content);
+                state.cosigners[member].disk.mark = Mark::Content(content);
             }
             Step::Take(member, generation, mark) => {
-                let disk = &mut state.seats[member].disk;
+                let disk = &mut state.cosigners[member].disk;
                 if disk.held.is_empty() {
-                    disk.in_force = generation - 1;
+                    disk.active = generation - 1;
                 }
                 disk.mark = mark;
                 disk.held = disk.held.and(generation);
             }
             Step::Use(member, generation) => {
-                let disk = &mut state.seats[member].disk;
-                let is_change = (disk.in_force + 1..=generation).any(|it| self.is_change(it));
-                disk.in_force = generation;
+                let disk = &mut state.cosigners[member].disk;
+                let is_change = (disk.active + 1..=generation).any(|passed| self.is_change(passed));
+                disk.active = generation;
                 disk.is_settled &= !is_change;
             }
             Step::Wipe(member, generation) => {
-                let disk = &mut state.seats[member].disk;
-                disk.held = disk.held.without_those_before(generation);
-                disk.in_force = generation;
+                let disk = &mut state.cosigners[member].disk;
+                disk.held = disk.held.drop_before(generation);
+                disk.active = generation;
             }
             Step::Settle(member, mark) => {
-                let disk = &mut state.seats[member].disk;
+                let disk = &mut state.cosigners[member].disk;
                 disk.mark = mark;
                 disk.is_settled = true;
             }
             Step::Change(generation, mark) => {
                 for member in self.lists[generation].members {
-                    let seat = &mut state.seats[*member];
+                    let seat = &mut state.cosigners[*member];
                     let held = Generations::only(generation);
                     let mark = if self.is_change(generation) { mark } else { seat.disk.mark };
-                    seat.disk = Disk { mark, held, in_force: generation, ..seat.disk };
+                    seat.disk = Disk { mark, held, active: generation, ..seat.disk };
                 }
             }
-            Step::Serve(member) => state.seats[member].is_idle = false,
-            Step::Stop(member) => state.seats[member].has_stopped = true,
-            Step::Copy => state.copy = Some(state.seats[0].disk),
+            Step::Serve(member) => state.cosigners[member].is_idle = false,
+            Step::Stop(member) => state.cosigners[member].has_stopped = true,
+            Step::Copy => state.copy = Some(state.cosigners[0].disk),
             Step::Reboot(life, is_back) => {
                 if is_back {
                     let copy = state.copy.take()?;
-                    let disk = &mut state.seats[0].disk;
-                    *disk = match self.goes_back? {
+                    let disk = &mut state.cosigners[0].disk;
+                    *disk = match self.rollback? {
                         Files::All => copy,
                         Files::Mark => Disk { mark: copy.mark, ..*disk },
                     };
-                    state.is_back = true;
+                    state.is_rolled_back = true;
                 }
-                begin(&mut state, life);
+                begin_incarnation(&mut state, life);
             }
-            Step::BeginAgain(life) => begin(&mut state, life),
+            Step::BeginAgain(life) => begin_incarnation(&mut state, life),
             Step::Answer(member, to) => {
-                let is_present = state.lives.last() == Some(&to);
-                let answer = self.answer(&state.seats[member]);
-                let seat = &mut state.seats[member];
-                seat.disk.life = to;
+                let is_present = state.incarnations.last() == Some(&to);
+                let answer = self.answer(&state.cosigners[member]);
+                let seat = &mut state.cosigners[member];
+                seat.disk.incarnation = to;
                 if is_present {
                     seat.answer = Some(answer);
                 }
             }
             Step::Prove(mark, over) => {
-                let disk = &mut state.seats[0].disk;
+                let disk = &mut state.cosigners[0].disk;
                 disk.mark = mark;
-                disk.held = disk.held.without_those_before(over);
-                disk.in_force = disk.in_force.max(over.min(self.lists.len() - 1));
+                disk.held = disk.held.drop_before(over);
+                disk.active = disk.active.max(over.min(self.lists.len() - 1));
                 state.is_proven = true;
-                state.seats.iter_mut().for_each(|seat| seat.answer = None);
+                state.cosigners.iter_mut().for_each(|seat| seat.answer = None);
             }
         }
-        self.tell_all(&mut state);
+
+        self.propagate(&mut state);
         (state != *last).then_some(state)
     }
 
@@ -191,137 +196,154 @@ impl Model for Handover {
 
 impl Handover {
     fn all_steps(&self, state: &State, steps: &mut Vec<Step>) {
-        let is_asked = state.seats.iter().any(|seat| seat.disk.mark != Mark::Nothing);
-        let has_stopped = state.seats.iter().any(|seat| seat.has_stopped);
-        for (member, seat) in state.seats.iter().enumerate().filter(|(_, seat)| !seat.has_stopped) {
-            let gives = (0..self.lists.len()).any(|it| self.gives(state, member, it));
+        let is_asked = state.cosigners.iter().any(|seat| seat.disk.mark != Mark::Nothing);
+        let has_stopped = state.cosigners.iter().any(|seat| seat.has_stopped);
+
+        for (member, seat) in
+            state.cosigners.iter().enumerate().filter(|(_, seat)| !seat.has_stopped)
+        {
+            let gives =
+                (0..self.lists.len()).any(|generation| self.gives(state, member, generation));
             if seat.disk.mark == Mark::Nothing && gives {
-                // Both contents are alike until one was asked for.
+                // The two contents are symmetric until one of them has been requested.
                 steps.extend((0..=u8::from(is_asked)).map(|content| Step::Agree(member, content)));
             }
+
             if !self.at_once {
-                self.changes(state, member, steps);
+                self.reshare_steps(state, member, steps);
             }
             if seat.is_idle && !seat.disk.held.is_empty() {
                 steps.push(Step::Serve(member));
             }
+
             if member != 0 {
-                let may_answer = |asked: &&Life| {
-                    let is_present = !state.is_proven && state.lives.last() == Some(*asked);
-                    **asked > seat.disk.life
-                        || (**asked == seat.disk.life && is_present && seat.answer.is_none())
+                let may_answer = |asked: &&Incarnation| {
+                    let is_present = !state.is_proven && state.incarnations.last() == Some(*asked);
+                    **asked > seat.disk.incarnation
+                        || (**asked == seat.disk.incarnation && is_present && seat.answer.is_none())
                 };
-                let asked = state.lives.iter().skip(1).filter(may_answer);
+                let asked = state.incarnations.iter().skip(1).filter(may_answer);
                 steps.extend(asked.map(|asked| Step::Answer(member, *asked)));
                 if self.stops && !has_stopped {
                     steps.push(Step::Stop(member));
                 }
             }
         }
+
         if self.at_once {
-            let changes =
-                (1..self.lists.len()).filter_map(|it| Some((it, self.changed(state, it)?)));
+            let changes = (1..self.lists.len())
+                .filter_map(|index| Some((index, self.changed(state, index)?)));
             steps.extend(changes.map(|(generation, mark)| Step::Change(generation, mark)));
         }
-        self.faulty(state, steps);
+        self.recovery_steps(state, steps);
     }
 
-    /// What a member may do next to have new shares.
-    fn changes(&self, state: &State, member: Member, steps: &mut Vec<Step>) {
-        let Seat { disk, has_held, .. } = &state.seats[member];
+    /// The steps that a cosigner may take next in a reshare.
+    fn reshare_steps(&self, state: &State, member: Member, steps: &mut Vec<Step>) {
+        let Cosigner { disk, has_held, .. } = &state.cosigners[member];
         let takes_part = self.takes_part(state, member);
         for generation in 1..self.lists.len() {
             let is_listed = self.lists[generation].members.contains(&member);
             let may_change = takes_part || !self.is_change(generation);
-            let is_later = disk.held.without_those_before(generation).is_empty();
-            if is_listed && is_later && !has_held.has(generation) && disk.in_force < generation {
+            let is_later = disk.held.drop_before(generation).is_empty();
+            if is_listed && is_later && !has_held.has(generation) && disk.active < generation {
                 let marks = self.may_take(state, member, generation).each();
                 steps.extend(marks.map(|mark| Step::Take(member, generation, mark)));
             }
+
             let all_hold = self.all(state, generation, |seat| seat.has_held)
                 || !self.keeps(Condition::AllHold);
-            if all_hold && may_change && disk.held.has(generation) && disk.in_force < generation {
+            if all_hold && may_change && disk.held.has(generation) && disk.active < generation {
                 steps.push(Step::Use(member, generation));
             }
-            let uses = disk.held.has(generation) && disk.in_force == generation;
+
+            let uses = disk.held.has(generation) && disk.active == generation;
             let all_use = self.all(state, generation, |seat| seat.has_used)
                 || (uses && !self.keeps(Condition::AllUse));
             let may_wipe = takes_part || disk.is_settled;
-            let leaves = !is_listed && disk.in_force < generation;
+            let leaves = !is_listed && disk.active < generation;
             if all_use && may_wipe && (uses || leaves) && !disk.held.none_before(generation) {
                 steps.push(Step::Wipe(member, generation));
             }
         }
-        let present = disk.in_force;
+
+        let present = disk.active;
         if !disk.is_settled && takes_part && disk.held == Generations::only(present) {
             let marks = self.learnt(state, member, present).each();
             steps.extend(marks.map(|mark| Step::Settle(member, mark)));
         }
     }
 
-    /// What may happen to member 0 alone.
-    fn faulty(&self, state: &State, steps: &mut Vec<Step>) {
-        let own = state.seats[0].disk.life;
-        let reboots = state.lives.len() - 1;
+    /// The steps that only member 0 takes: snapshots, reboots and state recovery.
+    fn recovery_steps(&self, state: &State, steps: &mut Vec<Step>) {
+        let own = state.cosigners[0].disk.incarnation;
+        let reboots = state.incarnations.len() - 1;
         let may_reboot = reboots < usize::from(self.reboots);
-        if self.goes_back.is_some() && state.copy.is_none() && !state.is_back && may_reboot {
+        if self.rollback.is_some() && state.copy.is_none() && !state.is_rolled_back && may_reboot {
             steps.push(Step::Copy);
         }
-        // Ids are random: a new one may lie below or above those of the same number.
-        let lives = |above: Life| {
-            let is_new = |life: &Life| !state.lives.contains(life);
-            let all = [2, 1, 3].map(|id| Life(above.0 + 1, id)).into_iter().filter(is_new);
-            let is_first = state.lives.iter().all(|life| life.0 != above.0 + 1);
-            all.take(if is_first { 1 } else { 2 }).collect::<Vec<Life>>()
+
+        // IDs are random, so a new one may be below or above others with the same number.
+        let lives = |above: Incarnation| {
+            let is_new = |life: &Incarnation| !state.incarnations.contains(life);
+            let all = [2, 1, 3].map(|id| Incarnation(above.0 + 1, id)).into_iter().filter(is_new);
+            let is_first = state.incarnations.iter().all(|life| life.0 != above.0 + 1);
+            all.take(if is_first { 1 } else { 2 }).collect::<Vec<Incarnation>>()
         };
+
         if may_reboot {
-            if state.is_back || self.goes_back.is_none() {
+            if state.is_rolled_back || self.rollback.is_none() {
                 steps.extend(lives(own).into_iter().map(|life| Step::Reboot(life, false)));
             }
             if let Some(copy) = state.copy {
-                let above = if self.goes_back == Some(Files::All) { copy.life } else { own };
+                let above = if self.rollback == Some(Files::All) { copy.incarnation } else { own };
                 steps.extend(lives(above).into_iter().map(|life| Step::Reboot(life, true)));
             }
         }
-        let known = state.seats.iter().skip(1).map(|seat| seat.disk.life).max();
+
+        let known = state.cosigners.iter().skip(1).map(|seat| seat.disk.incarnation).max();
         if let Some(known) = known.filter(|known| *known > own) {
             steps.extend(lives(known).into_iter().map(Step::BeginAgain));
         }
+
         if !state.is_proven {
             let proofs = self.proofs(state).into_iter();
             steps.extend(proofs.map(|(mark, in_force)| Step::Prove(mark, in_force)));
         }
     }
 
-    /// Nothing but faults can happen any more, and a member that stays finds too few signers for the generation that
-    /// it has in force.
+    /// Whether only faults can happen from here, and a remaining member finds too few signers for
+    /// its active generation.
     fn is_stuck(&self, state: &State) -> bool {
         let is_usable = |generation: Generation| {
             let members = self.lists[generation].members.iter();
             let able = members.filter(|member| self.gives(state, **member, generation)).count();
             able >= self.lists[generation].threshold
         };
-        // Where all members have to sign, the key is lost with the share of one.
+        // If all members must sign, losing one share loses the key.
         let all_sign = self.lists.iter().any(|list| list.threshold == list.members.len());
         let stays = |member: Member| self.lists.iter().all(|list| list.members.contains(&member));
-        let is_served = |(member, seat): (Member, &Seat)| {
-            let may_wait = if member == 0 { state.is_back } else { self.liar.is_some() };
+        let is_served = |(member, seat): (Member, &Cosigner)| {
+            let may_wait = if member == 0 { state.is_rolled_back } else { self.liar.is_some() };
             let is_asked = stays(member) && !seat.has_stopped && !may_wait;
-            !is_asked || is_usable(seat.disk.in_force)
+            !is_asked || is_usable(seat.disk.active)
         };
+
         if !state.is_proven && self.liar.is_some() {
             return false;
         }
         let may_fail = self.reboots > 0 || self.stops || self.liar.is_some();
-        if (may_fail && all_sign) || state.seats.iter().enumerate().all(is_served) {
+        if (may_fail && all_sign) || state.cosigners.iter().enumerate().all(is_served) {
             return false;
         }
-        // What a member said before it stopped may have arrived nowhere.
+
+        // The reports that a cosigner sent before it stopped may never have arrived.
         let mut silent = state.clone();
-        for seat in silent.seats.iter_mut().filter(|seat| seat.has_stopped) {
+        for seat in silent.cosigners.iter_mut().filter(|seat| seat.has_stopped) {
             (seat.has_held, seat.has_used, seat.has_settled) = Default::default();
-            seat.told = Default::default();
+            seat.reported = Default::default();
         }
+
         let mut steps = Vec::new();
         self.all_steps(&silent, &mut steps);
         steps.retain(|step| !step.is_fault());
@@ -329,12 +351,12 @@ impl Handover {
     }
 }
 
-/// A process of member 0 begins, which nobody has proven.
-fn begin(state: &mut State, life: Life) {
-    state.seats[0].disk.life = life;
+/// Starts a new, unproven incarnation of member 0.
+fn begin_incarnation(state: &mut State, life: Incarnation) {
+    state.cosigners[0].disk.incarnation = life;
     state.is_proven = false;
-    state.lives.push(life);
-    state.seats.iter_mut().for_each(|seat| seat.answer = None);
+    state.incarnations.push(life);
+    state.cosigners.iter_mut().for_each(|seat| seat.answer = None);
 }
 
 impl fmt::Display for Step {
@@ -361,14 +383,14 @@ impl fmt::Display for Step {
             Self::Serve(member) => write!(f, "member {member} starts again, and serves the chain"),
             Self::Stop(member) => write!(f, "member {member} stops for ever"),
             Self::Copy => write!(f, "somebody copies the disk of member 0"),
-            Self::Reboot(Life(number, id), is_back) => {
+            Self::Reboot(Incarnation(number, id), is_back) => {
                 let back = if *is_back { ", and its disk goes back to the copy" } else { "" };
                 write!(f, "member 0 reboots as life {number}/{id}{back}")
             }
-            Self::BeginAgain(Life(number, id)) => {
+            Self::BeginAgain(Incarnation(number, id)) => {
                 write!(f, "member 0 hears of a higher life of its own, and begins {number}/{id}")
             }
-            Self::Answer(member, Life(number, id)) => {
+            Self::Answer(member, Incarnation(number, id)) => {
                 write!(f, "member {member} answers life {number}/{id} of member 0")
             }
             Self::Prove(mark, over) => {

@@ -1,4 +1,4 @@
-//! The clusters that are searched, and where each condition is missed.
+//! The clusters that are searched, and the case that needs each condition.
 
 use super::steps::STOPPED_BY_REBOOTS;
 use super::{Condition, Removal};

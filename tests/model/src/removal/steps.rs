@@ -1,10 +1,10 @@
-//! Every step that may be next, and what it does.
+//! The steps of the chain removal model: which are enabled in a state, and what each does.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use cosigner_core::types::Threshold;
-use cosigner_core::watermark::{Event, Told};
+use cosigner_core::watermark::{Event, PeerReport};
 use stateright::{Model, Property};
 
 use super::{Condition, Removal};
@@ -31,7 +31,7 @@ pub struct State {
     /// The last height that the cluster has signed.
     height: Height,
     has_other_signer: bool,
-    has_signed_beside_it: bool,
+    have_both_signed: bool,
     /// Only reboots have happened since enough cosigners could sign.
     must_sign: bool,
     edits: u8,
@@ -46,7 +46,7 @@ pub enum Step {
     PutBack(usize),
     OtherSignerStarts,
     Reboot(usize),
-    /// The disk goes back to an image on which the chain is served, with this key.
+    /// The disk is rolled back to an image that has this key and serves the chain.
     Restore {
         at: usize,
         key: Key,
@@ -57,12 +57,12 @@ pub enum Step {
     Follow(usize, Vec<usize>),
 }
 
-/// Two states are one if they differ only in the names of members.
+/// Hashes states alike if they differ only in member IDs.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let mut members = self.members.clone();
         members.sort_unstable();
-        let facts = (self.has_other_signer, self.has_signed_beside_it, self.must_sign);
+        let facts = (self.has_other_signer, self.have_both_signed, self.must_sign);
         (members, self.height, facts, self.edits, self.reboots, self.restores).hash(hasher);
     }
 }
@@ -72,8 +72,8 @@ impl Member {
         self.serves && self.is_proven && self.key.is_active()
     }
 
-    fn report(&self) -> Told {
-        Told { record: self.key.record(), is_served: self.serves }
+    fn report(&self) -> PeerReport {
+        PeerReport { record: self.key.record(), is_served: self.serves }
     }
 }
 
@@ -95,7 +95,7 @@ impl Model for Removal {
             members: (0..self.members).map(member).collect(),
             height: 0,
             has_other_signer: false,
-            has_signed_beside_it: false,
+            have_both_signed: false,
             must_sign: true,
             edits: 0,
             reboots: 0,
@@ -129,7 +129,7 @@ impl Model for Removal {
             if member.is_legacy {
                 steps.push(Step::Upgrade(at));
             }
-            self.restores(state, at, steps);
+            self.restore_steps(state, at, steps);
 
             if !member.is_proven {
                 let others = state.select(|other, _| other != at);
@@ -158,7 +158,7 @@ impl Model for Removal {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("both signers sign", |_, state: &State| !state.has_signed_beside_it),
+            Property::always("both signers sign", |_, state: &State| !state.have_both_signed),
             Property::always(STOPPED_BY_REBOOTS, |model: &Self, state: &State| {
                 let are_back = state.members.iter().all(|member| member.is_proven);
                 !state.must_sign || !are_back || model.can_sign(state)
@@ -172,8 +172,9 @@ impl Removal {
         state.members.iter().filter(|member| member.can_sign()).count() >= self.threshold
     }
 
-    /// Any image from when the cosigner was active, with any watermark that it can have had.
-    fn restores(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+    /// Offers a restore from any image in which the key was active, with any watermark that the
+    /// cosigner may have had.
+    fn restore_steps(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
         let is_pending = |member: &Member| {
             member.is_restored || (member.is_legacy && self.keeps(Condition::UpgradedFirst))
         };
@@ -203,7 +204,7 @@ impl Removal {
                 for &at in signers {
                     members[at].key = members[at].key.after_vote(state.height)?;
                 }
-                state.has_signed_beside_it |= state.has_other_signer;
+                state.have_both_signed |= state.has_other_signer;
             }
             Step::TakeOut(at) => {
                 state.edits += 1;
@@ -223,7 +224,9 @@ impl Removal {
             }
             Step::Restore { at, key, is_legacy } => {
                 state.restores += 1;
-                let (serves, is_proven, is_restored) = (true, false, true);
+                let serves = true;
+                let is_proven = false;
+                let is_restored = true;
                 members[at] =
                     Member { key, serves, is_proven, is_legacy, is_restored, ..members[at] };
             }
@@ -242,17 +245,19 @@ impl Removal {
                     }
                     other.report()
                 };
-                let told: Vec<Told> = heard.iter().map(report).collect();
-                let reports = reports(&told, threshold);
+                let answers: Vec<PeerReport> = heard.iter().map(report).collect();
+                let reports = reports(&answers, threshold);
+
                 let event =
                     if own.serves { Event::Learn(reports) } else { Event::LearnUnserved(reports) };
                 let key = own.key.after(event)?;
                 members[at] = Member { key, is_proven: true, is_restored: false, ..own };
             }
             Step::Follow(at, ref heard) => {
-                let told: Vec<Told> = heard.iter().map(|other| members[*other].report()).collect();
+                let answers: Vec<PeerReport> =
+                    heard.iter().map(|other| members[*other].report()).collect();
                 members[at].key =
-                    members[at].key.after(Event::Follow(reports(&told, threshold)))?;
+                    members[at].key.after(Event::Follow(reports(&answers, threshold)))?;
             }
         }
         Some(())

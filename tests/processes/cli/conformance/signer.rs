@@ -1,4 +1,5 @@
-//! A small signer with CometBFT's rule, and a fault for each line of the table, by its name.
+//! A minimal signer that follows CometBFT's signing rule. It can break any one conformance rule,
+//! selected by the rule's name.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -25,43 +26,45 @@ pub fn address() -> String {
     )
 }
 
-/// A request to sign.
+/// A sign request that the signer has received.
 #[derive(Clone)]
-pub struct Asked {
+pub struct ReceivedRequest {
     pub chain: String,
     pub height: i64,
-    /// Counted from 1.
+    /// The number of the connection, counted from 1.
     pub connection: usize,
 }
 
 #[derive(Default)]
 struct State {
     fault: &'static str,
-    /// For each address; all but one fault use only the first.
+    /// The last signed content per address. Only the `two-connections` fault uses the second entry.
     last: [Option<Fields>; 2],
     extension: Vec<u8>,
     raw_bytes: Vec<u8>,
     has_restarted: bool,
     is_stuck: bool,
     connections: usize,
-    asked: Vec<Asked>,
+    requests: Vec<ReceivedRequest>,
 }
 
-/// It dials until this is dropped.
+/// A signer that keeps dialling until it is dropped.
 pub struct Signer(Arc<Mutex<State>>);
 
 impl Signer {
     pub fn dial(addresses: &[String], fault: &'static str) -> Self {
         let state = Arc::new(Mutex::new(State { fault, ..State::default() }));
         for (index, address) in addresses.iter().enumerate() {
-            let (state, path) = (Arc::downgrade(&state), address["unix://".len()..].to_owned());
+            let state = Arc::downgrade(&state);
+            let path = address["unix://".len()..].to_owned();
             thread::spawn(move || {
                 while state.strong_count() > 0 {
                     let has_served = UnixStream::connect(&path)
                         .map(|stream| serve(&state, stream, index))
                         .is_ok();
-                    let is_first =
-                        state.upgrade().is_some_and(|it| it.lock().unwrap().connections == 1);
+                    let is_first = state
+                        .upgrade()
+                        .is_some_and(|shared| shared.lock().unwrap().connections == 1);
                     let is_slow = has_served && is_first && fault == "back-soon";
                     thread::sleep(Duration::from_millis(if is_slow { 3500 } else { 5 }));
                 }
@@ -78,35 +81,41 @@ impl Signer {
         }
     }
 
-    pub fn asked(&self) -> Vec<Asked> {
-        self.0.lock().unwrap().asked.clone()
+    pub fn requests(&self) -> Vec<ReceivedRequest> {
+        self.0.lock().unwrap().requests.clone()
     }
 }
 
 fn serve(state: &Weak<Mutex<State>>, mut stream: UnixStream, index: usize) -> io::Result<()> {
-    let ended = || io::Error::from(io::ErrorKind::InvalidData);
+    let closed = || io::Error::from(io::ErrorKind::InvalidData);
     loop {
-        let (mut length, mut byte) = (0, [0x80]);
+        let mut length = 0;
+        let mut byte = [0x80];
         for shift in (0..63).step_by(7) {
             if byte[0] >= 0x80 {
                 stream.read_exact(&mut byte)?;
                 length |= usize::from(byte[0] & 0x7f) << shift;
             }
         }
-        let state = state.upgrade().ok_or_else(ended)?;
+
+        let state = state.upgrade().ok_or_else(closed)?;
         let mut state = state.lock().unwrap();
         if length > 2 << 20 {
             state.is_stuck = state.fault == "oversized";
-            return Err(ended());
+            return Err(closed());
         }
+
         let mut body = vec![0; length];
         stream.read_exact(&mut body)?;
-        let request = proto::Message::decode(body.as_slice())?.sum.ok_or_else(ended)?;
+        let request = proto::Message::decode(body.as_slice())?.sum.ok_or_else(closed)?;
+
         let index = if state.fault == "two-connections" { index } else { 0 };
-        let sum = match state.is_busy(&request) {
-            true => None,
-            false => Some(state.answer(request, index).ok_or_else(ended)?),
+        let sum = if state.is_busy(&request) {
+            None
+        } else {
+            Some(state.answer(request, index).ok_or_else(closed)?)
         };
+
         let reply = proto::Message { sum };
         drop(state);
         stream.write_all(&reply.encode_length_delimited_to_vec())?;
@@ -117,19 +126,20 @@ fn sign(bytes: &[u8]) -> Vec<u8> {
     SigningKey::from_bytes(&SEED).sign(bytes).to_bytes().to_vec()
 }
 
-fn error(why: &str) -> Option<proto::RemoteSignerError> {
-    Some(proto::RemoteSignerError { code: 0, description: why.to_owned() })
+fn error(reason: &str) -> Option<proto::RemoteSignerError> {
+    Some(proto::RemoteSignerError { code: 0, description: reason.to_owned() })
 }
 
-/// Height, round, block and time, if they are well-formed.
-fn checked(
+/// Parses height, round, block ID and timestamp. Returns `None` if any of them is malformed.
+fn parse_common_fields(
     (height, round): (i64, i32),
     id: Option<&proto::BlockId>,
     time: Option<proto::Timestamp>,
 ) -> Option<(Height, Round, Option<BlockId>, Timestamp)> {
     let hash =
         |bytes: &[u8]| if bytes.is_empty() { Some(None) } else { bytes.try_into().ok().map(Some) };
-    let (id, time) = (id?, time?);
+    let id = id?;
+    let time = time?;
     let parts = id.part_set_header.as_ref()?;
     let block = BlockId::new(hash(&id.hash)?, parts.total, hash(&parts.hash)?);
     Some((
@@ -141,14 +151,15 @@ fn checked(
 }
 
 impl State {
-    /// Raw bytes are answered only when they come again; by a signer that does not know them, never.
+    /// Whether to send an empty reply. Raw bytes are answered only when the request is repeated,
+    /// and never with the fault `knows no raw bytes`.
     fn is_busy(&mut self, request: &Sum) -> bool {
         let Sum::SignBytesRequest(request) = request else { return false };
         std::mem::replace(&mut self.raw_bytes, request.value.clone()) != request.value
             || self.fault == "knows no raw bytes"
     }
 
-    /// `None` ends the connection.
+    /// Returns the reply, or `None` to close the connection.
     fn answer(&mut self, request: Sum, index: usize) -> Option<Sum> {
         let fault = self.fault;
         Some(match request {
@@ -171,31 +182,33 @@ impl State {
                 let is_refused =
                     parse_sign_bytes(&request.value).is_ok() && fault != "vote-as-raw-bytes";
                 let signature = sign(if fault == "raw-bytes" { b"others" } else { &request.value });
-                Sum::SignBytesResponse(match is_refused {
-                    true => {
-                        proto::SignBytesResponse { signature: Vec::new(), error: error("a vote") }
-                    }
-                    false => proto::SignBytesResponse { signature, error: None },
+                Sum::SignBytesResponse(if is_refused {
+                    proto::SignBytesResponse { signature: Vec::new(), error: error("a vote") }
+                } else {
+                    proto::SignBytesResponse { signature, error: None }
                 })
             }
             Sum::SignVoteRequest(request) => Sum::SignedVoteResponse(
                 match self.vote(&request.chain_id, request.vote?, index)? {
                     Ok(vote) => proto::SignedVoteResponse { vote: Some(vote), error: None },
                     Err(_) if fault == "refusal" => return None,
-                    Err(why) => proto::SignedVoteResponse { vote: None, error: error(why) },
+                    Err(reason) => proto::SignedVoteResponse { vote: None, error: error(reason) },
                 },
             ),
             Sum::SignProposalRequest(request) => {
-                let it = request.proposal?;
-                let (height, round, block_id, timestamp) =
-                    checked((it.height, it.round), it.block_id.as_ref(), it.timestamp)?;
-                let pol_round = if fault == "proposal" { -1 } else { it.pol_round };
+                let unsigned = request.proposal?;
+                let (height, round, block_id, timestamp) = parse_common_fields(
+                    (unsigned.height, unsigned.round),
+                    unsigned.block_id.as_ref(),
+                    unsigned.timestamp,
+                )?;
+                let pol_round = if fault == "proposal" { -1 } else { unsigned.pol_round };
                 let fields =
                     Fields::Proposal(Proposal { height, round, pol_round, block_id, timestamp });
                 let signed = self.sign(&request.chain_id, fields, index);
-                let error = signed.as_ref().err().and_then(|why| error(why));
+                let error = signed.as_ref().err().and_then(|reason| error(reason));
                 let proposal =
-                    signed.ok().map(|(_, signature)| proto::Proposal { signature, ..it });
+                    signed.ok().map(|(_, signature)| proto::Proposal { signature, ..unsigned });
                 Sum::SignedProposalResponse(proto::SignedProposalResponse { proposal, error })
             }
             _ => return None,
@@ -205,27 +218,29 @@ impl State {
     fn vote(
         &mut self,
         chain: &str,
-        mut it: proto::Vote,
+        mut vote: proto::Vote,
         index: usize,
     ) -> Option<Result<proto::Vote, &'static str>> {
         let fault = self.fault;
-        let kind = match it.r#type {
-            1 if it.extension.is_empty() || fault == "malformed" => VoteKind::Prevote,
+        let kind = match vote.r#type {
+            1 if vote.extension.is_empty() || fault == "malformed" => VoteKind::Prevote,
             2 => VoteKind::Precommit,
             _ => return None,
         };
+
         let (height, round, block_id, timestamp) =
-            checked((it.height, it.round), it.block_id.as_ref(), it.timestamp)?;
+            parse_common_fields((vote.height, vote.round), vote.block_id.as_ref(), vote.timestamp)?;
         let block_id = block_id
             .or_else(|| BlockId::new(Some([0; 32]), 1, Some([0; 32])).filter(|_| fault == "votes"));
         let fields = Fields::Vote(Vote { kind, height, round, block_id, timestamp });
-        let is_again = self.last[index].as_ref().is_some_and(|last| last.hrs() == fields.hrs());
+
+        let is_repeat = self.last[index].as_ref().is_some_and(|last| last.hrs() == fields.hrs());
         Some(self.sign(chain, fields, index).map(|(fields, signature)| {
-            if !is_again || fault != "extension-again" {
-                self.extension.clone_from(&it.extension);
+            if !is_repeat || fault != "extension-again" {
+                self.extension.clone_from(&vote.extension);
             }
             if fields.may_carry_extension() || fault == "extension" {
-                it.extension_signature = sign(&extension_sign_bytes(
+                vote.extension_signature = sign(&extension_sign_bytes(
                     &ChainId::new(chain).unwrap(),
                     height,
                     round,
@@ -233,30 +248,33 @@ impl State {
                 ));
             }
             if fault != "long-extension" {
-                it.extension.clear();
+                vote.extension.clear();
             }
+
             let time = fields.timestamp();
             proto::Vote {
                 signature,
                 timestamp: Some(proto::Timestamp { seconds: time.seconds(), nanos: time.nanos() }),
-                ..it
+                ..vote
             }
         }))
     }
 
-    /// The rule. Returns what is signed, and its signature.
+    /// Applies the signing rule. Returns the signed content and its signature.
     fn sign(
         &mut self,
         chain: &str,
         fields: Fields,
         index: usize,
     ) -> Result<(Fields, Vec<u8>), &'static str> {
-        let (fault, hrs) = (self.fault, fields.hrs());
-        self.asked.push(Asked {
+        let fault = self.fault;
+        let hrs = fields.hrs();
+        self.requests.push(ReceivedRequest {
             chain: chain.to_owned(),
             height: hrs.height.get(),
             connection: self.connections,
         });
+
         if fault == "latency"
             && self.has_restarted
             && hrs.step == Step::Precommit
@@ -270,13 +288,14 @@ impl State {
         if chain != CHAIN && fault != "other-chain" {
             return Err("another chain");
         }
+
         let mut fields = fields;
         if let Some(last) = self.last[index].clone().filter(|last| last.hrs() >= hrs) {
             let is_proposal = hrs.step == Step::Propose;
             let broken = match last.hrs() {
-                at if at.height > hrs.height => "height-regression",
-                at if at.round > hrs.round => "round-regression",
-                at if at.step > hrs.step => "step-regression",
+                previous if previous.height > hrs.height => "height-regression",
+                previous if previous.round > hrs.round => "round-regression",
+                previous if previous.step > hrs.step => "step-regression",
                 _ if last == fields && fault == "repeat" => return Err("signed already"),
                 _ if last == fields => fault,
                 _ if last == fields.with_timestamp(last.timestamp()) && is_proposal => {
@@ -296,6 +315,7 @@ impl State {
                 return Err(broken);
             }
         }
+
         self.last[index] = Some(fields.clone());
         let chain = ChainId::new(if fault == "prevote" { "cosmoshub-4" } else { chain }).unwrap();
         let signature = sign(&sign_bytes(&chain, &fields));

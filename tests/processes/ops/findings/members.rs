@@ -1,65 +1,73 @@
-//! Members that sign on, and are not as they should be.
+//! Findings about cosigners that keep running although something is wrong with them.
 
 use std::fs;
 
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-use super::{Day, TIMEOUT, found, get};
-use crate::support::asker::Asker;
-use crate::support::cli::told;
-use crate::support::cluster::Shape;
+use super::{Scenario, TIMEOUT, get, wait_finding};
+use crate::support::asker::MockNode;
+use crate::support::cli::run_ok;
+use crate::support::cluster::ClusterSpec;
 use crate::support::holders::admit;
 use crate::support::{disk, wait};
 
 #[test]
-fn a_member_whose_raft_has_stopped_is_named_until_it_is_restarted() {
-    let mut day = Day::begin();
-    // The watermark can still be written, but no entry of Raft.
-    let most = Some(fs::metadata(disk::watermark_file(day.cluster.home(3))).unwrap().len());
-    let pid = Pid::from_raw(day.cluster.pid(3).try_into().unwrap());
-    prlimit(pid, Resource::Fsize, Rlimit { current: most, maximum: most }).unwrap();
+fn stopped_raft_is_reported_until_the_cosigner_restarts() {
+    let mut scenario = Scenario::start_default();
+    // Limit the file size, so that the watermark can still be written but Raft entries cannot.
+    let max_size =
+        Some(fs::metadata(disk::watermark_file(scenario.cluster.home(3))).unwrap().len());
+    let pid = Pid::from_raw(scenario.cluster.pid(3).try_into().unwrap());
+    prlimit(pid, Resource::Fsize, Rlimit { current: max_size, maximum: max_size }).unwrap();
+
     let has_stopped = || {
-        day.signs();
-        get(&day.cluster, 3, "/").contains("Raft has stopped")
+        scenario.sign_next();
+        get(&scenario.cluster, 3, "/").contains("Raft has stopped")
     };
     wait::until(TIMEOUT, || "raft_stopped".to_owned(), has_stopped);
-    assert!(found(&day.cluster, 1, "raft_stopped").contains("restart that cosigner"));
-    day.cluster.restart(3);
-    day.is_well();
+    assert!(wait_finding(&scenario.cluster, 1, "raft_stopped").contains("restart that cosigner"));
+
+    scenario.cluster.restart(3);
+    scenario.assert_healthy();
 }
 
 #[test]
-fn a_member_that_misbehaves_is_named_by_the_others_who_sign_without_it() {
-    let mut raw = Asker::listen();
-    let shape = Shape::new(2, 3).raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
-    let mut day = Day::prepared(shape);
-    day.cluster.start_all();
-    day.is_well_but(&["settings_differ"]);
+fn misbehaving_cosigner_is_reported_and_its_peers_sign_without_it() {
+    let mut raw = MockNode::listen();
+    let shape = ClusterSpec::new(2, 3).raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
+    let mut scenario = Scenario::new(shape);
+    scenario.cluster.start_all();
+    scenario.assert_healthy_except(&["settings_differ"]);
+
     let request = SignBytesRequest { value: b"bytes".to_vec(), ..SignBytesRequest::default() };
     raw.exchange(&Sum::SignBytesRequest(request));
-    let finding = found(&day.cluster, 2, "member_misbehaves");
+    let finding = wait_finding(&scenario.cluster, 2, "member_misbehaves");
     assert!(finding.contains("cosigner 1 misbehaves") && finding.contains("stop it"), "{finding}");
-    day.cluster.terminate(1);
-    day.signs();
+
+    scenario.cluster.terminate(1);
+    scenario.sign_next();
 }
 
+/// A finding says how to update a cosigner that has a stale member list.
 #[test]
-fn a_member_with_an_earlier_list_is_told_which_one_to_add() {
-    let mut day = Day::begin();
-    let (home, backup) = (day.cluster.home(2).to_owned(), day.cluster.directory().join("backup"));
+fn stale_member_list_is_reported_with_the_member_add_remedy() {
+    let mut scenario = Scenario::start_default();
+    let home = scenario.cluster.home(2).to_owned();
+    let backup = scenario.cluster.directory().join("backup");
     disk::copy(&home, &backup);
-    let (_, address) = admit(&mut day.cluster);
-    day.cluster.terminate(2);
+    let (_, address) = admit(&mut scenario.cluster);
+
+    scenario.cluster.terminate(2);
     disk::copy(&backup.join("keys"), &home.join("keys"));
     fs::copy(backup.join("cluster.toml"), home.join("cluster.toml")).unwrap();
-    day.cluster.start(2);
-    let finding = found(&day.cluster, 1, "earlier_list");
+    scenario.cluster.start(2);
+    let finding = wait_finding(&scenario.cluster, 1, "earlier_list");
     assert!(finding.contains("on cosigner 2, run `cosigner member add`"), "{finding}");
 
-    let list = fs::read_to_string(day.cluster.home(1).join("cluster.toml")).unwrap();
+    let list = fs::read_to_string(scenario.cluster.home(1).join("cluster.toml")).unwrap();
     let mut after = list.split_once(&address).unwrap().1.split('"');
-    let certificate = after.find(|it| it.starts_with("sha256:")).unwrap();
-    told(&home, &["member", "add", &format!("{address} {certificate}")], "");
-    day.is_well_but(&["no_key", "no_validator"]);
+    let certificate = after.find(|value| value.starts_with("sha256:")).unwrap();
+    run_ok(&home, &["member", "add", &format!("{address} {certificate}")], "");
+    scenario.assert_healthy_except(&["no_key", "no_validator"]);
 }

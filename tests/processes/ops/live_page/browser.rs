@@ -1,4 +1,4 @@
-//! A Chromium without a window, told what to do by its DevTools protocol over two pipes.
+//! A headless Chromium, controlled through its DevTools protocol over two pipes.
 
 use std::env;
 use std::fs::{self, File};
@@ -17,8 +17,8 @@ use tempfile::TempDir;
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
-/// Nothing of what a desktop's browser does by itself.
-const QUIET: [&str; 8] = [
+/// Flags that turn off the window and the background activity of a desktop browser.
+const CHROMIUM_FLAGS: [&str; 8] = [
     "--headless",
     "--disable-gpu",
     "--disable-quic",
@@ -29,14 +29,14 @@ const QUIET: [&str; 8] = [
     "--remote-debugging-pipe",
 ];
 
-/// One page in a browser of its own: `COSIGNER_TEST_CHROMIUM`, or the Chromium on the PATH.
+/// One page in its own browser process: `COSIGNER_TEST_CHROMIUM`, or the Chromium on the PATH.
 pub struct Browser {
     process: Child,
     commands: ChildStdin,
     messages: Receiver<Value>,
     session: Value,
-    last: u64,
-    /// What the page has asked for, reported and thrown.
+    last_id: u64,
+    /// The page's requests, log messages and exceptions.
     events: Vec<Value>,
     _profile: TempDir,
 }
@@ -44,19 +44,22 @@ pub struct Browser {
 impl Browser {
     pub fn start() -> Self {
         let profile = tempfile::Builder::new().prefix("cosigner-test.").tempdir().unwrap();
-        // The browser reads commands from file 3, and writes to file 4.
+
+        // The browser reads commands from file descriptor 3, and writes to file descriptor 4.
         let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" 3<&0 4>&1 </dev/null >/dev/null"#]);
         command.arg(env::var_os("COSIGNER_TEST_CHROMIUM").unwrap_or_else(|| "chromium".into()));
-        command.args(QUIET).arg(format!("--user-data-dir={}", profile.path().display()));
-        // Without it, Chromium does not start as root.
+        command.args(CHROMIUM_FLAGS).arg(format!("--user-data-dir={}", profile.path().display()));
+        // Chromium does not start as root without this flag.
         if rustix::process::geteuid().is_root() {
             command.arg("--no-sandbox");
         }
+
         let log = File::create(profile.path().join("log")).unwrap();
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
         let mut process = command.arg("about:blank").spawn().unwrap();
         let commands = process.stdin.take().unwrap();
+
         let (sender, messages) = channel();
         let answers = BufReader::new(process.stdout.take().unwrap()).split(0);
         thread::spawn(move || {
@@ -64,15 +67,17 @@ impl Browser {
                 let _ = sender.send(serde_json::from_slice(&answer).unwrap());
             }
         });
+
         let mut browser = Self {
             process,
             commands,
             messages,
             session: Value::Null,
-            last: 0,
+            last_id: 0,
             events: Vec::new(),
             _profile: profile,
         };
+
         let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
         let target = json!({ "targetId": target["targetId"], "flatten": true });
         browser.session = browser.call("Target.attachToTarget", target)["sessionId"].take();
@@ -82,16 +87,19 @@ impl Browser {
         browser
     }
 
+    /// Sends a DevTools command and returns its result. Events that arrive in the meantime are
+    /// kept.
     fn call(&mut self, method: &str, params: Value) -> Value {
-        self.last += 1;
-        let mut command = json!({ "id": self.last, "method": method, "params": params });
+        self.last_id += 1;
+        let mut command = json!({ "id": self.last_id, "method": method, "params": params });
         if self.session.is_string() {
             command["sessionId"] = self.session.clone();
         }
         write!(self.commands, "{command}\0").unwrap();
+
         loop {
             let mut message = self.messages.recv_timeout(TIMEOUT).expect(method);
-            if message["id"] == self.last {
+            if message["id"] == self.last_id {
                 assert!(message["error"].is_null(), "{method}: {message}");
                 return message["result"].take();
             }
@@ -99,8 +107,8 @@ impl Browser {
         }
     }
 
-    /// A screen of this width, at night or by day.
-    pub fn look(&mut self, width: u32, is_dark: bool) {
+    /// Emulates a screen of the given width, with a dark or light colour scheme.
+    pub fn emulate_screen(&mut self, width: u32, is_dark: bool) {
         let size =
             json!({ "width": width, "height": 800, "deviceScaleFactor": 2, "mobile": width < 500 });
         self.call("Emulation.setDeviceMetricsOverride", size);
@@ -113,25 +121,26 @@ impl Browser {
         self.call("Page.navigate", json!({ "url": address }));
     }
 
-    /// What an expression of JavaScript comes to.
+    /// Evaluates a JavaScript expression, and returns its value.
     pub fn eval(&mut self, expression: &str) -> Value {
-        let asked = json!({ "expression": expression, "returnByValue": true });
-        let mut answer = self.call("Runtime.evaluate", asked);
+        let params = json!({ "expression": expression, "returnByValue": true });
+        let mut answer = self.call("Runtime.evaluate", params);
         assert!(answer["exceptionDetails"].is_null(), "{expression}: {answer}");
         answer["result"]["value"].take()
     }
 
-    /// Waits until the page shows all of this.
+    /// Waits until the page's text contains all of `parts`.
     pub fn wait_shown(&mut self, parts: &[&str]) {
-        let (mut text, began) = (String::new(), Instant::now());
+        let mut text = String::new();
+        let started_at = Instant::now();
         while !parts.iter().all(|part| text.contains(part)) {
-            assert!(began.elapsed() < TIMEOUT, "waited in vain for {parts:?} in\n{text}");
+            assert!(started_at.elapsed() < TIMEOUT, "waited in vain for {parts:?} in\n{text}");
             thread::sleep(Duration::from_millis(50));
             text = self.eval("document.body?.innerText").as_str().unwrap_or_default().to_owned();
         }
     }
 
-    /// Presses a key that writes nothing.
+    /// Presses Tab, Enter or the left arrow key.
     pub fn press(&mut self, key: &str) {
         let code = match key {
             "Tab" => 9,
@@ -140,23 +149,26 @@ impl Browser {
             _ => panic!("{key}"),
         };
         let text = if key == "Enter" { "\r" } else { "" };
+
         for kind in ["keyDown", "keyUp"] {
             let event = json!({ "type": kind, "key": key, "code": key, "windowsVirtualKeyCode": code, "text": text });
             self.call("Input.dispatchKeyEvent", event);
         }
     }
 
-    /// Keeps a picture of the whole page in `COSIGNER_TEST_PICTURES`, if that is set.
-    pub fn picture(&mut self, name: &str) {
+    /// Saves a screenshot of the whole page in `COSIGNER_TEST_PICTURES`, if that is set.
+    pub fn screenshot(&mut self, name: &str) {
         let Some(directory) = env::var_os("COSIGNER_TEST_PICTURES") else { return };
         let image = self.call("Page.captureScreenshot", json!({ "captureBeyondViewport": true }));
         let image = STANDARD.decode(image["data"].as_str().unwrap()).unwrap();
         fs::write(PathBuf::from(directory).join(format!("page-{name}.png")), image).unwrap();
     }
 
-    /// The addresses of all requests so far, and what the page complained about.
+    /// The URLs of all requests so far, and the page's exceptions and log messages.
     pub fn requests_and_complaints(&mut self) -> (Vec<String>, Vec<String>) {
+        // One round trip collects the pending events.
         self.eval("0");
+
         let mut requests = Vec::new();
         let mut complaints = Vec::new();
         for event in &self.events {
@@ -171,13 +183,15 @@ impl Browser {
                 _ => {}
             }
         }
+
         (requests, complaints)
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Its other processes end with it, and write to the profile until then.
+        // A clean shutdown also stops the child processes, which write to the profile until they
+        // exit.
         let _ = write!(self.commands, "{}\0", json!({ "id": 0, "method": "Browser.close" }));
         if !thread::panicking() {
             wait::some(
@@ -186,6 +200,7 @@ impl Drop for Browser {
                 || self.process.try_wait().unwrap(),
             );
         }
+
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

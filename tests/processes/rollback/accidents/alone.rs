@@ -1,23 +1,23 @@
-//! A node alone with two chains. It is stopped between the steps of a schedule.
+//! Accident schedules for a standalone signer with two chains. The signer is stopped between steps.
 
 use std::fs;
 
 use cosigner::types::PublicKey;
 
-use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, state};
-use crate::support::asker::Asker;
-use crate::support::cluster::{Cluster, Shape};
+use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, run_state_command};
+use crate::support::asker::MockNode;
+use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::rng::Rng;
 use crate::support::{key, wait};
 
 const STEPS: u32 = 24;
-const NODE: usize = 1;
+const SIGNER: usize = 1;
 
-struct Alone {
+struct StandaloneScenario {
     cluster: Cluster,
     /// `cosigner.toml` without any chain.
     settings: String,
-    chains: Vec<Served>,
+    chains: Vec<ServedChain>,
     images: Images,
     /// The disk was restored since the last start.
     is_restored: bool,
@@ -26,179 +26,213 @@ struct Alone {
     votes: u32,
 }
 
-struct Served {
+struct ServedChain {
     chain: Chain,
-    /// Its part of `cosigner.toml`.
+    /// The chain's tables in `cosigner.toml`.
     tables: String,
-    /// Another signer signs for it.
-    is_elsewhere: bool,
+    /// Another signer has taken over the chain.
+    is_handed_over: bool,
 }
 
+/// Runs one random schedule.
 pub fn schedule(rng: &mut Rng) -> Outcome {
-    let mut node = Alone::new();
-    node.run(rng)?;
-    node.images.take(&node.cluster, NODE);
+    let mut scenario = StandaloneScenario::new();
+    scenario.run(rng)?;
+    scenario.images.take(&scenario.cluster, SIGNER);
+
     for _ in 0..STEPS {
         let chain = rng.below(2);
         match rng.below::<u8>(16) {
-            0..=4 => node.run(rng)?,
-            5..=6 => node.images.take(&node.cluster, NODE),
+            0..=4 => scenario.run(rng)?,
+            5..=6 => scenario.images.take(&scenario.cluster, SIGNER),
             7..=9 => {
-                node.images.restore(&node.cluster, NODE, rng);
-                node.is_restored = true;
+                scenario.images.restore(&scenario.cluster, SIGNER, rng);
+                scenario.is_restored = true;
             }
             10 => {
-                reboot(&node.cluster, NODE);
-                node.is_rebooted = true;
+                reboot(&scenario.cluster, SIGNER);
+                scenario.is_rebooted = true;
             }
-            11 => node.export(chain)?,
-            12 => node.hand_over_by_taking_out(chain, rng)?,
-            13..=14 => node.list(chain, true),
-            _ => node.take_back(chain),
+            11 => scenario.export(chain)?,
+            12 => scenario.hand_over_by_removal(chain, rng)?,
+            13..=14 => scenario.set_listed(chain, true),
+            _ => scenario.take_back(chain),
         }
     }
-    node.run(rng)?;
-    Ok(node.votes)
+
+    scenario.run(rng)?;
+    Ok(scenario.votes)
 }
 
-impl Alone {
+impl StandaloneScenario {
     fn new() -> Self {
-        let cluster = Cluster::new(Shape::file(1));
-        let settings = format!("[ops]\nlisten = \"{}\"\n", cluster.ops(NODE));
-        let chains = ["a-1", "b-1"].map(|id| Served::new(&cluster, id)).into();
-        let (images, is_restored, is_rebooted) = (Images::default(), false, false);
-        let node = Self { cluster, settings, chains, images, is_restored, is_rebooted, votes: 0 };
-        node.write_settings(|_| true);
-        for id in node.chains.iter().map(|it| it.chain.id) {
-            state(&node.cluster, NODE, "", &["init", "--chain-id", id, "--never-signed"]).unwrap();
+        let cluster = Cluster::new(ClusterSpec::file(1));
+        let settings = format!("[ops]\nlisten = \"{}\"\n", cluster.ops(SIGNER));
+        let chains = ["a-1", "b-1"].map(|id| ServedChain::new(&cluster, id)).into();
+        let images = Images::default();
+        let is_restored = false;
+        let is_rebooted = false;
+        let scenario =
+            Self { cluster, settings, chains, images, is_restored, is_rebooted, votes: 0 };
+
+        scenario.write_settings(|_| true);
+        for id in scenario.chains.iter().map(|served| served.chain.id) {
+            run_state_command(
+                &scenario.cluster,
+                SIGNER,
+                "",
+                &["init", "--chain-id", id, "--never-signed"],
+            )
+            .unwrap();
         }
-        node
+        scenario
     }
 
     fn write_settings(&self, is_listed: impl Fn(usize) -> bool) {
         let listed = self.chains.iter().enumerate().filter(|(chain, _)| is_listed(*chain));
-        let text = listed.fold(self.settings.clone(), |text, (_, it)| text + &it.tables);
-        fs::write(self.cluster.home(NODE).join("cosigner.toml"), text).unwrap();
+        let text = listed.fold(self.settings.clone(), |text, (_, served)| text + &served.tables);
+        fs::write(self.cluster.home(SIGNER).join("cosigner.toml"), text).unwrap();
     }
 
     fn is_listed(&self, chain: usize) -> bool {
-        let text = fs::read_to_string(self.cluster.home(NODE).join("cosigner.toml")).unwrap();
+        let text = fs::read_to_string(self.cluster.home(SIGNER).join("cosigner.toml")).unwrap();
         text.contains(&self.chains[chain].tables)
     }
 
-    /// Puts the tables of a chain into `cosigner.toml`, or takes them out.
-    fn list(&self, chain: usize, is_listed: bool) {
+    /// Adds a chain's tables to `cosigner.toml`, or removes them.
+    fn set_listed(&self, chain: usize, is_listed: bool) {
         println!("  {} is in cosigner.toml: {is_listed}", self.chains[chain].chain.id);
         let other = self.is_listed(1 - chain);
-        self.write_settings(|it| if it == chain { is_listed } else { other });
+        self.write_settings(|index| if index == chain { is_listed } else { other });
     }
 
-    /// Starts the node, asks for a conflicting vote and for a new one of each chain, and kills it.
+    /// Starts the signer, requests a conflicting vote and a new vote on each chain, and kills it. A
+    /// chain that is handed over gets only the conflicting request.
     fn run(&mut self, rng: &mut Rng) -> Result<(), String> {
-        // docs/restarts.md: after a reboot, nothing else notices an older disk.
+        // After a reboot, the signer cannot detect a restore, so the operator must act first
+        // (docs/restarts.md).
         if self.is_restored && self.is_rebooted {
-            (0..2).for_each(|chain| self.raise_or_take_out(chain));
+            (0..2).for_each(|chain| self.raise_or_remove(chain));
         }
+
         if !self.start(rng) {
             return Ok(());
         }
         (self.is_restored, self.is_rebooted) = (false, false);
-        for index in (0..2).filter(|it| self.is_listed(*it)).collect::<Vec<usize>>() {
-            let Served { chain, is_elsewhere, .. } = &mut self.chains[index];
-            chain.ask_in_conflict(&self.cluster)?;
+
+        for index in
+            (0..2).filter(|chain_index| self.is_listed(*chain_index)).collect::<Vec<usize>>()
+        {
+            let ServedChain { chain, is_handed_over: is_elsewhere, .. } = &mut self.chains[index];
+            chain.check_conflict_refused(&self.cluster)?;
             if !*is_elsewhere {
                 self.votes += chain.advance();
             }
         }
-        self.cluster.kill(NODE);
+
+        self.cluster.kill(SIGNER);
         Ok(())
     }
 
-    /// Whether the node runs. If it refuses, the operator follows the message for one chain, and tries again.
+    /// Starts the signer, and returns whether it is running. If it refuses to start, the operator
+    /// follows its message for one chain and tries again.
     fn start(&mut self, rng: &mut Rng) -> bool {
         for _ in 0..3 {
-            let before = self.cluster.log(NODE).len();
-            self.cluster.start(NODE);
+            let before = self.cluster.log(SIGNER).len();
+            self.cluster.start(SIGNER);
             let runs = wait::some(
                 TIMEOUT,
                 || "the start".to_owned(),
-                || match self.cluster.ended(NODE) {
+                || match self.cluster.ended(SIGNER) {
                     Some(_) => Some(false),
-                    None => self.cluster.get(NODE, "/livez").map(|_| true),
+                    None => self.cluster.get(SIGNER, "/livez").map(|_| true),
                 },
             );
             println!("  start: runs {runs}");
             if runs {
                 return true;
             }
-            self.cluster.wait_ended(NODE);
-            let said = self.cluster.log(NODE).split_off(before);
-            let is_named = |it: &usize| {
-                said.contains(&format!("--chain-id {} --height H", self.chains[*it].chain.id))
+
+            self.cluster.wait_ended(SIGNER);
+            let new_log = self.cluster.log(SIGNER).split_off(before);
+            let is_named = |index: &usize| {
+                new_log.contains(&format!("--chain-id {} --height H", self.chains[*index].chain.id))
             };
             let named: Vec<usize> = (0..2).filter(is_named).collect();
             if named.is_empty() {
                 break;
             }
-            self.raise_or_take_out(rng.pick(&named));
+
+            self.raise_or_remove(rng.pick(&named));
         }
         false
     }
 
-    fn raise_or_take_out(&mut self, chain: usize) {
-        match self.chains[chain].is_elsewhere {
-            true => self.list(chain, false),
-            false => self.raise(chain),
+    fn raise_or_remove(&mut self, chain: usize) {
+        if self.chains[chain].is_handed_over {
+            self.set_listed(chain, false)
+        } else {
+            self.raise(chain)
         }
     }
 
-    /// To a height that the chain has not reached. Then the chain passes it.
+    /// Raises the watermark to a height that the chain has not reached yet, and advances the chain
+    /// to that height.
     fn raise(&mut self, chain: usize) {
         let chain = &mut self.chains[chain].chain;
         chain.height += 1;
         let height = chain.height.to_string();
-        state(&self.cluster, NODE, "", &["raise", "--chain-id", chain.id, "--height", &height]);
+        run_state_command(
+            &self.cluster,
+            SIGNER,
+            "",
+            &["raise", "--chain-id", chain.id, "--height", &height],
+        );
     }
 
     fn export(&mut self, index: usize) -> Result<(), String> {
         let served = &mut self.chains[index];
-        if served.is_elsewhere {
+        if served.is_handed_over {
             return Ok(());
         }
-        if let Some(height) = export(&self.cluster, NODE, served.chain.id) {
+
+        if let Some(height) = export(&self.cluster, SIGNER, served.chain.id) {
             served.chain.check_export(height)?;
-            served.sign_elsewhere();
+            served.sign_with_other_signer();
         }
         Ok(())
     }
 
-    /// docs/chains.md: the next signer begins when `state show` says that the chain is handed over.
-    fn hand_over_by_taking_out(&mut self, chain: usize, rng: &mut Rng) -> Result<(), String> {
-        self.list(chain, false);
+    /// Removes a chain from the settings. As docs/chains.md says, the next signer starts only once
+    /// `state show` reports the chain as handed over.
+    fn hand_over_by_removal(&mut self, chain: usize, rng: &mut Rng) -> Result<(), String> {
+        self.set_listed(chain, false);
         self.run(rng)?;
-        let shown = state(&self.cluster, NODE, "", &["show"]).unwrap_or_default();
+
+        let shown = run_state_command(&self.cluster, SIGNER, "", &["show"]).unwrap_or_default();
         let served = &mut self.chains[chain];
-        let mut of_chain = shown.split("\n\n").filter(|part| part.contains(served.chain.id));
-        if of_chain.any(|part| part.contains("handed over")) && !self.is_restored {
-            served.sign_elsewhere();
+        let mut sections = shown.split("\n\n").filter(|section| section.contains(served.chain.id));
+        if sections.any(|section| section.contains("handed over")) && !self.is_restored {
+            served.sign_with_other_signer();
         }
         Ok(())
     }
 
-    /// The other signer stops for good.
+    /// Takes a chain back after the other signer has stopped permanently.
     fn take_back(&mut self, chain: usize) {
-        self.chains[chain].is_elsewhere = false;
-        self.list(chain, true);
+        self.chains[chain].is_handed_over = false;
+        self.set_listed(chain, true);
         self.raise(chain);
     }
 }
 
-impl Served {
+impl ServedChain {
     fn new(cluster: &Cluster, id: &'static str) -> Self {
         let file = cluster.directory().join(format!("{id}.json"));
         let public = PublicKey::ed25519(key::write_throwaway(&file));
-        let mut asker = Asker::listen_for(id);
+        let mut asker = MockNode::listen_for(id);
         asker.verify_with(public.clone());
+
         let tables = format!(
             "\n[[chain]]\nid = \"{id}\"\nkey = {{ backend = \"file\", path = \"{}\" }}\npublic_key = \"{}\"\n\n\
              [[validator]]\nchain_id = \"{id}\"\naddress = \"{}\"\n",
@@ -206,12 +240,14 @@ impl Served {
             public.base64(),
             asker.address()
         );
-        Self { chain: Chain::new(id, asker), tables, is_elsewhere: false }
+
+        Self { chain: Chain::new(id, asker), tables, is_handed_over: false }
     }
 
-    fn sign_elsewhere(&mut self) {
+    /// Simulates another signer that takes over the chain and signs two more heights.
+    fn sign_with_other_signer(&mut self) {
         println!("  another signer signs for {}", self.chain.id);
-        self.is_elsewhere = true;
+        self.is_handed_over = true;
         self.chain.height += 2;
         self.chain.signed = self.chain.height;
     }

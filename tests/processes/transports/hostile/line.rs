@@ -1,4 +1,4 @@
-//! The node's end of one connection, byte by byte.
+//! The node's side of one connection, with control over every byte.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -11,10 +11,10 @@ use rustix::net::sockopt;
 use super::secret::{Ephemeral, FRAME_BYTES, Keys, honest_identity};
 use super::wire::delimited;
 
-/// For each read and write of a test.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for each accept, read and write.
+pub const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest message that CometBFT up to v0.39, v1 and v2 read, in bytes.
+/// The longest message that CometBFT reads, in all versions up to v0.39, and in v1 and v2.
 const MAX_REPLY_BYTES: usize = 10 * 1024;
 
 /// A socket that a signer dials.
@@ -23,16 +23,16 @@ pub enum Listener {
     Unix(UnixListener, PathBuf),
 }
 
-/// An accepted socket, nothing said yet.
+/// An accepted socket, before any handshake.
 pub enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
-/// A connection on which messages pass.
-pub struct Line {
+/// A connection that is ready to carry privval messages.
+pub struct NodeConnection {
     pub socket: Socket,
-    /// On `tcp://`.
+    /// The session keys. Only `tcp://` is encrypted.
     pub secret: Option<Keys>,
     received: Vec<u8>,
 }
@@ -40,7 +40,7 @@ pub struct Line {
 impl Listener {
     pub fn tcp() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        // A validator that does not read is noticed after few bytes.
+        // With a small buffer, the signer soon notices a node that does not read.
         sockopt::set_socket_recv_buffer_size(&listener, 8 * 1024).unwrap();
         listener.set_nonblocking(true).unwrap();
         Self::Tcp(listener)
@@ -70,19 +70,22 @@ impl Listener {
         })
     }
 
-    /// The next signer, and how long it was waited for.
+    /// Waits for the next signer. Returns its socket and the time waited.
     pub fn accept(&self) -> (Socket, Duration) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             match self.try_accept() {
                 Ok(socket) => {
                     socket.prepare().unwrap();
-                    return (socket, began.elapsed());
+                    return (socket, started_at.elapsed());
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => panic!("{error}"),
             }
-            assert!(began.elapsed() < PATIENCE, "no signer has dialled within {PATIENCE:?}");
+            assert!(
+                started_at.elapsed() < IO_TIMEOUT,
+                "no signer has dialled within {IO_TIMEOUT:?}"
+            );
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -93,34 +96,34 @@ impl Socket {
         match self {
             Self::Tcp(stream) => {
                 stream.set_nonblocking(false)?;
-                stream.set_read_timeout(Some(PATIENCE))?;
-                stream.set_write_timeout(Some(PATIENCE))
+                stream.set_read_timeout(Some(IO_TIMEOUT))?;
+                stream.set_write_timeout(Some(IO_TIMEOUT))
             }
             Self::Unix(stream) => {
                 stream.set_nonblocking(false)?;
-                stream.set_read_timeout(Some(PATIENCE))?;
-                stream.set_write_timeout(Some(PATIENCE))
+                stream.set_read_timeout(Some(IO_TIMEOUT))?;
+                stream.set_write_timeout(Some(IO_TIMEOUT))
             }
         }
     }
 
-    /// Waits until the signer has closed it; how long that took.
+    /// Waits until the signer closes the socket, and returns the time waited.
     #[track_caller]
     pub fn wait_closed(&mut self) -> Duration {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut buffer = [0; 4096];
         loop {
             match self.read(&mut buffer) {
-                Ok(0) => return began.elapsed(),
-                Err(error) if is_timeout(&error) => panic!("still open after {PATIENCE:?}"),
-                Err(_) => return began.elapsed(),
+                Ok(0) => return started_at.elapsed(),
+                Err(error) if is_timeout(&error) => panic!("still open after {IO_TIMEOUT:?}"),
+                Err(_) => return started_at.elapsed(),
                 Ok(_) => {}
             }
         }
     }
 
-    /// The signer's ephemeral key.
-    pub fn their_hello(&mut self) -> io::Result<[u8; 35]> {
+    /// Reads the signer's first handshake message, which holds its ephemeral key.
+    pub fn read_hello(&mut self) -> io::Result<[u8; 35]> {
         let mut hello = [0; 35];
         self.read_exact(&mut hello)?;
         Ok(hello)
@@ -130,21 +133,24 @@ impl Socket {
     pub fn exchange(&mut self) -> io::Result<Keys> {
         let ephemeral = Ephemeral::new([9; 32]);
         self.write_all(&ephemeral.hello())?;
-        Ok(ephemeral.agree(&self.their_hello()?))
+        Ok(ephemeral.agree(&self.read_hello()?))
     }
 
-    /// Becomes a connection, by an honest handshake where there is one.
-    pub fn line(mut self) -> io::Result<Line> {
+    /// Performs a correct handshake, if the transport has one.
+    pub fn into_connection(mut self) -> io::Result<NodeConnection> {
         if matches!(self, Self::Unix(_)) {
-            return Ok(Line { socket: self, secret: None, received: Vec::new() });
+            return Ok(NodeConnection { socket: self, secret: None, received: Vec::new() });
         }
+
         let mut keys = self.exchange()?;
         let identity = keys.send.seal(&honest_identity(&keys.challenge));
         self.write_all(&identity)?;
-        let mut line = Line { socket: self, secret: Some(keys), received: Vec::new() };
-        let theirs = line.receive()?;
+
+        let mut connection =
+            NodeConnection { socket: self, secret: Some(keys), received: Vec::new() };
+        let theirs = connection.receive()?;
         assert_eq!(theirs[..4], [0x0a, 0x22, 0x0a, 0x20], "the signer's identity");
-        Ok(line)
+        Ok(connection)
     }
 }
 
@@ -170,8 +176,8 @@ impl Write for Socket {
     }
 }
 
-impl Line {
-    /// Bytes of the stream of messages, in one write.
+impl NodeConnection {
+    /// Sends bytes without a length prefix, in one write.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.secret {
             Some(keys) => {
@@ -182,17 +188,18 @@ impl Line {
         }
     }
 
-    /// A message with its length in front.
+    /// Sends a message with its length prefix.
     pub fn send_message(&mut self, body: &[u8]) -> io::Result<()> {
         self.send(&delimited(body))
     }
 
-    /// The signer's next message, without its length.
+    /// Reads the signer's next message, without its length prefix.
     pub fn receive(&mut self) -> io::Result<Vec<u8>> {
         loop {
-            if let Some(message) = self.take() {
+            if let Some(message) = self.take_message() {
                 return Ok(message);
             }
+
             match &mut self.secret {
                 Some(keys) => {
                     let mut frame = [0; FRAME_BYTES];
@@ -211,8 +218,10 @@ impl Line {
         }
     }
 
-    fn take(&mut self) -> Option<Vec<u8>> {
-        let (mut length, mut at) = (0_usize, 0);
+    /// Removes the next message from the buffer, if it is complete.
+    fn take_message(&mut self) -> Option<Vec<u8>> {
+        let mut length = 0_usize;
+        let mut at = 0;
         loop {
             let byte = *self.received.get(at)?;
             length |= usize::from(byte & 0x7f) << (7 * at);
@@ -221,20 +230,20 @@ impl Line {
                 break;
             }
         }
+
         assert!(length <= MAX_REPLY_BYTES, "CometBFT would lose step at a reply of {length} bytes");
         let message = self.received.get(at..at + length)?.to_vec();
         self.received.drain(..at + length);
         Some(message)
     }
 
-    /// One request and its reply.
+    /// Sends a request and reads its reply.
     pub fn ask(&mut self, body: &[u8]) -> io::Result<Vec<u8>> {
         self.send_message(body)?;
         self.receive()
     }
 }
 
-/// Whether a read ended because nothing came.
 pub fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }

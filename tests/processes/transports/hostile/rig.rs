@@ -1,4 +1,5 @@
-//! One process, validators that misbehave, and one that must never notice.
+//! The test rig: one cosigner serves several malicious nodes, and one honest node that must never
+//! be affected.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,97 +10,98 @@ use cosigner::privval::{Fields, proto};
 use cosigner::types::PublicKey;
 use prost::Message as _;
 
-use super::line::{Line, Listener, PATIENCE, Socket};
-use super::wire::{ask_vote, bare_vote, block, prevote_with, time};
-use crate::support::asker::{Ask, Asker, Ending, KINDS};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use super::line::{IO_TIMEOUT, Listener, NodeConnection, Socket};
+use super::wire::{bare_vote, block, prevote_with, time, vote_message};
+use crate::support::asker::{KINDS, MockNode, NodeRequest, SignOutcome};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::node::{Outcome, content};
 use crate::support::wait;
 
-/// Longest that a lost connection may take to be dialled anew.
-const REDIAL: Duration = Duration::from_millis(500);
-/// The same on a machine that is busy with other tests, for the slowest of many.
-const SLOWEST_REDIAL: Duration = Duration::from_secs(2);
-/// Longest that an honest validator's vote may take meanwhile, on a machine that is busy with other
-/// tests, so that it is asked for once only: CometBFT waits for 5 s.
-const SLOWEST_VOTE: Duration = Duration::from_secs(4);
-/// Most by which the process may grow over everything that is done to it.
-const GROWTH_KIB: u64 = 40 * 1024;
+/// The limit on the median time to redial a lost connection.
+const MAX_MEDIAN_REDIAL: Duration = Duration::from_millis(500);
+/// The limit on the slowest redial, which allows for a machine that is busy with other tests.
+const MAX_REDIAL: Duration = Duration::from_secs(2);
+/// The limit on the honest node's slowest vote on a busy machine. CometBFT retries after 5 s, so a
+/// vote within this limit is requested only once.
+const MAX_VOTE_LATENCY: Duration = Duration::from_secs(4);
+/// The limit on the growth of the cosigner's peak memory over all cases.
+const MAX_GROWTH_KIB: u64 = 40 * 1024;
 
-/// What a validator does, by name.
+/// A named misbehaviour of a node.
 pub struct Case {
     pub name: &'static str,
-    pub does: fn(&mut Bad),
+    pub run: fn(&mut MaliciousNode),
 }
 
-/// Both validators have one key: each asks for a height of its own, one after the other.
+/// Hands out increasing heights. All nodes use the same key, so they must take turns to avoid
+/// height regressions.
 #[derive(Clone)]
 pub struct Heights(Arc<Mutex<i64>>);
 
 impl Heights {
-    /// The next height, which nobody else signs at or above while this lives.
-    pub fn turn(&self) -> Turn<'_> {
+    /// Reserves the next height. No other node can get a height until the guard is dropped.
+    pub fn reserve(&self) -> HeightGuard<'_> {
         let mut height = self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         *height += 1;
-        Turn(height)
+        HeightGuard(height)
     }
 
-    /// A height that nothing was signed at so far.
+    /// Returns a height at which nothing has been signed, without keeping it reserved.
     pub fn unsigned(&self) -> i64 {
-        self.turn().height()
+        self.reserve().height()
     }
 }
 
-pub struct Turn<'a>(MutexGuard<'a, i64>);
+pub struct HeightGuard<'a>(MutexGuard<'a, i64>);
 
-impl Turn<'_> {
+impl HeightGuard<'_> {
     pub fn height(&self) -> i64 {
         *self.0
     }
 }
 
-/// A validator that misbehaves.
-pub struct Bad {
+/// A node that misbehaves.
+pub struct MaliciousNode {
     listener: Listener,
-    line: Option<Line>,
+    connection: Option<NodeConnection>,
     pub heights: Heights,
     key: PublicKey,
     redials: Vec<Duration>,
 }
 
-impl Bad {
-    /// A signer's connection with nothing said on it yet; an earlier one is closed.
-    pub fn socket(&mut self) -> Socket {
-        self.line = None;
+impl MaliciousNode {
+    /// Closes the current connection, and accepts a new one without a handshake.
+    pub fn accept_socket(&mut self) -> Socket {
+        self.connection = None;
         let (socket, waited) = self.listener.accept();
         self.redials.push(waited);
         socket
     }
 
-    /// The present connection, or the next one after an honest handshake.
-    pub fn line(&mut self) -> &mut Line {
-        if self.line.is_none() {
-            let line = self.socket().line().unwrap();
-            self.line = Some(line);
+    /// Returns the current connection. If there is none, accepts one with a correct handshake.
+    pub fn connection(&mut self) -> &mut NodeConnection {
+        if self.connection.is_none() {
+            let connection = self.accept_socket().into_connection().unwrap();
+            self.connection = Some(connection);
         }
-        self.line.as_mut().unwrap()
+        self.connection.as_mut().unwrap()
     }
 
     /// Closes the connection.
     pub fn hang_up(&mut self) {
-        self.line = None;
+        self.connection = None;
     }
 
-    /// Waits until the signer has closed it.
+    /// Waits until the signer closes the connection.
     #[track_caller]
-    pub fn closed(&mut self) {
-        self.line.take().unwrap().socket.wait_closed();
+    pub fn expect_closed(&mut self) {
+        self.connection.take().unwrap().socket.wait_closed();
     }
 
-    /// Asks for a signature over these fields with these bytes.
+    /// Sends `body`, and checks that the reply has a valid signature over `fields`.
     #[track_caller]
-    pub fn signed(&mut self, body: &[u8], fields: &Fields, extension: Option<&[u8]>) {
-        let reply = self.line().ask(body).unwrap();
+    pub fn expect_signed(&mut self, body: &[u8], fields: &Fields, extension: Option<&[u8]>) {
+        let reply = self.connection().ask(body).unwrap();
         self.check_signed(&reply, fields, extension);
     }
 
@@ -114,61 +116,67 @@ impl Bad {
         }
     }
 
-    /// The request that every validator makes: it is signed, on this connection or the next.
+    /// Checks that a valid precommit is signed, on the current connection or on a new one.
     #[track_caller]
-    fn good(&mut self) {
+    fn assert_served(&mut self) {
         let heights = self.heights.clone();
-        let turn = heights.turn();
+        let turn = heights.reserve();
         let vote = bare_vote(2, turn.height()).message(4, &block()).message(5, &time());
-        let body = ask_vote(&vote.bytes(9, b"extension"));
+        let body = vote_message(&vote.bytes(9, b"extension"));
         let fields = prevote_with(turn.height(), |vote| {
             vote.kind = cosigner::privval::VoteKind::Precommit;
         });
-        let kept = self.line.as_mut().and_then(|line| line.ask(&body).ok());
-        let reply = kept.unwrap_or_else(|| {
-            self.line = None;
-            self.line().ask(&body).unwrap()
+
+        let first_reply =
+            self.connection.as_mut().and_then(|connection| connection.ask(&body).ok());
+        let reply = first_reply.unwrap_or_else(|| {
+            self.connection = None;
+            self.connection().ask(&body).unwrap()
         });
         self.check_signed(&reply, &fields, Some(b"extension"));
     }
 }
 
-/// What the honest validator saw.
+/// The results of the honest node.
 #[derive(Default)]
-struct Seen {
+struct HonestResults {
     fault: Option<String>,
     retries: u32,
     connections: u32,
     slowest: Duration,
 }
 
-/// A validator that asks and asks.
-struct Bystander {
-    thread: Option<JoinHandle<Seen>>,
+/// An honest node that requests signatures continuously.
+struct HonestNode {
+    thread: Option<JoinHandle<HonestResults>>,
     stop: Arc<AtomicBool>,
     signed: Arc<AtomicU64>,
 }
 
-impl Bystander {
-    fn start(mut asker: Asker, heights: Heights) -> Self {
-        let (stop, signed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (stopped, counter) = (Arc::clone(&stop), Arc::clone(&signed));
+impl HonestNode {
+    fn start(mut asker: MockNode, heights: Heights) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let signed = Arc::new(AtomicU64::new(0));
+        let stopped = Arc::clone(&stop);
+        let counter = Arc::clone(&signed);
+
         let thread = std::thread::spawn(move || {
-            let mut seen = Seen::default();
+            let mut results = HonestResults::default();
             for kind in KINDS.into_iter().cycle() {
-                if stopped.load(Ordering::Relaxed) || seen.fault.is_some() {
+                if stopped.load(Ordering::Relaxed) || results.fault.is_some() {
                     break;
                 }
-                let turn = heights.turn();
-                match asker.ask(&Ask::new(kind, turn.height(), [7; 32]), PATIENCE) {
-                    Ending::Signed(_) => seen.slowest = seen.slowest.max(asker.took()),
-                    other => seen.fault = Some(format!("{kind:?}: {other:?}")),
+
+                let turn = heights.reserve();
+                match asker.ask(&NodeRequest::new(kind, turn.height(), [7; 32]), IO_TIMEOUT) {
+                    SignOutcome::Signed(_) => results.slowest = results.slowest.max(asker.took()),
+                    other => results.fault = Some(format!("{kind:?}: {other:?}")),
                 }
                 drop(turn);
                 counter.fetch_add(1, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(10));
             }
-            Seen { retries: asker.retries(), connections: asker.accepted(), ..seen }
+            HonestResults { retries: asker.retries(), connections: asker.accepted(), ..results }
         });
         Self { thread: Some(thread), stop, signed }
     }
@@ -178,81 +186,86 @@ impl Bystander {
     }
 }
 
-/// Member 1 of a cluster serves all of them.
+/// A cluster whose first cosigner serves all the nodes.
 pub struct Rig {
     pub cluster: Cluster,
-    bystander: Bystander,
+    honest_node: HonestNode,
     peak_kib: u64,
 }
 
 impl Rig {
-    /// With a validator that misbehaves at each of these.
-    pub fn new(mut shape: Shape, listeners: Vec<Listener>) -> (Self, Vec<Bad>) {
-        let mut honest = Asker::listen();
+    /// Starts the cluster, with a malicious node on each listener.
+    pub fn new(mut shape: ClusterSpec, listeners: Vec<Listener>) -> (Self, Vec<MaliciousNode>) {
+        let mut honest = MockNode::listen();
         shape = shape.validator(1, honest.address());
         for listener in &listeners {
             shape = shape.validator(1, listener.address());
         }
         let mut cluster = Cluster::new(shape);
         cluster.start_all();
+
         let key = cluster.public_key();
         honest.verify_with(cluster.public_key());
         let heights = Heights(Arc::new(Mutex::new(0)));
-        let bystander = Bystander::start(honest, heights.clone());
-        let bad = |listener| Bad {
+        let bystander = HonestNode::start(honest, heights.clone());
+
+        let bad = |listener| MaliciousNode {
             listener,
-            line: None,
+            connection: None,
             heights: heights.clone(),
             key: key.clone(),
             redials: Vec::new(),
         };
-        let mut bad: Vec<Bad> = listeners.into_iter().map(bad).collect();
-        bad.iter_mut().for_each(Bad::good);
+        let mut bad: Vec<MaliciousNode> = listeners.into_iter().map(bad).collect();
+        bad.iter_mut().for_each(MaliciousNode::assert_served);
+
         let peak_kib = cluster.peak_kib(1);
-        (Self { cluster, bystander, peak_kib }, bad)
+        (Self { cluster, honest_node: bystander, peak_kib }, bad)
     }
 
-    /// Votes that the honest validator has got so far.
+    /// The number of requests that the honest node has completed so far.
     pub fn votes(&self) -> u64 {
-        self.bystander.signed()
+        self.honest_node.signed()
     }
 
-    /// Lines in the logs of all members so far but for those of signatures.
+    /// Counts the log lines of all cosigners, except those that report a signature.
     pub fn log_lines(&self) -> usize {
-        let quiet = [r#""message":"signed""#, r#""message":"repeated""#];
+        let ignored = [r#""message":"signed""#, r#""message":"repeated""#];
         let logs = self.cluster.logs();
         let lines = logs.iter().flat_map(|log| log.lines());
-        lines.filter(|line| !quiet.iter().any(|word| line.contains(word))).count()
+        lines.filter(|line| !ignored.iter().any(|word| line.contains(word))).count()
     }
 
-    /// Plays the cases. After each, the same validator is served, and the other one was all the while.
+    /// Runs the cases, and checks after each that both nodes are still served.
     #[track_caller]
-    pub fn play(&mut self, bad: &mut Bad, cases: impl IntoIterator<Item = Case>) {
+    pub fn run_cases(&mut self, bad: &mut MaliciousNode, cases: impl IntoIterator<Item = Case>) {
         let mut count = 0;
         for case in cases {
             println!("case: {}", case.name);
-            (case.does)(bad);
-            self.unharmed(bad);
+            (case.run)(bad);
+            self.assert_unharmed(bad);
             count += 1;
         }
         println!("{count} cases");
     }
 
-    /// The process incarnations, and serves both.
+    /// Checks that the cosigners are running, and that both the malicious and the honest node are
+    /// served.
     #[track_caller]
-    pub fn unharmed(&mut self, bad: &mut Bad) {
+    pub fn assert_unharmed(&mut self, bad: &mut MaliciousNode) {
         self.cluster.assert_running();
-        bad.good();
+        bad.assert_served();
         let before = self.votes();
-        wait::until(PATIENCE, || "votes of the other validator".into(), || self.votes() > before);
+        wait::until(IO_TIMEOUT, || "votes of the other validator".into(), || self.votes() > before);
     }
 
-    /// What must be true of the whole.
+    /// Checks the limits that apply to the whole run, and stops the cluster.
     #[track_caller]
-    pub fn finish(mut self, bad: Vec<Bad>) {
-        self.bystander.stop.store(true, Ordering::Relaxed);
-        let seen = self.bystander.thread.take().unwrap().join().unwrap();
-        // The kernel forgets a peak when it takes pages away itself.
+    pub fn finish(mut self, bad: Vec<MaliciousNode>) {
+        self.honest_node.stop.store(true, Ordering::Relaxed);
+        let results = self.honest_node.thread.take().unwrap().join().unwrap();
+
+        // The reported peak can decrease when the kernel reclaims pages.
         let grown = self.cluster.peak_kib(1).saturating_sub(self.peak_kib);
         let mut redials: Vec<Duration> = bad.into_iter().flat_map(|bad| bad.redials).collect();
         redials.sort();
@@ -261,15 +274,20 @@ impl Rig {
         println!(
             "honest votes {}, slowest {:?}; {} dials, median {median:?}, slowest {slowest:?}; \
              {grown} KiB grown",
-            self.bystander.signed(),
-            seen.slowest,
+            self.honest_node.signed(),
+            results.slowest,
             redials.len(),
         );
-        assert_eq!(seen.fault, None);
-        assert_eq!((seen.connections, seen.retries), (1, 0), "connections and retries");
-        assert!(seen.slowest < SLOWEST_VOTE, "a vote took {:?}", seen.slowest);
-        assert!(median <= REDIAL && slowest <= SLOWEST_REDIAL, "redialled after {slowest:?}");
-        assert!(grown < GROWTH_KIB, "{grown} KiB grown");
+
+        assert_eq!(results.fault, None);
+        assert_eq!((results.connections, results.retries), (1, 0), "connections and retries");
+        assert!(results.slowest < MAX_VOTE_LATENCY, "a vote took {:?}", results.slowest);
+        assert!(
+            median <= MAX_MEDIAN_REDIAL && slowest <= MAX_REDIAL,
+            "redialled after {slowest:?}"
+        );
+        assert!(grown < MAX_GROWTH_KIB, "{grown} KiB grown");
+
         self.cluster.assert_running();
         for id in self.cluster.ids() {
             self.cluster.terminate(id);
@@ -277,12 +295,12 @@ impl Rig {
     }
 }
 
-/// Waits as long as given, by the clock.
-pub fn during(duration: Duration, mut does: impl FnMut()) -> u64 {
+/// Repeats `action` for `duration`, and returns the number of calls.
+pub fn repeat_for(duration: Duration, mut action: impl FnMut()) -> u64 {
     let end = Instant::now() + duration;
     let mut times = 0;
     while Instant::now() < end {
-        does();
+        action();
         times += 1;
     }
     times

@@ -1,6 +1,7 @@
-//! The node's end of SecretConnection, without I/O, written anew so that it can misbehave.
+//! An independent implementation of the node's side of SecretConnection, without I/O, that tests
+//! can make misbehave.
 
-// The fuzzers use a part of it.
+// The fuzz targets include this file, and use only part of it.
 #![allow(dead_code, unreachable_pub)]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -12,7 +13,7 @@ use merlin::Transcript;
 use sha2::Sha256;
 use x25519_dalek::{PublicKey, StaticSecret};
 
-/// A frame as it travels, in bytes.
+/// The size of an encrypted frame: length, data and authentication tag.
 pub const FRAME_BYTES: usize = 4 + 1024 + 16;
 
 /// The node's ephemeral key.
@@ -31,26 +32,27 @@ pub struct Keys {
     pub receive: Direction,
     /// To the signer.
     pub send: Direction,
-    /// What both identities sign.
+    /// The value that both sides sign with their identity keys.
     pub challenge: [u8; 32],
 }
 
 impl Ephemeral {
-    /// The same for the same seed.
+    /// Derives the key deterministically from `seed`.
     pub fn new(seed: [u8; 32]) -> Self {
         Self(StaticSecret::from(seed))
     }
 
-    /// The first message.
+    /// The node's first handshake message.
     pub fn hello(&self) -> Vec<u8> {
         hello(PublicKey::from(&self.0).as_bytes())
     }
 
-    /// With the signer's first message.
+    /// Derives the session keys from the signer's first handshake message.
     pub fn agree(&self, theirs: &[u8; 35]) -> Keys {
         let ours = PublicKey::from(&self.0).to_bytes();
         let theirs: [u8; 32] = theirs[3..].try_into().unwrap();
         let shared = self.0.diffie_hellman(&PublicKey::from(theirs));
+
         let mut okm = [0; 96];
         Hkdf::<Sha256>::new(None, shared.as_bytes())
             .expand(b"TENDERMINT_SECRET_CONNECTION_KEY_AND_CHALLENGE_GEN", &mut okm)
@@ -59,6 +61,7 @@ impl Ephemeral {
         let second = Direction::new(okm[32..64].try_into().unwrap());
         let (low, high) = if ours < theirs { (ours, theirs) } else { (theirs, ours) };
         let (receive, send) = if ours < theirs { (first, second) } else { (second, first) };
+
         let mut transcript = Transcript::new(b"TENDERMINT_SECRET_CONNECTION_TRANSCRIPT_HASH");
         transcript.append_message(b"EPHEMERAL_LOWER_PUBLIC_KEY", &low);
         transcript.append_message(b"EPHEMERAL_UPPER_PUBLIC_KEY", &high);
@@ -69,17 +72,17 @@ impl Ephemeral {
     }
 }
 
-/// The first message with any 32 bytes for a key.
+/// Builds a first handshake message with arbitrary bytes as the key.
 pub fn hello(key: &[u8; 32]) -> Vec<u8> {
     [&[0x22, 0x0a, 0x20], key.as_slice()].concat()
 }
 
-/// The message of identity with any key and signature.
+/// Builds an identity message with an arbitrary key and signature.
 pub fn identity(key: &[u8; 32], signature: &[u8; 64]) -> Vec<u8> {
     [&[0x66, 0x0a, 0x22, 0x0a, 0x20], key.as_slice(), &[0x12, 0x40], signature].concat()
 }
 
-/// The message of identity as it should be.
+/// Builds a valid identity message.
 pub fn honest_identity(challenge: &[u8; 32]) -> Vec<u8> {
     let key = SigningKey::from_bytes(&[5; 32]);
     identity(key.verifying_key().as_bytes(), &key.sign(challenge).to_bytes())
@@ -97,7 +100,7 @@ impl Direction {
         Nonce::from(nonce)
     }
 
-    /// One frame that says it holds `length` bytes; at most 1024 bytes of data.
+    /// Encrypts one frame with at most 1024 bytes of data. The declared `length` may be wrong.
     pub fn frame(&mut self, length: u32, data: &[u8]) -> Vec<u8> {
         let mut frame = length.to_le_bytes().to_vec();
         frame.extend_from_slice(data);
@@ -107,13 +110,13 @@ impl Direction {
         frame
     }
 
-    /// Whole frames with this data.
+    /// Encrypts `data` into valid frames.
     pub fn seal(&mut self, data: &[u8]) -> Vec<u8> {
         let frame = |chunk: &[u8]| self.frame(u32::try_from(chunk.len()).unwrap(), chunk);
         data.chunks(1024).flat_map(frame).collect()
     }
 
-    /// What is in a frame, if it is the next one.
+    /// Decrypts a frame. Returns `None` unless it is the valid next frame.
     pub fn open(&mut self, frame: &[u8]) -> Option<Vec<u8>> {
         let mut frame = frame.to_vec();
         let nonce = self.nonce();

@@ -1,4 +1,4 @@
-//! Protobuf written field by field, so that it can be written wrongly.
+//! Builds protobuf messages field by field, so that tests can encode them incorrectly.
 
 use cosigner::privval::{BlockId, Fields, Proposal, Vote, VoteKind};
 use cosigner::types::{Height, Round, Timestamp};
@@ -7,18 +7,18 @@ use crate::support::cluster::CHAIN;
 
 /// A message under construction.
 #[derive(Clone, Default)]
-pub struct Pb(pub Vec<u8>);
+pub struct RawProto(pub Vec<u8>);
 
-/// The hash of the block in every request here.
+/// The block hash in the test requests.
 pub const HASH: [u8; 32] = [0xaa; 32];
-/// The hash of its parts.
+/// The block's part-set hash.
 pub const PARTS: [u8; 32] = [0xbb; 32];
-/// The time in every request here: 2024-01-02T03:04:05.000000006Z.
+/// The timestamp in the test requests: 2024-01-02T03:04:05.000000006Z.
 pub const SECONDS: i64 = 1_704_164_645;
-/// Its nanoseconds.
+/// The nanoseconds of that timestamp.
 pub const NANOS: i64 = 6;
 
-/// The uvarint of a number.
+/// Encodes an unsigned varint.
 pub fn uvarint(mut value: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while value >= 0x80 {
@@ -29,97 +29,96 @@ pub fn uvarint(mut value: u64) -> Vec<u8> {
     bytes
 }
 
-/// With its length in front.
+/// Prefixes a message with its length.
 pub fn delimited(body: &[u8]) -> Vec<u8> {
     [uvarint(body.len() as u64).as_slice(), body].concat()
 }
 
-impl Pb {
-    /// Nothing yet.
+impl RawProto {
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Bytes as they are.
+    /// Appends bytes without any encoding.
     pub fn raw(mut self, bytes: &[u8]) -> Self {
         self.0.extend_from_slice(bytes);
         self
     }
 
-    /// A key of any field number and wire type.
+    /// Appends a field key. The number and wire type may be invalid.
     pub fn key(self, number: u64, wire_type: u64) -> Self {
         self.raw(&uvarint(number << 3 | wire_type))
     }
 
-    /// A number, also 0.
+    /// Appends a varint field, even if it is 0.
     pub fn int(self, number: u64, value: i64) -> Self {
         self.key(number, 0).raw(&uvarint(value.cast_unsigned()))
     }
 
-    /// Bytes, also none.
+    /// Appends a bytes field, even if it is empty.
     pub fn bytes(self, number: u64, value: &[u8]) -> Self {
         self.key(number, 2).raw(&delimited(value))
     }
 
-    /// A message within.
+    /// Appends a nested message.
     pub fn message(self, number: u64, value: &Self) -> Self {
         self.bytes(number, &value.0)
     }
 }
 
-/// The block id of every request here.
-pub fn block() -> Pb {
-    Pb::new().bytes(1, &HASH).message(2, &Pb::new().int(1, 7).bytes(2, &PARTS))
+/// The block ID in the test requests.
+pub fn block() -> RawProto {
+    RawProto::new().bytes(1, &HASH).message(2, &RawProto::new().int(1, 7).bytes(2, &PARTS))
 }
 
-/// The timestamp of every request here.
-pub fn time() -> Pb {
-    Pb::new().int(1, SECONDS).int(2, NANOS)
+/// The timestamp in the test requests.
+pub fn time() -> RawProto {
+    RawProto::new().int(1, SECONDS).int(2, NANOS)
 }
 
-/// A vote without block id and time.
-pub fn bare_vote(kind: i64, height: i64) -> Pb {
-    Pb::new().int(1, kind).int(2, height)
+/// A vote without a block ID or timestamp.
+pub fn bare_vote(kind: i64, height: i64) -> RawProto {
+    RawProto::new().int(1, kind).int(2, height)
 }
 
 /// A prevote for the block.
-pub fn prevote(height: i64) -> Pb {
+pub fn prevote(height: i64) -> RawProto {
     bare_vote(1, height).message(4, &block()).message(5, &time())
 }
 
-/// A proposal of the block without proof of lock.
-pub fn proposal(height: i64) -> Pb {
-    let head = Pb::new().int(1, 32).int(2, height).int(4, -1);
+/// A proposal for the block, without a proof-of-lock round.
+pub fn proposal(height: i64) -> RawProto {
+    let head = RawProto::new().int(1, 32).int(2, height).int(4, -1);
     head.message(5, &block()).message(6, &time())
 }
 
-/// The request for a vote.
-pub fn vote_request(vote: &Pb) -> Pb {
-    Pb::new().message(1, vote).bytes(2, CHAIN.as_bytes())
+/// A `SignVoteRequest`.
+pub fn vote_request(vote: &RawProto) -> RawProto {
+    RawProto::new().message(1, vote).bytes(2, CHAIN.as_bytes())
 }
 
-/// The message around the request for a vote.
-pub fn ask_vote(vote: &Pb) -> Vec<u8> {
-    Pb::new().message(3, &vote_request(vote)).0
+/// A complete privval message with a `SignVoteRequest`.
+pub fn vote_message(vote: &RawProto) -> Vec<u8> {
+    RawProto::new().message(3, &vote_request(vote)).0
 }
 
-/// The message around the request for a proposal.
-pub fn ask_proposal(proposal: &Pb) -> Vec<u8> {
-    let request = Pb::new().message(1, proposal).bytes(2, CHAIN.as_bytes());
-    Pb::new().message(5, &request).0
+/// A complete privval message with a `SignProposalRequest`.
+pub fn proposal_message(proposal: &RawProto) -> Vec<u8> {
+    let request = RawProto::new().message(1, proposal).bytes(2, CHAIN.as_bytes());
+    RawProto::new().message(5, &request).0
 }
 
-/// The message around the request for the public key.
-pub fn ask_key(chain: &[u8]) -> Vec<u8> {
-    Pb::new().message(1, &Pb::new().bytes(1, chain)).0
+/// A complete privval message with a `PubKeyRequest`.
+pub fn pub_key_message(chain: &[u8]) -> Vec<u8> {
+    RawProto::new().message(1, &RawProto::new().bytes(1, chain)).0
 }
 
-/// A ping.
+/// A complete privval message with a `PingRequest`.
 pub fn ping() -> Vec<u8> {
-    Pb::new().bytes(7, &[]).0
+    RawProto::new().bytes(7, &[]).0
 }
 
-/// What [`prevote`] says.
+/// The decoded form of [`prevote`].
 pub fn prevote_fields(height: i64) -> Vote {
     Vote {
         kind: VoteKind::Prevote,
@@ -130,7 +129,7 @@ pub fn prevote_fields(height: i64) -> Vote {
     }
 }
 
-/// What [`proposal`] says.
+/// The decoded form of [`proposal`].
 pub fn proposal_fields(height: i64) -> Proposal {
     let Vote { height, round, block_id, timestamp, .. } = prevote_fields(height);
     Proposal { height, round, pol_round: -1, block_id, timestamp }

@@ -1,0 +1,5 @@
+//! Commands that activate, pause, resume, export and remove chains.
+
+pub(super) mod begin;
+pub(super) mod chain;
+pub(super) mod resume;

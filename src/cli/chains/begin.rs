@@ -1,0 +1,400 @@
+//! `begin`: activates a staged or handed-over key. Also implements the activation side of `approve`
+//! and `approve --withdraw`.
+//!
+//! The validator can double-sign if a key is activated from an outdated state. So the old signer's
+//! state is checked against the chain, confirmed by the operator, and only then sent to the running
+//! cosigner as an approval. The running cosigner activates the key once the approvals reach the
+//! threshold.
+//!
+//! The chain check needs an RPC, and cannot prove that the old signer has stopped. That remains the
+//! operator's responsibility.
+
+mod search;
+
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+
+use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
+use crate::cli::common::prompt::is_confirmed;
+use crate::cli::common::rpc::{ChainRpc, UrlParser, run_requests};
+use crate::cli::common::running::{ask, ask_with_hint, no_reply};
+use crate::cli::common::values::{now, parse_height};
+use crate::cli::state::{Program, check_unambiguous_chain, read_state_file};
+use crate::cli::{Failure, note, print};
+use crate::custody::{AbortCheck, LastSigned, StaleStateError};
+use crate::home::{Home, consensus_keys};
+use crate::node::{
+    ActivationProgress, BeginRequest, ControlReply, ControlRequest, CutoverRpc, Withdrawal,
+    ask_cosigner,
+};
+use crate::rpc::RpcUrl;
+use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb, name_members};
+use crate::watermark::{InactiveReason, Mark, Record, highest, is_floor, peek};
+use search::{Options, check_chain};
+
+/// The advice to print if the running cosigner does not reply.
+const NO_REPLY_ADVICE: &str = "The approval may still have been recorded, so run this command \
+    again. Do not start the old signer unless `cosigner approve --withdraw` says that you may";
+
+/// The advice to print if a state file is rejected.
+const REJECTED_FILE_ADVICE: &str = "To continue without the file, use `--state-height H` with a height that \
+    the chain has not reached";
+
+/// Activate a staged key using the old signer's final state
+///
+/// A key that was set up with --state-later is staged: it signs nothing until you activate it. Stop
+/// and disable the old signer first, then copy its state file and run this command on one cosigner.
+/// Run `cosigner approve` on other cosigners until the approvals reach the threshold. The remaining
+/// cosigners activate the key automatically.
+///
+/// With --rpc, or with `rpc` in the `[[chain]]` table of cosigner.toml, the state is checked
+/// against the chain. It is rejected if a block or the open height has a later vote from this
+/// validator. It is also rejected if it is more than 1000 blocks old, or older than the node's
+/// oldest block. --state-height is rejected if that height already has a block or is more than 1000
+/// blocks ahead.
+///
+/// An RPC error also rejects the state. However, if all RPCs in cosigner.toml are unreachable, the
+/// command only warns. The cosigner keeps checking until the key is active, and withdraws
+/// its approval if it finds a later vote.
+///
+/// This command also reactivates a chain that was handed over. In that case, approve on every
+/// cosigner. If you find a later state after activation, run this command with it on every cosigner
+/// to raise their watermarks.
+///
+/// A cosigner does not connect to the nodes of a staged key, unless it has served the chain before
+/// or a state has been lost.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "\
+Examples:
+  cosigner begin --home /var/lib/cosigner --state-file priv_validator_state.json --rpc http://10.0.0.2:26657
+  ssh 10.0.0.1 cat .gaia/data/priv_validator_state.json | cosigner begin --state-file -
+  cosigner begin --from tmkms --state-file cosmoshub-4-consensus.json
+  cosigner begin --state-height 21000010
+  cosigner begin --from-chain --rpc http://10.0.0.2:26657
+
+`cosigner state import --help` lists the state files of each signer.
+An approval is lost when the cosigner restarts.
+
+Exit codes: 0 approved; 1 the cosigner is not running, or the RPC failed; 2 a file is invalid, or
+the cosigners rejected the state; 3 the chain contradicts the state, you answered no, or other
+cosigners have already activated the key from an earlier state.",
+    group = clap::ArgGroup::new("state").required(true)
+)]
+pub(in crate::cli) struct Args {
+    /// Chain ID; optional if the home directory has only one chain
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// The old signer's state file, copied after it stopped, or - for standard input. If it ran on
+    /// several machines, pass all their files in one command. The highest state is used
+    #[arg(long = "state-file", value_name = "FILE", num_args = 1.., group = "state")]
+    state_files: Vec<PathBuf>,
+    /// The signer that wrote the state files
+    #[arg(long, value_name = "PROGRAM", default_value = "cometbft")]
+    from: Program,
+    /// Instead of a state file, sign only above this height, which the chain must not have reached
+    /// yet
+    #[arg(long, value_name = "H", group = "state", value_parser = parse_height)]
+    state_height: Option<Height>,
+    /// Instead of a state file, wait for five consecutive new blocks without a vote from this
+    /// validator, then sign above the open height
+    #[arg(long, group = "state")]
+    from_chain: bool,
+    /// RPC URL of a running node of the chain; may be repeated [default: `rpc` in cosigner.toml]
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    rpc: Vec<RpcUrl>,
+    /// Accept a --state-height that is more than 1000 blocks ahead of the chain
+    #[arg(long, requires = "state_height")]
+    far_ahead: bool,
+    /// Do not check the state against the chain. Use this only if no RPC is available and you are
+    /// sure that the state is final
+    #[arg(long, conflicts_with_all = ["rpc", "from_chain"])]
+    skip_chain_check: bool,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    let rpc = ChainRpc::find(home, &chain, &key, &args.rpc)?.filter(|_| !args.skip_chain_check);
+
+    let floor = match (args.from_chain, &rpc) {
+        (true, Some(rpc)) => Some(run_requests(rpc.wait_until_unused())?),
+        (true, None) => {
+            return Err(Failure::usage("--from-chain needs --rpc URL, or `rpc` in cosigner.toml"));
+        }
+        (false, _) => args.state_height,
+    };
+
+    let last = LastSigned::from_mark(&chain, &args.highest_mark(home, &chain, &key, floor)?);
+    let is_from_height = floor.is_some();
+    let options =
+        Options { is_given_height: args.state_height.is_some(), may_be_far: args.far_ahead };
+    let rpc_to_watch = check_chain(rpc.as_ref(), last.hrs, options)?;
+
+    let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|stored| stored.record);
+    let exported =
+        record.filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
+    // The running cosigner assumes that the operator chose every floor. Only this command knows
+    // whether the floor came from a file, which may be the cosigner's own export.
+    let is_own_floor = |own: &Record| is_floor(last.hrs) && own.hrs() == Some(last.hrs);
+    if !is_from_height && exported.as_ref().is_some_and(is_own_floor) {
+        return Err(Failure::usage(format!(
+            "state {} was not approved: {}",
+            last.hrs,
+            StaleStateError::OwnExport
+        )));
+    }
+
+    if exported.is_some() && home.cluster_toml().exists() {
+        note(format_args!(
+            "this chain was handed over, so you must approve on ALL other cosigners, even after \
+             the key becomes active. They will not activate it automatically"
+        ));
+    }
+
+    // A script is not prompted: running the command counts as the confirmation.
+    approve(home, chain, &key, last, rpc_to_watch, !io::stdin().is_terminal())
+        .map(|unheard| warn_of_unresponsive(&unheard))
+}
+
+impl Args {
+    /// Returns the highest mark among the state files and `floor`. Refuses a state that says that
+    /// the key has never signed.
+    fn highest_mark(
+        &self,
+        home: &Home,
+        chain: &ChainId,
+        key: &PublicKey,
+        floor: Option<Height>,
+    ) -> Result<Mark, Failure> {
+        let read = |path: &PathBuf| {
+            read_state_file(home, path, self.from.into(), chain, key, REJECTED_FILE_ADVICE)
+        };
+        let in_files: Vec<Option<Mark>> =
+            self.state_files.iter().map(read).collect::<Result<_, _>>()?;
+        let given = floor.map(|height| Record::floor(height, now()).mark().cloned());
+
+        highest(in_files.into_iter().chain(given)).ok_or_else(|| {
+            Failure::refused(format!(
+                "this state says that the key has never signed. It may be the unused file of a \
+                 node that has a remote signer. If so, use the remote signer's state file. \
+                 {REJECTED_FILE_ADVICE}"
+            ))
+        })
+    }
+}
+
+/// Returns the named chain, or the only chain, with its key. An ambiguous choice is refused, so
+/// that a state meant for one chain never activates another.
+pub(in crate::cli) fn chosen_key(
+    home: &Home,
+    named: Option<&ChainId>,
+) -> Result<(ChainId, PublicKey), Failure> {
+    let keys = consensus_keys(home)?;
+    let only = keys.keys().next().filter(|_| keys.len() == 1);
+    let chain = named.or(only).ok_or_else(|| ambiguous_chain(keys.keys()))?;
+    check_unambiguous_chain(home, named, chain, |_| true)?;
+    let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
+    Ok((chain.clone(), key.clone()))
+}
+
+/// Approves the state that a peer has already approved. Returns whether there was such a state.
+pub(in crate::cli) fn approve_proposed(
+    home: &Home,
+    only: Option<&ChainId>,
+    yes: bool,
+) -> Result<bool, Failure> {
+    let request = only.cloned().map_or(BeginRequest::Show, BeginRequest::ShowChain);
+    let ControlReply::Beginning(ActivationProgress { chain, last, by, has_begun, unheard, .. }) =
+        ask(home, &ControlRequest::Begin(request))?
+    else {
+        return Ok(false);
+    };
+
+    note(format_args!(
+        "{} approved activating the key of chain {chain}",
+        members_and_verb(&by, "has", "have")
+    ));
+    warn_of_unresponsive(&unheard);
+
+    let (chain, key) = chosen_key(home, Some(&chain))?;
+    let rpc_to_watch = if has_begun {
+        None
+    } else {
+        check_chain(
+            ChainRpc::find(home, &chain, &key, &[])?.as_ref(),
+            last.hrs,
+            Options::default(),
+        )?
+    };
+
+    approve(home, chain, &key, last, rpc_to_watch, yes).map(|_| true)
+}
+
+/// Asks the operator to confirm `last` unless `yes` is set, and sends the approval to the running
+/// cosigner. Returns the share holders that did not respond.
+fn approve(
+    home: &Home,
+    chain: ChainId,
+    key: &PublicKey,
+    last: LastSigned,
+    rpc_to_watch: Option<CutoverRpc>,
+    yes: bool,
+) -> Result<Vec<MemberId>, Failure> {
+    if is_floor(last.hrs) {
+        note(format_args!(
+            "  chain {chain}: signing will be allowed above height {}",
+            last.hrs.height
+        ))
+    } else {
+        note(format_args!(
+            "  chain {chain}: signing will be allowed after {} (height/round/step)",
+            last.hrs
+        ))
+    }
+    warn_of_ceiling(home, &chain, key);
+
+    if !yes
+        && !is_confirmed(
+            "The validator can double-sign if the old signer has signed anything later, or ever \
+             starts again.\n\
+             Is the old signer stopped and disabled, with nothing signed after this point?",
+        )?
+    {
+        return Err(Failure::refused("nothing was approved"));
+    }
+
+    keep_watching(home, &chain, rpc_to_watch)?;
+    let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
+    let ControlReply::Beginning(beginning) = ask_with_hint(home, &request, NO_REPLY_ADVICE)? else {
+        return print("the key is already active on this cosigner\n").map(|()| Vec::new());
+    };
+    if beginning.is_late() {
+        return report_late_state(beginning).map(|()| Vec::new());
+    }
+
+    let ActivationProgress { chain, by, needed, unheard, .. } = beginning;
+    print(&match usize::from(needed).saturating_sub(by.len()) {
+        0 => format!(
+            "approved. The key of chain {chain} is being activated. Start the node if it is not \
+             running\n"
+        ),
+        1 => format!(
+            "approved. To activate the key of chain {chain}, run `cosigner approve` on one more \
+             cosigner\n"
+        ),
+        more => format!(
+            "approved. To activate the key of chain {chain}, run `cosigner approve` on {more} more \
+             cosigners\n"
+        ),
+    })?;
+    Ok(unheard)
+}
+
+/// Asks the running cosigner to keep checking the chain for later votes until the key is active.
+fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Result<(), Failure> {
+    let is_wanted = rpc.is_some();
+    let request = ControlRequest::Begin(BeginRequest::Watch(chain.clone(), rpc));
+    let reply =
+        ask_cosigner(home, &request).map_err(|error| no_reply(home, &error, NO_REPLY_ADVICE))?;
+    if is_wanted && !matches!(reply, ControlReply::Changed { .. }) {
+        note(format_args!(
+            "WARNING: the running cosigner will not keep checking the chain for later votes. It \
+             may be running an older release"
+        ));
+    }
+    Ok(())
+}
+
+/// Activating a key does not remove a ceiling that was set before its handover.
+fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
+    let stored = peek(&home.watermarks(), chain, &key.id());
+    if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.configured_ceiling()) {
+        note(format_args!(
+            "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
+             denied. To remove it, run `cosigner resume --chain-id {chain}` once the key is active"
+        ));
+    }
+}
+
+/// Reports a state that was submitted after the key had been activated from an earlier one. Fails
+/// as long as a peer may still have the earlier watermark.
+fn report_late_state(beginning: ActivationProgress) -> Result<(), Failure> {
+    let ActivationProgress { chain, last, unheard, mut below, .. } = beginning;
+    print(&format!(
+        "chain {chain} was already activated from an earlier state. This cosigner no longer signs \
+         anything before {}\n",
+        last.hrs
+    ))?;
+
+    below.extend(unheard);
+    below.sort_unstable();
+    if below.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "{} can still double-sign at heights that the old signer has signed. Stop the node, then \
+         run `cosigner begin` with this state there too",
+        name_members(&below)
+    )))
+}
+
+fn warn_of_unresponsive(unheard: &[MemberId]) {
+    if !unheard.is_empty() {
+        note(format_args!(
+            "WARNING: {} not responding. If a later state was submitted there, this state is \
+             outdated",
+            members_and_verb(unheard, "is", "are")
+        ));
+    }
+}
+
+pub(in crate::cli) fn withdraw(home: &Home) -> Result<Withdrawal, Failure> {
+    match ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))? {
+        ControlReply::Withdrawn(withdrawal) => Ok(withdrawal),
+        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
+    }
+}
+
+/// Returns a line that says whether the old signer of a chain may be started again.
+pub(in crate::cli) fn describe_abort(chain: &ChainId, way: &AbortCheck) -> String {
+    let AbortCheck { begun, approving, unheard, signed } = way;
+    if way.is_safe() {
+        return format!(
+            "chain {chain} is staged on every cosigner, with no pending approval: its old signer \
+             may be started again\n"
+        );
+    }
+
+    let mut reasons = Vec::new();
+    if !begun.is_empty() {
+        reasons.push(format!(
+            "It is too late to abort: {} already activated the key.",
+            members_and_verb(begun, "has", "have")
+        ));
+    } else if let Some(signed) = signed {
+        let height = signed.height;
+        reasons.push(format!(
+            "The cosigners may have signed at height {height}, so no signer may continue from an \
+             earlier state."
+        ));
+    }
+
+    if begun.is_empty() && !approving.is_empty() {
+        let subject = members_and_verb(approving, "has", "have");
+        reasons.push(format!(
+            "The key can still be activated, because {subject} a pending approval. Run `cosigner \
+             approve --withdraw` there too."
+        ));
+    }
+
+    if begun.is_empty() && !unheard.is_empty() {
+        let subject = members_and_verb(unheard, "is", "are");
+        reasons.push(format!(
+            "The key may already be active, because {subject} not responding for this chain. Run this \
+             command again when all cosigners are online. Alternatively, stop and disable all \
+             cosigners, and check on each that `cosigner state show` reports the key as staged."
+        ));
+    }
+
+    format!("chain {chain}: DO NOT START its old signer. {}\n", reasons.join(" "))
+}

@@ -1,0 +1,246 @@
+//! `chain export`: hands a key over and writes its final state for the next signer.
+//!
+//! The state file is written only when every share holder reports the handover, and it covers the
+//! highest of their watermarks. If the chain was already paused or handed over, another signer may
+//! have signed since. Only an RPC can reveal that, so the command also prints a warning.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::proposal::{LastSigned, confirm_own, is_applied, propose, reports, waiting_message};
+use super::remove::remove_on_all;
+use super::search::vote_after;
+use crate::cli::address::chain_id;
+use crate::cli::chains::begin::chosen_key;
+use crate::cli::common::rpc::ChainRpc;
+use crate::cli::common::values::is_valid_signature;
+use crate::cli::state::describe_hrs;
+use crate::cli::{Failure, note, print};
+use crate::custody::{ChainAction, ChainProposal, ExportError, HolderReports, HolderState};
+use crate::fs::write_new;
+use crate::home::Home;
+use crate::privval::VoteEncoding;
+use crate::types::{ChainId, Hrs, PublicKey};
+use crate::watermark::to_cometbft_state;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How many polls may follow once the first cosigner has applied the export (10 seconds).
+const MAX_POLLS_AFTER_APPROVAL: u32 = 100;
+
+/// Stop signing for a chain and export its final state for the next signer
+///
+/// Waits for the approvals, hands the key over on every cosigner, and writes their highest state as
+/// a CometBFT `priv_validator_state.json`. All cosigners must be online. The file is written only
+/// when no cosigner can sign any more, so the next signer may start as soon as this command
+/// succeeds. If the command is interrupted, run it again with another file name. Once the chain is
+/// removed, only `cosigner state export` on stopped cosigners can write its state again.
+///
+/// Always write to a new file, never over a node's state file. To reactivate the chain on these
+/// cosigners, use `cosigner begin`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  cosigner chain export --chain-id cosmoshub-4 --remove > state.json
+
+Exit codes: 0 the next signer may start; 1 a cosigner is not responding, or approvals are missing;
+3 these cosigners do not have the final state, the file already exists, or you answered no.")]
+pub(in crate::cli) struct Args {
+    /// Chain ID; optional if the home directory has only one chain
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// Write to this new file (permissions 0600) instead of standard output
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Also remove the chain from all cosigners, as `cosigner chain remove` does
+    #[arg(long)]
+    remove: bool,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
+        return Err(Failure::refused(format!(
+            "--out {}: the file already exists. Choose another name",
+            path.display()
+        )));
+    }
+
+    let (before, _) = reports(home, &chain)?;
+    before.check_complete().map_err(|error| export_failure(&chain, &error))?;
+    let was_signing = before
+        .reports()
+        .any(|report| report.state == HolderState::Active && report.ceiling.is_none());
+
+    if before.final_state().is_err() {
+        confirm_own(&chain, ChainAction::Export)?;
+        let (proposal, after) = propose(home, &chain, ChainAction::Export)?;
+        wait_for_handover(home, &proposal, after)?;
+    }
+
+    let (holders, last_signed) = reports(home, &chain)?;
+    let highest = holders.final_state().map_err(|error| export_failure(&chain, &error))?;
+    let (hrs, text) = state_file(&chain, &key, highest, &last_signed);
+    if !was_signing {
+        check_still_last(&chain, hrs, ChainRpc::find(home, &chain, &key, &[])?.as_ref())?;
+    }
+
+    match &args.out {
+        Some(path) => {
+            write_new(path, text.as_bytes()).map_err(Failure::could_not("write", path))?
+        }
+        None => print(&text)?,
+    }
+    note(format_args!("chain {chain} is handed over on all cosigners, at {}.", describe_hrs(hrs)));
+
+    if !args.remove {
+        note(format_args!(
+            "The next signer may start now, with this state file. If it is a remote signer, first \
+             run `cosigner chain remove --chain-id {chain}`. Until then, these cosigners compete \
+             with it for the connection to the node."
+        ));
+        return Ok(());
+    }
+
+    // The state file is valid even if the removal fails, so a failure is only a warning.
+    match remove_on_all(home, &chain) {
+        Ok(removed) => note(format_args!("{}", removed.trim_end())),
+        Err(Failure { message, .. }) => note(format_args!("WARNING: {message}")),
+    }
+    note(format_args!("The next signer may start now, with this state file."));
+    Ok(())
+}
+
+/// Refuses the export if the chain shows a later vote. Another signer may have used the key since
+/// it was paused or handed over, and that signer's state is then the final one.
+fn check_still_last(
+    chain: &ChainId,
+    exported: Option<Hrs>,
+    rpc: Option<&ChainRpc>,
+) -> Result<(), Failure> {
+    if let Some(vote) = vote_after(rpc, exported)? {
+        return Err(Failure::refused(format!(
+            "chain {chain} is handed over, but its state was not exported, because another signer \
+             has since voted at {vote}. Use that signer's state"
+        )));
+    }
+
+    note(format_args!(
+        "WARNING: the chain was already paused or handed over. If another signer has signed since \
+         then, use that signer's state instead of this file."
+    ));
+    Ok(())
+}
+
+fn wait_for_handover(
+    home: &Home,
+    proposal: &ChainProposal,
+    mut holders: HolderReports,
+) -> Result<(), Failure> {
+    let chain = &proposal.chain;
+    if !is_applied(proposal, &holders) {
+        note(format_args!("{}.\nWaiting for approvals…", waiting_message(proposal, &holders)));
+    }
+
+    let mut polls_after_approval = 0;
+    while let Err(error) = holders.final_state() {
+        if is_applied(proposal, &holders) {
+            polls_after_approval += 1;
+        } else if holders.approvers(proposal).is_empty() {
+            return Err(Failure::failed(format!(
+                "the export of chain {chain} was withdrawn or has expired. DO NOT START another signer"
+            )));
+        }
+        if polls_after_approval > MAX_POLLS_AFTER_APPROVAL {
+            return Err(export_failure(chain, &error));
+        }
+
+        std::thread::sleep(POLL_INTERVAL);
+        holders = reports(home, chain)?.0;
+    }
+    Ok(())
+}
+
+/// Returns the exported position and the text of the state file.
+///
+/// The last signature is included if it is valid and not below any watermark. It lets the node
+/// repeat its last vote.
+fn state_file(
+    chain: &ChainId,
+    key: &PublicKey,
+    highest: Option<Hrs>,
+    last_signed: &LastSigned,
+) -> (Option<Hrs>, String) {
+    let signed = last_signed.as_ref().and_then(|(sign_bytes, signature)| {
+        let (signed_chain, fields) = VoteEncoding::parse_any(&sign_bytes.0).ok()?;
+        let is_last = signed_chain == *chain && Some(fields.hrs()) >= highest;
+        let pair = (sign_bytes.0.as_slice(), signature.0.as_slice());
+        (is_last && is_valid_signature(key, pair.0, pair.1)).then_some((fields.hrs(), pair))
+    });
+
+    let hrs = signed.map(|(hrs, _)| hrs).or(highest);
+    (hrs, to_cometbft_state(hrs, signed.map(|(_, pair)| pair)))
+}
+
+fn export_failure(chain: &ChainId, error: &ExportError) -> Failure {
+    let message =
+        format!("chain {chain} was not exported, so DO NOT START another signer: {error}");
+    match error {
+        ExportError::Staged(_) | ExportError::Suspended(_) | ExportError::MayBegin(_) => {
+            Failure::refused(message)
+        }
+        ExportError::NotHandedOver(_) => {
+            Failure::failed(format!("{message}. Run `cosigner chain export` again"))
+        }
+        ExportError::Unreachable(_) | ExportError::SharesChanging => Failure::failed(message),
+    }
+}
+
+/// Prints the result of an export for `cosigner approve`.
+pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
+    holders.final_state().map_err(|error| export_failure(chain, &error))?;
+    print(&format!(
+        "chain {chain} is handed over on all cosigners. The waiting `cosigner chain export` now \
+         writes the state file\n"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use ed25519_dalek::{Signer as _, SigningKey};
+
+    use super::*;
+    use crate::custody::Bytes;
+    use crate::privval::{Fields, Vote, VoteKind, sign_bytes};
+    use crate::types::{Height, Round, Timestamp};
+
+    #[test]
+    fn a_replicated_signature_is_exported_only_if_it_verifies_and_no_watermark_is_higher() {
+        let chain = ChainId::new("c").unwrap();
+        let signer = SigningKey::from_bytes(&[3; 32]);
+        let key = PublicKey::ed25519(signer.verifying_key().to_bytes());
+        let vote = |height| {
+            let height = Height::new(height).unwrap();
+            let round = Round::new(0).unwrap();
+            Fields::Vote(Vote {
+                kind: VoteKind::Prevote,
+                height,
+                round,
+                block_id: None,
+                timestamp: Timestamp::GO_ZERO,
+            })
+        };
+        let export = |signed_height, by: &SigningKey| {
+            let bytes = sign_bytes(&chain, &vote(signed_height));
+            let signature = Bytes(by.sign(&bytes).to_bytes().to_vec());
+            let (hrs, text) =
+                state_file(&chain, &key, Some(vote(5).hrs()), &Some((Bytes(bytes), signature)));
+            (hrs.unwrap().height.get(), text.contains("signature"))
+        };
+
+        assert_eq!(
+            [4, 5, 6].map(|height| export(height, &signer)),
+            [(5, false), (5, true), (6, true)]
+        );
+        assert_eq!(export(6, &SigningKey::from_bytes(&[4; 32])), (5, false));
+    }
+}

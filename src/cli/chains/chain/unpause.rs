@@ -1,0 +1,167 @@
+//! `resume` for a chain that has a ceiling.
+//!
+//! Another signer may have signed above the ceiling during the pause. Signing therefore resumes
+//! above a height that the operator gives or that the chain shows, unless the operator rules out
+//! another signer or the cluster never stopped signing. The final check for a later vote needs an
+//! RPC.
+
+use std::io::{self, IsTerminal as _};
+
+use super::proposal::{
+    self, OTHER_SIGNERS_STOPPED, ask_operator, check_quorum, confirm_own, open_proposals, propose,
+    reports,
+};
+use super::search::vote_after;
+use crate::cli::common::rpc::{ChainRpc, run_requests};
+use crate::cli::common::values::now;
+use crate::cli::{Failure, note, print};
+use crate::custody::{ChainAction, HolderReport, HolderReports, HolderState};
+use crate::home::Home;
+use crate::rpc::most_current;
+use crate::types::{ChainId, Height, name_members};
+use crate::watermark::Record;
+
+/// What another signer may have signed above the ceiling.
+#[derive(Clone, Copy)]
+pub(in crate::cli) enum SignedSince {
+    Nothing,
+    UpTo(i64),
+    /// The operator did not say, so the height must be read from the chain.
+    Unknown,
+}
+
+fn is_paused(report: &HolderReport) -> bool {
+    report.state == HolderState::Active && report.ceiling.is_some()
+}
+
+fn lowest_ceiling(holders: &HolderReports) -> Option<i64> {
+    holders.reports().filter(|report| is_paused(report)).filter_map(|report| report.ceiling).min()
+}
+
+/// Whether the cosigners without a ceiling reach the threshold, so that the chain is still signing.
+fn is_signing(holders: &HolderReports) -> bool {
+    let active =
+        holders.members(|report| report.state == HolderState::Active && report.ceiling.is_none());
+    active.len() >= holders.threshold.into()
+}
+
+/// Proposes to remove the ceiling. Returns `false` if no cosigner has paused the chain.
+pub(in crate::cli) fn run(
+    home: &Home,
+    chain: &ChainId,
+    since: SignedSince,
+    rpc: Option<&ChainRpc>,
+) -> Result<bool, Failure> {
+    let (before, _) = reports(home, chain)?;
+    let Some(ceiling) = lowest_ceiling(&before) else { return Ok(false) };
+    check_quorum(&before)?;
+
+    // Each operator would read a different height from the chain, so later operators reuse the
+    // height that was proposed first.
+    let proposed = open_proposals(&before).find_map(|proposal| match proposal.action {
+        ChainAction::Resume(above) => above,
+        _ => None,
+    });
+    let confirmed = |above| confirm_own(chain, ChainAction::Resume(above)).map(|()| above);
+    let above = match (since, proposed, rpc) {
+        (SignedSince::Nothing, ..) => confirmed(None)?,
+        (SignedSince::UpTo(height), ..) | (SignedSince::Unknown, Some(height), _) => {
+            confirmed(Some(height))?
+        }
+        (SignedSince::Unknown, None, _) if is_signing(&before) => confirmed(None)?,
+        (SignedSince::Unknown, None, Some(rpc)) => Some(wait_until_unused(chain, rpc, ceiling)?),
+        (SignedSince::Unknown, None, None) => {
+            return Err(Failure::usage(format!(
+                "chain {chain} has a ceiling of {ceiling}, and another signer may have signed \
+                 above it. Use `--rpc URL` to check the chain, or `--height H` with a height that \
+                 has no block yet. If no other signer has used the key, use --no-other-signer"
+            )));
+        }
+    };
+
+    check_unused(home, chain, above, rpc)?;
+    let (proposal, after) = propose(home, chain, ChainAction::Resume(above))?;
+    proposal::conclude(home, &proposal, &after).map(|()| true)
+}
+
+/// Returns a height above which no other signer has signed.
+fn wait_until_unused(chain: &ChainId, rpc: &ChainRpc, ceiling: i64) -> Result<i64, Failure> {
+    let latest = run_requests(async {
+        let statuses = rpc.reader.ask_nodes(|node| async { node.status }).await;
+        let status = statuses.and_then(|all| most_current(all, |status| status.latest, |_| true));
+        Ok(status.map_err(|error| rpc.failure(error))?.latest)
+    })?;
+
+    // Below the ceiling, the blocks still contain the cosigners' own votes. A lagging node looks
+    // the same, so the operator must decide.
+    if latest.saturating_add(1) < ceiling {
+        return Err(Failure::usage(format!(
+            "the node is at height {latest}, below the ceiling of {ceiling}. If the node is not \
+             lagging, cancel the pause with `cosigner resume --chain-id {chain} --no-other-signer`"
+        )));
+    }
+
+    ask_operator(OTHER_SIGNERS_STOPPED, !io::stdin().is_terminal())?;
+    note(format_args!(
+        "if the chain has halted and no other signer has used the key, use --no-other-signer \
+         instead"
+    ));
+    Ok(run_requests(rpc.wait_until_unused())?.get())
+}
+
+/// Refuses to resume if the chain has a vote that the key could contradict. Every operator's
+/// command runs this check last, because another signer may have run while the proposal was
+/// pending.
+pub(super) fn check_unused(
+    home: &Home,
+    chain: &ChainId,
+    above: Option<i64>,
+    rpc: Option<&ChainRpc>,
+) -> Result<(), Failure> {
+    let (holders, _) = reports(home, chain)?;
+    let Some(ceiling) = lowest_ceiling(&holders).filter(|_| !is_signing(&holders)) else {
+        return Ok(());
+    };
+
+    // Up to the ceiling, the votes are the cosigners' own.
+    let floor =
+        Height::new(above.map_or(ceiling, |above| above.max(ceiling))).map_err(Failure::usage)?;
+    match vote_after(rpc, Record::floor(floor, now()).hrs().max(holders.highest()))? {
+        None => Ok(()),
+        Some(vote) => Err(Failure::refused(format!(
+            "another signer has voted for this validator on chain {chain} at {vote}. Nothing was \
+             approved. Stop and disable that signer. Run `cosigner approve --withdraw` on each \
+             cosigner that has approved the resume, then run `cosigner resume --chain-id {chain}`"
+        ))),
+    }
+}
+
+pub(super) fn conclude(
+    chain: &ChainId,
+    above: Option<i64>,
+    holders: &HolderReports,
+) -> Result<(), Failure> {
+    let paused = holders.members(is_paused);
+    if !paused.is_empty() {
+        return Err(Failure::failed(format!(
+            "chain {chain} still has a ceiling on {}. Run this command again. If the height is \
+             further ahead than `height_jump` allows, stop the cosigners and use `cosigner state \
+             raise` and `cosigner state ceiling --clear`",
+            name_members(&paused)
+        )));
+    }
+
+    let unheard = holders.unreachable();
+    if !unheard.is_empty() {
+        note(format_args!(
+            "WARNING: no response from {}. A leftover ceiling can stop signing for this chain, so \
+             run this command again when all cosigners are online",
+            name_members(&unheard)
+        ));
+    }
+
+    match above {
+        Some(above) => print(&format!("chain {chain} is resumed above height {above}\n")),
+        None => print(&format!("chain {chain} is resumed\n")),
+    }
+}

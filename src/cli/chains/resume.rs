@@ -1,0 +1,211 @@
+//! `resume`: reactivates a suspended key, or removes the ceiling of a paused chain.
+
+use crate::cli::address::chain_id;
+use crate::cli::chains::begin::chosen_key;
+use crate::cli::chains::chain::unpause::{self, SignedSince};
+use crate::cli::common::rpc::{
+    ChainRpc, UrlParser, check_near, check_unreached, run_requests, warn_if_stuck,
+};
+use crate::cli::common::running::ask;
+use crate::cli::common::values::parse_height;
+use crate::cli::{Failure, note, print};
+use crate::home::Home;
+use crate::node::{ControlReply, ControlRequest, KeyReport, KeyReports, ResumeRequest};
+use crate::rpc::{RpcError, RpcUrl, most_current};
+use crate::types::{ChainId, Height, MemberId, PublicKey, name_members};
+
+/// Resume signing with a suspended or paused key
+///
+/// Permanently stop every other signer of the key first. Then run this command on one running
+/// cosigner.
+///
+/// A key is suspended when the chain has a vote from it that the cosigners have no record of.
+/// Either another signer is using the key, or the cosigners' state was rolled back. The command
+/// waits for five new blocks in a row without a vote from the validator. It then resumes the key on
+/// all cosigners, above the height that is being decided.
+///
+/// For a paused chain, the command removes the ceiling in the same way, once the threshold number
+/// of operators have approved. If no other signer has had the key, use --no-other-signer to skip
+/// the wait.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner resume --home /var/lib/cosigner
+  cosigner resume --chain-id cosmoshub-4 --height 21000010
+  cosigner resume --chain-id cosmoshub-4 --no-other-signer
+
+Exit codes: 0 resumed or approved; 1 the cosigner or the RPC is not responding, or too few cosigners
+resumed; 2 the key is neither suspended nor paused; 3 the chain contradicts --height or
+--no-other-signer, or you did not confirm.")]
+pub(in crate::cli) struct Args {
+    /// Select the chain (optional if the home directory has only one)
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// Resume above this height, which must have no block yet, without waiting for new blocks. Use
+    /// it only in a halt that can end without your vote, because the key signs nothing at H
+    #[arg(long, value_name = "H", value_parser = parse_height)]
+    height: Option<Height>,
+    /// Resume a paused chain from its watermark. Use only if no other signer has signed with the
+    /// key. Needs no RPC, and works in a chain halt
+    #[arg(long, conflicts_with = "height")]
+    no_other_signer: bool,
+    /// Query the chain at this node RPC URL (repeatable) [default: `rpc` in cosigner.toml]
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    rpc: Vec<RpcUrl>,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    let before = request(home, &chain, None)?;
+    let Some(suspended_at) =
+        before.holders.iter().filter_map(|(_, holder_report)| (*holder_report)?.suspended_at).max()
+    else {
+        return resume_paused(home, &chain, &key, args);
+    };
+
+    if args.no_other_signer {
+        return Err(Failure::refused(format!(
+            "chain {chain} is suspended because block {suspended_at} has a vote that the cosigners \
+             have no record of, so --no-other-signer does not apply. Stop the other signer \
+             permanently, then run this command without that flag"
+        )));
+    }
+    if let Some(height) = args.height.filter(|height| height.get() <= suspended_at) {
+        return Err(Failure::refused(format!(
+            "--height {height}: block {suspended_at} already exists and contains the vote that \
+             suspended the key. Use a height that has no block yet. Nothing was changed"
+        )));
+    }
+
+    let above = match (
+        active_quorum_height(&before),
+        args.height,
+        ChainRpc::find(home, &chain, &key, &args.rpc)?,
+    ) {
+        (Some(signed), None, _) => signed,
+        (_, Some(height), Some(rpc)) => run_requests(check_height(&rpc, height))?,
+        (_, Some(height), None) => height.get(),
+        (None, None, Some(rpc)) => run_requests(rpc.wait_until_unused())?.get(),
+        (None, None, None) => {
+            return Err(Failure::usage("no `rpc` is configured for this chain. Add --rpc URL"));
+        }
+    };
+    print_outcome(&chain, above, &request(home, &chain, Some(above))?)
+}
+
+fn resume_paused(
+    home: &Home,
+    chain: &ChainId,
+    key: &PublicKey,
+    args: &Args,
+) -> Result<(), Failure> {
+    let rpc = ChainRpc::find(home, chain, key, &args.rpc)?;
+    let since = match (args.height, &rpc) {
+        _ if args.no_other_signer => SignedSince::Nothing,
+        (Some(height), Some(rpc)) => SignedSince::UpTo(run_requests(check_height(rpc, height))?),
+        (Some(height), None) => SignedSince::UpTo(height.get()),
+        (None, _) => SignedSince::Unknown,
+    };
+
+    if unpause::run(home, chain, since, rpc.as_ref())? {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "chain {chain} is not suspended or paused on any reachable cosigner. Check `cosigner \
+         status`. If the chain was handed over, stop the other signer permanently and take the \
+         chain back with `cosigner begin --from-chain`"
+    )))
+}
+
+/// Asks the running cosigner to resume the key above a height. With `None`, it only collects the
+/// holders' reports.
+fn request(home: &Home, chain: &ChainId, above: Option<i64>) -> Result<KeyReports, Failure> {
+    match ask(home, &ControlRequest::Resume(ResumeRequest { chain: chain.clone(), above }))? {
+        ControlReply::Keys(reports) => Ok(reports),
+        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
+    }
+}
+
+fn holders_where(
+    reports: &KeyReports,
+    predicate: impl Fn(Option<KeyReport>) -> bool,
+) -> Vec<MemberId> {
+    reports
+        .holders
+        .iter()
+        .filter(|(_, report)| predicate(*report))
+        .map(|(member, _)| *member)
+        .collect()
+}
+
+/// Returns the highest watermark among the active cosigners, if they reach the threshold. New
+/// blocks then contain their votes, so waiting for blocks without a vote would not work.
+fn active_quorum_height(reports: &KeyReports) -> Option<i64> {
+    let active =
+        reports.holders.iter().filter_map(|(_, report)| report.filter(|report| report.is_active));
+    let are_enough = active.clone().count() >= reports.threshold.into();
+    active.filter_map(|report| report.height).max().filter(|_| are_enough)
+}
+
+/// Checks `--height` against the chain. If the configured RPC does not respond, this only warns,
+/// because nodes are often offline during a halt.
+async fn check_height(rpc: &ChainRpc, height: Height) -> Result<i64, Failure> {
+    let statuses = rpc.reader.ask_nodes(|node| async { node.status }).await;
+    match statuses.and_then(|all| most_current(all, |status| status.latest, |_| true)) {
+        Ok(status) => {
+            warn_if_stuck(&status);
+            check_unreached("--height", height, &status)?;
+            check_near(
+                height,
+                &status,
+                "stop the cosigners and run `cosigner state raise` on each",
+            )?;
+        }
+        Err(RpcError::Unreachable(error)) if !rpc.is_from_flag => {
+            note(format_args!(
+                "WARNING: could not check the height against the chain: {}: {error}",
+                rpc.urls
+            ));
+        }
+        Err(error) => return Err(rpc.failure(error)),
+    }
+    Ok(height.get())
+}
+
+/// Prints the outcome, and fails if fewer than the threshold number of cosigners are active.
+fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure> {
+    let lists = [
+        (
+            holders_where(after, |holder| holder.is_none()),
+            "no answer from",
+            "run this command again when all cosigners are running and serving the chain",
+        ),
+        (
+            holders_where(after, |holder| {
+                holder.is_some_and(|holder| holder.suspended_at.is_some())
+            }),
+            "still suspended on",
+            "the height is further ahead than `height_jump` allows",
+        ),
+        (
+            holders_where(after, |holder| {
+                holder.is_some_and(|holder| !holder.is_active && holder.suspended_at.is_none())
+            }),
+            "not active yet on",
+            "a cosigner activates automatically once the threshold number of cosigners are active. \
+             If too few are active, run `cosigner begin --from-chain`",
+        ),
+    ];
+    for (members, problem, remedy) in lists.iter().filter(|(members, ..)| !members.is_empty()) {
+        note(format_args!("WARNING: {problem} {}: {remedy}", name_members(members)));
+    }
+
+    let active = holders_where(after, |report| report.is_some_and(|holder| holder.is_active)).len();
+    if active < after.threshold.into() {
+        return Err(Failure::failed(format!(
+            "chain {chain} is active on too few cosigners ({active} active, {} needed)",
+            after.threshold
+        )));
+    }
+    print(&format!("chain {chain} is resumed: heights above {above} will be signed\n"))
+}

@@ -1,0 +1,12 @@
+//! What several commands share: errors, prompts, flags, and clients of the running cosigner.
+
+pub(super) mod chain_table;
+pub(super) mod failure;
+pub(super) mod network;
+pub(super) mod overrides;
+pub(super) mod prompt;
+pub(super) mod rpc;
+pub(super) mod running;
+pub(super) mod state_path;
+pub(super) mod values;
+pub(super) mod variables;

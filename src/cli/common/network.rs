@@ -1,0 +1,72 @@
+//! Warnings and setup steps for known networks, which commands print when they add a chain.
+
+use crate::cli::{Failure, warn};
+use crate::config::{ChainSettings, Network, RequiredSetting, network_warnings, required_settings};
+use crate::types::{Algorithm, ChainId};
+
+/// Refuses a network that cannot be served, and prints the limits of any other. Call it before the
+/// key is read or created.
+pub(in crate::cli) fn check_supported(chain: &ChainId) -> Result<(), Failure> {
+    if let Some(Network { name, refusal: Some(reason), .. }) = Network::find(chain) {
+        return Err(Failure::usage(format!(
+            "chain {chain} is {name}, which is not supported: {reason}. Leave the key on its \
+             node. Nothing was written"
+        )));
+    }
+    warn_of_limits(chain);
+    Ok(())
+}
+
+/// Prints the limits of a chain's network. Commands that open what a user has stored call this
+/// instead of [`check_supported`], because they must not refuse it.
+pub(in crate::cli) fn warn_of_limits(chain: &ChainId) {
+    let Some(network) = Network::find(chain) else { return };
+    let name = network.name;
+    let refusal = network.refusal.map(|reason| format!("{name} is not supported: {reason}"));
+    let limits = network.limits.iter().map(|limit| format!("{name}: {limit}"));
+    warn(&refusal.into_iter().chain(limits).collect::<Vec<_>>());
+}
+
+/// Warns if the chain's network needs a key file, which a distributed key generation never makes.
+pub(in crate::cli) fn warn_of_missing_key_file(chain: &ChainId) {
+    if let Some(Network { name, node_needs_key_file: true, .. }) = Network::find(chain) {
+        warn(&[format!(
+            "{name} needs a key file on the node, but `cosigner keygen` does not create one. Do \
+             not register this key. Create a key on the node, and split it with `cosigner \
+             split-key`"
+        )]);
+    }
+}
+
+/// Warns if the chain's network uses another kind of key.
+pub(in crate::cli) fn warn_of_algorithm(chain: &ChainId, algorithm: Algorithm) {
+    if let Some(Network { name, algorithm: Some(expected), .. }) = Network::find(chain)
+        && *expected != algorithm
+    {
+        warn(&[format!("{name} uses {expected} consensus keys, but this key is {algorithm}")]);
+    }
+}
+
+/// The settings that a new chain got from its network, for the report of a command.
+pub(in crate::cli) fn required_setting_lines(chain: &ChainId) -> String {
+    let line = |RequiredSetting { setting, reason }: &RequiredSetting| {
+        format!("setting     {setting}: {reason}\n")
+    };
+    required_settings(chain).iter().map(line).collect()
+}
+
+/// One line for each difference between the chains' settings and what their networks need.
+pub(in crate::cli) fn setting_warnings(chains: &[ChainSettings]) -> Vec<String> {
+    chains.iter().flat_map(network_warnings).map(|warning| warning.to_string()).collect()
+}
+
+/// The set-up step for a network whose node cannot do without its key file.
+pub(in crate::cli) fn keep_key_file_step(chain: &ChainId) -> Option<String> {
+    let network = Network::find(chain).filter(|network| network.node_needs_key_file)?;
+    Some(format!(
+        "Leave the key file on the node, because {} needs it there. Keep one more copy offline, \
+         and delete all others. Never start that node without priv_validator_laddr: it would vote \
+         with the key file, and could double-sign.",
+        network.name
+    ))
+}

@@ -1,0 +1,35 @@
+//! Heights, times and signatures, as several commands read or check them.
+
+use std::time::SystemTime;
+
+use crate::types::{Height, PublicKey, Signature, UnixMillis, Verifier};
+
+/// Whether `signature` is valid for `message` under `key`. An invalid key verifies nothing.
+pub(in crate::cli) fn is_valid_signature(
+    key: &PublicKey,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let signature = Signature::new(key.algorithm(), signature);
+    Verifier::new(key).is_ok_and(|verifier| verifier.accepts(message, &signature))
+}
+
+pub(in crate::cli) const STAGED_HINT: &str =
+    "nothing is signed until you activate the key with `cosigner begin`";
+
+/// The current wall-clock time.
+pub(in crate::cli) fn now() -> UnixMillis {
+    SystemTime::now().into()
+}
+
+/// Parses a height for clap. Zero is invalid, because `--never-signed` covers that case.
+pub(in crate::cli) fn parse_height(text: &str) -> Result<Height, String> {
+    match text.parse::<i64>().map(Height::new) {
+        Ok(Ok(height)) if height.get() > 0 => Ok(height),
+        _ => Err(format!(
+            "a height must be a number from 1 to {}, in digits only. If the key has never signed, \
+             use --never-signed where the command offers it",
+            i64::MAX
+        )),
+    }
+}

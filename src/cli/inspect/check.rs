@@ -1,0 +1,310 @@
+//! `config check`: checks that a cosigner is ready to start, and summarises its configuration.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+
+use crate::backend::KeyFault;
+use crate::cli::common::failure::{Exit, Failure};
+use crate::cli::common::overrides::OverrideArgs;
+use crate::cli::{common::network, common::variables};
+use crate::config::{KeySource, Settings};
+use crate::home::{
+    Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
+    check_without_lock, load,
+};
+use crate::node::NodeError;
+use crate::privval::Version;
+use crate::rollback::check_disk_of;
+use crate::service::{Identity, ServiceKeyInfo};
+use crate::types::ChainId;
+use crate::watermark::{KeyState, Record, peek};
+
+/// Check whether the cosigner is ready to start
+///
+/// Checks everything that `cosigner start` needs, except the connections to nodes and other
+/// cosigners. That covers file permissions, the lock, cosigner.toml, cluster.toml, keys, state,
+/// watermarks, listen addresses, the noise:// identity, and whether each whole key is usable.
+/// Nothing is signed.
+///
+/// While the cosigner is running, only cosigner.toml, cluster.toml and the file permissions are
+/// checked, for the next start.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner config check --home shares/cosigner-1
+  cosigner config check --validator tcp://10.0.0.1:26659
+
+Exit codes: 0 ready to start; 1 ready to start, but a whole key cannot sign until its backend is
+reachable; 2 invalid configuration or wrong PIN; 3 starting would be unsafe, or the key does not
+match the chain's key.")]
+pub(in crate::cli) struct Args {
+    #[command(flatten)]
+    overrides: OverrideArgs,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let overrides = args.overrides.overrides();
+    let mut loaded = match load(home, &overrides) {
+        Err(LoadError::Home(HomeError::InUse { .. })) => {
+            let settings = home.settings(&overrides)?;
+            check_without_lock(home, &settings)?;
+            warn_of_settings(&settings);
+            return crate::cli::print(&summary_while_running(home));
+        }
+        other => other?,
+    };
+
+    check_disk_of(&loaded)?;
+    crate::cli::warn(&variables::unknown_variable_warnings(&loaded.settings));
+    warn_of_settings(&loaded.settings);
+
+    if let Some(node) = &loaded.settings.node {
+        try_listen("[node] listen", node.listen)?;
+    }
+    if let Some(address) = loaded.settings.ops_listen {
+        try_listen("[ops] listen", address)?;
+    }
+    if let Some(service) = &loaded.service {
+        try_listen("[service] listen", service.listen)?;
+    }
+
+    let faults = check_key_health(&mut loaded);
+    crate::cli::print(&summary(&loaded, &faults))?;
+
+    // The summary covers all faults. The first one determines the error and the exit code.
+    match faults.first_key_value() {
+        Some((owner, (backend, fault))) => {
+            let message = format!("{owner}: the key's backend {backend} {fault}");
+            Err(Failure::new(Exit::from_key_fault(fault), message))
+        }
+        None => Ok(()),
+    }
+}
+
+fn warn_of_settings(settings: &Settings) {
+    let addresses = settings.validators.iter().filter_map(|validator| {
+        Some(format!("the node address {} {}", validator.address, validator.address.warning()?))
+    });
+    let expiry =
+        service_expiry(settings).map(|warning| format!("{warning}: {REPLACE_CERTIFICATE}"));
+    let networks = network::setting_warnings(&settings.chains);
+    crate::cli::warn(&addresses.chain(expiry).chain(networks).collect::<Vec<_>>());
+}
+
+pub(in crate::cli) const REPLACE_CERTIFICATE: &str =
+    "replace the tls_cert file and run `cosigner reload`";
+
+/// Returns a warning if the certificate of `[service]` has expired or will expire soon.
+pub(in crate::cli) fn service_expiry(settings: &Settings) -> Option<String> {
+    let tls = settings.service.as_ref()?.tls.as_ref()?;
+    Identity::read(&tls.certificate, &tls.key)
+        .ok()?
+        .expiry_warning(crate::cli::common::values::now())
+}
+
+/// The summary of the reduced check that runs while a cosigner is using the home directory.
+fn summary_while_running(home: &Home) -> String {
+    format!(
+        "{home} is ready for the next start: cosigner.toml, cluster.toml and the permissions were \
+         checked.\n\
+         The cosigner is running, so its keys, state and listen addresses were not checked.\n\
+         It keeps its current settings until you run `cosigner reload`.\n",
+        home = home.root().display()
+    )
+}
+
+/// What a key belongs to. Chain keys sort before service keys.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum KeyOwner {
+    Chain(ChainId),
+    Service(String),
+}
+
+impl fmt::Display for KeyOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Chain(chain) => write!(f, "chain {chain}"),
+            Self::Service(id) => write!(f, "service key {id:?}"),
+        }
+    }
+}
+
+/// The whole keys that currently cannot sign, each with its backend's name and the fault.
+type KeyFaults = BTreeMap<KeyOwner, (&'static str, KeyFault)>;
+
+fn check_key_health(loaded: &mut Loaded) -> KeyFaults {
+    let mut faults = BTreeMap::new();
+    for (chain, opened) in &mut loaded.chains {
+        if let LoadedKey::Whole { key, .. } = &mut opened.key
+            && let KeySource::Whole(source) = &opened.settings.key
+            && let Err(fault) = key.health()
+        {
+            faults.insert(KeyOwner::Chain(chain.clone()), (source.name(), fault));
+        }
+    }
+
+    for key in loaded.service.iter_mut().flat_map(|service| &mut service.keys) {
+        let fault = match (&mut key.opened.key, &key.fault) {
+            (Some(opened), _) => opened.health().err(),
+            (None, fault) => fault.clone(),
+        };
+        if let Some(fault) = fault {
+            faults.insert(KeyOwner::Service(key.facts.id.clone()), (key.facts.backend, fault));
+        }
+    }
+
+    faults
+}
+
+/// Describes whether a key can currently sign.
+fn describe_health(faults: &KeyFaults, owner: &KeyOwner) -> String {
+    match faults.get(owner) {
+        None => "is usable".to_owned(),
+        Some((_, fault)) => format!("is currently unusable ({})", fault.reason_code()),
+    }
+}
+
+fn try_listen(setting: &'static str, address: SocketAddr) -> Result<(), Failure> {
+    match TcpListener::bind(address) {
+        Ok(_closed_at_once) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            let ip = address.ip();
+            crate::cli::note(format_args!(
+                "warning: {setting} = \"{address}\": {ip} is not an address of this machine (yet)"
+            ));
+            Ok(())
+        }
+        Err(source) => Err(NodeError::Listen { what: setting, address, source }.into()),
+    }
+}
+
+fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
+    let settings = &loaded.settings;
+    let ops = settings.ops_listen.map_or_else(|| "off".to_owned(), |ops| format!("on {ops}"));
+    let caveat = if faults.is_empty() { "" } else { ", but a key is currently unusable" };
+    let mut text = format!("{} is ready to start{caveat}.\n", loaded.home.root().display());
+
+    // Writing to a String does not fail.
+    let _ = match &loaded.membership {
+        Some(membership) => writeln!(
+            text,
+            "cosigner {} of {}, listen address {}; health, status and metrics {ops}",
+            membership.me,
+            membership.cluster.members().len(),
+            membership.listen,
+        ),
+        None => writeln!(text, "standalone signer; health, status and metrics {ops}"),
+    };
+    if let Some(Membership { cluster, me, .. }) = &loaded.membership {
+        for member in cluster.members().values() {
+            let marker = if member.id == *me { " (this cosigner)" } else { "" };
+            let _ = writeln!(text, "cosigner {} at {}{marker}", member.id, member.address);
+        }
+    }
+
+    for (chain, opened) in &loaded.chains {
+        let watermark = describe_watermark(&opened.watermark);
+        let key = match (&opened.key, &opened.settings.key) {
+            (LoadedKey::Share(share), _) => share.threshold.to_string(),
+            (LoadedKey::Whole { approvals, .. }, KeySource::Whole(source)) => {
+                let reached = describe_health(faults, &KeyOwner::Chain(chain.clone()));
+                let key = format!("whole key ({}) {reached}", source.name());
+                match (approvals.t(), approvals.n()) {
+                    (_, 1) => key,
+                    (t, n) => format!("{key}, {t} of {n} must agree"),
+                }
+            }
+            (LoadedKey::Whole { approvals, .. }, KeySource::Threshold) => approvals.to_string(),
+        };
+        let _ = writeln!(text, "chain {chain}: {key}, {watermark}");
+
+        let address = hex::encode_upper(opened.public_key.address());
+        let valcons = opened.public_key.valcons(opened.settings.bech32_prefix.as_str());
+        let _ = writeln!(text, "  address {address}  {valcons}");
+
+        let dialect = &opened.settings.dialect;
+        if dialect.version == Version::V2 && !dialect.non_rp_extensions {
+            let _ = writeln!(
+                text,
+                "  non_rp_extensions is off. If this chain uses vote extensions, its node will \
+                 stop at the first precommit"
+            );
+        }
+    }
+
+    summary_of_unserved(loaded, &mut text);
+    if let Some(identity) = loaded.noise_identity.as_ref().filter(|_| settings.uses_noise()) {
+        let _ = writeln!(text, "noise:// peer ID {}", identity.peer_id());
+    }
+    if let Some(service) = &loaded.service {
+        summary_of_service(service, faults, &mut text);
+    }
+
+    for validator in &settings.validators {
+        let _ = writeln!(text, "node {} for chain {}", validator.address, validator.chain);
+    }
+    text.push_str(match (&loaded.membership, settings.chains.is_empty()) {
+        (Some(_), true) => "no key: this cosigner signs nothing until you add one\n",
+        _ if !settings.validators.is_empty() => "",
+        (Some(_), false) => "no [[validator]]: this cosigner only helps the other cosigners sign\n",
+        (None, false) => "no [[validator]]: this signer will receive no signing requests\n",
+        (None, true) => "",
+    });
+
+    text
+}
+
+fn summary_of_unserved(loaded: &Loaded, text: &mut String) {
+    let listed = loaded.membership.iter().flat_map(|membership| membership.cluster.keys());
+    for (chain, key) in listed.filter(|(chain, _)| !loaded.chains.contains_key(*chain)) {
+        let _ = writeln!(
+            text,
+            "chain {chain}: not served by this cosigner, because cosigner.toml has no [[chain]] \
+             table for it"
+        );
+
+        let stored = peek(&loaded.home.watermarks(), chain, &key.public_key.id());
+        if stored.is_ok_and(|file| file.record.state().is_active()) {
+            text.push_str(
+                "  NOT handed over yet: start this cosigner before another signer uses the key\n",
+            );
+        }
+    }
+}
+
+fn summary_of_service(service: &LoadedService, faults: &KeyFaults, text: &mut String) {
+    let tls = if service.identity.is_some() { "with TLS" } else { "without TLS" };
+    let _ = writeln!(text, "service on {}, {tls}", service.listen);
+    for key in &service.keys {
+        let ServiceKeyInfo { id, algorithm, backend, callers } = &key.facts;
+        let reached = describe_health(faults, &KeyOwner::Service(id.clone()));
+        let _ = writeln!(
+            text,
+            "service key {id}: {algorithm} ({backend}) {reached}, callers {callers}"
+        );
+    }
+}
+
+/// Describes a chain's watermark and key state, as recorded on this disk.
+fn describe_watermark(loaded: &LoadedWatermark) -> String {
+    let (record, damage) = match loaded {
+        LoadedWatermark::Whole(file) => (Some(file.record()), ""),
+        LoadedWatermark::Damaged { best, .. } => {
+            (best.as_ref(), " (damaged: state recovery runs at the next start)")
+        }
+        LoadedWatermark::Absent => (None, " (lost: state recovery runs at the next start)"),
+    };
+    if record.is_some_and(Record::is_staged) {
+        return format!("staged, waiting for `cosigner begin`{damage}");
+    }
+
+    let limit = match record.map(Record::state) {
+        None | Some(KeyState::Active) => String::new(),
+        Some(KeyState::ActiveUpTo(ceiling)) => format!(", ceiling {ceiling}"),
+        Some(inactive) => format!(", {inactive}"),
+    };
+    let words = crate::cli::state::describe_hrs(record.and_then(Record::hrs));
+    format!("{words}{damage}{limit}")
+}

@@ -1,0 +1,322 @@
+//! `doctor`: checks the host, the configuration and the cluster, and prints the findings.
+
+use std::fmt::Write as _;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+
+use serde_json::json;
+
+use crate::cli::common::failure::{Exit, Failure};
+use crate::cli::common::rpc::UrlParser;
+use crate::cli::common::running::{RunningArgs, StatusClient};
+use crate::cli::common::values::now;
+use crate::cli::inspect::check::{REPLACE_CERTIFICATE, service_expiry};
+use crate::config::{ChainCheck, NetworkWarning, Overrides, network_warnings};
+use crate::doctor::{
+    Finding, Level, check_disk, check_machine, check_status, compare_with_chain, lock_holder,
+    reach_members, reach_nodes,
+};
+use crate::home::{
+    Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, check_without_lock, load,
+};
+use crate::node::changes_since_backup;
+use crate::ops::{Status, VERSION};
+use crate::rollback::{BootRecordPlaces, check_disk_of};
+use crate::rpc::{RpcUrl, RpcUrls};
+use crate::types::ChainId;
+use crate::watermark::{self, KeyState};
+
+// The names of the checks that findings belong to.
+const HOME: &str = "home";
+const CHAIN: &str = "chain";
+const KEY: &str = "key";
+const NETWORK: &str = "network";
+const PORTS: &str = "ports";
+const STATUS: &str = "status";
+
+/// Check the host, configuration and cluster for problems
+///
+/// Run it before going live and whenever something looks wrong. It lists problems first, and says
+/// how to fix each finding. If the cosigner is running, its status is included.
+///
+/// Checks the home directory (like `cosigner config check`), the other cosigners and their
+/// certificates, clocks, versions, disk write latency, file system, free space, swap and core
+/// dumps. For a staged key, it checks the node's signer port. With an RPC, it compares the
+/// watermark with the chain.
+///
+/// It signs nothing, and writes only a small temporary file in state/.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner doctor --home /var/lib/cosigner
+  cosigner doctor --rpc http://10.0.0.1:26657
+  cosigner doctor --json
+
+Exit codes:
+  0  no problems (there may be warnings)
+  1  problems were found
+  2  invalid usage or configuration
+  3  the cosigner would refuse to start, for safety")]
+pub(in crate::cli) struct Args {
+    /// Compare the watermark with the chain at this CometBFT RPC (repeatable) [default: `rpc` in
+    /// cosigner.toml]
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    rpc: Vec<RpcUrl>,
+    /// Print the findings as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    running: RunningArgs,
+}
+
+/// The findings, and the exit code to use if any of them is a problem.
+struct Report {
+    findings: Vec<Finding>,
+    exit: Exit,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let mut report = Report { findings: Vec::new(), exit: Exit::Failed };
+    let mut cosigner_pid = None;
+    match load(home, &Overrides::default()) {
+        Ok(loaded) => match check_disk_of(&loaded) {
+            Ok(()) => report.check_stopped(loaded),
+            Err(error) => report.add_start_failure(HOME, error.into()),
+        },
+        Err(LoadError::Home(HomeError::InUse { path })) => {
+            cosigner_pid = lock_holder(&path);
+            report.check_running(home, &args.running);
+        }
+        Err(error) => {
+            report.add_start_failure(HOME, error.into());
+            // A cosigner may still be running with the files that it loaded at startup.
+            if let Ok(status) = status(home, &args.running) {
+                report.findings.extend(check_status(&status, VERSION));
+            }
+        }
+    }
+
+    let settings = home.settings(&Overrides::default()).ok();
+    report.findings.extend(check_machine(cosigner_pid));
+    if home.state().is_dir() {
+        let setting =
+            settings.as_ref().and_then(|settings| settings.node.as_ref()?.witness_dir.as_deref());
+        let places = BootRecordPlaces::locate(home, setting);
+        report.findings.extend(check_disk(&home.state(), places.all().next()));
+    }
+
+    if let Some(settings) = &settings {
+        let expiry = service_expiry(settings);
+        report
+            .findings
+            .extend(expiry.map(|text| Finding::warning(HOME, text, REPLACE_CERTIFICATE)));
+        for NetworkWarning { text, remedy } in settings.chains.iter().flat_map(network_warnings) {
+            report.findings.push(Finding::warning(NETWORK, text, remedy));
+        }
+
+        let unprotected = settings
+            .chains
+            .iter()
+            .filter(|chain| chain.rpc.is_none() && chain.chain_check != ChainCheck::Off);
+        report.findings.extend(unprotected.map(|chain| {
+            let text = format!(
+                "chain {} has no `rpc`, so this cosigner cannot detect another \
+                                signer that uses the same key",
+                chain.id
+            );
+            Finding::warning(
+                CHAIN,
+                text,
+                "set `rpc` in the [[chain]] section on every cosigner. \
+                See docs/chain-check.md",
+            )
+        }));
+
+        let staged = staged_chains(home);
+        report.findings.extend(reach_nodes(
+            settings.validators.iter().filter(|node| staged.contains(&node.chain)),
+        ));
+
+        let chains = &settings.chains;
+        let watermarks = home.watermarks();
+        let configured =
+            chains.iter().filter_map(|chain| chain.rpc.as_ref()).flat_map(RpcUrls::iter);
+        let rpcs = args.rpc.iter().chain(configured.filter(|_| args.rpc.is_empty()));
+        let compared = rpcs.map(|rpc| compare_with_chain(rpc, chains, &watermarks, now()));
+        report.findings.extend(compared.flatten());
+    }
+
+    report.finish(args.json)
+}
+
+/// Returns the chains with a staged key. A cosigner does not dial their nodes, so nothing else
+/// would reveal a wrong address.
+fn staged_chains(home: &Home) -> Vec<ChainId> {
+    let stored = watermark::list(&home.watermarks()).into_iter().flatten().flatten();
+    stored
+        .filter(|stored| stored.record.state() == KeyState::Staged)
+        .map(|stored| stored.chain)
+        .collect()
+}
+
+fn status(home: &Home, args: &RunningArgs) -> Result<Status, Failure> {
+    StatusClient::new(home, args)?.status()
+}
+
+impl Report {
+    /// Records a failure that would prevent a start. The highest exit code wins.
+    fn add_start_failure(&mut self, check: &'static str, failure: Failure) {
+        if failure.exit as u8 > self.exit as u8 {
+            self.exit = failure.exit;
+        }
+        let remedy = "fix this, then run `cosigner doctor` again";
+        self.findings.push(Finding::problem(check, failure.message, remedy));
+    }
+
+    /// Checks a stopped cosigner. The lock is released before the peers are contacted, so that a
+    /// start does not have to wait.
+    fn check_stopped(&mut self, loaded: Loaded) {
+        let Loaded { home, settings, membership, mut chains, service, lock, .. } = loaded;
+
+        // A running cosigner reports this itself.
+        self.findings.extend(changes_since_backup(&home).map(|changes| {
+            let remedy = "run `cosigner backup --out FILE`, then destroy the older backups";
+            Finding::warning(HOME, format!("the last backup is obsolete: {changes}"), remedy)
+        }));
+        let text = "cosigner.toml, cluster.toml, permissions, keys and state are valid";
+        self.findings.push(Finding::ok(HOME, text));
+
+        for (chain, opened) in &mut chains {
+            if !matches!(opened.watermark, LoadedWatermark::Whole(_)) {
+                self.findings.push(Finding::warning(
+                    HOME,
+                    format!(
+                        "chain {chain}: the watermark is damaged or missing, and will be \
+                             recovered from the other cosigners at startup"
+                    ),
+                    "start this cosigner only while enough other cosigners are online. See \
+                     docs/restarts.md",
+                ));
+            }
+
+            let LoadedKey::Whole { key, .. } = &mut opened.key else { continue };
+            match key.health() {
+                Ok(()) => self
+                    .findings
+                    .push(Finding::ok(KEY, format!("chain {chain}: the key can be used"))),
+                Err(fault) => {
+                    let message = format!("chain {chain}: the key cannot be used: {fault}");
+                    self.add_start_failure(
+                        KEY,
+                        Failure::new(Exit::from_key_fault(&fault), message),
+                    );
+                }
+            }
+        }
+
+        let listen = [
+            membership.as_ref().map(|membership| ("[node] listen", membership.listen)),
+            settings.ops_listen.map(|address| ("[ops] listen", address)),
+            service.as_ref().map(|service| ("[service] listen", service.listen)),
+        ];
+        self.findings.extend(listen.into_iter().flatten().map(check_port));
+        drop((chains, service));
+
+        let Some(membership) = membership else { return };
+        let cluster = membership.cluster;
+        let me = membership.me;
+        let certificates = membership.certificates;
+        let identity = membership.renewed.unwrap_or(membership.identity);
+        drop((membership.state, lock));
+        self.findings.extend(reach_members(&cluster, me, &identity, &certificates));
+    }
+
+    /// Checks a home directory that another process has locked. That is either a running cosigner
+    /// or a short-lived command.
+    fn check_running(&mut self, home: &Home, args: &RunningArgs) {
+        let settings = home.settings(&Overrides::default()).map_err(LoadError::from);
+        match settings.and_then(|settings| check_without_lock(home, &settings)).map(drop) {
+            Ok(()) => {
+                let text = "cosigner.toml, cluster.toml and permissions are valid for the next \
+                            start";
+                self.findings.push(Finding::ok(HOME, text));
+            }
+            Err(error) => self.add_start_failure(HOME, error.into()),
+        }
+
+        match status(home, args) {
+            Ok(status) => self.findings.extend(check_status(&status, VERSION)),
+            Err(failure) => self.findings.push(Finding::problem(
+                STATUS,
+                format!(
+                    "a process is using this home directory, but its status is unavailable: {}",
+                    failure.message
+                ),
+                "pass the running cosigner's [ops] listen address with --ops-listen. If the \
+                 cosigner is hanging, check its log and restart it",
+            )),
+        }
+    }
+
+    fn finish(mut self, as_json: bool) -> Result<(), Failure> {
+        self.findings.sort_by_key(|finding| finding.level);
+        let count = |level| self.findings.iter().filter(|finding| finding.level == level).count();
+        let problems = count(Level::Problem);
+        let warnings = count(Level::Warning);
+
+        let text = if as_json {
+            let Self { findings, .. } = &self;
+            format!(
+                "{:#}\n",
+                json!({ "problems": problems, "warnings": warnings, "findings": findings })
+            )
+        } else {
+            format_findings(&self.findings)
+        };
+        crate::cli::print(&text)?;
+
+        match problems {
+            0 => Ok(()),
+            1 => Err(Failure::new(self.exit, "1 problem was found")),
+            _ => Err(Failure::new(self.exit, format!("{problems} problems were found"))),
+        }
+    }
+}
+
+/// Checks whether the cosigner could listen on an address. An address that is not assigned yet is
+/// only a warning, because the cosigner waits for it.
+fn check_port((setting, address): (&str, SocketAddr)) -> Finding {
+    match TcpListener::bind(address) {
+        Err(error) if error.kind() != io::ErrorKind::AddrNotAvailable => Finding::problem(
+            PORTS,
+            format!("{setting} = \"{address}\" cannot be used: {error}"),
+            "stop the process that is using the address (possibly another cosigner), or change the \
+             address in cosigner.toml",
+        ),
+        Err(_) => Finding::warning(
+            PORTS,
+            format!("{setting} = \"{address}\" is not an address of this machine (yet)"),
+            "ignore this if the address will be assigned later. Otherwise correct it in \
+             cosigner.toml",
+        ),
+        Ok(_closed_at_once) => Finding::ok(PORTS, format!("{setting} = \"{address}\" is free")),
+    }
+}
+
+/// Formats each finding as one line, with its remedy on the next.
+fn format_findings(findings: &[Finding]) -> String {
+    let mut text = String::new();
+    for Finding { level, text: found, remedy, .. } in findings {
+        let level = match level {
+            Level::Problem => "problem",
+            Level::Warning => "warning",
+            Level::Ok => "ok",
+        };
+        // Writing to a String does not fail.
+        let _ = writeln!(text, "{level:<9}{found}");
+        if let Some(remedy) = remedy {
+            let _ = writeln!(text, "{:<9}{remedy}", "");
+        }
+    }
+    text
+}

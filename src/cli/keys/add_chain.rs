@@ -1,0 +1,119 @@
+//! Adds a chain to the home directories of stopped cosigners, for `split-key --join`, `init --join`
+//! and `share import`.
+//!
+//! All checks run before the first write. The writes then follow in this order: watermark, share,
+//! `cluster.toml`, `cosigner.toml`. Until the last write, a cosigner starts as it did before. If
+//! the command is interrupted, running it again continues where it stopped.
+
+mod home;
+mod lists;
+
+pub(in crate::cli) use home::{Addition, Change, Floor, LockedHome};
+pub(in crate::cli) use lists::{check_unused, extended};
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use crate::cli::Failure;
+use crate::cli::provision::NewKey;
+use crate::config::{ConfigError, render_cluster};
+use crate::key_share::KeyShare;
+use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
+use lists::{AdditionProgress, addition_progress};
+
+/// Adds a key's chain to the home directories of all members. Returns one output line for each.
+///
+/// `make` creates the key's entry in the member list and each member's share. It is not called if
+/// an interrupted run has already listed the key. That addition is completed instead.
+pub(in crate::cli) fn add_to_all(
+    homes: &[LockedHome],
+    key: &NewKey<'_>,
+    threshold: Option<Threshold>,
+    warnings: &[String],
+    make: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure>,
+) -> Result<String, Failure> {
+    let chain = &key.args.chain_id;
+    let is_same_key =
+        |listed: &ClusterKey| listed.public_key == key.public_key && listed.threshold == threshold;
+    let progress = addition_progress(homes, chain, is_same_key)?;
+    crate::cli::warn(warnings);
+
+    let (list, list_text, mut shares) = match progress {
+        AdditionProgress::Interrupted(home) => {
+            (home.list.clone(), home.list_text.clone(), BTreeMap::new())
+        }
+        AdditionProgress::New(home) => {
+            for home in homes {
+                home.keystore.check_finished(&home.list).map_err(Failure::refused)?;
+            }
+            let (listed, shares) = make()?;
+            let list = extended(&home.list, listed)?;
+            let text = render_cluster(&list);
+            (list, text, shares)
+        }
+    };
+
+    let settings = key.settings().render();
+    let mut changes = Vec::with_capacity(homes.len());
+    for home in homes {
+        changes.push(home.plan(Addition {
+            chain,
+            list: &list,
+            list_text: &list_text,
+            settings: &settings,
+            share: shares.remove(&home.me),
+            floor: Floor::Initial(key.record.clone()),
+        })?);
+    }
+
+    write_all(&changes)?;
+    Ok(changes.iter().map(Change::summary_line).collect())
+}
+
+/// The error for a chain that was already added. `place` is the path of a home directory or a
+/// member list.
+pub(in crate::cli) fn already_added(place: &Path, chain: &ChainId) -> Failure {
+    Failure::refused(format!(
+        "{} already has chain {chain} with this key. If another signer has used the key in the \
+         meantime, stop that signer permanently and stop all cosigners. On each cosigner, put the \
+         [[chain]] and [[validator]] tables back into cosigner.toml. Then run `cosigner state \
+         import` with the other signer's state file, or `cosigner state raise` with a height that \
+         the chain has not reached. Finally, start the cosigners",
+        place.display()
+    ))
+}
+
+pub(in crate::cli) fn would_be_invalid(chain: &ChainId, error: &ConfigError) -> Failure {
+    Failure::usage(format!(
+        "adding chain {chain} would make cosigner.toml invalid: {error}. Nothing was changed. Fix \
+         the file and try again. If it has the line `validator = []`, remove that line"
+    ))
+}
+
+/// Runs one step in every home directory. On failure, reports how many have completed it.
+fn run_step<'h>(
+    changes: &[Change<'h>],
+    step: impl Fn(&Change<'h>) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    for (done, change) in changes.iter().enumerate() {
+        step(change).map_err(|failure| {
+            Failure::failed(format!(
+                "{}: {}. This step was completed in {done} of {} home directories, and every \
+                 cosigner can still start. Fix the cause, then run the same command again to \
+                 continue",
+                change.home.root().display(),
+                failure.message,
+                changes.len()
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+/// Applies the changes one step at a time across all home directories, so that none of them lists
+/// the chain before all have their shares.
+pub(in crate::cli) fn write_all(changes: &[Change<'_>]) -> Result<(), Failure> {
+    run_step(changes, Change::write_watermark_and_share)?;
+    run_step(changes, Change::write_list)?;
+    run_step(changes, Change::write_settings)
+}

@@ -1,0 +1,321 @@
+//! `restore`: recreates a home directory from a backup.
+//!
+//! A backup has no signing state, and none is ever assumed (I2). A member of a cluster gets an
+//! empty state, which it recovers from its peers. For a standalone signer, the operator must give a
+//! height for each chain or stage its key.
+//!
+//! The command cannot verify that the previous machine is permanently stopped, so the operator must
+//! confirm that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use super::{Manifest, external_requirements, is_restorable};
+use crate::cli::address::chain_id;
+use crate::cli::common::values::{now, parse_height};
+use crate::cli::keys::share::passphrase::PassphraseArgs;
+use crate::cli::provision::{
+    StagedOutput, check_absent, check_home_unused, give_to_service, write_empty_state, write_file,
+    write_standalone_state,
+};
+use crate::cli::state::confirm;
+use crate::cli::{Failure, note, print};
+use crate::config::{NodeSettings, Overrides};
+use crate::fs::read_up_to;
+use crate::home::{Home, known_members, open_keys, read_certificate_key};
+use crate::keystore::{
+    BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys,
+};
+use crate::node::{BackupRecord, ask_statuses};
+use crate::ops::{Inventory, InventoryChanges};
+use crate::protocol::Identity;
+use crate::types::{ChainId, Height, KeyId, Refusal};
+use crate::watermark::Record;
+
+const CONFIRMATION_WORD: &str = "restore";
+
+/// Restore a home directory from a backup
+///
+/// Make sure first that the previous machine can never start again. The home directory must not
+/// contain settings, keys or state.
+///
+/// A cosigner in a cluster gets an empty signing state and recovers it from its peers when it
+/// starts. Restore one cosigner at a time. This command asks the peers whether the backup is
+/// obsolete, and prints the next steps if it is.
+///
+/// A standalone signer has no peers to recover from. For each chain, set --state-height to a height
+/// that the chain has not reached, or use --state-later.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner restore --home /var/lib/cosigner cosigner-1.backup
+  cosigner restore --home /var/lib/cosigner signer.backup --state-height 21000010
+  cosigner restore --home /var/lib/cosigner signer.backup --state-height cosmoshub-4=21000010 --state-later
+
+Exit codes: 0 restored; 1 disk error; 2 wrong file or passphrase, or a height is missing; 3 the home
+directory is in use, or you did not confirm. With codes 2 and 3, nothing is written.")]
+pub(in crate::cli) struct Args {
+    /// Read this file, written by `cosigner backup`
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Sign nothing at or below this height (standalone signer only). Give one per chain, and use a
+    /// height that the chain has not reached
+    #[arg(long = "state-height", value_name = "[CHAIN=]H", value_parser = chain_height)]
+    state_heights: Vec<(Option<ChainId>, Height)>,
+    /// Stage keys that have no --state-height until `cosigner begin` (standalone signer only). Use
+    /// this if another signer is now signing for the chain
+    #[arg(long)]
+    state_later: bool,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+}
+
+fn chain_height(text: &str) -> Result<(Option<ChainId>, Height), String> {
+    match text.rsplit_once('=') {
+        Some((chain, at)) => {
+            Ok((Some(chain_id(chain).map_err(|error| error.to_string())?), parse_height(at)?))
+        }
+        None => Ok((None, parse_height(text)?)),
+    }
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    check_home_unused(home)?;
+    let (manifest, entries) = read(args)?;
+    let watermarks = match &manifest.standalone_keys {
+        Some(keys) => first_watermarks(keys, args)?,
+        None if args.state_later || !args.state_heights.is_empty() => {
+            return Err(Failure::usage(
+                "this backup is from a cosigner in a cluster, which recovers its state from its \
+                 peers. Omit --state-height and --state-later",
+            ));
+        }
+        None => Vec::new(),
+    };
+
+    let question = match manifest.standalone_keys {
+        Some(_) => {
+            "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
+             machine is permanently stopped.\n  - Every other signer of a chain that you gave a \
+             --state-height is permanently stopped."
+        }
+        None => {
+            "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
+             machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back."
+        }
+    };
+    confirm(
+        format_args!("{question}\nAre both true? Type {CONFIRMATION_WORD} to confirm: "),
+        CONFIRMATION_WORD,
+    )?;
+    write_home(home, &manifest.record, &entries, &watermarks)?;
+
+    let settings = home.settings(&Overrides::default())?;
+    external_requirements(home, &settings)
+        .iter()
+        .for_each(|item| note(format_args!("The settings also need {item}")));
+
+    let next_step = match &settings.node {
+        Some(node) => next_step_of_member(home, node, &manifest.record.inventory),
+        None => next_step_of_standalone(&watermarks),
+    };
+    give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
+    print(&next_step)
+}
+
+fn read(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
+    let invalid = |error: &dyn std::fmt::Display| {
+        Failure::usage(format!("{}: {error}. Nothing was written", args.file.display()))
+    };
+    let file = File::open(&args.file).and_then(|file| read_up_to(file, MAX_BACKUP_BYTES));
+    let file = file
+        .map_err(|error| invalid(&error))?
+        .ok_or_else(|| invalid(&BackupFileError::NotABackup))?;
+
+    let sealed = SealedBackup::parse(&file).map_err(|error| invalid(&error))?;
+    let entries =
+        sealed.open(&args.passphrase.read_existing()?).map_err(|error| invalid(&error))?;
+
+    let manifest = entries.iter().find(|entry| entry.kind == EntryKind::Manifest);
+    let manifest = manifest.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+    match manifest.filter(|_| files(&entries).all(|(name, _)| is_restorable(name))) {
+        Some(manifest) => Ok((manifest, entries)),
+        None => Err(invalid(&BackupFileError::Damaged)),
+    }
+}
+
+fn files(entries: &[BackupEntry]) -> impl Iterator<Item = (&Path, &[u8])> {
+    let files = entries.iter().filter(|entry| entry.kind == EntryKind::File);
+    files.map(|entry| (Path::new(OsStr::from_bytes(&entry.name)), entry.value.as_slice()))
+}
+
+/// Builds the initial watermarks of a standalone signer. Every chain needs an explicit height or
+/// `--state-later` from the operator (I2).
+fn first_watermarks(
+    keys: &BTreeMap<ChainId, [u8; 32]>,
+    args: &Args,
+) -> Result<Vec<(ChainId, KeyId, Record)>, Failure> {
+    let names = || keys.keys().map(ChainId::as_str).collect::<Vec<_>>().join(", ");
+    let only = keys.keys().next().filter(|_| keys.len() == 1);
+
+    let mut heights = BTreeMap::new();
+    for (chain, height) in &args.state_heights {
+        let chain = chain.as_ref().or(only).filter(|chain| keys.contains_key(*chain));
+        let chain = chain.ok_or_else(|| {
+            Failure::usage(format!(
+                "use --state-height CHAIN=H, where CHAIN is one of the chains in the backup: {}",
+                names()
+            ))
+        })?;
+        if heights.insert(chain, *height).is_some() {
+            return Err(Failure::usage(format!("--state-height is given twice for chain {chain}")));
+        }
+    }
+
+    let watermark = |(chain, key): (&ChainId, &[u8; 32])| {
+        let record = match heights.get(chain) {
+            Some(height) => Record::floor(*height, now()),
+            None if args.state_later => Record::staged(now()),
+            None => {
+                return Err(Failure::usage(format!(
+                    "a backup contains no signing state. Add --state-height {chain}=H with a \
+                     height that the chain has not reached, or add --state-later. Nothing was \
+                     written"
+                )));
+            }
+        };
+        Ok((chain.clone(), KeyId::from_bytes(*key), record))
+    };
+    keys.iter().map(watermark).collect()
+}
+
+/// Writes the complete home directory, or nothing.
+fn write_home(
+    home: &Home,
+    record: &BackupRecord,
+    entries: &[BackupEntry],
+    watermarks: &[(ChainId, KeyId, Record)],
+) -> Result<(), Failure> {
+    let out = StagedOutput::create(home.root())?;
+    let unfinished = Home::new(&out.unfinished);
+    let mut names = BTreeSet::from(["state".to_owned(), BackupRecord::FILE_NAME.to_owned()]);
+
+    for (name, content) in files(entries) {
+        let path = unfinished.root().join(name);
+        path.parent()
+            .map_or(Ok(()), fs::create_dir_all)
+            .map_err(Failure::could_not("create the directory for", &path))?;
+        write_file(&path, content)?;
+        names.extend(name.iter().next().map(|first| first.to_string_lossy().into_owned()));
+    }
+    record.write(&unfinished).map_err(Failure::could_not("write to", unfinished.root()))?;
+
+    match unfinished.settings(&Overrides::default())?.node {
+        Some(node) => {
+            let listed =
+                unfinished.cluster()?.members().get(&node.id).map(|member| member.certificate);
+            let certificate = listed.ok_or_else(|| {
+                Failure::usage(format!("the backup's cluster.toml has no cosigner {}", node.id))
+            })?;
+            StoredKeys::restore(&unfinished.keys(), entries).map_err(Failure::failed)?;
+            write_empty_state(&unfinished, node.id, certificate, now())?;
+            names.insert("keys".to_owned());
+        }
+        None => write_standalone_state(&unfinished, watermarks)?,
+    }
+
+    check_absent(names.iter().map(|name| home.root().join(name)), "--home")?;
+    // `cosigner.toml` comes last, because it marks the home directory as complete.
+    let mut names = Vec::from_iter(names);
+    names.sort_by_key(|name| name == "cosigner.toml");
+    out.finish(&names)
+}
+
+fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
+    let line = |(chain, _, record): &(ChainId, KeyId, Record)| match record
+        .hrs()
+        .filter(|_| !record.is_staged())
+    {
+        Some(hrs) => format!("chain {chain}: heights above {} will be signed\n", hrs.height),
+        None => format!(
+            "chain {chain}: staged; activate it with `cosigner begin --chain-id {chain} --from-chain`\n"
+        ),
+    };
+
+    let lines: String = watermarks.iter().map(line).collect();
+    format!(
+        "{lines}Restored. The backup does not include ceilings, or chains that were added after it \
+         was made.\n\
+         Start the cosigner: systemctl enable --now cosigner\n"
+    )
+}
+
+fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) -> String {
+    const START: &str =
+        "Start it to recover its state from its peers: systemctl enable --now cosigner";
+    let me = node.id;
+
+    match compare_with_peers(home, node, inventory) {
+        Ok(None) => format!("Cosigner {me} is restored, and the backup is current. {START}\n"),
+        Ok(Some(changes)) => format!(
+            "WARNING: cosigner {me} is restored, but the backup is OBSOLETE. Since it was made, \
+             {changes}.\n\
+             To continue, {}.\n",
+            changes.remedy(me.get())
+        ),
+        Err(Failure { message, .. }) => format!(
+            "Cosigner {me} is restored. Could not check whether the backup is current: {message}.\n\
+             {START}\n\
+             Then check `cosigner status`.\n"
+        ),
+    }
+}
+
+/// Asks the peers what has changed in the cluster since the backup was made.
+fn compare_with_peers(
+    home: &Home,
+    node: &NodeSettings,
+    inventory: &Inventory,
+) -> Result<Option<InventoryChanges>, Failure> {
+    let known = known_members(home)?
+        .ok_or_else(|| Failure::failed("the home directory has no member list"))?;
+    let identity = match read_certificate_key(&home.certificate_key()).map_err(Failure::failed)? {
+        Some(renewed) => renewed,
+        None => {
+            let saved = open_keys(home, node)?.identity().map_err(Failure::failed)?;
+            Identity::from_bytes(&saved).map_err(Failure::failed)?
+        }
+    };
+
+    let answers = ask_statuses(&known, &identity).map_err(Failure::failed)?;
+
+    let mut members = answers.iter().flatten().flat_map(|status| &status.members);
+    if members.any(|member| member.id == node.id.get() && member.connected) {
+        note(format_args!(
+            "WARNING: cosigner {} is still running elsewhere. Stop that instance permanently \
+             before you start the restored cosigner.",
+            node.id
+        ));
+    }
+
+    let peers: Vec<&Inventory> =
+        answers.iter().flatten().filter_map(|status| status.inventory.as_ref()).collect();
+    // The peers refuse a certificate that has since been rotated, or that belongs to a replaced or
+    // removed member.
+    let is_refused = answers
+        .iter()
+        .any(|answer| matches!(answer, Err(Some(Refusal::FormerThere | Refusal::UnknownThere(_)))));
+    match peers.iter().find_map(|peer| peer.changes_since(inventory)) {
+        Some(changes) => Ok(Some(changes)),
+        None if is_refused => {
+            Ok(Some(InventoryChanges { certificates: true, ..InventoryChanges::default() }))
+        }
+        None if peers.is_empty() => Err(Failure::failed(
+            "the other cosigners are unreachable or are running an older release",
+        )),
+        None => Ok(None),
+    }
+}

@@ -1,0 +1,166 @@
+//! Adds a chain to a running cosigner, for `share import` and `init --join`.
+//!
+//! The members adopt the key once each has received it from its own operator (`custody`). They then
+//! restart with it, one at a time.
+
+use crate::cli::membership::reshare::run_share_request;
+use crate::cli::state::describe_hrs;
+use crate::cli::{Failure, note};
+use crate::config::{Overrides, with_tables};
+use crate::custody::{ImportExtras, LastSigned, SigningHistory};
+use crate::home::{Home, HomeError, KnownMembers, known_members};
+use crate::node::{ControlRequest, CreatedShares, Shard};
+use crate::types::{ChainId, PublicKey};
+use crate::watermark::{Record, peek};
+
+/// The message for an import on any cosigner but the last.
+pub(in crate::cli) const IMPORT_PENDING: &str = "Import accepted. The shares are created after the import on the last cosigner.\n\
+     Until then, the import is held only in memory. Repeat it if this cosigner restarts or \
+     reloads.\n";
+
+/// A member whose cosigner is running.
+pub(in crate::cli) struct RunningMember<'h> {
+    home: &'h Home,
+    pub(in crate::cli) known: KnownMembers,
+}
+
+/// The key of a chain that is being added.
+pub(in crate::cli) struct NewChainKey<'k> {
+    pub(in crate::cli) chain: &'k ChainId,
+    pub(in crate::cli) public_key: &'k PublicKey,
+    /// The initial watermark. `None` if the state files record no signature.
+    pub(in crate::cli) first: Option<&'k Record>,
+    /// The tables to append to `cosigner.toml`, or `None` for the defaults.
+    pub(in crate::cli) tables: Option<&'k str>,
+}
+
+impl<'h> RunningMember<'h> {
+    /// Returns `None` if no cosigner is running in `home`, or if it is a standalone signer.
+    pub(in crate::cli) fn from_home(home: &'h Home) -> Result<Option<Self>, Failure> {
+        if !home.control_socket().exists() || !matches!(home.lock(), Err(HomeError::InUse { .. })) {
+            return Ok(None);
+        }
+        Ok(known_members(home)?.map(|known| Self { home, known }))
+    }
+
+    /// Sends the shard to the running cosigner. Returns the key if all members now have their
+    /// shards.
+    pub(in crate::cli) fn submit(
+        &self,
+        key: &NewChainKey<'_>,
+        shard: Shard,
+    ) -> Result<Option<CreatedShares>, Failure> {
+        self.check_settings(key)?;
+        self.check_covered(key)?;
+
+        let last =
+            key.first.and_then(Record::mark).map(|mark| LastSigned::from_mark(key.chain, mark));
+        let shard = match key.tables {
+            Some(tables) => shard.with_extras(ImportExtras { tables: tables.to_owned(), last }),
+            None => shard,
+        };
+
+        let is_staged = key.first.is_some_and(Record::is_staged);
+        let after_failure = if is_staged && !self.may_sign(key) {
+            "The cosigners will not sign with this key before `cosigner begin`, unless an \
+                 earlier run provided its state. Fix the problem, then run the same command again"
+        } else {
+            "The cosigners may start signing with this key at any time, so keep the old signer \
+                 stopped. Fix the problem, then run the same command again"
+        };
+
+        let made =
+            run_share_request(self.home, &ControlRequest::AdoptShard(shard), after_failure)?.pop();
+        if made.is_some() && is_staged {
+            note(format_args!(
+                "the key is staged. When you are ready for the cutover, stop the old signer \
+                 permanently and run `cosigner begin`"
+            ));
+        }
+        Ok(made)
+    }
+
+    /// Whether an earlier run may have activated the key by providing its state.
+    fn may_sign(&self, key: &NewChainKey<'_>) -> bool {
+        let stored = peek(&self.home.watermarks(), key.chain, &key.public_key.id());
+        stored.is_ok_and(|file| !file.record.is_staged())
+    }
+
+    /// Checks that the cosigner will still be able to start once the chain is added.
+    fn check_settings(&self, key: &NewChainKey<'_>) -> Result<(), Failure> {
+        let chain = key.chain;
+        let text = self.home.settings_text()?;
+        let settings = self.home.settings_in(&text, &Overrides::default())?;
+        let serves = |listed: &ChainId| settings.chains.iter().any(|served| served.id == *listed);
+        crate::cli::keys::add_chain::check_unused(
+            self.home.root(),
+            &self.known.cluster,
+            serves,
+            chain,
+            key.public_key,
+        )?;
+
+        let Some(tables) = key.tables.filter(|_| !serves(chain)) else { return Ok(()) };
+        let next = self.home.settings_in(&with_tables(&text, tables), &Overrides::default());
+        next.map(drop).map_err(|error| crate::cli::keys::add_chain::would_be_invalid(chain, &error))
+    }
+
+    /// Refuses a state that the cluster's existing watermark for this key does not cover. Adding a
+    /// listed key leaves its watermark unchanged, so a higher state would be lost.
+    fn check_covered(&self, key: &NewChainKey<'_>) -> Result<(), Failure> {
+        let chain = key.chain;
+        let Some(listed) = self.known.cluster.keys().get(chain) else { return Ok(()) };
+        if listed.public_key != *key.public_key {
+            return Err(Failure::refused(format!(
+                "the member list has a different key for chain {chain}. If the validator has a new \
+                 key, first remove the chain with `cosigner chain remove --chain-id {chain}`. \
+                 Then, one cosigner at a time, stop the cosigner, run `cosigner member drop-key \
+                 {chain}`, and start it again"
+            )));
+        }
+
+        let recorded = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
+        let given = key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
+        match (given == SigningHistory::ToldLater, recorded.is_staged()) {
+            (true, true) => return Ok(()),
+            (false, false)
+                if given <= SigningHistory::from_record(&recorded)
+                    && recorded.state().is_active() =>
+            {
+                return Ok(());
+            }
+            (false, false) => {}
+            (is_state_later, _) => {
+                let advice = match is_state_later {
+                    true if !recorded.state().is_active() => {
+                        "the key was handed over. To take it back, stop the other signer \
+                         permanently and pass its final state to `cosigner begin`"
+                    }
+                    true => {
+                        "the key is active, so no other signer may use it. Run `cosigner state \
+                         show` to see its watermark"
+                    }
+                    false => {
+                        "the key is staged. To activate it, pass the old signer's final state \
+                        to `cosigner begin`"
+                    }
+                };
+                return Err(Failure::refused(format!(
+                    "this cluster already has the key of chain {chain}, and {advice}. Nothing was \
+                     changed"
+                )));
+            }
+        }
+
+        Err(Failure::refused(format!(
+            "this cluster already has the key of chain {chain}, and another signer may have used \
+             it since (provided: {}; recorded: {}). Nothing was changed. Stop the other signer \
+             permanently and stop all cosigners. On each cosigner, run `cosigner state import \
+             --chain-id {chain}` with the other signer's state files, or `cosigner state raise` \
+             with a height that the chain has not reached. Put the [[chain]] and [[validator]] \
+             tables back into cosigner.toml if they are missing. Then start the cosigners",
+            describe_hrs(key.first.and_then(Record::hrs)),
+            describe_hrs(recorded.hrs()),
+        )))
+    }
+}

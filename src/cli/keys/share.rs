@@ -1,0 +1,71 @@
+//! The `share` commands. `export` and `import` move one chain's share between machines, and
+//! `combine` reconstructs the whole key.
+
+mod combine;
+mod export;
+mod horcrux;
+mod import;
+pub(in crate::cli) mod passphrase;
+
+use std::io;
+use std::path::Path;
+
+use crate::fs::{sync_directory_of, write_new};
+use crate::home::Home;
+use crate::keystore::ShareFileError;
+
+use crate::cli::common::failure::{Exit, Failure};
+pub(in crate::cli) use passphrase::PassphraseArgs;
+
+/// Import or export a chain's share, or combine shares into the whole key
+#[derive(Debug, clap::Subcommand)]
+#[command(after_help = "\
+Example:
+  cosigner share import --home /var/lib/cosigner cosigner-1.share
+
+Share files are written by `cosigner split-key --members` and `cosigner share export`.")]
+pub(in crate::cli) enum ShareCommand {
+    Import(import::Args),
+    Export(export::Args),
+    Combine(combine::Args),
+}
+
+pub(in crate::cli) fn run(home: &Home, command: &ShareCommand) -> Result<(), Failure> {
+    match command {
+        ShareCommand::Import(args) => import::run(home, args),
+        ShareCommand::Export(args) => export::run(home, args),
+        ShareCommand::Combine(args) => combine::run(args),
+    }
+}
+
+/// Builds the failure for a share file that cannot be opened or created.
+fn share_file_failure(path: &Path, error: &ShareFileError) -> Failure {
+    let exit = match error {
+        ShareFileError::NotAShareFile | ShareFileError::Version | ShareFileError::AsText => {
+            Exit::Usage
+        }
+        ShareFileError::Randomness(_) | ShareFileError::Derive(_) => Exit::Failed,
+        ShareFileError::Damaged
+        | ShareFileError::Passphrase
+        | ShareFileError::Short(_)
+        | ShareFileError::TooLong => Exit::Refused,
+    };
+    Failure::new(exit, format!("{}: {error}", path.display()))
+}
+
+/// Writes a private file durably. It never overwrites an existing file.
+fn write_secret(path: &Path, content: &[u8]) -> Result<(), Failure> {
+    write_new(path, content).and_then(|()| sync_directory_of(path)).map_err(|error| {
+        match error.kind() {
+            io::ErrorKind::AlreadyExists => already_exists_failure(path),
+            _ => Failure::could_not("write", path)(error),
+        }
+    })
+}
+
+fn already_exists_failure(path: &Path) -> Failure {
+    Failure::refused(format!(
+        "{} already exists, and secrets are never overwritten. Choose a different --out",
+        path.display()
+    ))
+}

@@ -1,0 +1,168 @@
+//! `share export`: writes this cosigner's share to an encrypted file, or as a Horcrux shard.
+
+use std::path::PathBuf;
+
+use super::horcrux::{self, Program};
+use super::{PassphraseArgs, already_exists_failure, share_file_failure, write_secret};
+use crate::cli::Failure;
+use crate::cli::address::chain_id;
+use crate::cli::keys::add_chain::LockedHome;
+use crate::cli::state::{hand_over, open_current};
+use crate::home::{Home, lock_state};
+use crate::keystore::{ShareContent, ShareHead, seal_share};
+use crate::types::ChainId;
+use crate::watermark::peek;
+
+/// Export this cosigner's share of a key to a passphrase-protected file
+///
+/// Use this to move a share to another machine of the same cosigner. The destination must have this
+/// cosigner's identity in keys/. The file does not contain the watermark, because an outdated
+/// watermark must never be restored.
+///
+/// To migrate to Horcrux, run this with `--to horcrux` on every cosigner. It writes an unencrypted
+/// Horcrux shard and marks the chain as handed over, as `cosigner state export` does.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner share export --home /var/lib/cosigner --chain-id osmosis-1 --out osmosis-1.share
+  cosigner share export --home /var/lib/cosigner --chain-id osmosis-1 --to horcrux
+
+Stop the cosigner first. Anyone who has the file and its passphrase has the share.")]
+pub(in crate::cli) struct Args {
+    /// Chain ID
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: ChainId,
+    /// The file to write; never overwritten [default with `--to horcrux`: CHAIN_shard.json]
+    #[arg(long, value_name = "FILE", required_unless_present = "to")]
+    out: Option<PathBuf>,
+    /// Write the share in another signer's format
+    #[arg(long, value_name = "PROGRAM")]
+    to: Option<Program>,
+    /// With `--to`, confirm that this disk was never restored, copied or rolled back, if nothing
+    /// proves that it is current
+    #[arg(long, requires = "to")]
+    disk_is_never_restored: bool,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let chain = &args.chain_id;
+    if args.to.is_none() {
+        return export_encrypted(home, args, chain);
+    }
+
+    // Check the share and the output path first, so that a refusal does not hand the chain over.
+    let (taken, out) = prepare(home, args, chain)?;
+    taken.list.keys().get(chain).map_or(Ok(()), horcrux::check_compatible)?;
+    let held = taken.keystore.keys(&taken.list, [chain])?;
+    let held = held.get(chain).ok_or_else(|| no_share(chain, ""))?;
+    let me = taken.me;
+    let record = peek(&home.watermarks(), chain, &held.public_key.id())?.record;
+    drop(taken);
+
+    // Horcrux signs with this share next, so record the handover before the shard is written.
+    let taken = lock_state(home)?;
+    if let Some(key) = taken.keys.get(chain) {
+        let disk = open_current(home, &taken, chain, args.disk_is_never_restored)?;
+        hand_over(home, disk, chain, key)?;
+    }
+
+    horcrux::export(me, chain, held, &record, &out)
+}
+
+fn output_path(args: &Args, chain: &ChainId) -> PathBuf {
+    args.out.clone().unwrap_or_else(|| format!("{chain}_shard.json").into())
+}
+
+fn no_share(chain: &ChainId, detail: &str) -> Failure {
+    Failure::usage(format!("this home directory has no share to export for chain {chain}{detail}"))
+}
+
+/// Locks the home directory and checks that it has a share for the chain. Also returns the output
+/// path, which must not exist.
+fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(LockedHome, PathBuf), Failure> {
+    let taken = LockedHome::lock(home.root())?;
+    let listed = taken.list.keys().get(chain);
+    let listed =
+        listed.ok_or_else(|| no_share(chain, ": cluster.toml does not list this chain"))?;
+    if listed.threshold.is_none() {
+        return Err(no_share(chain, ": it uses a whole key. See cosigner.toml for its location"));
+    }
+    if !taken.keystore.has_share(chain)? {
+        return Err(no_share(chain, ""));
+    }
+
+    let out = output_path(args, chain);
+    if out.symlink_metadata().is_ok() {
+        return Err(already_exists_failure(&out));
+    }
+    Ok((taken, out))
+}
+
+fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
+    let (taken, out) = prepare(home, args, chain)?;
+    let no_share = |detail| no_share(chain, detail);
+    let settings = chain_tables(&taken, chain).ok_or_else(|| {
+        no_share(
+            ": cosigner.toml has no [[chain]] table for it. Restore that table first, because it \
+             is exported with the share",
+        )
+    })?;
+    let held = taken.keystore.keys(&taken.list, [chain])?;
+    let held = held.get(chain).ok_or_else(|| no_share(""))?;
+
+    let passphrase = args.passphrase.read_new()?;
+    let head = ShareHead {
+        member: taken.me,
+        members: taken.list.members_hash(),
+        serial: taken.list.serial(),
+        chain: chain.clone(),
+    };
+    let content = ShareContent {
+        share: held.share.to_bytes(),
+        floor: Vec::new(),
+        list: taken.list_text.clone(),
+        settings,
+    };
+    let file = seal_share(&head, &content, &passphrase)
+        .map_err(|error| share_file_failure(&out, &error))?;
+    write_secret(&out, &file)?;
+
+    crate::cli::print(&format!(
+        "Wrote the share of cosigner {} for chain {chain} to {}.\n\
+         On the other machine, stop the cosigner and run:\n    \
+         cosigner share import {} --state-height H\n\
+         H is a height that the chain has not reached. Only one machine may ever run as \
+         cosigner {}.\n",
+        taken.me,
+        out.display(),
+        out.display(),
+        taken.me
+    ))
+}
+
+/// Returns the chain's `[[chain]]` and `[[validator]]` tables from `cosigner.toml`.
+fn chain_tables(home: &LockedHome, chain: &ChainId) -> Option<String> {
+    let mut file: toml::Table = home.settings_text().parse().ok()?;
+    let mut take_tables = |table: &str, key: &str| -> Vec<toml::Value> {
+        let Some(toml::Value::Array(all)) = file.remove(table) else { return Vec::new() };
+        let is_for_chain = |entry: &toml::Value| {
+            entry.get(key).and_then(toml::Value::as_str) == Some(chain.as_str())
+        };
+        all.into_iter().filter(is_for_chain).collect()
+    };
+
+    let chains = take_tables("chain", "id");
+    let validators = take_tables("validator", "chain_id");
+    if chains.is_empty() {
+        return None;
+    }
+
+    let mut tables = toml::Table::new();
+    tables.insert("chain".to_owned(), chains.into());
+    if !validators.is_empty() {
+        tables.insert("validator".to_owned(), validators.into());
+    }
+    toml::to_string(&tables).ok()
+}

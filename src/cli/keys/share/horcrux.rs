@@ -1,0 +1,205 @@
+//! Imports and exports Horcrux shards. A shard is the same kind of share as ours, in plaintext.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::write_secret;
+use crate::cli::address::describe;
+use crate::cli::common::values::now;
+use crate::cli::keys::bring_key::{IMPORT_PENDING, NewChainKey, RunningMember};
+use crate::cli::keys::keygen::next_steps;
+use crate::cli::membership::reshare::describe_shares;
+use crate::cli::state::{read_state_file, stale_export_warning};
+use crate::cli::{Failure, common::network};
+use crate::config::{NewChain, default_prefix};
+use crate::custody::SigningHistory;
+use crate::fs::read_text;
+use crate::home::Home;
+use crate::key_share::KeyShare;
+use crate::keystore::HeldShare;
+use crate::node::Shard;
+use crate::rpc::RpcUrls;
+use crate::types::{Algorithm, ChainId, ClusterKey, MemberId, PublicKey};
+use crate::watermark::{Dialect, Mark, Record, highest};
+
+/// A program whose shards are shares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Program {
+    /// A Horcrux v3 shard, `CHAIN_shard.json`.
+    Horcrux,
+}
+
+/// The contents of `CHAIN_shard.json`. The fields are borrowed, so that no unwiped copy of the
+/// secret is left in memory.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ShardFile<'t> {
+    /// Base64 of [`PROTOBUF_PREFIX`] or [`AMINO_PREFIX`], followed by the public key.
+    pub_key: &'t str,
+    /// Base64 of a little-endian scalar.
+    private_shard: &'t str,
+    id: u64,
+}
+
+/// The tag and length of the `ed25519` field of `tendermint.crypto.PublicKey`.
+const PROTOBUF_PREFIX: [u8; 2] = [0x0a, 32];
+/// Amino's type prefix and length, which older shards use.
+const AMINO_PREFIX: [u8; 5] = [0x16, 0x24, 0xde, 0x64, 32];
+
+/// The arguments of `share import --from horcrux`.
+pub(super) struct Import<'a> {
+    pub(super) file: &'a Path,
+    pub(super) chain: &'a ChainId,
+    pub(super) threshold: u16,
+    pub(super) state_files: &'a [PathBuf],
+    /// The record from `--state-height` or `--state-later`, which replaces the state files.
+    pub(super) given: Option<Record>,
+    pub(super) rpc: Option<RpcUrls>,
+}
+
+impl Import<'_> {
+    pub(super) fn run(&self, home: &Home) -> Result<(), Failure> {
+        network::check_supported(self.chain)?;
+        let (member, public_key, share) = read_shard(self.file)?;
+        network::warn_of_algorithm(self.chain, public_key.algorithm());
+
+        let chain = self.chain;
+        let first = self.first_record(home, &public_key)?;
+        let shard = Shard::new(
+            chain,
+            member,
+            self.threshold,
+            &public_key,
+            &share,
+            first.as_ref().map(SigningHistory::from_record),
+        );
+
+        let running = RunningMember::from_home(home)?;
+        let running = running.ok_or_else(|| {
+            Failure::failed(
+                "no cosigner of a cluster is running with this home directory. Start the \
+                 cosigner, then import the shard",
+            )
+        })?;
+
+        let tables = self
+            .rpc
+            .clone()
+            .map(|urls| NewChain { rpc: Some(urls), ..NewChain::split(chain) }.render());
+        let tables = tables.as_ref().map(|tables| tables.as_str());
+        let new = NewChainKey { chain, public_key: &public_key, first: first.as_ref(), tables };
+        let Some(made) = running.submit(&new, shard)? else {
+            return crate::cli::print(IMPORT_PENDING);
+        };
+
+        crate::cli::print(&format!(
+            "{}{}{}Then destroy the Horcrux shards and their backups. A threshold of them can \
+             still reconstruct the key.\n",
+            describe_shares(&made),
+            describe(&public_key, &default_prefix(chain)) + &network::required_setting_lines(chain),
+            next_steps(&made.chain)
+        ))
+    }
+
+    /// Returns the initial watermark, which covers everything that Horcrux may have signed. Returns
+    /// `None` if no record was given and the state files show no signature.
+    fn first_record(&self, home: &Home, key: &PublicKey) -> Result<Option<Record>, Failure> {
+        let hint = "To continue without the files, use `--state-height H` with a height a few \
+                         blocks above the chain's latest block";
+        let read =
+            |path: &PathBuf| read_state_file(home, path, Dialect::Horcrux, self.chain, key, hint);
+        let marks: Vec<Option<Mark>> =
+            self.state_files.iter().map(read).collect::<Result<_, _>>()?;
+        Ok(self.given.clone().or_else(|| Some(Record::at_mark(highest(marks)?, now()))))
+    }
+}
+
+fn read_shard(path: &Path) -> Result<(MemberId, PublicKey, KeyShare), Failure> {
+    let text = read_text(path).map_err(Failure::could_not("read", path))?;
+    // Discard the parser's errors, because they could quote the secret.
+    let not_a_shard = || {
+        Failure::usage(format!(
+            "{}: not a Horcrux shard. Expected a CHAIN_shard.json with pubKey, privateShard and \
+             id. If this is a share.json from Horcrux v2, run `horcrux config migrate` first",
+            path.display()
+        ))
+    };
+
+    let file: ShardFile<'_> = serde_json::from_str(&text).map_err(|_| not_a_shard())?;
+    let public_key = BASE64.decode(file.pub_key).map_err(|_| not_a_shard())?;
+    let bytes = public_key
+        .strip_prefix(&PROTOBUF_PREFIX)
+        .or_else(|| public_key.strip_prefix(&AMINO_PREFIX));
+    let bytes = bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(not_a_shard)?;
+    let share = BASE64.decode(file.private_shard).map(Zeroizing::new).map_err(|_| not_a_shard())?;
+    let share = share.as_slice().try_into().map_err(|_| not_a_shard())?;
+
+    let refused = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
+    let share = KeyShare::from_bytes(Algorithm::Ed25519, share)
+        .map_err(|error| refused(error.to_string()))?;
+    let member = MemberId::new(file.id).map_err(|error| refused(error.to_string()))?;
+    Ok((member, PublicKey::ed25519(bytes), share))
+}
+
+/// Refuses what Horcrux cannot use: a key that is not Ed25519, or member IDs that are not 1 to n.
+pub(super) fn check_compatible(listed: &ClusterKey) -> Result<(), Failure> {
+    let algorithm = listed.public_key.algorithm();
+    if algorithm != Algorithm::Ed25519 {
+        return Err(Failure::refused(format!(
+            "Horcrux supports only ed25519 keys, but this key is {algorithm}. Nothing was written"
+        )));
+    }
+
+    let holders: Vec<u16> = listed.verifying_shares.keys().map(|member| member.get()).collect();
+    if (1..).zip(&holders).all(|(number, holder)| number == *holder) {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "Horcrux needs consecutive IDs starting at 1, but the shares of chain {} belong to member \
+         IDs {holders:?}. Use `cosigner propose` to remove the cosigners above the gap, then to \
+         add new cosigners. They get the IDs after the highest remaining ID. Nothing was written",
+        listed.chain
+    )))
+}
+
+/// Writes this cosigner's share as a Horcrux shard.
+pub(super) fn export(
+    me: MemberId,
+    chain: &ChainId,
+    held: &HeldShare,
+    record: &Record,
+    out: &Path,
+) -> Result<(), Failure> {
+    let share = held.share.to_bytes();
+    let pub_key = BASE64.encode([PROTOBUF_PREFIX.as_slice(), held.public_key.as_bytes()].concat());
+    let private_shard = Zeroizing::new(BASE64.encode(share.as_slice()));
+    let id = me.get().into();
+    let file = ShardFile { pub_key: &pub_key, private_shard: &private_shard, id };
+    // Serializing strings and integers cannot fail.
+    let text = Zeroizing::new(serde_json::to_vec(&file).unwrap_or_default());
+
+    // Horcrux signs at the height that its state is set to, so report the height above the
+    // watermark.
+    let next = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
+    write_secret(out, &text)?;
+    crate::cli::print(&format!(
+        "Wrote the share of cosigner {me} for chain {chain} to {out}, in plaintext. Any {t} such \
+         files from different cosigners can reconstruct the key.\n\
+         All files must have the same share generation, and this file has generation \
+         {generation}. Do not run `cosigner reshare` between the exports.\n\
+         Before you start any Horcrux instance:\n\
+         1. Stop and disable all cosigners. They do not know what Horcrux signs, so running both \
+         causes a double sign.\n\
+         2. Set the state of every Horcrux instance to the highest height that any cosigner's \
+         export reports. This cosigner reports {next}:\n    horcrux state set {chain} {next}\n\
+         {warning}",
+        warning = stale_export_warning(record),
+        out = out.display(),
+        t = held.threshold.t(),
+        generation = held.generation,
+    ))
+}

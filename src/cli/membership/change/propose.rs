@@ -1,0 +1,158 @@
+//! `propose`: builds a membership change, threshold change or certificate rotation, and approves it
+//! on this cosigner.
+
+use super::approve::{Answers, approve};
+use super::members;
+use crate::cli::common::failure::Exit;
+use crate::cli::membership::certificate::next_or_new;
+use crate::cli::membership::member::{JoinRequest, parse_join_requests, read_arguments};
+use crate::cli::run::leader::member;
+use crate::cli::{Failure, note, print};
+use crate::custody::{Change, Machine, Role};
+use crate::fs::remove_secret;
+use crate::home::{Home, KnownMembers, MemberChange, NewMember};
+use crate::node::{check_change, list_for, roster_of};
+use crate::types::{Cluster, MemberId};
+
+/// Propose a membership change, a new threshold or a certificate rotation
+///
+/// Run this on one cosigner, then run `cosigner approve` on the others. Both commands ask for the
+/// same confirmation. Signing continues throughout, and no manual restart is needed. All remaining
+/// cosigners must be online and on a current release.
+///
+/// To add or replace a cosigner, first run `cosigner invite` here and `cosigner join` on the new
+/// machine. `cosigner join` prints the join request (`line`) to pass to --add or --replace.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "\
+Examples:
+  cosigner propose --home /var/lib/cosigner --add '10.0.0.14:2222 sha256:7d2c…' --add '10.0.0.15:2222 sha256:91ab…'
+  cosigner propose --remove 4 --remove 5
+  cosigner propose --replace '3=10.0.0.13:2222 sha256:03fe…'     replace the lost cosigner 3
+  cosigner propose --threshold 4
+  cosigner propose --certificate
+
+Exit codes: 0 proposed; 1 the cosigner is not running; 2 the change is not possible;
+3 a verification code is wrong, or you answered no.",
+    group = clap::ArgGroup::new("what").required(true).multiple(true)
+)]
+pub(in crate::cli) struct Args {
+    /// Add a cosigner, given its join request or a file that contains it; may be repeated. New
+    /// member IDs are assigned in address order
+    #[arg(long, value_name = "LINE|FILE", num_args = 1.., group = "what")]
+    add: Vec<String>,
+    /// Remove the cosigner with this member ID; may be repeated
+    #[arg(long, value_name = "ID", value_parser = member, group = "what")]
+    remove: Vec<MemberId>,
+    /// Replace a lost cosigner, given its member ID and the new machine's join request; may be
+    /// repeated
+    #[arg(long, value_name = "ID=LINE", value_parser = replacement, group = "what")]
+    replace: Vec<(MemberId, String)>,
+    /// Set the threshold, which must be more than half of the cosigners [default: unchanged, or the
+    /// smallest majority after adding or removing cosigners]
+    #[arg(long, value_name = "T", group = "what")]
+    threshold: Option<u16>,
+    /// Rotate this cosigner's certificate
+    #[arg(long, group = "what", conflicts_with_all = ["add", "remove", "replace", "threshold"])]
+    certificate: bool,
+    #[command(flatten)]
+    answers: Answers,
+}
+
+fn replacement(text: &str) -> Result<(MemberId, String), String> {
+    let (lost, line) =
+        text.split_once('=').ok_or("expected ID=LINE, as in '3=10.0.0.13:2222 sha256:…'")?;
+    Ok((member(lost)?, line.to_owned()))
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let next_certificate = home.next_certificate_key();
+    let creates_certificate = args.certificate && !next_certificate.exists();
+
+    let proposed = propose(home, args);
+    // Delete the new certificate only after a definite rejection. After any other failure, the
+    // running cosigner may have recorded the approval.
+    let is_rejected = proposed.as_ref().is_err_and(|failure| failure.exit != Exit::Failed);
+    if creates_certificate && is_rejected {
+        remove_secret(&next_certificate)
+            .map_err(Failure::could_not("remove", &next_certificate))?;
+    }
+    proposed
+}
+
+fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
+    let known = members(home)?;
+    home.check_writer().map_err(Failure::refused)?;
+    let list = list_for(home, !args.add.is_empty()).map_err(Failure::usage)?;
+
+    let mut machines = joining_machines(&args.add, &list, &known)?;
+    for (lost, line) in &args.replace {
+        let lines = parse_join_requests(&read_arguments(std::slice::from_ref(line))?)?;
+        machines.extend(lines.iter().map(|line| machine(*lost, Role::Replaces, line)));
+    }
+    if let Some(own) = known.cluster.members().get(&known.me).filter(|_| args.certificate) {
+        let address = own.address.clone();
+        let certificate = next_or_new(home)?.pin();
+        machines.push(Machine { member: known.me, role: Role::Renews, address, certificate });
+    }
+
+    let roster = roster_of(&list, &known.certificates);
+    let leaving = args.remove.iter().copied().collect();
+    let change =
+        Change::new(&list, roster, machines, leaving, args.threshold).map_err(Failure::usage)?;
+    check_change(home, known.me, &known.certificates, &change).map_err(Failure::usage)?;
+    if change.machines.is_empty() && change.leaving.is_empty() && change.has_its_holders(&list) {
+        return Err(Failure::usage("nothing to change: the cluster already matches this proposal"));
+    }
+
+    let own_code = change
+        .machine(known.me)
+        .map(|rotated| change.before.verification_code(&rotated.address, rotated.certificate));
+    note(format_args!("You are proposing this change:"));
+    approve(home, &known, change, &args.answers)?;
+    match own_code {
+        Some(number) => print(&format!("number  {}\n", number.map_err(Failure::failed)?)),
+        None => Ok(()),
+    }
+}
+
+/// Assigns member IDs to the joining machines. The join requests are sorted first, so that the same
+/// command on another member proposes the same change.
+fn joining_machines(
+    given: &[String],
+    list: &Cluster,
+    known: &KnownMembers,
+) -> Result<Vec<Machine>, Failure> {
+    if given.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut lines = parse_join_requests(&read_arguments(given)?)?;
+    lines.sort_by_key(JoinRequest::sort_key);
+    if let Some((line, member)) =
+        lines.iter().find_map(|request| Some((request, list.member_by_pin(request.certificate)?)))
+    {
+        return Err(Failure::usage(format!(
+            "{} is already cosigner {member}. If its addition is still pending, run `cosigner \
+             approve`. If it has no share, run `cosigner reshare --add {member}` on every cosigner",
+            line.address
+        )));
+    }
+
+    let new = lines.iter().map(|request| NewMember {
+        address: request.address.to_string(),
+        certificate: request.certificate,
+    });
+    let extended_list = MemberChange::Add(new.collect())
+        .apply(list, &known.certificates, known.me)
+        .map_err(Failure::usage)?;
+
+    let numbered = |line: &JoinRequest| {
+        Some(machine(extended_list.as_ref()?.member_by_pin(line.certificate)?, Role::Joins, line))
+    };
+    Ok(lines.iter().filter_map(numbered).collect())
+}
+
+fn machine(member: MemberId, role: Role, line: &JoinRequest) -> Machine {
+    Machine { member, role, address: line.address.to_string(), certificate: line.certificate }
+}

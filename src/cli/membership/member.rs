@@ -1,0 +1,303 @@
+//! The `member` commands. `member new` and `member list` set up a cluster with several operators:
+//! each creates its own identity, and sends a join request to the others. The submodules have the
+//! commands that change the member list later.
+
+mod address;
+mod change;
+mod drop_key;
+mod lines;
+mod replace;
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::cli::Failure;
+use crate::cli::address::host_port;
+use crate::cli::provision::{
+    StagedOutput, check_home_unused, cosigners, next_steps, write_file, write_one_member,
+};
+use crate::config::{HostPort, Overrides};
+use crate::fs::{read_text, remove_secret};
+use crate::home::{Home, read_certificate_key};
+use crate::ops::NO_KEY_REMEDY;
+use crate::protocol::Identity;
+use crate::types::{CertificatePin, Cluster, Member, MemberId, Threshold, VerificationCode};
+pub(in crate::cli) use lines::{JoinRequest, parse_join_requests};
+pub(in crate::cli) use replace::listed_cosigner;
+
+/// The most that is read from standard input. The join requests of a cluster are far smaller.
+const MAX_INPUT_BYTES: u64 = 1 << 20;
+
+/// Set up a cluster with several operators, or manage its member list
+///
+/// To set up a cluster, each operator runs `cosigner member new` and sends the resulting join
+/// request to all the others. No operator creates another's identity. Each operator then runs
+/// `cosigner member list` with all join requests. Finally, start the cosigners and give the cluster
+/// a key.
+///
+/// To add, remove or replace a cosigner later, use `cosigner propose` and `cosigner approve`. The
+/// advanced commands are for cases where `propose` cannot be used, because a remaining cosigner is
+/// offline or is running an older release.
+#[derive(Debug, clap::Subcommand)]
+#[command(after_help = "\
+Example:
+  cosigner member new --home /var/lib/cosigner --address 10.0.0.11:2222")]
+pub(in crate::cli) enum MemberCommand {
+    New(NewArgs),
+    List(ListArgs),
+    Add(change::AddArgs),
+    Join(change::JoinArgs),
+    Remove(change::RemoveArgs),
+    Replace(replace::Args),
+    Address(address::Args),
+    DropKey(drop_key::Args),
+}
+
+/// Create a new cosigner's identity and print its join request
+///
+/// Send the join request to all other operators. It contains no secrets. Running this command again
+/// keeps the identity, even with a different address.
+///
+/// To join an existing cluster, use `cosigner join` instead.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  cosigner member new --home /var/lib/cosigner --address 10.0.0.11:2222
+
+Exit codes: 0 done; 1 disk error; 2 bad usage; 3 the home directory is already set up.")]
+pub(in crate::cli) struct NewArgs {
+    /// The address at which the other cosigners can reach this cosigner
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    address: HostPort,
+}
+
+/// Show the member list, or create it from the join requests
+///
+/// Without arguments, shows the member list of this home directory.
+///
+/// To create the list, run this on every cosigner with the same join requests, in any order. Then
+/// compare the verification code (`number`) with the other operators by voice. The codes differ if
+/// a join request was altered in transit.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner member list --home /var/lib/cosigner lines.txt
+  cosigner member list '10.0.0.11:2222 sha256:7d2c…' '10.0.0.12:2222 sha256:91ab…' '10.0.0.13:2222 sha256:03fe…'
+  cosigner member list
+
+Exit codes: 0 done; 1 disk error; 2 the join requests do not form a cluster that includes this
+cosigner; 3 the home directory already has a different member list.")]
+pub(in crate::cli) struct ListArgs {
+    /// The join requests of all cosigners, including this cosigner. Pass them as text, as files, or
+    /// as - for standard input
+    #[arg(value_name = "LINE|FILE")]
+    lines: Vec<String>,
+}
+
+pub(in crate::cli) fn run(home: &Home, command: &MemberCommand) -> Result<(), Failure> {
+    match command {
+        MemberCommand::New(args) => new(home, &args.address),
+        MemberCommand::List(args) => list(home, &args.lines),
+        MemberCommand::Add(args) => change::add(home, args),
+        MemberCommand::Join(args) => change::join(home, args),
+        MemberCommand::Remove(args) => change::remove(home, args),
+        MemberCommand::Replace(args) => replace::run(home, args),
+        MemberCommand::Address(args) => address::run(home, args),
+        MemberCommand::DropKey(args) => drop_key::run(home, args),
+    }
+}
+
+fn new(home: &Home, address: &HostPort) -> Result<(), Failure> {
+    check_home_unused(home)?;
+    let identity = match read_pending_identity(home)? {
+        Some(identity) => identity,
+        None => create_pending_identity(home)?,
+    };
+
+    let line = JoinRequest { address: address.clone(), certificate: identity.pin() };
+    crate::cli::print(&format!("{line}\n"))?;
+    crate::cli::note(format_args!(
+        "Send this join request to all other operators. When you have theirs, run `cosigner member \
+         list` with all join requests, including your own."
+    ));
+    Ok(())
+}
+
+/// Reads the identity from `member.key`, where it is stored until the home directory is set up.
+pub(in crate::cli) fn read_pending_identity(home: &Home) -> Result<Option<Identity>, Failure> {
+    read_certificate_key(&home.member_key()).map_err(Failure::refused)
+}
+
+pub(in crate::cli) fn create_pending_identity(home: &Home) -> Result<Identity, Failure> {
+    let identity = Identity::generate().map_err(Failure::failed)?;
+    let out = StagedOutput::create(home.root())?;
+    write_file(&Home::new(&out.unfinished).member_key(), identity.to_bytes())?;
+    out.finish(&["member.key".to_owned()])?;
+    Ok(identity)
+}
+
+fn list(home: &Home, given: &[String]) -> Result<(), Failure> {
+    let lines =
+        if given.is_empty() { Vec::new() } else { parse_join_requests(&read_arguments(given)?)? };
+    let text = match home.cluster_toml().symlink_metadata() {
+        Ok(_) => show_existing_list(home, lines)?,
+        Err(_) => create_list(home, lines)?,
+    };
+    crate::cli::print(&text)
+}
+
+/// Concatenates the arguments. Each is a join request, a file of join requests, or `-` for standard
+/// input.
+pub(in crate::cli) fn read_arguments(given: &[String]) -> Result<String, Failure> {
+    let mut text = String::new();
+    for argument in given {
+        let path = Path::new(argument);
+        if argument == "-" {
+            let read = io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut text);
+            read.map_err(Failure::could_not("read", Path::new("standard input")))?;
+        } else if argument.contains(':') && !path.is_file() {
+            text.push_str(argument);
+        } else {
+            text.push_str(&read_text(path).map_err(Failure::could_not("read", path))?);
+        }
+        text.push('\n');
+    }
+    Ok(text)
+}
+
+/// Creates the member list and the rest of the home directory.
+fn create_list(home: &Home, mut lines: Vec<JoinRequest>) -> Result<String, Failure> {
+    let root = home.root().display();
+    if lines.is_empty() {
+        return Err(Failure::usage(format!(
+            "{root}: this home directory has no member list yet. To create one, pass the join \
+             requests that `cosigner member new` printed on all cosigners"
+        )));
+    }
+    let Some(identity) = read_pending_identity(home)? else {
+        return Err(Failure::usage(format!(
+            "{root}: this home directory has no identity yet. Run `cosigner member new`, and send \
+             the join request to all other operators"
+        )));
+    };
+    check_home_unused(home)?;
+    check_join_requests(&lines, identity.pin())?;
+
+    // Sort the join requests, so that every cosigner assigns the same member IDs.
+    lines.sort_by_key(JoinRequest::sort_key);
+    let addresses: Vec<HostPort> = lines.iter().map(|line| line.address.clone()).collect();
+    let mut warnings = Vec::new();
+    let cosigners = cosigners(&addresses, "both go offline if it fails", &mut warnings)?;
+    crate::cli::warn(&warnings);
+    let members =
+        cosigners.iter().zip(&lines).map(|(cosigner, line)| cosigner.listed(line.certificate));
+    let list = Cluster::new(1, members.collect(), Vec::new()).map_err(Failure::usage)?;
+
+    let me = list.member_by_pin(identity.pin());
+    if let Some(own) = cosigners.iter().find(|cosigner| Some(cosigner.id) == me) {
+        write_one_member(home, own, &identity, &list)?;
+    }
+    remove_pending_identity(home)?;
+
+    let steps = next_steps(&[
+        "Compare the verification code (`number`) with all other operators by voice. If it \
+         differs, a join request was altered in transit. In that case, do not start any cosigner, \
+         and compare the join requests."
+            .to_owned(),
+        format!("Run\n  cosigner config check --home {root}\n  cosigner start --home {root}"),
+        format!("When all cosigners are running, give the cluster a key: {NO_KEY_REMEDY}."),
+    ]);
+    Ok(describe_list(&list, me)? + &steps)
+}
+
+/// Refuses join requests that cannot form a cluster that includes this cosigner.
+fn check_join_requests(lines: &[JoinRequest], own: CertificatePin) -> Result<(), Failure> {
+    let n = u16::try_from(lines.len()).unwrap_or(u16::MAX);
+    if n == 1 {
+        return Err(Failure::usage("got only one join request. Pass one for every cosigner"));
+    }
+    Threshold::majority(n).map_err(Failure::usage)?;
+
+    if !lines.iter().any(|line| line.certificate == own) {
+        return Err(Failure::usage(format!(
+            "this cosigner's join request ({own}) is missing. Add it to the arguments. `cosigner \
+             member new --address HOST:PORT` prints it again"
+        )));
+    }
+
+    let is_loopback = |line: &&JoinRequest| line.address.loopback().is_some();
+    match lines.iter().find(is_loopback) {
+        Some(loopback) if !lines.iter().all(|line| is_loopback(&line)) => {
+            Err(Failure::usage(format!(
+                "{} is a loopback address, which the other cosigners cannot reach. On that cosigner, \
+             run `cosigner member new` again with a different --address, and send the new join \
+             request to all operators",
+                loopback.address
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Describes the existing member list. If join requests are given, they must match it.
+fn show_existing_list(home: &Home, mut lines: Vec<JoinRequest>) -> Result<String, Failure> {
+    let list = home.cluster()?;
+    lines.sort_by_key(JoinRequest::sort_key);
+    let mut listed = join_requests_of(&list);
+    listed.sort_by_key(JoinRequest::sort_key);
+    if !lines.is_empty() && lines != listed {
+        return Err(Failure::refused(format!(
+            "{}: this home directory already has a member list, and these join requests do not \
+             match it. Run `cosigner member list` without arguments to see it. To set up another \
+             cluster, use a different --home",
+            home.cluster_toml().display()
+        )));
+    }
+
+    let me = home.settings(&Overrides::default())?.node.map(|node| node.id);
+    // An interrupted run may have left `member.key` behind. The identity is in keys/ by now.
+    remove_pending_identity(home)?;
+    describe_list(&list, me)
+}
+
+pub(in crate::cli) fn remove_pending_identity(home: &Home) -> Result<(), Failure> {
+    let path = home.member_key();
+    remove_secret(&path).map(drop).map_err(Failure::could_not("delete", &path))
+}
+
+fn join_requests_of(list: &Cluster) -> Vec<JoinRequest> {
+    // The addresses in a member list are always valid, so no member is skipped.
+    let line = |member: &Member| {
+        Some(JoinRequest { address: member.address.parse().ok()?, certificate: member.certificate })
+    };
+    list.members().values().filter_map(line).collect()
+}
+
+/// Describes the members, the keys and the verification code of a member list.
+fn describe_list(list: &Cluster, me: Option<MemberId>) -> Result<String, Failure> {
+    let mut text = String::new();
+    for Member { id, address, certificate } in list.members().values() {
+        let marker = if me == Some(*id) { "  (this one)" } else { "" };
+        text += &format!("member {id:<2} {address}  {certificate}{marker}\n");
+    }
+    for key in list.keys().values() {
+        let shares =
+            key.threshold.map(|threshold| format!("{}-of-{}", threshold.t(), threshold.n()));
+        text += &format!("key       {}  {}\n", key.chain, shares.as_deref().unwrap_or("whole"));
+    }
+    Ok(format!("{text}number    {}\n", list_verification_code(list)?))
+}
+
+/// Computes the verification code, with which operators compare their members and keys.
+pub(in crate::cli) fn list_verification_code(list: &Cluster) -> Result<VerificationCode, Failure> {
+    let mut hash = Sha256::new();
+    for Member { id, address, certificate } in list.members().values() {
+        hash.update(format!("{id} {address} {certificate}\n"));
+    }
+    for key in list.keys().keys().filter_map(|chain| list.key_hash(chain)) {
+        hash.update(key.0);
+    }
+    VerificationCode::from_hash(&hash.finalize().into()).map_err(Failure::failed)
+}

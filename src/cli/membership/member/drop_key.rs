@@ -1,0 +1,50 @@
+//! `member drop-key`: removes the key of a retired chain from the member list.
+
+use crate::cli::address::chain_id;
+use crate::cli::state::confirm;
+use crate::cli::{Failure, print};
+use crate::config::render_cluster;
+use crate::fs::replace;
+use crate::home::{Home, list_without_key};
+use crate::types::ChainId;
+
+/// Remove the key of a retired chain from the member list
+///
+/// Use this for a whole key, or for a split key with too few shares left. Such a key cannot be
+/// reshared, so its cosigners could otherwise never leave the cluster.
+///
+/// First run `cosigner chain remove`, or remove the chain from cosigner.toml and reload. Then stop
+/// each cosigner in turn and run this command on it. The share and the watermark stay in the home
+/// directory, but are no longer used for signing.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  cosigner member drop-key --home /var/lib/cosigner kava-8
+
+Exit codes: 0 done; 1 disk error; 2 the member list has no such key, or its chain is not retired;
+3 the cosigner is running, or you did not confirm.")]
+pub(in crate::cli) struct Args {
+    /// Chain ID
+    #[arg(value_name = "CHAIN", value_parser = chain_id)]
+    chain: ChainId,
+}
+
+pub(super) fn run(home: &Home, Args { chain }: &Args) -> Result<(), Failure> {
+    let _lock = home.lock().map_err(Failure::refused)?;
+    let next = list_without_key(home, home.cluster()?, chain).map_err(Failure::usage)?;
+
+    confirm(
+        format_args!(
+            "This cluster will never sign with the key of chain {chain} again. Type the chain ID \
+             to continue: "
+        ),
+        chain.as_str(),
+    )?;
+
+    let path = home.cluster_toml();
+    replace(&path, render_cluster(&next).as_bytes()).map_err(Failure::could_not("write", &path))?;
+    print(&format!(
+        "Removed the key of chain {chain} from the member list. Start this cosigner, then repeat \
+         on the next cosigner.\n"
+    ))
+}

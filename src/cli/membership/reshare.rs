@@ -1,0 +1,200 @@
+//! `reshare`, and the progress reporting that all commands use when they create shares.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
+use crate::cli::Failure;
+use crate::cli::address::{chain_id, host_port};
+use crate::cli::common::running::{no_reply, rejection_failure};
+use crate::cli::run::leader::member;
+use crate::cli::run::reload::reload;
+use crate::config::HostPort;
+use crate::home::Home;
+use crate::node::{ControlCall, ControlReply, ControlRequest, CreatedShares, Reload};
+use crate::types::{ChainId, MemberId, PublicKey};
+
+/// The longest wait between two replies of the cosigner. In one step, every cosigner may write to
+/// its disk and query all of its peers.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Tells the operator what still works after a failed reshare, and what to do next.
+pub(in crate::cli) const RESHARE_FAILURE_HINT: &str =
+    "Any existing shares remain active. Fix the problem, then run the same command again";
+
+/// Replace the shares of a key without interrupting signing
+///
+/// Run this on any one cosigner, as the user that runs the cosigner. All cosigners must be online.
+/// Each receives a new share of the same key and erases its previous share. If the reshare fails,
+/// the existing shares remain active. Run the same command again to finish it.
+///
+/// Old and new shares cannot be combined. Stolen shares become useless, provided the attacker holds
+/// fewer than the threshold. A threshold of old shares, such as those in backups, can still
+/// reconstruct the key. Run `cosigner backup` on each cosigner afterwards, and delete the old
+/// backups.
+///
+/// To change the threshold or the membership, use `cosigner propose`. The advanced flags are still
+/// needed to change only one chain, or to complete a change made with `cosigner member add` or
+/// `cosigner member remove`. Run the command with the same flags on every cosigner, so that one
+/// compromised cosigner cannot make such a change alone. The last run applies the change, and the
+/// earlier runs also exit with code 0.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner reshare --home /var/lib/cosigner
+  cosigner reshare --chain-id cosmoshub-4
+
+Advanced (run on every cosigner):
+  cosigner reshare --chain-id cosmoshub-4 --threshold 3     set the threshold of one chain to 3
+  cosigner reshare --add 4                                  give a share to cosigner 4
+  cosigner reshare --remove 4 --remove 5                    revoke the shares of cosigners 4 and 5
+  cosigner reshare --replace 3=10.0.0.14:2222               move cosigner 3's share to 10.0.0.14")]
+pub(in crate::cli) struct Args {
+    /// Reshare only this chain's key [default: all split keys of the cluster]
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// Set the threshold, which must be more than half of the cosigners [default: unchanged, or the
+    /// smallest majority after --add or --remove]
+    #[arg(long, value_name = "T", help_heading = "Advanced (prefer `cosigner propose`)")]
+    threshold: Option<u16>,
+    /// Give a share to a cosigner in the member list, by member ID or address; may be repeated
+    #[arg(
+        long,
+        value_name = "ID|HOST:PORT",
+        help_heading = "Advanced (prefer `cosigner propose`)"
+    )]
+    add: Vec<MemberRef>,
+    /// Revoke the share of the cosigner with this member ID; may be repeated
+    #[arg(
+        long,
+        value_name = "ID",
+        value_parser = member,
+        help_heading = "Advanced (prefer `cosigner propose`)"
+    )]
+    remove: Vec<MemberId>,
+    /// Combine --remove for the first cosigner with --add for the second; may be repeated
+    #[arg(
+        long,
+        value_name = "ID=ID|HOST:PORT",
+        value_parser = parse_replacement,
+        help_heading = "Advanced (prefer `cosigner propose`)"
+    )]
+    replace: Vec<(MemberId, MemberRef)>,
+}
+
+#[derive(Clone, Debug)]
+enum MemberRef {
+    Id(MemberId),
+    Address(HostPort),
+}
+
+impl FromStr for MemberRef {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match host_port(text) {
+            Ok(address) => Ok(Self::Address(address)),
+            Err(_) => member(text).map(Self::Id),
+        }
+    }
+}
+
+impl MemberRef {
+    fn resolve(&self, home: &Home) -> Result<MemberId, Failure> {
+        let address = match self {
+            Self::Id(member) => return Ok(*member),
+            Self::Address(address) => address.to_string(),
+        };
+
+        let list = home.cluster()?;
+        let found = list.members().values().find(|member| member.address == address);
+        found.map(|member| member.id).ok_or_else(|| {
+            Failure::usage(format!(
+                "the member list has no cosigner at {address}. Add it with `cosigner propose \
+                 --add`. To continue with `reshare` instead, first run `cosigner member add` on \
+                 every cosigner"
+            ))
+        })
+    }
+}
+
+fn parse_replacement(text: &str) -> Result<(MemberId, MemberRef), String> {
+    let (old, new) = text.split_once('=').ok_or("expected ID=ID or ID=HOST:PORT")?;
+    Ok((member(old)?, new.parse()?))
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let chain = args.chain_id.clone();
+    let (replaced, replacements): (Vec<_>, Vec<_>) = args.replace.iter().cloned().unzip();
+    let without = args.remove.iter().chain(&replaced).copied().collect();
+    let with = args.add.iter().chain(&replacements).map(|named| named.resolve(home));
+    let with = with.collect::<Result<_, Failure>>()?;
+
+    let request = ControlRequest::RenewShares { chain, threshold: args.threshold, with, without };
+    let made = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
+    if made.is_empty() {
+        return crate::cli::print("No shares have changed.\n");
+    }
+
+    let shown: String = made.iter().map(describe_shares).collect();
+    crate::cli::print(&format!(
+        "{shown}Now run `cosigner backup` on each cosigner, and delete the old backups.\n"
+    ))
+}
+
+/// Asks the running cosigner to create shares, prints each step, and returns the results.
+/// `after_failure` is appended to errors, and says what still works and what to do next.
+pub(in crate::cli) fn run_share_request(
+    home: &Home,
+    request: &ControlRequest,
+    after_failure: &str,
+) -> Result<Vec<CreatedShares>, Failure> {
+    let hint = format!("It may still complete the request, so check its log. {after_failure}");
+    let no_reply = |error| no_reply(home, &error, &hint);
+    let mut call = ControlCall::send(home, request).map_err(no_reply)?;
+
+    let mut made = Vec::new();
+    loop {
+        match call.next(STEP_TIMEOUT).map_err(no_reply)? {
+            Some(ControlReply::Step { what }) => {
+                crate::cli::note(format_args!("{}", crate::cli::replace_control_chars(&what)))
+            }
+            Some(ControlReply::Shares(shares)) => made.push(shares),
+            Some(ControlReply::Finished) => {
+                if !made.is_empty()
+                    && let Err(Failure { message, .. }) = reload(home, Reload::ForShares)
+                {
+                    crate::cli::note(format_args!(
+                        "this cosigner is not using its new share yet: {}",
+                        crate::cli::replace_control_chars(&message)
+                    ));
+                }
+                return Ok(made);
+            }
+            Some(ControlReply::Failed { why }) => {
+                return Err(Failure::failed(format!("{why}. {after_failure}")));
+            }
+            Some(ControlReply::Unfit { why }) => return Err(rejection_failure(why)),
+            _ => {
+                return Err(Failure::failed(format!(
+                    "the cosigner has stopped or is running an older release. {after_failure}"
+                )));
+            }
+        }
+    }
+}
+
+/// Describes a key and its new shares for the operator.
+pub(in crate::cli) fn describe_shares(made: &CreatedShares) -> String {
+    let CreatedShares { chain, public_key, threshold, members, generation } = made;
+    format!(
+        "chain       {chain}\npublic key  {public_key}\nshares      {threshold}-of-{members}, generation {generation}\n"
+    )
+}
+
+pub(in crate::cli) fn public_key_of(made: &CreatedShares) -> Result<PublicKey, Failure> {
+    let key = BASE64.decode(&made.public_key).ok().and_then(|bytes| PublicKey::splittable(&bytes));
+    key.ok_or_else(|| Failure::failed("the running cosigner did not report a valid public key"))
+}

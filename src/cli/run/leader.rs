@@ -1,0 +1,178 @@
+//! `leader` and `leader transfer`: show the Raft leader, or transfer leadership.
+
+use crate::cli::Failure;
+use crate::cli::common::running::{RunningArgs, StatusClient, no_reply};
+use crate::config::Overrides;
+use crate::home::Home;
+use crate::node::{ControlReply, ControlRequest, LeaderAddress, ask_cosigner};
+use crate::ops::Status;
+use crate::types::MemberId;
+
+/// Show the current leader, or transfer leadership
+///
+/// Asks the running cosigner, at its [ops] listen address, which cosigner it sees as the leader.
+/// The leader orders requests, but what gets signed never depends on it. If the leader fails, the
+/// other cosigners automatically elect a new one within a second.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner leader --home /var/lib/cosigner
+  cosigner leader transfer --home /var/lib/cosigner    before maintenance on this machine")]
+pub(in crate::cli) struct Args {
+    #[command(flatten)]
+    running: RunningArgs,
+    #[command(subcommand)]
+    command: Option<LeaderCommand>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum LeaderCommand {
+    Transfer(TransferArgs),
+}
+
+/// Transfer leadership to another cosigner before maintenance
+///
+/// Run this on the leader's machine, as the user that runs the cosigner. The transfer takes about
+/// half a second, and signing continues meanwhile. The output names the new leader, which may
+/// differ from the one you requested.
+///
+/// On any other cosigner, the command only reports which cosigner is the leader.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner leader transfer --home /var/lib/cosigner
+  cosigner leader transfer --to 2")]
+struct TransferArgs {
+    /// Transfer to this member ID [default: a reachable cosigner with the newest Raft log]
+    #[arg(long, value_name = "ID", value_parser = member)]
+    to: Option<MemberId>,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let output = match &args.command {
+        Some(LeaderCommand::Transfer(args)) => transfer(home, args.to)?,
+        None => describe_leader(&StatusClient::new(home, &args.running)?.status()?)?,
+    };
+    crate::cli::print(&format!("{output}\n"))
+}
+
+fn describe_leader(status: &Status) -> Result<String, Failure> {
+    let term = status.term;
+    match (status.leader_id, &status.leader_addr) {
+        _ if status.members.is_empty() => {
+            Ok("this is a standalone signer, so there is no leader".to_owned())
+        }
+        (Some(leader), _) if status.is_leader => {
+            Ok(format!("cosigner {leader} is the leader (term {term}): this cosigner"))
+        }
+        (Some(leader), Some(address)) => {
+            Ok(format!("cosigner {leader} is the leader (term {term}): {address}"))
+        }
+        (Some(leader), None) => Ok(format!("cosigner {leader} is the leader (term {term})")),
+        (None, _) => Err(no_leader(status.node_id)),
+    }
+}
+
+fn transfer(home: &Home, to: Option<MemberId>) -> Result<String, Failure> {
+    if home.settings(&Overrides::default())?.node.is_none() {
+        return Err(Failure::usage(
+            "this is a standalone signer, so there is no leadership to transfer",
+        ));
+    }
+
+    let to = to.map(MemberId::get);
+    let reply = ask_cosigner(home, &ControlRequest::LeaderTransfer { to }).map_err(|error| {
+        no_reply(home, &error, "Run `cosigner leader` to see the current leader")
+    })?;
+    outcome(reply, to)
+}
+
+fn no_leader(me: u16) -> Failure {
+    Failure::failed(format!(
+        "cosigner {me} does not know of a leader. An election normally takes half a second. If it \
+         takes longer, run `cosigner status` to see which cosigners are offline. Signing does not \
+         need a leader"
+    ))
+}
+
+fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
+    match reply {
+        ControlReply::Leads { member, term } => {
+            let message = format!("cosigner {member} is now the leader (term {term})");
+            Ok(match to.filter(|to| *to != member) {
+                Some(to) => {
+                    format!("{message}. Cosigner {to} was not elected; its log may say why")
+                }
+                None => message,
+            })
+        }
+        ControlReply::NotLeader { me, leader: Some(LeaderAddress { member, address }) } => {
+            let to = to.map_or_else(String::new, |to| format!(" --to {to}"));
+            Err(Failure::failed(format!(
+                "this is cosigner {me}, but cosigner {member} is the leader. Run `cosigner leader \
+                 transfer{to}` on the leader's machine, {address}"
+            )))
+        }
+        ControlReply::NotLeader { me, leader: None } => Err(no_leader(me)),
+        ControlReply::Unfit { why: reason } => Err(Failure::usage(reason)),
+        ControlReply::Failed { why: reason } => Err(Failure::failed(reason)),
+        // Replies to other requests.
+        ControlReply::Changed { .. }
+        | ControlReply::Step { .. }
+        | ControlReply::Proposed { .. }
+        | ControlReply::Beginning(_)
+        | ControlReply::Withdrawn(_)
+        | ControlReply::Keys(_)
+        | ControlReply::Chain(_)
+        | ControlReply::Shares(_)
+        | ControlReply::Finished => Err(Failure::failed("unexpected reply from the cosigner")),
+        ControlReply::Draining { .. } | ControlReply::Drained => {
+            Err(Failure::failed("the cosigner is stopping"))
+        }
+    }
+}
+
+/// Parses a member ID for clap.
+pub(in crate::cli) fn member(text: &str) -> Result<MemberId, String> {
+    let number: u64 = text.parse().map_err(|_| "expected a member ID, such as 2".to_owned())?;
+    MemberId::new(number).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_transfer_reports_the_new_leader_even_if_not_the_target() {
+        let leads = || ControlReply::Leads { member: 2, term: 7 };
+        assert_eq!(outcome(leads(), None).unwrap(), "cosigner 2 is now the leader (term 7)");
+        assert_eq!(outcome(leads(), Some(2)).unwrap(), "cosigner 2 is now the leader (term 7)");
+        let other = outcome(leads(), Some(3)).unwrap();
+        assert!(
+            other.starts_with("cosigner 2 is now the leader (term 7). Cosigner 3 was not"),
+            "{other}"
+        );
+    }
+
+    #[test]
+    fn leader_transfer_on_a_follower_names_the_leader_and_the_command() {
+        let at = LeaderAddress { member: 3, address: "10.0.0.13:2222".to_owned() };
+        let reply = |leader| ControlReply::NotLeader { me: 1, leader };
+        let text = outcome(reply(Some(at)), Some(1)).unwrap_err().message;
+        for part in
+            ["cosigner 3 is the leader", "10.0.0.13:2222", "cosigner leader transfer --to 1"]
+        {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+
+        let text = outcome(reply(None), None).unwrap_err().message;
+        assert!(text.starts_with("cosigner 1 does not know of a leader"), "{text}");
+    }
+
+    #[test]
+    fn transfer_target_must_be_a_valid_member_id() {
+        assert_eq!(member("2").unwrap().get(), 2);
+        assert!(member("0").unwrap_err().contains("between 1 and 15"));
+        assert!(member("10.0.0.12").is_err());
+    }
+}

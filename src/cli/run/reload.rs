@@ -1,0 +1,127 @@
+//! `reload`: asks the running cosigner to apply its changed settings, and waits for the result.
+
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
+
+use crate::cli::common::running::no_reply;
+use crate::cli::{Failure, note, print, replace_control_chars};
+use crate::home::Home;
+use crate::node::{ControlReply, ControlRequest, Reload, ask_cosigner};
+use crate::wire_text::Refusal;
+
+/// How long the command waits. This is less than the 90 s that `systemctl reload` allows.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Apply changes in cosigner.toml to the running cosigner
+///
+/// The cosigner checks the file as `config check` does, finishes the requests in progress, and
+/// restarts in place with the same process ID, binary, flags and environment variables. Either all
+/// changes are applied or none. If nothing has changed, it does not restart.
+///
+/// A reload also rereads the addresses in cluster.toml, and identity.json, certificate.key and the
+/// `[service]` certificate. SIGHUP and `systemctl reload cosigner` trigger the same reload.
+///
+/// To avoid missed votes, a cosigner waits until the others can sign without it. Cosigners that are
+/// reloaded at the same time take turns.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner reload --home /var/lib/cosigner
+  cosigner reload --force                     do not wait for the other cosigners
+
+Exit codes: 0 applied; 1 not applied yet, or the cosigner is not running; 2 rejected, and the \
+previous configuration is still active.")]
+pub(in crate::cli) struct Args {
+    /// Restart even if the other cosigners cannot sign in the meantime
+    #[arg(long)]
+    force: bool,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let changed = reload(home, if args.force { Reload::Forced } else { Reload::Asked })?;
+    print(if changed { "applied\n" } else { "nothing has changed\n" })
+}
+
+/// Sends the request. Waits if the cosigner is restarting, as it does after it receives its first
+/// share.
+fn request(home: &Home, reload: Reload, deadline: Instant) -> io::Result<ControlReply> {
+    let ask = || ask_cosigner(home, &ControlRequest::Reload(reload));
+    let mut reply = ask();
+    if !reply.as_ref().is_err_and(may_be_restarting) {
+        return reply;
+    }
+
+    note(format_args!("waiting for the cosigner to start"));
+    while reply.is_err() && Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+        reply = ask();
+    }
+    reply
+}
+
+/// A restart leaves the socket in place, whereas a clean stop removes it.
+fn may_be_restarting(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::ConnectionRefused
+            | ErrorKind::ConnectionReset
+            | ErrorKind::BrokenPipe
+            | ErrorKind::UnexpectedEof
+    )
+}
+
+/// Asks the running cosigner to reload, and waits until it has. Returns whether anything changed.
+pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
+    let no_reply = |error| no_reply(home, &error, "Check its log");
+    let started_at = Instant::now();
+    let mut last_step = String::new();
+    let mut reply = Ok(request(home, reload, started_at + RELOAD_TIMEOUT).map_err(no_reply)?);
+
+    loop {
+        let is_late = started_at.elapsed() > RELOAD_TIMEOUT;
+        let mut next = ControlRequest::Reloaded;
+        match reply {
+            Ok(ControlReply::Changed { changed: false }) => return Ok(!last_step.is_empty()),
+            // The restart may have been for an earlier request with an older file, so ask again.
+            Ok(ControlReply::Changed { changed: true }) if !is_late => {
+                next = ControlRequest::Reload(reload)
+            }
+            Ok(ControlReply::Changed { changed: true }) => return Ok(true),
+            Ok(ControlReply::Step { what }) if is_late => {
+                return Err(Failure::failed(format!(
+                    "the reload is not applied yet ({what}). The cosigner will restart by itself \
+                     as soon as it can. To skip the wait, run `cosigner reload --force`"
+                )));
+            }
+            Ok(ControlReply::Step { what }) if what != last_step => {
+                note(format_args!("{}", replace_control_chars(&what)));
+                last_step = what;
+            }
+            Ok(ControlReply::Step { .. }) => {}
+            Ok(ControlReply::Unfit { why })
+                if Refusal::from_control_socket(&why) == Refusal::Rejected =>
+            {
+                return Err(Failure::usage(format!(
+                    "{why}\nReload failed. The previous configuration is still active."
+                )));
+            }
+            // An older release cannot reload, but its `/readyz` reports any share that it is not
+            // using.
+            Ok(_) if reload == Reload::ForShares => return Ok(false),
+            Ok(_) => {
+                return Err(Failure::failed(
+                    "the running cosigner is an older release that cannot reload. Restart it \
+                     instead",
+                ));
+            }
+            Err(error) if is_late => return Err(no_reply(error)),
+            // The cosigner is restarting.
+            Err(_) => {}
+        }
+
+        std::thread::sleep(POLL_INTERVAL);
+        reply = ask_cosigner(home, &next);
+    }
+}

@@ -1,0 +1,182 @@
+//! `start`: sets up logging and process limits, loads the home directory, and runs the cosigner.
+
+use std::time::{Duration, Instant};
+
+use rustix::io::Errno;
+use rustix::mm::{MlockAllFlags, mlockall};
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+};
+use tracing::warn;
+
+use crate::cli::common::overrides::OverrideArgs;
+use crate::cli::{Failure, common::variables};
+use crate::config::{ConfigError, LogFormat, Settings};
+use crate::home::{Home, HomeError, LoadError, Loaded, load_with};
+use crate::keystore::remove_spare;
+use crate::node::{self, Origin, survive_hangup};
+use crate::ops::{LogError, LogStyle, init_log};
+use crate::rollback::{leave_out_all, record_rollback};
+
+/// An open file limit that is enough for all chains, peers and other connections.
+const MIN_OPEN_FILES: u64 = 512;
+
+/// The open file limit is raised no further, because credential helpers that the cosigner starts
+/// may iterate over every possible file descriptor.
+const MAX_OPEN_FILES: u64 = 4096;
+
+/// How long a start waits for another process to unlock the home directory.
+const HOME_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Run the cosigner until SIGTERM or SIGINT
+///
+/// Checks the home directory, connects to the nodes and the other cosigners, and signs. On
+/// shutdown, it first finishes the signatures in progress. SIGHUP has the same effect as `cosigner
+/// reload`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner start --home /var/lib/cosigner
+  cosigner start --validator tcp://10.0.0.1:26659 --log-level debug
+
+Flags override COSIGNER_… environment variables, which override cosigner.toml.")]
+pub(in crate::cli) struct Args {
+    #[command(flatten)]
+    overrides: OverrideArgs,
+    /// Exit immediately when the parent process with this PID exits
+    #[arg(long, value_name = "PID", hide = true)]
+    ends_with_parent: Option<i32>,
+    /// Only check that this key can be used, as a running cosigner does before a reload
+    #[arg(long = "try-key", value_name = "NAME", hide = true)]
+    try_keys: Vec<String>,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    survive_hangup();
+    if !args.try_keys.is_empty() {
+        let settings = Origin::read(home, args.overrides.overrides())?.settings()?;
+        return node::try_keys(home, &settings, &args.try_keys).map_err(Failure::failed);
+    }
+
+    if let Some(parent) = args.ends_with_parent {
+        // This fails only for an invalid signal.
+        let _ = set_parent_process_death_signal(Some(Signal::KILL));
+        // The parent may have exited before the signal was set up.
+        if getppid().map(Pid::as_raw_pid) != Some(parent) {
+            return Ok(());
+        }
+    }
+
+    // Record a rollback however this start fails. The operator might reboot to fix the failure,
+    // which would erase the evidence.
+    let origin = Origin::read(home, args.overrides.overrides());
+    let mut origin = origin.inspect_err(|_| _ = record_rollback(home))?;
+    start(home, &mut origin).inspect_err(|failure| {
+        record_rollback(home);
+        origin.fall_back(&failure.message);
+    })
+}
+
+fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
+    let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
+    let mut warnings = variables::unknown_variable_warnings(&settings);
+    warnings.extend(crate::cli::common::network::setting_warnings(&settings.chains));
+
+    let log = &settings.log;
+    let style = match log.format {
+        LogFormat::Text => LogStyle::Text,
+        LogFormat::Json => LogStyle::Json,
+    };
+    init_log(log.level.as_str(), style).map_err(|error| match error {
+        LogError::Level(_) => Failure::usage(error),
+        LogError::System(_) => Failure::failed(error),
+    })?;
+    for warning in warnings {
+        warn!("{warning}");
+    }
+
+    if let Err(error) = lock_memory() {
+        warn!(
+            why = %error,
+            "could not lock memory, so the share or key may be swapped to disk. Set \
+             LimitMEMLOCK=infinity in the systemd unit (Docker: --ulimit memlock=-1; Kubernetes: \
+             set the same limit for the host's container runtime)"
+        );
+    }
+    if let Err(limit) = raise_open_file_limit() {
+        warn!(
+            most = limit,
+            "the open file limit is too low. Set LimitNOFILE=1024 in the systemd unit (containers: \
+             --ulimit nofile=1024)"
+        );
+    }
+
+    let loaded = load_when_free(home, &settings)?;
+    // This is safe only after loading, which shows that keys/ is intact and locks the home
+    // directory.
+    if let Err(error) = remove_spare(&home.keys()) {
+        warn!(why = %error, "could not remove the files left by an interrupted `cosigner keys` command");
+    }
+    Ok(node::run(loaded, origin)?)
+}
+
+/// Loads the home directory, and retries briefly while it is locked. `doctor` and `config check`
+/// hold the lock for a moment, and a start that failed because of them would not be retried.
+fn load_when_free(home: &Home, settings: &Settings) -> Result<Loaded, LoadError> {
+    let started_at = Instant::now();
+    loop {
+        match load_with(home, settings.clone()) {
+            Err(LoadError::Home(HomeError::InUse { .. }))
+                if started_at.elapsed() < HOME_LOCK_TIMEOUT =>
+            {
+                std::thread::sleep(HOME_LOCK_TIMEOUT / 40);
+            }
+            loaded => return loaded,
+        }
+    }
+}
+
+/// Converts a settings error into a failure. If a standalone signer's last chain was removed, this
+/// first marks its keys as left out, because the operator may give them to another signer.
+fn fail_on_settings_error(home: &Home, error: ConfigError) -> Result<Settings, Failure> {
+    if matches!(error, ConfigError::NoChain { .. }) && home.state().exists() && leave_out_all(home)?
+    {
+        return Err(Failure::usage(format!(
+            "{error}. The chains that this signer served are now marked as handed over to another \
+             signer. If you add one back, record what was signed in the meantime with `cosigner \
+             state import` or `cosigner state raise`"
+        )));
+    }
+    Err(error.into())
+}
+
+/// Raises the soft limit on open files, because each connection needs one. Fails with the limit if
+/// it is still too low.
+fn raise_open_file_limit() -> Result<(), u64> {
+    let limit = getrlimit(Resource::Nofile);
+    let target = limit.maximum.unwrap_or(u64::MAX).min(MAX_OPEN_FILES);
+    if limit.current.is_some_and(|current| current < target) {
+        // This cannot fail, because any process may raise its soft limit up to its hard limit.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(target), ..limit });
+    }
+    if target < MIN_OPEN_FILES { Err(target) } else { Ok(()) }
+}
+
+/// Keeps the memory of this process out of swap. Pages are locked on first use, so locking does not
+/// increase memory usage.
+fn lock_memory() -> Result<(), Errno> {
+    let lock = || mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
+    let limit = getrlimit(Resource::Memlock);
+    let unlimited = Rlimit { current: None, maximum: None };
+    if limit.current.is_none() || setrlimit(Resource::Memlock, unlimited).is_ok() {
+        return lock();
+    }
+
+    // Under a finite limit, allocations would fail once the locked memory reaches it, and the
+    // process would die. With a limit of 0, locking succeeds only with CAP_IPC_LOCK, which exempts
+    // the process from the limit.
+    setrlimit(Resource::Memlock, Rlimit { current: Some(0), maximum: limit.maximum })?;
+    let locked = lock();
+    setrlimit(Resource::Memlock, limit)?;
+    locked
+}

@@ -1,0 +1,204 @@
+//! The report that `init` prints after it has created home directories for a whole key.
+
+use crate::backend::{Pin, Pkcs11Source, Source, Token};
+use crate::cli::common::network::keep_key_file_step;
+use crate::cli::provision::{
+    COMPARE_ADDRESS_STEP, NewCluster, NewKey, cluster_heading, is_trial, key_heading, listen_step,
+    next_steps, on_each_machine, peer_line, stop_step, trial_steps, wrapped,
+};
+use crate::home::Home;
+use crate::privval::noise::PeerId;
+use crate::types::{Cluster, Threshold};
+
+/// The report for a standalone signer: the key, the home directory and the next steps.
+pub(super) fn standalone(
+    key: &NewKey<'_>,
+    source: &Source,
+    home: &Home,
+    signer: &PeerId,
+) -> String {
+    let home = home.root().display();
+    let steps = next_steps(&[
+        COMPARE_ADDRESS_STEP.to_owned(),
+        stop_old_signer_step(key, source, &format!("cosigner.toml and state/ in {home}")),
+        add_validator_step(key, &format!("{home}/cosigner.toml")),
+        format!(
+            "Start the signer as the user that owns {home}:\n  \
+             cosigner config check --home {home}\n  \
+             cosigner start --home {home}"
+        ),
+        listen_step(key, signer, "this signer"),
+    ]);
+
+    format!(
+        "{}backend     {}\n\
+         {}home        {home}: standalone signer\n\
+         {steps}Never run this home directory twice, never run a copy of it, and never copy state/ \
+         back from a\n\
+         backup. The signer would forget what it has signed since, and could double-sign.\n\
+         An attacker who compromises this machine can use the key. With a split key\n\
+         (`cosigner split-key`), an attacker needs several machines.\n",
+        key_heading(key, false),
+        describe(source),
+        peer_line(key, signer)
+    )
+}
+
+/// The report for a cluster: the key, the members, the fault tolerance and the next steps.
+pub(super) fn cluster(
+    new: &NewCluster<'_>,
+    source: &Source,
+    approvals: Threshold,
+    written: &(Cluster, PeerId),
+) -> String {
+    let key = &new.key;
+    let signer = &written.1;
+
+    let steps = if is_trial(new) {
+        // With a relative path, each home directory needs its own copy of the key file.
+        let reach = match source {
+            Source::File(file) if file.path.is_relative() => {
+                format!("\n{}", wrapped("", &key_access_step(source)))
+            }
+            _ => String::new(),
+        };
+        let warning = "Never let any other signer use this key.";
+        reach + &trial_steps(new, signer, "access to the key", warning)
+    } else {
+        let first = new.out.join("cosigner-1");
+        let out = new.out.display();
+        next_steps(&[
+            COMPARE_ADDRESS_STEP.to_owned(),
+            stop_old_signer_step(key, source, &format!("{out}/cosigner-*")),
+            add_validator_step(key, "each cosigner.toml"),
+            format!(
+                "Copy each complete home directory to its own machine, for example:\n  \
+                 scp -rp {} HOST:/var/lib/cosigner\n\
+                 Then delete {out}/cosigner-* from this machine. Never run two copies of a home \
+                 directory.",
+                first.display()
+            ),
+            format!(
+                "{} All cosigners have the same `key` in cosigner.toml.",
+                key_access_step(source)
+            ),
+            on_each_machine("--home /var/lib/cosigner"),
+            listen_step(key, signer, "the cosigners"),
+        ])
+    };
+
+    // Explains invariant I7 to the operator.
+    let t = approvals.t();
+    let n = approvals.n();
+    let down = match n - t {
+        0 => "all must be online".to_owned(),
+        down => format!("tolerates {down} offline"),
+    };
+    let more = format!(
+        "backend     {}\ngrants      {t} of {n} cosigners agree before the key is used: {down}\n",
+        describe(source)
+    );
+
+    format!(
+        "{}{steps}Run `cosigner backup` for each home directory. Never copy state/ back from a \
+         backup.\n\
+         Every cosigner has access to the whole key, so an attacker who compromises one can use \
+         it.\n\
+         With a split key (`cosigner split-key`), an attacker needs several machines.\n",
+        cluster_heading(new, &more, written)
+    )
+}
+
+fn describe(source: &Source) -> String {
+    match source {
+        Source::File(file) => format!("file, {}", file.path.display()),
+        Source::Pkcs11(token) => format!("pkcs11, {} in {}", key_name(token), token_name(token)),
+        Source::AwsKms(kms) => match &kms.region {
+            Some(region) => format!("awskms, {} in {region}", kms.key_id),
+            None => format!("awskms, {}", kms.key_id),
+        },
+    }
+}
+
+fn key_name(token: &Pkcs11Source) -> String {
+    match (&token.key_label, &token.key_id) {
+        (Some(label), _) => format!("key {label:?}"),
+        (None, Some(id)) => format!("key {}", hex::encode(id)),
+        (None, None) => "the key".to_owned(),
+    }
+}
+
+fn token_name(token: &Pkcs11Source) -> String {
+    match &token.token {
+        Token::Label(label) => format!("token {label:?}"),
+        Token::Slot(slot) => format!("slot {slot}"),
+    }
+}
+
+/// The step that stops the old signer. Two signers with the same key can double-sign.
+fn stop_old_signer_step(key: &NewKey<'_>, source: &Source, homes: &str) -> String {
+    let uncovered = match key.record.mark() {
+        Some(_) => "anything above the state that you provided",
+        None => "anything for this chain",
+    };
+    let key_file = match (keep_key_file_step(&key.args.chain_id), source) {
+        (Some(step), _) => format!(" {step}"),
+        (None, Source::File(_)) => " Remove the key file from the node.".to_owned(),
+        (None, Source::Pkcs11(_) | Source::AwsKms(_)) => String::new(),
+    };
+
+    if key.record.is_staged() && !key_file.is_empty() {
+        return format!("At the cutover, once the node has stopped:{key_file}");
+    }
+
+    let step_text = format!(
+        "Permanently stop the old signer of this key (the node itself, tmkms, Horcrux or another \
+         cosigner). Two independent signers can double-sign. If the old signer has signed {uncovered}, \
+         delete {homes} and run this command again with its current state.{key_file}"
+    );
+    stop_step(key, step_text)
+}
+
+fn add_validator_step(key: &NewKey<'_>, file: &str) -> String {
+    match key.args.validators.as_slice() {
+        [] => format!("Add a [[validator]] table to {file}, as the comment in that file shows."),
+        _ => String::new(),
+    }
+}
+
+/// Describes how to give every cosigner access to the key.
+fn key_access_step(source: &Source) -> String {
+    match source {
+        Source::File(file) if file.path.is_absolute() => format!(
+            "Every cosigner needs the key. Copy the key file to {} on each machine, with \
+             permissions 0600.",
+            file.path.display()
+        ),
+        Source::File(file) => format!(
+            "Every cosigner needs the key. Copy the key file into each home directory as {}, with \
+             permissions 0600.",
+            file.path.display()
+        ),
+        Source::Pkcs11(token) => format!(
+            "Every cosigner needs the key. Each machine needs the module {} and access to {} with \
+             {}, either over the network or as a copy of the token. The PIN is read {}.",
+            token.module.display(),
+            token_name(token),
+            key_name(token),
+            pin(&token.pin)
+        ),
+        Source::AwsKms(kms) => format!(
+            "Every cosigner needs the key. Each machine needs credentials that allow \
+             kms:GetPublicKey and kms:Sign on {}.",
+            kms.key_id
+        ),
+    }
+}
+
+fn pin(pin: &Pin) -> String {
+    match pin {
+        Pin::Inline(_) => "from cosigner.toml".to_owned(),
+        Pin::Env(name) => format!("from the environment variable {name}"),
+        Pin::File(path) => format!("from {}, which must have permissions 0600", path.display()),
+    }
+}

@@ -1,0 +1,240 @@
+//! `split-key`: splits a validator's key into the home directories of a new cluster, or adds it as
+//! another chain to an existing cluster.
+//!
+//! All input is checked and every signing set is tested before anything is written. New files get
+//! their final names only at the end, and are removed after a failure.
+//!
+//! Everything is checked and every signing set tried out before a byte is written; what is written
+//! gets its names at the end, or is removed again.
+
+mod members;
+mod report;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Read as _, Write as _};
+use std::path::PathBuf;
+
+use clap::ArgGroup;
+use getrandom::SysRng;
+use zeroize::Zeroizing;
+
+use crate::access::exposed;
+use crate::backend::KeyFile;
+use crate::cli::Failure;
+use crate::cli::address::host_port;
+use crate::cli::common::network::keep_key_file_step;
+use crate::cli::keys::add_chain::{LockedHome, add_to_all};
+use crate::cli::keys::share::PassphraseArgs;
+use crate::cli::provision::{ChainArgs, NewCluster, NewKey, check_out, cosigners};
+use crate::cli::provision::{begin_step, key_heading, next_steps, on_each_machine, stop_step};
+use crate::config::{HostPort, KeySource};
+use crate::key_share::{KeyShare, split};
+use crate::types::{ClusterKey, MemberId, Threshold};
+use report::tolerance;
+
+/// Split a validator's key among cosigners
+///
+/// Reads CometBFT's priv_validator_key.json and writes OUT/cosigner-1 … OUT/cosigner-n. Each is a
+/// complete home directory, ready to copy to its machine and start. Any T of the n cosigners can
+/// sign, and T-1 of them learn nothing about the key. Every set of T shares is tested before
+/// anything is written. Existing files are never overwritten.
+///
+/// To add a chain to an existing cluster, use --members. It writes one passphrase-encrypted file
+/// per cosigner, which you load with `cosigner share import` while the cosigner is running. If all
+/// cosigners are stopped and their home directories are on this machine, --join updates those
+/// directly.
+///
+/// Run this command on an offline machine, or on the node's machine. With --state-later, the old
+/// signer keeps signing while you set up the cosigners. Stop it before you activate the key with
+/// `cosigner begin`.
+#[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("among").required(true), after_help = "\
+Examples:
+  cosigner split-key --key-file priv_validator_key.json --chain-id cosmoshub-4 --threshold 2 \\
+      --cosigner 10.0.0.11:2222 --cosigner 10.0.0.12:2222 --cosigner 10.0.0.13:2222 \\
+      --state-file priv_validator_state.json --validator tcp://10.0.0.1:26659
+
+  cosigner split-key --key-file priv_validator_key.json --chain-id osmosis-1 --threshold 2 \\
+      --members cluster.toml --out osmosis --state-file priv_validator_state.json \\
+      --validator tcp://10.0.0.4:26659
+
+  cosigner split-key --key-file priv_validator_key.json --chain-id osmosis-1 --threshold 2 \\
+      --join home-1 home-2 home-3 --never-signed
+
+A 2-of-3 cluster keeps signing with any one cosigner offline, and 3-of-5 with any two. The
+threshold must be more than half: with 2-of-4, two separate pairs could sign different blocks.")]
+pub(in crate::cli) struct Args {
+    /// Read the key from this priv_validator_key.json or tmkms softsign key file
+    #[arg(long, value_name = "FILE")]
+    key_file: PathBuf,
+    #[command(flatten)]
+    chain: ChainArgs,
+    /// Require T cosigners for a signature; must be more than half
+    #[arg(long, value_name = "T")]
+    threshold: u16,
+    /// Add a cosigner at the address where the others can reach it; repeat for 2 to 15 cosigners
+    #[arg(
+        long = "cosigner",
+        value_name = "HOST:PORT",
+        value_parser = host_port,
+        group = "among",
+        conflicts_with_all = ["join", "members"]
+    )]
+    cosigners: Vec<HostPort>,
+    /// Add the chain to the home directories of all cosigners of a stopped cluster. After a
+    /// failure, run the same command again to continue
+    #[arg(long, value_name = "HOME", num_args = 1.., group = "among", conflicts_with_all = ["members", "out"])]
+    join: Vec<PathBuf>,
+    /// Split the key for the existing cluster that this cluster.toml describes. Writes
+    /// OUT/cosigner-1.share … for `cosigner share import`
+    #[arg(long, value_name = "CLUSTER_TOML", group = "among")]
+    members: Option<PathBuf>,
+    /// Write the home directories (with --members, the share files) to this directory
+    #[arg(long, value_name = "DIR", default_value = "shares")]
+    out: PathBuf,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+}
+
+pub(in crate::cli) fn run(args: &Args) -> Result<(), Failure> {
+    args.chain.check()?;
+    let report = match &args.members {
+        Some(list) => members::run(args, list)?,
+        None if args.join.is_empty() => new_homes(args)?,
+        None => join(args)?,
+    };
+    crate::cli::print(&report)
+}
+
+fn new_homes(args: &Args) -> Result<String, Failure> {
+    let mut warnings = Vec::new();
+    let n = args.cosigners.len();
+    let threshold = checked_threshold(args, n, &format!("with {n} cosigner(s)"))?;
+    if n == 1 {
+        return Err(Failure::usage(
+            "a single cosigner would hold the whole key. Pass --cosigner at least twice, or three \
+             times to survive the loss of one cosigner. For a standalone signer with a whole key, \
+             use `cosigner init`",
+        ));
+    }
+
+    let shared_machine_risk = "an attacker who compromises it gets both shares";
+    let cosigners = cosigners(&args.cosigners, shared_machine_risk, &mut warnings)?;
+    check_out(&args.out)?;
+    let (key, seed) = read_key(args, &mut warnings)?;
+    crate::cli::warn(&warnings);
+
+    let members = cosigners.iter().map(|cosigner| cosigner.id).collect();
+    let (listed, shares) = split_and_test(&key, &seed, threshold, &members)?;
+    let cluster = NewCluster { out: &args.out, cosigners, key };
+    let written = cluster.write(listed, &shares)?;
+    Ok(report::report(&cluster, threshold, &written))
+}
+
+/// Splits the key among `members`, and tests that every signing set can sign. Returns the key's
+/// entry for the member list, and each member's share.
+fn split_and_test(
+    key: &NewKey<'_>,
+    seed: &[u8; 32],
+    threshold: Threshold,
+    members: &BTreeSet<MemberId>,
+) -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure> {
+    let mut stderr = io::stderr().lock();
+    let mut shown_percent = 0;
+    // Ignore errors when printing progress.
+    let shares =
+        split(key.public_key.algorithm(), seed, (threshold, members), &mut SysRng, |done, all| {
+            let percent = (done * 100).checked_div(all).unwrap_or(100);
+            if done == all || percent >= shown_percent + 10 {
+                shown_percent = percent;
+                let _ = writeln!(stderr, "tested {done} of {all} sets of cosigners: all can sign");
+            }
+        });
+    let (public_key, shares) = shares.map_err(Failure::failed)?;
+
+    let verifying_shares = shares.iter().map(|(id, share)| (*id, share.public().clone())).collect();
+    let listed =
+        ClusterKey { public_key, threshold: Some(threshold), verifying_shares, ..key.listed() };
+    Ok((listed, shares))
+}
+
+/// Runs `split-key --join`, which adds a chain to all home directories of a stopped cluster.
+fn join(args: &Args) -> Result<String, Failure> {
+    let mut warnings = Vec::new();
+    let (key, seed) = read_key(args, &mut warnings)?;
+    let homes = LockedHome::lock_all(&args.join)?;
+    let members: BTreeSet<MemberId> =
+        homes.first().map(|home| home.list.members().keys().copied().collect()).unwrap_or_default();
+    let n = members.len();
+    let threshold = checked_threshold(args, n, &format!("in a cluster of {n} cosigners"))?;
+
+    let deal = || split_and_test(&key, &seed, threshold, &members);
+    let home_lines = add_to_all(&homes, &key, Some(threshold), &warnings, deal)?;
+
+    let signed = match key.record.mark() {
+        Some(_) => "It must not have signed anything above the state that you provided.",
+        None => "It must not have signed anything for this chain.",
+    };
+    let validators = match args.chain.validators.as_slice() {
+        [] => "Add a [[validator]] table to each cosigner.toml, as the comment in that file shows.",
+        _ => "The [[validator]] tables are at the end of each cosigner.toml.",
+    };
+    let steps = next_steps(&[
+        stop_step(&key, format!("Stop the node or signer that has used this key. {signed}")),
+        validators.to_owned(),
+        on_each_machine("--home HOME"),
+        format!(
+            "{}Set priv_validator_laddr in the node's config.toml, and start the node.",
+            begin_step(&key)
+        ),
+        keep_key_file_step(&args.chain.chain_id).unwrap_or_else(|| {
+            "Keep one copy of the key file offline. Delete it from the node and from this machine."
+                .to_owned()
+        }),
+    ]);
+
+    Ok(format!(
+        "{}threshold   {}\n\
+         {home_lines}{steps}Other chains are unchanged. Run `cosigner backup` for each home \
+         directory.\n",
+        key_heading(&key, true),
+        tolerance(threshold)
+    ))
+}
+
+/// No valid key file is this large.
+const MAX_KEY_FILE_BYTES: usize = 64 << 10;
+
+/// Validates `--threshold` for `n` cosigners. `among` describes them in the error message.
+fn checked_threshold(args: &Args, n: usize, among: &str) -> Result<Threshold, Failure> {
+    let t = args.threshold;
+    Threshold::new(t, u16::try_from(n).unwrap_or(u16::MAX))
+        .map_err(|error| Failure::usage(format!("--threshold {t} {among}: {error}")))
+}
+
+fn read_key<'a>(
+    args: &'a Args,
+    warnings: &mut Vec<String>,
+) -> Result<(NewKey<'a>, Zeroizing<[u8; 32]>), Failure> {
+    let shown = args.key_file.display();
+    let failed =
+        |error: io::Error| Failure::usage(format!("cannot read --key-file {shown}: {error}"));
+    let file = fs::File::open(&args.key_file).map_err(failed)?;
+    if let Some(mode) = exposed(&file).map_err(failed)? {
+        warnings.push(format!(
+            "{shown} has permissions {mode:04o}, so other users of this machine may have read the \
+             key"
+        ));
+    }
+
+    // Preallocate more than can be read, because reallocation would leave unwiped copies of the
+    // key.
+    let mut content = Zeroizing::new(Vec::with_capacity(MAX_KEY_FILE_BYTES + 1));
+    // A longer file is truncated, and then fails to parse.
+    file.take(MAX_KEY_FILE_BYTES as u64).read_to_end(&mut content).map_err(failed)?;
+
+    let KeyFile { seed, public_key } = KeyFile::parse(&content)
+        .map_err(|error| Failure::usage(format!("--key-file {shown}: {error}")))?;
+    Ok((args.chain.new_key(public_key, KeySource::Threshold)?, seed))
+}

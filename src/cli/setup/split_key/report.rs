@@ -1,0 +1,94 @@
+//! The report that `split-key` prints for a new cluster.
+
+use crate::cli::common::network::keep_key_file_step;
+use crate::cli::provision::{
+    COMPARE_ADDRESS_STEP, NewCluster, cluster_heading, is_trial, listen_step, next_steps,
+    on_each_machine, stop_step, trial_steps,
+};
+use crate::privval::noise::PeerId;
+use crate::types::{Cluster, Threshold};
+
+/// Describes the key, the cosigners, what the threshold tolerates, and the next steps.
+pub(super) fn report(
+    new: &NewCluster<'_>,
+    threshold: Threshold,
+    written: &(Cluster, PeerId),
+) -> String {
+    let signer = &written.1;
+    let steps = if is_trial(new) {
+        let warning = "Never sign with the key file again, anywhere.";
+        trial_steps(new, signer, "every share", warning)
+    } else {
+        steps(new, threshold, signer)
+    };
+    cluster_heading(new, &format!("threshold   {}\n", tolerance(threshold)), written) + &steps
+}
+
+/// Describes how many offline and malicious cosigners a threshold tolerates.
+pub(super) fn tolerance(threshold: Threshold) -> String {
+    let t = threshold.t();
+    let n = threshold.n();
+    let down = match n - t {
+        0 => "all cosigners must be online".to_owned(),
+        down => format!("tolerates {down} offline"),
+    };
+
+    // Two signing sets share at least 2t − n cosigners, and one of those must be honest.
+    let malicious = match (2 * t).saturating_sub(n).saturating_sub(1) {
+        0 => "protects against a stolen share, crashes and bugs, but not against a malicious \
+              cosigner"
+            .to_owned(),
+        1 => "prevents double signing even if 1 cosigner is malicious".to_owned(),
+        more => format!("prevents double signing even if {more} cosigners are malicious"),
+    };
+    format!("{threshold}: {down}; {malicious}")
+}
+
+fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String {
+    let first = new.out.join("cosigner-1");
+    let out = new.out.display();
+    let validators = match new.key.args.validators.as_slice() {
+        [] => "Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
+        _ => "",
+    };
+    let signed = match new.key.record.mark() {
+        Some(_) => "anything above the state that you provided",
+        None => "anything for this chain",
+    };
+    let stopped = if new.key.record.is_staged() { " once the node stops," } else { "" };
+
+    let steps = next_steps(&[
+        COMPARE_ADDRESS_STEP.to_owned(),
+        stop_step(
+            &new.key,
+            format!(
+                "Stop the node, and keep it stopped until step 6. If it uses a remote signer, stop \
+                 that signer permanently. If the validator has signed {signed}, delete \
+                 {out}/cosigner-* and split the key again with the current state file."
+            ),
+        ),
+        format!(
+            "Back up each home directory with `cosigner backup`, and copy it to its own machine, \
+             for example:\n  \
+             scp -rp {} HOST:/var/lib/cosigner\n\
+             {validators}Then delete {out}/cosigner-* from this machine. Any {} of them together \
+             reveal the key.",
+            first.display(),
+            threshold.t()
+        ),
+        keep_key_file_step(&new.key.args.chain_id).unwrap_or_else(|| {
+            format!(
+                "Keep one copy of the key file offline as the seed backup. Delete the file from \
+                 the node{stopped} and from this machine. Never sign with it again, anywhere."
+            )
+        }),
+        on_each_machine("--home /var/lib/cosigner"),
+        listen_step(&new.key, signer, "the cosigners"),
+    ]);
+
+    format!(
+        "{steps}Run `cosigner backup` for each home directory, and store the backups separately.\n\
+         Never copy state/ back from a backup.\n\
+         To add another chain to this cluster, see --members in `cosigner split-key --help`.\n"
+    )
+}

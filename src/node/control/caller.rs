@@ -1,0 +1,22 @@
+//! The command at the other end of a control connection. After a stall, a cosigner may find
+//! requests that the operator has already abandoned.
+
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
+use tokio::net::UnixStream;
+
+pub(in crate::node) struct Caller<'s> {
+    /// The connection's sequence number, which is higher for later commands. Requests run
+    /// concurrently, and may be handled in any order.
+    pub(in crate::node) number: u64,
+    pub(in crate::node) stream: &'s UnixStream,
+}
+
+impl Caller<'_> {
+    /// Whether the command has closed its connection. Asks the kernel directly, because the runtime
+    /// may not have noticed yet.
+    pub(in crate::node) fn has_ended(&self) -> bool {
+        let peeked = recv(self.stream, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
+        !matches!(peeked, Err(Errno::AGAIN) | Ok((1.., _)))
+    }
+}

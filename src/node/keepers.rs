@@ -1,0 +1,46 @@
+//! The set of components that change a running cosigner.
+
+use std::sync::Arc;
+
+use crate::node::chain_check::ChainChecker;
+use crate::node::key_state::activation::BeginKeeper;
+use crate::node::key_state::chain_actions::ChainActions;
+use crate::node::lifecycle::reload::Reloader;
+use crate::node::membership::certificates::CertificateKeeper;
+use crate::node::membership::changes::ChangeKeeper;
+use crate::node::membership::members::MemberKeeper;
+use crate::node::shares::maker::ShareMaker;
+
+/// The components that change a running cosigner. A standalone signer has no certificates, shares
+/// or members.
+#[derive(Clone)]
+pub(in crate::node) struct Keepers {
+    pub(in crate::node) certificates: Option<CertificateKeeper>,
+    pub(in crate::node) shares: Option<Arc<ShareMaker>>,
+    pub(in crate::node) members: Option<MemberKeeper>,
+    pub(in crate::node) changes: Option<Arc<ChangeKeeper>>,
+    pub(in crate::node) begins: Arc<BeginKeeper>,
+    pub(in crate::node) checker: Arc<ChainChecker>,
+    pub(in crate::node) actions: Arc<ChainActions>,
+    pub(in crate::node) reloader: Reloader,
+}
+
+impl Keepers {
+    pub(in crate::node) const fn standalone(
+        begins: Arc<BeginKeeper>,
+        checker: Arc<ChainChecker>,
+        actions: Arc<ChainActions>,
+        reloader: Reloader,
+    ) -> Self {
+        Self {
+            certificates: None,
+            shares: None,
+            members: None,
+            changes: None,
+            begins,
+            checker,
+            actions,
+            reloader,
+        }
+    }
+}

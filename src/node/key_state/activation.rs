@@ -1,0 +1,532 @@
+//! `cosigner begin` in the running process: activates a staged key once its old signer has stopped.
+//!
+//! While a key is inactive, the keeper polls the other holders. If the local operator has approved
+//! the old signer's last state, [`ApprovedStates`] decides whether enough holders agree, and the
+//! keeper then asks the engine to activate the key above that state (I2). Otherwise the keeper
+//! passes on the watermarks of the peers that are signing, so that the engine can follow them.
+//!
+//! The keeper cannot prove that the old signer has stopped. It relies on the operators' approvals,
+//! and on a search of the chain for later votes if the command supplied an RPC. Approvals are kept
+//! only in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
+
+use crate::custody::{AbortCheck, ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState};
+use crate::fs::sync;
+use crate::history::History;
+use crate::home::Home;
+use crate::node::control::CutoverRpc;
+use crate::node::control::{ActivationProgress, BeginRequest, Withdrawal};
+use crate::node::control::{Caller, ControlReply};
+use crate::node::key_state::cutover_watch::{CutoverWatch, SearchOutcome};
+use crate::node::runtime::event::Event;
+use crate::node::runtime::peer_calls::{self, PeerCaller};
+use crate::ops::PendingAction;
+use crate::signing::{ChainSnapshot, InitialChainState, Input};
+use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
+use crate::watermark::{KeyUse, Record, file_name, peek};
+
+/// How often the peers are polled while a key is inactive.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a peer may take to answer.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the nodes stay undialled after an activation, so that the remaining peers can follow. A
+/// peer releases no shares until it has followed.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a watermark write may take, and how often the file is read in the meantime.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A call between cosigners. Releases up to 0.2.0 refuse it.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::node) enum BeginCall {
+    HasBegun(ChainId),
+}
+
+pub(in crate::node) struct BeginKeeper {
+    me: MemberId,
+    keys: BTreeMap<ChainId, KeyId>,
+    public_keys: BTreeMap<ChainId, PublicKey>,
+    /// A search holds the lock of its chain's watch, but not of the map.
+    watches: Mutex<BTreeMap<ChainId, Arc<Mutex<CutoverWatch>>>>,
+    /// The directory of the watermark files.
+    watermarks: PathBuf,
+    events: UnboundedSender<Event>,
+    history: History,
+    /// `None` for a standalone signer.
+    others: Option<PeerCaller>,
+    /// Locked until an activation has been sent to the engine. A withdrawal therefore either
+    /// prevents the activation or sees it.
+    approved: Mutex<ApprovedStates>,
+    /// The highest [`Caller::number`] of a withdrawal. Used only under the lock of `approved`.
+    withdrawn_by: AtomicU64,
+    has_approval: Notify,
+    /// The inactive chains for which the operator of this cosigner has approved a state.
+    approved_inactive: watch::Sender<Vec<ChainId>>,
+    /// The chains whose nodes are not dialled yet, because a node could accept this cosigner in
+    /// place of the old signer.
+    pub(in crate::node) not_dialled: watch::Sender<BTreeSet<ChainId>>,
+}
+
+fn is_inactive(chain: &ChainSnapshot) -> bool {
+    chain.record.as_ref().is_some_and(|record| !record.state().is_active())
+}
+
+fn required_approvals(chain: &ChainSnapshot) -> u16 {
+    chain.threshold.map_or(u16::MAX, Threshold::t)
+}
+
+impl BeginKeeper {
+    pub(in crate::node) fn start<'s>(
+        me: MemberId,
+        home: &Home,
+        chains: impl Iterator<Item = &'s InitialChainState> + Clone,
+        events: &UnboundedSender<Event>,
+        history: &History,
+        others: Option<PeerCaller>,
+    ) -> Arc<Self> {
+        let may_not_dial = |record: &Record| !record.state().permits(KeyUse::Dial);
+        let waiting =
+            chains.clone().filter(|chain| chain.record.as_ref().is_some_and(may_not_dial));
+        let waiting: BTreeSet<ChainId> = waiting.map(|chain| chain.key.chain.clone()).collect();
+        for chain in &waiting {
+            info!(%chain,
+                "the key is staged: not connecting to the chain's nodes until `cosigner begin` \
+                 activates it");
+        }
+
+        let keeper = Arc::new(Self {
+            me,
+            public_keys: chains
+                .clone()
+                .map(|chain| (chain.key.chain.clone(), chain.key.public_key.clone()))
+                .collect(),
+            watches: Mutex::default(),
+            keys: chains.map(|chain| (chain.key.chain.clone(), chain.key.id)).collect(),
+            watermarks: home.watermarks(),
+            events: events.clone(),
+            history: history.clone(),
+            others,
+            approved: Mutex::default(),
+            withdrawn_by: AtomicU64::new(0),
+            has_approval: Notify::new(),
+            approved_inactive: watch::Sender::default(),
+            not_dialled: watch::Sender::new(waiting),
+        });
+
+        tokio::spawn(Arc::clone(&keeper).run());
+        keeper
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut activated_at = BTreeMap::new();
+        loop {
+            let Ok(chains) = self.chains().await else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+
+            for (chain, own) in &chains {
+                if is_inactive(own) {
+                    self.try_activate(chain, own).await;
+                    continue;
+                }
+
+                // A key that was activated by following peers may be below the approved state (I2).
+                if let Some(last) = self.approved.lock().await.note_activated(chain) {
+                    let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), last)));
+                }
+
+                if self.not_dialled.borrow().contains(chain) {
+                    let since = *activated_at.entry(chain.clone()).or_insert_with(Instant::now);
+                    let all_are_signing = self.ask_holders(chain, own).await.are_all_signing();
+                    if all_are_signing || since.elapsed() >= FOLLOW_TIMEOUT {
+                        info!(%chain, "the key is active: connecting to the chain's nodes");
+                        self.not_dialled.send_modify(|all| drop(all.take(chain)));
+                    }
+                }
+            }
+
+            let approved = self.approved.lock().await;
+            let approved_inactive = chains.keys().filter(|chain| approved.unused(chain).is_some());
+            self.approved_inactive.send_replace(approved_inactive.cloned().collect());
+            drop(approved);
+
+            let needs_polling =
+                chains.values().any(is_inactive) || !self.not_dialled.borrow().is_empty();
+            tokio::select! {
+                () = self.has_approval.notified() => {}
+                () = sleep(POLL_INTERVAL), if needs_polling => {}
+            }
+        }
+    }
+
+    /// Whether an approval can still activate the key. If not, any activation has already been sent
+    /// to the engine.
+    pub(in crate::node) async fn may_begin(&self, chain: &ChainId) -> bool {
+        self.approved.lock().await.unused(chain).is_some()
+    }
+
+    pub(in crate::node) fn pending(&self) -> Vec<PendingAction> {
+        let action = |chain: &ChainId| PendingAction {
+            chain_id: Some(chain.to_string()),
+            text: format!(
+                "`cosigner begin` is approved for chain {chain}, and the key is not active yet"
+            ),
+            remedy:
+                "run `cosigner approve` on the other cosigners. If enough have already approved, \
+                 check the log"
+                    .to_owned(),
+        };
+        self.approved_inactive.borrow().iter().map(action).collect()
+    }
+
+    /// Asks the engine to activate an inactive key if enough holders have approved, and otherwise
+    /// to follow the peers that are signing.
+    async fn try_activate(&self, chain: &ChainId, own: &ChainSnapshot) {
+        let replies = self.ask_holders(chain, own).await;
+        let peer_reports =
+            self.keys.get(chain).map(|key| replies.records(chain, key)).unwrap_or_default();
+        let is_clear = self.is_chain_clear(chain, &replies, required_approvals(own)).await;
+
+        let approved = self.approved.lock().await;
+        let input =
+            match approved.agreed(chain, &replies, required_approvals(own)).filter(|_| is_clear) {
+                Some(last) => Input::Begin(chain.clone(), last, peer_reports),
+                None => Input::Follow(chain.clone(), peer_reports),
+            };
+        // The send fails only if this process is stopping.
+        let _ = self.events.send(Event::Input(input));
+    }
+
+    /// Whether the search for votes after the approved state permits an activation now. A later
+    /// vote withdraws the approval.
+    async fn is_chain_clear(&self, chain: &ChainId, replies: &BeginReplies, needed: u16) -> bool {
+        let (last, is_agreed) = {
+            let approved = self.approved.lock().await;
+            let Some(last) = approved.unused(chain) else { return false };
+            (last.hrs, approved.agreed(chain, replies, needed).is_some())
+        };
+
+        // Once a threshold of peers are signing, later votes are theirs.
+        let watch = self.watches.lock().await.get(chain).cloned();
+        let Some(watch) = watch.filter(|_| !replies.has_begun(needed)) else { return true };
+        let mut watch = watch.lock().await;
+        if !is_agreed && !watch.is_due() {
+            return false;
+        }
+
+        let search = watch.search(last).await;
+        let was_failing =
+            std::mem::replace(&mut watch.is_failing, matches!(search, SearchOutcome::Failed(_)));
+        match search {
+            SearchOutcome::Clear => return true,
+            SearchOutcome::NoNode(reason) => {
+                if is_agreed {
+                    warn!(%chain, why = reason,
+                        "activating the key without checking the chain for later votes: no node in \
+                         `rpc` is running");
+                }
+                return true;
+            }
+            SearchOutcome::Found(later)
+                if self.approved.lock().await.withdraw_below(chain, later) =>
+            {
+                error!(
+                    %chain, %last, %later,
+                    "approval withdrawn: the old signer voted after the approved state. Stop it \
+                     permanently, then run `cosigner begin` again"
+                )
+            }
+            SearchOutcome::Failed(reason) if !was_failing => warn!(
+                %chain, why = reason,
+                "cannot check the chain for later votes, so the key is not activated yet. See \
+                 `cosigner begin --help`"
+            ),
+            SearchOutcome::Found(_) | SearchOutcome::Failed(_) => {}
+        }
+        false
+    }
+
+    async fn watch(&self, chain: ChainId, rpc: Option<CutoverRpc>) -> Result<ControlReply, String> {
+        let watch = rpc.zip(self.public_keys.get(&chain));
+        let watch = watch.map(|(rpc, key)| CutoverWatch::new(&rpc, &chain, key)).transpose()?;
+
+        let mut watches = self.watches.lock().await;
+        match watch {
+            Some(watch) => watches.insert(chain, Arc::new(Mutex::new(watch))),
+            None => watches.remove(&chain),
+        };
+        Ok(ControlReply::Changed { changed: true })
+    }
+
+    pub(in crate::node) async fn answer(
+        &self,
+        BeginCall::HasBegun(chain): BeginCall,
+    ) -> Option<BeginReply> {
+        // Lock before reading the record. During an activation, the reply then shows either the
+        // approval or the active key.
+        let approved = self.approved.lock().await;
+        let own = self.chains().await.ok()?.remove(&chain)?;
+        Some(approved.reply(&chain, *self.keys.get(&chain)?, own.record?, own.unable.is_none()))
+    }
+
+    pub(in crate::node) async fn request(
+        &self,
+        request: BeginRequest,
+        caller: &Caller<'_>,
+    ) -> ControlReply {
+        let reply = match request {
+            BeginRequest::Show => Ok(self.show(None).await),
+            BeginRequest::ShowChain(chain) => Ok(self.show(Some(&chain)).await),
+            BeginRequest::Watch(chain, rpc) => self.watch(chain, rpc).await,
+            BeginRequest::Approve(chain, last) => self.approve(chain, last, caller).await,
+            BeginRequest::Withdraw => Ok(self.withdraw(caller).await),
+        };
+        reply.unwrap_or_else(|reason| ControlReply::Unfit { why: reason })
+    }
+
+    /// Reports the highest state that a peer has approved, for the first chain that has one.
+    async fn show(&self, only: Option<&ChainId>) -> ControlReply {
+        let chains = self.chains().await.into_iter().flatten();
+        for (chain, own) in
+            chains.filter(|(chain, own)| is_inactive(own) && only.is_none_or(|only| only == chain))
+        {
+            let replies = self.ask_holders(&chain, &own).await;
+            if let Some(last) = replies.highest_approved(own.record.as_ref()).cloned() {
+                return ControlReply::Beginning(
+                    self.activation_progress(chain, last, &own, &replies),
+                );
+            }
+        }
+        ControlReply::Changed { changed: false }
+    }
+
+    async fn approve(
+        &self,
+        chain: ChainId,
+        last: LastSigned,
+        caller: &Caller<'_>,
+    ) -> Result<ControlReply, String> {
+        let replies = self.ask_holders(&chain, &self.chain(&chain).await?).await;
+        let given = last.hrs;
+
+        // The key may have been activated while the peers were being asked, so read its state
+        // again. The keeper cannot activate it while this lock is held.
+        let mut approved = self.approved.lock().await;
+        let own = self.chain(&chain).await?;
+        if !is_inactive(&own) {
+            drop(approved);
+            return self.raise(chain, last, &own, &replies).await;
+        }
+
+        // I2: refuse a request whose command has exited, or that a withdrawal has overtaken. Since
+        // then, any cosigner may have reported that the old signer can resume. No cosigner reports
+        // that while an approval exists here, so an existing approval must still be raised to a
+        // later state.
+        let is_abandoned =
+            caller.has_ended() || caller.number < self.withdrawn_by.load(Ordering::Relaxed);
+        if is_abandoned && !approved.chains().contains(&chain) {
+            let reason = "the command exited or the approval was withdrawn before this cosigner processed \
+                 it";
+            warn!(%chain, last = %given, "the old signer's state was not approved: {reason}");
+            return Err(format!("{given} is not approved: {reason}"));
+        }
+
+        let has_begun = replies.has_begun(required_approvals(&own));
+        // Check the blocks seen earlier, because the node that served them may have been the old
+        // signer, and may have stopped.
+        if let Some(height) =
+            self.history.blocks(&chain).vote_after(Some(given)).filter(|_| !has_begun)
+        {
+            return Err(format!(
+                "{given} is not approved: the cosigners have seen a vote from this validator in \
+                 block {height}. Stop the old signer permanently, then copy its state again"
+            ));
+        }
+
+        let last = approved
+            .approve(&chain, last, own.record.as_ref(), &replies)
+            .map_err(|later| format!("{given} is not approved: {later}"))?;
+        info!(%chain, last = %last.hrs, "approved the old signer's state");
+        self.has_approval.notify_one();
+
+        let mut beginning = self.activation_progress(chain, last, &own, &replies);
+        beginning.by.push(self.me);
+        beginning.by.sort_unstable();
+        Ok(ControlReply::Beginning(beginning))
+    }
+
+    /// Handles a state that arrives after the key was activated here, and raises the watermark if
+    /// necessary.
+    async fn raise(
+        &self,
+        chain: ChainId,
+        last: LastSigned,
+        own: &ChainSnapshot,
+        replies: &BeginReplies,
+    ) -> Result<ControlReply, String> {
+        let is_raised = match own.record.as_ref().map(|own| LateState::classify(&chain, &last, own))
+        {
+            Some(LateState::Covered) => false,
+            Some(LateState::Raises(mark)) => {
+                // The send fails only if this process is stopping. Nothing is written then, so the
+                // wait below fails.
+                let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), mark)));
+                true
+            }
+            Some(LateState::Doubtful) | None => {
+                return Err(format!(
+                    "the key of chain {chain} is already active on this cosigner, with a watermark \
+                     below {}. If the old signer has signed since the activation, stop it and all \
+                     cosigners. Then run `cosigner state import` or `cosigner state raise` on each \
+                     cosigner",
+                    last.hrs
+                ));
+            }
+        };
+
+        self.wait_until_durable(&chain, &last).await?;
+        if is_raised {
+            warn!(%chain, last = %last.hrs,
+                "raised the watermark: the key had been activated below a state of its old signer");
+        }
+
+        let beginning =
+            ActivationProgress { is_raised, ..self.activation_progress(chain, last, own, replies) };
+        Ok(if beginning.is_late() {
+            ControlReply::Beginning(beginning)
+        } else {
+            ControlReply::Changed { changed: false }
+        })
+    }
+
+    /// Waits until the watermark file durably covers `last`. A raise that exists only in the
+    /// engine's memory would be lost with this process (I2).
+    async fn wait_until_durable(&self, chain: &ChainId, last: &LastSigned) -> Result<(), String> {
+        let check_file = async || {
+            let dir = self.watermarks.clone();
+            let key = *self.keys.get(chain)?;
+            let chain = chain.clone();
+            let last = last.clone();
+            let synced = spawn_blocking(move || {
+                let record = peek(&dir, &chain, &key).ok()?.record;
+                (LateState::classify(&chain, &last, &record) == LateState::Covered).then_some(())?;
+                sync(&dir.join(file_name(&chain, &key))).ok()
+            });
+            synced.await.ok()?
+        };
+
+        let covered = timeout(WRITE_TIMEOUT, async {
+            while check_file().await.is_none() {
+                sleep(WRITE_POLL_INTERVAL).await;
+            }
+        });
+
+        // After a failed write, the new record may be readable without being on the disk.
+        if covered.await.is_ok() && !self.chain(chain).await?.stopped {
+            return Ok(());
+        }
+        Err(format!(
+            "{} was NOT written to disk, so this cosigner would forget it. Keep the validator's \
+             node stopped. Repair the disk or free up space, restart the cosigner, and submit this \
+             state again",
+            last.hrs
+        ))
+    }
+
+    /// Summarises the peers' progress with the state `last`.
+    fn activation_progress(
+        &self,
+        chain: ChainId,
+        last: LastSigned,
+        own: &ChainSnapshot,
+        replies: &BeginReplies,
+    ) -> ActivationProgress {
+        let by = replies.supporters(&last);
+        let needed = required_approvals(own);
+        let others = own.holders.iter().copied().filter(|member| *member != self.me);
+        let unheard = others.filter(|member| !replies.0.contains_key(member)).collect();
+        let has_begun = replies.has_begun(needed);
+        let below = replies.active_below(&last.mark(&chain));
+        ActivationProgress { chain, last, by, needed, has_begun, unheard, below, is_raised: false }
+    }
+
+    /// Withdraws the approvals of keys that are still inactive here. Only then does it check
+    /// whether each old signer may resume.
+    async fn withdraw(&self, caller: &Caller<'_>) -> ControlReply {
+        let mut approved = self.approved.lock().await;
+        self.withdrawn_by.fetch_max(caller.number, Ordering::Relaxed);
+
+        let chains = self.chains().await.unwrap_or_default();
+        let has_begun = |chain: &ChainId| chains.get(chain).is_some_and(|own| !is_inactive(own));
+        let mut concerned = approved.chains();
+        concerned.extend(self.keys.keys().filter(|chain| !has_begun(chain)).cloned());
+        let changed = approved.withdraw(has_begun);
+        drop(approved);
+
+        let way_back =
+            async |chain: &ChainId| (chain.clone(), self.way_back(chain, chains.get(chain)).await);
+        let ways_back = join_all(self.keys.keys().map(way_back)).await.into_iter().collect();
+        ControlReply::Withdrawn(Withdrawal { changed, concerned, ways_back })
+    }
+
+    /// Asks the holders whether the chain's old signer may resume.
+    async fn way_back(&self, chain: &ChainId, own: Option<&ChainSnapshot>) -> AbortCheck {
+        let mut replies = match own.filter(|own| is_inactive(own)) {
+            Some(own) => self.ask_holders(chain, own).await,
+            None => BeginReplies(BTreeMap::new()),
+        };
+        let own_reply = self.answer(BeginCall::HasBegun(chain.clone())).await;
+        replies.0.extend(own_reply.map(|reply| (self.me, reply)));
+        let holders = own.into_iter().flat_map(|own| own.holders.iter().copied());
+        replies.abort_check(&holders.chain([self.me]).collect())
+    }
+
+    async fn chain(&self, chain: &ChainId) -> Result<ChainSnapshot, String> {
+        let own = self.chains().await?.remove(chain);
+        own.ok_or_else(|| format!("this cosigner does not serve chain {chain}"))
+    }
+
+    /// Returns the served chains. Fails unless the disk is proven to be current (I8).
+    async fn chains(&self) -> Result<BTreeMap<ChainId, ChainSnapshot>, String> {
+        let snapshot = peer_calls::status(&self.events).await?.snapshot;
+        match snapshot.recovery {
+            None => Ok(snapshot.chains),
+            Some(_) => {
+                Err("this cosigner is still in state recovery. Run `cosigner status` to see which \
+                 cosigners it is waiting for"
+                    .to_owned())
+            }
+        }
+    }
+
+    /// Asks the other holders of the chain's key for their progress. Omits holders that do not
+    /// answer.
+    async fn ask_holders(&self, chain: &ChainId, own: &ChainSnapshot) -> BeginReplies {
+        let call = BeginCall::HasBegun(chain.clone());
+        let ask = async |member: MemberId| {
+            let reply: Option<BeginReply> =
+                self.others.as_ref()?.ask(member, &call, PEER_TIMEOUT).await.ok()?;
+            Some((member, reply?))
+        };
+        let holders = own.holders.iter().copied().filter(|member| *member != self.me);
+        BeginReplies(join_all(holders.map(ask)).await.into_iter().flatten().collect())
+    }
+}

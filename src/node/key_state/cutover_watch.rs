@@ -1,0 +1,92 @@
+//! Keeps searching the chain for a later vote of the old signer, from an approval until the key is
+//! activated.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::timeout;
+
+use crate::node::control::CutoverRpc;
+use crate::rpc::{ChainReader, LaterVote, RpcError};
+use crate::types::{ChainId, Hrs, PublicKey};
+
+/// How often the chain is searched while other approvals are missing.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// Long enough for the requests to all unresponsive URLs to time out.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(20);
+const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(in crate::node) enum SearchOutcome {
+    /// There is no later vote.
+    Clear,
+    /// No configured node accepts connections. The nodes may have stopped with the old signer.
+    NoNode(String),
+    Found(Hrs),
+    /// The search failed or was inconclusive. That never counts as "no later vote".
+    Failed(String),
+}
+
+pub(in crate::node) struct CutoverWatch {
+    reader: ChainReader,
+    is_named: bool,
+    searched: i64,
+    searched_at: Instant,
+    /// The last search has failed.
+    pub(in crate::node) is_failing: bool,
+}
+
+impl CutoverWatch {
+    pub(in crate::node) fn new(
+        rpc: &CutoverRpc,
+        chain: &ChainId,
+        key: &PublicKey,
+    ) -> Result<Self, String> {
+        let reader = ChainReader::new(&rpc.urls, RPC_RETRY_TIMEOUT, chain, key)?;
+        Ok(Self {
+            reader,
+            is_named: rpc.is_named,
+            searched: rpc.searched,
+            searched_at: Instant::now(),
+            is_failing: false,
+        })
+    }
+
+    pub(in crate::node) fn is_due(&self) -> bool {
+        self.searched_at.elapsed() >= SEARCH_INTERVAL
+    }
+
+    pub(in crate::node) async fn search(&mut self, last: Hrs) -> SearchOutcome {
+        let found = timeout(SEARCH_TIMEOUT, self.later_vote(last)).await;
+        self.searched_at = Instant::now();
+
+        match found {
+            Ok(Ok(LaterVote::None | LaterVote::NoneInBlocks)) => SearchOutcome::Clear,
+            Ok(Ok(LaterVote::InBlock(hrs) | LaterVote::AtOpenHeight(hrs))) => {
+                SearchOutcome::Found(hrs)
+            }
+            Ok(Ok(LaterVote::NotSearched(height))) => {
+                SearchOutcome::Failed(format!("block {height} cannot be searched"))
+            }
+            Ok(Err(RpcError::Unreachable(reason))) if !self.is_named => {
+                SearchOutcome::NoNode(reason)
+            }
+            Ok(Err(error)) => SearchOutcome::Failed(error.to_string()),
+            Err(_) => SearchOutcome::Failed("the search timed out".to_owned()),
+        }
+    }
+
+    async fn later_vote(&mut self, last: Hrs) -> Result<LaterVote, RpcError> {
+        let search = self.reader.vote_after(last, self.searched).await?;
+        let found = match search.found {
+            // The validator's own node is waiting for the old signer.
+            Err(RpcError::Busy) if !self.is_named => LaterVote::NoneInBlocks,
+            // This node answered a moment ago, so an error must not count as `NoNode`.
+            found => found.map_err(|error| RpcError::Failed(error.to_string()))?,
+        };
+
+        if matches!(found, LaterVote::None | LaterVote::NoneInBlocks) {
+            // The newest commit is not final, and may still gain the vote.
+            self.searched = self.searched.max(search.status.latest - 1);
+        }
+        Ok(found)
+    }
+}

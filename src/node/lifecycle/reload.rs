@@ -1,0 +1,215 @@
+//! Reloads the settings, shares and certificates of a running cosigner.
+//!
+//! Only startup loads them, because a second code path would have to uphold I2, I3 and I8 again.
+//! The cosigner therefore finishes what it is signing and re-executes itself, with the same process
+//! ID. For the disk, this is an ordinary restart.
+//!
+//! - `changes`: finds what has changed, and checks that a start would accept it.
+//! - `keys`: checks that the next process can open the keys.
+//! - `members`: makes the cosigners of a cluster restart one at a time.
+//! - `origin`: passes the checked settings to the next process, which falls back to the previous
+//!   ones if it cannot start.
+
+mod changes;
+mod keys;
+mod members;
+mod origin;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use crate::node::control::ControlReply;
+use crate::node::control::Reload;
+use crate::node::lifecycle::drain::ClusterHealth;
+use crate::ops::{PendingAction, Status};
+use crate::types::ChainId;
+use changes::{ActiveConfig, Changes};
+pub use keys::try_keys;
+pub(in crate::node) use members::{ReloadCall, ReloadPeers};
+pub use origin::Origin;
+pub(in crate::node) use origin::SettingsText;
+
+/// How often a cosigner checks again while it waits for its peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum State {
+    /// No reload is pending.
+    Applied,
+    /// The last reload was refused, and the previous configuration is still active.
+    Refused(String),
+    /// This process is going to restart.
+    Pending {
+        /// The chains for which the peers must be able to sign during the restart.
+        chains: BTreeSet<ChainId>,
+        /// What has changed, or what the reload is waiting for.
+        what: String,
+        /// The peers cannot do without this cosigner yet.
+        is_waiting: bool,
+    },
+}
+
+/// Handles reload requests.
+#[derive(Clone)]
+pub(in crate::node) struct Reloader {
+    in_use: Arc<ActiveConfig>,
+    state: watch::Sender<State>,
+    /// `None` for a standalone signer.
+    members: Option<ReloadPeers>,
+    /// Whether this cosigner is about to restart. The peers ask for this.
+    wants_turn: Arc<AtomicBool>,
+    /// The names of the keys that are currently failing.
+    failing_keys: watch::Sender<BTreeSet<String>>,
+}
+
+impl Reloader {
+    pub(in crate::node) fn new(origin: &Origin, members: Option<ReloadPeers>) -> Self {
+        let state =
+            origin.refusal().map_or(State::Applied, |reason| State::Refused(reason.to_owned()));
+        let in_use = Arc::new(ActiveConfig::from_origin(origin));
+        Self {
+            in_use,
+            state: watch::Sender::new(state),
+            members,
+            wants_turn: Arc::default(),
+            failing_keys: watch::Sender::default(),
+        }
+    }
+
+    pub(in crate::node) fn note_failing_keys(&self, own: &Status) {
+        self.failing_keys.send_replace(keys::failing_keys(own));
+    }
+
+    /// Whether `cosigner.toml` has changes for which no reload was requested, other than the
+    /// removal of this chain.
+    pub(in crate::node) async fn has_unrequested_edits(&self, removed: &ChainId) -> bool {
+        let is_requested = matches!(*self.state.borrow(), State::Pending { .. });
+        let in_use = Arc::clone(&self.in_use);
+        let removed = removed.clone();
+        !is_requested
+            && spawn_blocking(move || in_use.is_edited_except(&removed)).await.unwrap_or(true)
+    }
+
+    pub(in crate::node) fn pending(&self) -> Option<PendingAction> {
+        let State::Pending { what, is_waiting: true, .. } = self.state.borrow().clone() else {
+            return None;
+        };
+        Some(PendingAction {
+            chain_id: None,
+            text: format!("a reload is {what}"),
+            remedy:
+                "the reload will continue automatically. To skip the wait, run `cosigner reload \
+                 --force`"
+                    .to_owned(),
+        })
+    }
+
+    /// Reads the home directory again. If a start would accept the changes, this process restarts
+    /// as soon as the peers can do without it.
+    pub(in crate::node) async fn request(&self, reload: Reload) -> ControlReply {
+        if reload == Reload::ForShares {
+            let in_use = Arc::clone(&self.in_use);
+            if !spawn_blocking(move || in_use.has_new_share()).await.unwrap_or(false) {
+                return ControlReply::Changed { changed: false };
+            }
+            // A peer must not be able to make this cosigner retry a failed reload over and over.
+            if *self.state.borrow() != State::Applied {
+                return self.outcome();
+            }
+        }
+
+        let state = match self.changes().await {
+            Ok(None) => {
+                info!("reload: nothing has changed");
+                self.state.send_replace(State::Applied);
+                return ControlReply::Changed { changed: false };
+            }
+            Ok(Some(changes)) => {
+                info!(changed = %changes.names(), "reload: this cosigner will restart");
+                let what = format!("changed: {}", changes.names());
+                let chains =
+                    if reload == Reload::Forced { BTreeSet::new() } else { changes.chains };
+                State::Pending { chains, what, is_waiting: false }
+            }
+            Err(reason) => refused(reason),
+        };
+
+        self.state.send_replace(state);
+        self.outcome()
+    }
+
+    /// The result of the last request, even if the previous process received it.
+    pub(in crate::node) fn outcome(&self) -> ControlReply {
+        match self.state.borrow().clone() {
+            State::Applied => ControlReply::Changed { changed: true },
+            State::Refused(reason) => ControlReply::Unfit { why: reason },
+            State::Pending { what, .. } => ControlReply::Step { what },
+        }
+    }
+
+    /// Waits until this process should restart, and returns the settings for the next one.
+    pub(in crate::node) async fn until_due(&self, source: &impl ClusterHealth) -> SettingsText {
+        let mut states = self.state.subscribe();
+        loop {
+            if !matches!(*states.borrow(), State::Pending { .. }) {
+                self.give_up_turn();
+            }
+
+            let due = states.wait_for(|state| matches!(state, State::Pending { .. })).await;
+            let chains = match due.as_deref() {
+                Ok(State::Pending { chains, .. }) => chains.clone(),
+                _ => BTreeSet::new(),
+            };
+            drop(due);
+
+            if !chains.is_empty()
+                && let Some(reason) = self.restart_obstacle(source, &chains).await
+            {
+                self.state
+                    .send_if_modified(|state| state.set_waiting(format!("waiting: {reason}")));
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+
+            // The files may have changed again during the wait.
+            let state = match self.changes().await {
+                Ok(Some(changes)) => return changes.text,
+                Ok(None) => State::Applied,
+                Err(reason) => refused(reason),
+            };
+            self.state.send_replace(state);
+        }
+    }
+
+    async fn changes(&self) -> Result<Option<Changes>, String> {
+        let in_use = Arc::clone(&self.in_use);
+        let list = self.members.as_ref().map(ReloadPeers::list);
+        let failing_keys = self.failing_keys.borrow().clone();
+        let changes = spawn_blocking(move || in_use.changes(list.as_deref(), &failing_keys));
+        changes.await.map_err(|error| error.to_string())?
+    }
+}
+
+fn refused(reason: String) -> State {
+    warn!(why = reason, "reload: failed, the previous configuration is still active");
+    State::Refused(reason)
+}
+
+impl State {
+    /// Records what a pending reload is waiting for. Returns whether that has changed.
+    fn set_waiting(&mut self, reason: String) -> bool {
+        let Self::Pending { what, is_waiting, .. } = self else { return false };
+        if *what == reason {
+            return false;
+        }
+        info!("reload is {reason}");
+        (*what, *is_waiting) = (reason, true);
+        true
+    }
+}

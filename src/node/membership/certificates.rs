@@ -1,0 +1,119 @@
+//! Keeps the peer certificates that this cosigner accepts. They change by command, and when a peer
+//! first connects with a rotated certificate. Every change is stored in the home directory.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use crate::home::{Home, write_certificates};
+use crate::node::control::{CertificateChange, ControlReply};
+use crate::protocol::Certificates;
+use crate::types::Cluster;
+
+#[derive(Clone)]
+pub(in crate::node) struct CertificateKeeper {
+    pub(in crate::node) home: Home,
+    pub(in crate::node) cluster: watch::Receiver<Arc<Cluster>>,
+    pub(in crate::node) certificates: watch::Sender<Certificates>,
+    /// Serialises the writes, so that the newest certificates are written last.
+    pub(in crate::node) writing: Arc<Mutex<()>>,
+}
+
+impl CertificateKeeper {
+    /// Stores the changes that peers cause by connecting with rotated certificates. Runs until the
+    /// runtime ends.
+    pub(in crate::node) async fn persist_changes(self) {
+        let mut changes = self.certificates.subscribe();
+        // Store once at startup, because this may be the first start with a rotated certificate.
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            if let Err(error) = self.store().await {
+                warn!(why = %error,
+                    "cannot store rotated certificates: the previous ones will be accepted again \
+                     after a restart");
+            }
+        }
+    }
+
+    /// Applies a change, and replies once it is on disk.
+    pub(in crate::node) async fn change(&self, change: &CertificateChange) -> ControlReply {
+        let mut applied = Ok(false);
+        self.certificates.send_if_modified(|certificates| {
+            applied = change.apply(certificates);
+            applied == Ok(true)
+        });
+        let changed = match applied {
+            Ok(changed) => changed,
+            Err(reason) => return ControlReply::Unfit { why: reason },
+        };
+
+        info!(?change, changed, "certificates changed by a command");
+        match self.store().await {
+            Ok(()) => ControlReply::Changed { changed },
+            Err(error) => {
+                let reason = format!(
+                    "the certificate change is applied but could not be stored, so a restart will \
+                     undo it: {error}"
+                );
+                ControlReply::Failed { why: reason }
+            }
+        }
+    }
+
+    async fn store(&self) -> io::Result<()> {
+        let keeper = self.clone();
+        let stored = spawn_blocking(move || {
+            let Self { home, cluster, certificates, writing } = &keeper;
+            let _guard = writing.lock().unwrap_or_else(PoisonError::into_inner);
+            let newest = certificates.borrow().clone();
+            let cluster = cluster.borrow().clone();
+            write_certificates(home, &cluster, &newest)
+        });
+        stored.await.map_err(io::Error::other)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::home::read_certificates;
+    use crate::rollback::membership;
+    use crate::types::{CertificatePin, MemberId};
+
+    #[tokio::test]
+    async fn certificate_changes_from_commands_and_rotations_are_persisted() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = Arc::new(membership(dir.path()).cluster);
+        let [me, other] = [1, 2].map(|id| MemberId::new(id).unwrap());
+        let keeper = CertificateKeeper {
+            home: Home::new(dir.path()),
+            cluster: watch::Sender::new(Arc::clone(&cluster)).subscribe(),
+            certificates: watch::Sender::new(Certificates::from_cluster(&cluster)),
+            writing: Arc::default(),
+        };
+        let stored = || read_certificates(&keeper.home, &cluster, me).unwrap();
+
+        let next = CertificatePin([9; 32]);
+        let accept =
+            CertificateChange::Accept { member: MemberId::new(2).unwrap(), certificate: next };
+        for changed in [true, false] {
+            assert_eq!(keeper.change(&accept).await, ControlReply::Changed { changed });
+            assert!(stored().accepts(other, next));
+        }
+
+        let unknown_member = CertificateChange::Cancel { member: MemberId::new(3).unwrap() };
+        assert!(matches!(keeper.change(&unknown_member).await, ControlReply::Unfit { .. }));
+
+        tokio::spawn(keeper.clone().persist_changes());
+        tokio::task::yield_now().await;
+        assert!(keeper.certificates.send_if_modified(|known| known.record_use(other, next)));
+        while stored().current(other) != Some(next) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+}

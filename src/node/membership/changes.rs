@@ -1,0 +1,360 @@
+//! Tracks a membership or certificate change from the local operator's approval until it is
+//! complete.
+//!
+//! A cosigner stores only its own operator's approval, and changes nothing until all current
+//! members whose approval is required have given it. It then performs the steps of `member add`,
+//! `certificate accept`, `reshare` and `member remove` itself. Reports from peers determine only
+//! when it continues, never what it does.
+//!
+//! - `calls`: the calls between cosigners.
+//! - `mistakes`: valid changes that the operator cannot have meant.
+//! - `steps`: the loop that advances an approved change.
+//! - `welcome`: the data that a new machine receives.
+
+mod calls;
+mod mistakes;
+mod steps;
+mod welcome;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::{Mutex, watch};
+use tokio::task::spawn_blocking;
+use tracing::{info, warn};
+
+use crate::custody::{Change, Machine, Role, Roster};
+use crate::home::{
+    Approval, Home, MemberChange, NewMember, Validators, read_approval, without_ended_whole_keys,
+    write_approval,
+};
+use crate::node::control::CertificateChange;
+use crate::node::control::ChangeRequest;
+use crate::node::control::ControlReply;
+use crate::node::lifecycle::reload::Reloader;
+use crate::node::membership::certificates::CertificateKeeper;
+use crate::node::membership::members::MemberKeeper;
+use crate::node::runtime::peer_calls::PeerCaller;
+use crate::node::shares::maker::ShareMaker;
+use crate::ops::ChangeStatus;
+use crate::protocol::Certificates;
+use crate::signing::Start;
+use crate::types::{Cluster, ClusterKey, MemberId, name_members};
+use crate::validator::Control;
+use crate::watermark::{KeyState, peek};
+pub(in crate::node) use calls::ChangeCall;
+pub(in crate::node) use welcome::WELCOME;
+pub use welcome::{Welcome, ask_for_welcomes};
+
+/// The components that are needed to apply a change.
+pub(in crate::node) struct ChangeContext {
+    pub(in crate::node) home: Home,
+    pub(in crate::node) me: MemberId,
+    pub(in crate::node) others: PeerCaller,
+    pub(in crate::node) certificates: CertificateKeeper,
+    pub(in crate::node) members: MemberKeeper,
+    pub(in crate::node) shares: Arc<ShareMaker>,
+    pub(in crate::node) reloader: Reloader,
+    pub(in crate::node) control: Control,
+}
+
+pub(in crate::node) struct ChangeKeeper {
+    context: ChangeContext,
+    approval: watch::Sender<Option<Approval>>,
+    /// Held while the approval changes, and while the keeper acts on it.
+    acting: Mutex<()>,
+    is_leading: AtomicBool,
+    is_removed: AtomicBool,
+    /// What the change is waiting for.
+    pub(in crate::node) status: watch::Sender<Option<ChangeStatus>>,
+}
+
+/// Identifies the members by their current certificates.
+pub fn roster_of(list: &Cluster, certificates: &Certificates) -> Roster {
+    let members = certificates.iter().map(|(member, pins)| (member, pins.current)).collect();
+    Roster { name: list.members_hash(), members }
+}
+
+/// Returns the member list that a change applies to. When members join, the whole keys of removed
+/// chains are dropped from the list.
+pub fn list_for(home: &Home, has_joining: bool) -> Result<Cluster, String> {
+    let list = home.cluster().map_err(error_text)?;
+    Ok(if has_joining { without_ended_whole_keys(home, &list) } else { list })
+}
+
+/// Refuses a change that this cosigner could not apply.
+pub fn check_change(
+    home: &Home,
+    me: MemberId,
+    certificates: &Certificates,
+    change: &Change,
+) -> Result<(), String> {
+    let joining = joining(change);
+    let list = list_for(home, joining.is_some())?;
+    change.check(&list, &roster_of(&list, certificates)).map_err(error_text)?;
+    if change.machines.iter().any(|machine| machine.role != Role::Renews) {
+        check_no_staged_or_suspended_key(home, &list)?;
+    }
+
+    let extended_list =
+        joining.map(|addition| addition.apply(&list, certificates, me)).transpose()?.flatten();
+    for machine in &change.machines {
+        let member = machine.member;
+        let certificate = machine.certificate;
+        match machine.role {
+            Role::Joins
+                if extended_list.as_ref().unwrap_or(&list).member_by_pin(certificate)
+                    != Some(member) =>
+            {
+                return Err(format!(
+                    "{} would not get member ID {member} in this cosigner's member \
+                     list",
+                    machine.address
+                ));
+            }
+            Role::Joins => {}
+            Role::Replaces if member == me && certificates.current(me) != Some(certificate) => {
+                return Err(format!(
+                    "the change replaces this cosigner (member {me}) with another machine. If that \
+                     is intended, stop this cosigner permanently"
+                ));
+            }
+            Role::Replaces if change.thresholds.len() < list.keys().len() => {
+                return Err(
+                    "a cosigner cannot be replaced in a cluster that has a whole key".to_owned()
+                );
+            }
+            Role::Replaces | Role::Renews => {
+                certificates.clone().accept(member, certificate).map_err(error_text)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Refuses while a key is staged or suspended, because a new machine would treat its chain as
+/// removed.
+fn check_no_staged_or_suspended_key(home: &Home, list: &Cluster) -> Result<(), String> {
+    list.keys().values().try_for_each(|ClusterKey { chain, public_key, .. }| {
+        let stored = peek(&home.watermarks(), chain, &public_key.id());
+        let command = match stored.map(|stored| stored.record.state()) {
+            Ok(KeyState::Staged) => "begin",
+            Ok(KeyState::Suspended(_)) => "resume",
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "chain {chain} is waiting for `cosigner {command}`. No machine can join until that is \
+             done"
+        ))
+    })
+}
+
+/// Returns the addition of the change's joining machines, or `None` if no machine joins.
+fn joining(change: &Change) -> Option<MemberChange> {
+    let joining = change.machines.iter().filter(|machine| machine.role == Role::Joins);
+    let joining = joining.map(|machine| NewMember {
+        address: machine.address.clone(),
+        certificate: machine.certificate,
+    });
+    Some(joining.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(MemberChange::Add)
+}
+
+/// Restores the stored approval after a process restart, or at the first start. After a reboot or a
+/// rollback, the approval is discarded, because it may have been withdrawn since.
+fn restore_approval(home: &Home, start: &Start) -> Option<Approval> {
+    let stored = read_approval(home)?;
+    let is_kept = stored.is_before_first_start || matches!(start, Start::StateCurrent(_));
+    let kept = is_kept.then_some(Approval { is_before_first_start: false, ..stored });
+    if !is_kept {
+        info!("discarded an approval from before this start. Run `cosigner approve` again");
+    }
+
+    let written = write_approval(home, kept.as_ref());
+    written
+        .inspect_err(|error| warn!(why = %error, "cannot store an approval, so it was discarded"))
+        .ok()?;
+    kept
+}
+
+impl ChangeKeeper {
+    /// Starts the keeper, which continues with a change that was approved before this start.
+    pub(in crate::node) fn start(context: ChangeContext, start: &Start) -> Arc<Self> {
+        let keeper = Arc::new(Self {
+            approval: watch::Sender::new(restore_approval(&context.home, start)),
+            context,
+            acting: Mutex::default(),
+            is_leading: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
+            status: watch::Sender::new(None),
+        });
+        tokio::spawn(Arc::clone(&keeper).run());
+        keeper
+    }
+
+    /// Whether this cosigner has left the cluster while this process was running.
+    pub(in crate::node) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::SeqCst)
+    }
+
+    pub(in crate::node) async fn request(&self, request: ChangeRequest) -> ControlReply {
+        let reply = match request {
+            ChangeRequest::Show => self.show().await,
+            ChangeRequest::Approve(change) => self.approve(change).await,
+            ChangeRequest::Withdraw => self.withdraw().await,
+            ChangeRequest::Address(address) => return self.announce_address(address).await,
+        };
+        reply.unwrap_or_else(|reason| ControlReply::Unfit { why: reason })
+    }
+
+    /// Reports the change that this cosigner or its peers have approved. Fails unless there is
+    /// exactly one valid change.
+    async fn show(&self) -> Result<ControlReply, String> {
+        let own = self.change().map(|change| (self.context.me, change));
+        let others = self
+            .ask_all(None)
+            .await
+            .into_iter()
+            .filter_map(|(member, progress)| Some((member, progress.approved?)));
+
+        let (mut valid, mut invalid): (Vec<(Change, Vec<MemberId>)>, _) =
+            (Vec::new(), BTreeMap::new());
+        for (member, change) in own.into_iter().chain(others) {
+            match (valid.iter_mut().find(|(known, _)| *known == change), self.check(&change).await)
+            {
+                (Some((_, by)), _) => by.push(member),
+                (None, Ok(())) => valid.push((change, vec![member])),
+                (None, Err(reason)) => drop(invalid.insert(member, reason)),
+            }
+        }
+
+        match (valid.as_slice(), invalid.first_key_value()) {
+            ([(change, by)], _) => {
+                Ok(ControlReply::Proposed { change: change.clone(), by: by.clone() })
+            }
+            ([], Some((member, reason))) => Err(format!(
+                "the change approved by cosigner {member} is not valid on this cosigner: {reason}"
+            )),
+            ([], None) => {
+                Err("nothing to approve: no reachable cosigner has a pending proposal. Start one \
+                     with `cosigner propose` or `cosigner begin`"
+                    .to_owned())
+            }
+            (several, _) => {
+                let by: Vec<String> =
+                    several.iter().map(|(_, by)| format!("one by {}", name_members(by))).collect();
+                Err(format!(
+                    "different changes are approved: {}. Run `cosigner approve --withdraw` on the \
+                     cosigners that approved the wrong one, or repeat the correct `cosigner \
+                     propose` command on this cosigner",
+                    by.join(", ")
+                ))
+            }
+        }
+    }
+
+    async fn approve(&self, change: Change) -> Result<ControlReply, String> {
+        self.check(&change).await?;
+        self.check_releases(&change).await?;
+        if self.change().is_none() {
+            self.check_mistakes(&change).await?;
+        }
+
+        let _acting = self.acting.lock().await;
+        let before = self.approval.borrow().clone();
+        if before.as_ref().is_some_and(|approval| approval.change != change) {
+            return Err(
+                "this cosigner has already approved a different change. Run `cosigner approve` to \
+                 see it, or `cosigner approve --withdraw` to withdraw that approval"
+                    .to_owned(),
+            );
+        }
+
+        let machines: Vec<&str> =
+            change.machines.iter().map(|machine| machine.address.as_str()).collect();
+        let leaving: Vec<u16> = change.leaving.iter().map(|member| member.get()).collect();
+        info!(?machines, ?leaving, "approved a change");
+        let changed = before.is_none();
+        let new = Approval { change, is_before_first_start: false, validators: Validators::new() };
+        self.store(before.or(Some(new))).await?;
+        Ok(ControlReply::Changed { changed })
+    }
+
+    async fn withdraw(&self) -> Result<ControlReply, String> {
+        let _acting = self.acting.lock().await;
+        let Some(change) = self.change() else {
+            return Ok(ControlReply::Changed { changed: false });
+        };
+
+        // Cancel the change's unused certificates. A replacement machine that stayed accepted would
+        // get a share in the next reshare.
+        let known = self.certificates();
+        let is_unused = |machine: &&Machine| {
+            known.get(machine.member).is_some_and(|pins| pins.next == Some(machine.certificate))
+        };
+        for &Machine { member, .. } in change.machines.iter().filter(is_unused) {
+            reply_to_result(
+                self.context.certificates.change(&CertificateChange::Cancel { member }).await,
+            )?;
+        }
+
+        self.store(None).await.map(|()| ControlReply::Changed { changed: true })
+    }
+
+    /// Stores or clears the approval. The caller must hold `acting`.
+    async fn store(&self, approval: Option<Approval>) -> Result<(), String> {
+        // I8: count this change first. An earlier copy of this disk is then detected as rolled
+        // back, and cannot bring an approval back.
+        self.context.shares.vault().count_change().await?;
+        let stored = approval.clone();
+        self.in_home(move |home| write_approval(home, stored.as_ref()).map_err(error_text)).await?;
+
+        if approval.is_none() {
+            self.context.shares.clear_approvals();
+            self.status.send_replace(None);
+        }
+        self.approval.send_replace(approval);
+        Ok(())
+    }
+
+    fn change(&self) -> Option<Change> {
+        self.approval.borrow().as_ref().map(|approval| approval.change.clone())
+    }
+
+    fn certificates(&self) -> Certificates {
+        self.context.certificates.certificates.borrow().clone()
+    }
+
+    async fn check(&self, change: &Change) -> Result<(), String> {
+        let me = self.context.me;
+        let certificates = self.certificates();
+        let change = change.clone();
+        self.in_home(move |home| check_change(home, me, &certificates, &change)).await
+    }
+
+    async fn list(&self) -> Result<Cluster, String> {
+        self.in_home(|home| home.cluster().map_err(error_text)).await
+    }
+
+    /// Runs blocking file access to the home directory on another thread.
+    async fn in_home<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&Home) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let home = self.context.home.clone();
+        spawn_blocking(move || action(&home)).await.map_err(error_text)?
+    }
+}
+
+/// Converts the reply of another component to a `Result`.
+fn reply_to_result(reply: ControlReply) -> Result<(), String> {
+    match reply {
+        ControlReply::Unfit { why: reason } | ControlReply::Failed { why: reason } => Err(reason),
+        _ => Ok(()),
+    }
+}
+
+fn error_text(error: impl Display) -> String {
+    error.to_string()
+}

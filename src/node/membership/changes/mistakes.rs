@@ -1,0 +1,83 @@
+//! Refuses valid changes that the operator cannot have meant.
+
+use std::collections::BTreeMap;
+
+use super::ChangeKeeper;
+use super::calls::Progress;
+use crate::custody::{Change, Role};
+use crate::types::{MemberId, members_and_verb};
+
+impl ChangeKeeper {
+    pub(super) async fn check_mistakes(&self, change: &Change) -> Result<(), String> {
+        let others = self.ask_all(None).await;
+        self.check_replaced_are_lost(change, &others).await?;
+        self.check_no_other_change(change, &others).await
+    }
+
+    /// Replacing a running cosigner while another is offline would stop signing.
+    async fn check_replaced_are_lost(
+        &self,
+        change: &Change,
+        others: &BTreeMap<MemberId, Progress>,
+    ) -> Result<(), String> {
+        let certificates = self.certificates();
+        let replacements = change.machines.iter().filter(|machine| machine.role == Role::Replaces);
+        let running: Vec<MemberId> = replacements
+            .filter(|machine| !certificates.accepts(machine.member, machine.certificate))
+            .map(|machine| machine.member)
+            .filter(|member| others.contains_key(member))
+            .collect();
+
+        let is_needed = |member: &MemberId| {
+            *member != self.context.me
+                && !change.is_new(*member)
+                && !change.leaving.contains(member)
+        };
+        let members = self.list().await?.members().keys().copied().collect::<Vec<_>>();
+        let offline: Vec<MemberId> = members
+            .into_iter()
+            .filter(|member| is_needed(member) && !others.contains_key(member))
+            .collect();
+
+        if running.is_empty() || offline.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "{} running, but {} offline. Check the member ID in --replace against `cosigner \
+             status`",
+            members_and_verb(&running, "is", "are"),
+            members_and_verb(&offline, "is", "are"),
+        ))
+    }
+
+    /// A second proposal would block `cosigner approve` for both.
+    async fn check_no_other_change(
+        &self,
+        change: &Change,
+        others: &BTreeMap<MemberId, Progress>,
+    ) -> Result<(), String> {
+        let approvals = others
+            .iter()
+            .filter_map(|(member, progress)| Some((*member, progress.approved.as_ref()?)));
+        let approvals: Vec<(MemberId, &Change)> = approvals.collect();
+        if approvals.iter().any(|(_, approved)| *approved == change) {
+            return Ok(());
+        }
+
+        for (member, other) in approvals {
+            // A malicious member must not be able to block its own removal.
+            let is_dropped = change.leaving.contains(&member) || change.is_new(member);
+            if !is_dropped
+                && self.check(other).await.is_ok()
+                && !self.progress(Some(other)).await.is_done
+            {
+                return Err(format!(
+                    "cosigner {member} has approved a different change, and only one can be \
+                     pending at a time. Run `cosigner approve` to see it. To cancel it, run \
+                     `cosigner approve --withdraw` on cosigner {member}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,401 @@
+//! Advances an approved change step by step, as the progress of the peers permits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tracing::{info, warn};
+
+use super::calls::Progress;
+use super::{ChangeKeeper, error_text, joining, reply_to_result, roster_of};
+use crate::config::{Overrides, validator_table, with_tables};
+use crate::custody::{Change, CustodyError, Role};
+use crate::fs::replace;
+use crate::home::{
+    Approval, Home, MemberChange, Validators, read_certificate_key, use_next_certificate,
+};
+use crate::node::control::CertificateChange;
+use crate::node::control::Reload;
+use crate::ops::ChangeStatus;
+use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
+
+/// How often the peers are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The maximum number of reshare attempts per approval. Each failed attempt may leave a generation
+/// of shares behind.
+const MAX_RESHARE_ATTEMPTS: u32 = 5;
+
+/// The delay after a failed attempt, which is multiplied by the number of failures.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// What this cosigner does next, given the progress of all cosigners.
+enum NextAction {
+    Wait(ChangeStatus),
+    Lead,
+    Done,
+}
+
+/// The results of leading the reshare since the operator's last approval.
+#[derive(Default)]
+struct ReshareAttempts {
+    failures: u32,
+    last_failure: String,
+    has_succeeded: bool,
+}
+
+fn waiting_status(text: impl Into<String>, remedy: &str) -> ChangeStatus {
+    ChangeStatus { text: text.into(), remedy: remedy.to_owned() }
+}
+
+impl ChangeKeeper {
+    /// Advances each approved change. Runs for the lifetime of the process.
+    pub(super) async fn run(self: Arc<Self>) {
+        let mut approvals = self.approval.subscribe();
+        let mut attempts = ReshareAttempts::default();
+        loop {
+            let approval = approvals.borrow_and_update().clone();
+            if let Some(approval) = &approval {
+                let status = match self.advance(approval).await {
+                    Ok(NextAction::Wait(status)) => Some(status),
+                    Ok(NextAction::Lead) => Some(self.lead(&approval.change, &mut attempts).await),
+                    Ok(NextAction::Done) => None,
+                    Err(reason) => Some(waiting_status(
+                        reason,
+                        "fix the error, and the change will continue automatically",
+                    )),
+                };
+                self.publish_status(status);
+            }
+
+            tokio::select! {
+                _ = approvals.changed() => attempts = ReshareAttempts::default(),
+                () = tokio::time::sleep(POLL_INTERVAL), if approval.is_some() => {}
+            }
+        }
+    }
+
+    fn publish_status(&self, status: Option<ChangeStatus>) {
+        // The approval may have been withdrawn in the meantime.
+        let status = status.filter(|_| self.change().is_some());
+        if self.status.send_replace(status.clone()) != status
+            && let Some(ChangeStatus { text, .. }) = status
+        {
+            info!("approved change: {text}");
+        }
+    }
+
+    /// Polls all peers, and takes the steps that this cosigner can take on its own.
+    async fn advance(&self, approval: &Approval) -> Result<NextAction, String> {
+        let me = self.context.me;
+        let change = &approval.change;
+        let mut progress = self.ask_all(Some(change)).await;
+
+        let _acting = self.acting.lock().await;
+        if self.change().as_ref() != Some(change) {
+            return Ok(NextAction::Done);
+        }
+
+        let list = self.list().await?;
+        let roster = roster_of(&list, &self.certificates());
+        if !change.starts_from(&list, &roster) {
+            warn!(
+                "discarded the approved change: the members or keys have changed since it was \
+                 proposed"
+            );
+            return self.store(None).await.map(|()| NextAction::Done);
+        }
+
+        progress.insert(me, self.progress(Some(change)).await);
+        let is_done = |member: &MemberId| progress.get(member).is_some_and(|peer| peer.is_done);
+        // A leaving cosigner cannot wait for the others, because they stop talking to it once it is
+        // removed.
+        if change.staying().iter().all(is_done) || (change.leaving.contains(&me) && is_done(&me)) {
+            return self.finish(approval).await.map(|()| NextAction::Done);
+        }
+
+        // First, the current members approve. Then they accept the new machines, which can join and
+        // start.
+        let offline_leavers = change
+            .leaving
+            .iter()
+            .filter(|member| !progress.contains_key(member))
+            .copied()
+            .collect();
+        let (new, current): (BTreeSet<_>, BTreeSet<_>) = change
+            .approvers(&list, &offline_leavers)
+            .into_iter()
+            .partition(|member| change.is_new(*member));
+        if let Some(status) = missing_approvals(change, &current, &progress) {
+            return Ok(NextAction::Wait(status));
+        }
+
+        self.accept_machines(change).await?;
+        if change.is_rotation() {
+            return self.rotate_certificate(change, &progress).await.map(NextAction::Wait);
+        }
+
+        for chain in change.thresholds.keys() {
+            self.context
+                .shares
+                .approve_reshare(chain, &change.reshare_request(chain))
+                .await
+                .map_err(error_text)?;
+        }
+
+        if let Some(status) = missing_approvals(change, &new, &progress) {
+            return Ok(NextAction::Wait(status));
+        }
+        // A new member must finish its first state recovery before the holders change. Afterwards,
+        // that recovery would wait for members that have left.
+        if let Some(member) =
+            new.iter().find(|member| progress.get(member).is_some_and(|peer| !peer.is_proven))
+        {
+            let text = format!("cosigner {member} is still in state recovery");
+            return Ok(NextAction::Wait(waiting_status(
+                text,
+                "run `cosigner status` on that cosigner to see what it is waiting for",
+            )));
+        }
+
+        let have_accepted =
+            current.iter().all(|member| progress.get(member).is_some_and(|peer| peer.accepts));
+        Ok(self.next_reshare_action(
+            change,
+            &list,
+            have_accepted && change.has_its_machines(&roster),
+        ))
+    }
+
+    fn next_reshare_action(&self, change: &Change, list: &Cluster, are_ready: bool) -> NextAction {
+        match change.leader(list) {
+            Some(leader) if leader == self.context.me && are_ready => NextAction::Lead,
+            Some(leader) => NextAction::Wait(waiting_status(
+                format!(
+                    "all cosigners have approved, and cosigner {leader} is creating the new \
+                     shares"
+                ),
+                "wait a moment",
+            )),
+            None => NextAction::Wait(waiting_status(
+                "none of the remaining cosigners has a share",
+                "run `cosigner approve --withdraw`",
+            )),
+        }
+    }
+
+    async fn accept_machines(&self, change: &Change) -> Result<(), String> {
+        let known = self.certificates();
+        let is_new = change.machines.iter().any(|machine| known.get(machine.member).is_none());
+        if let Some(joining) = joining(change).filter(|_| is_new) {
+            reply_to_result(self.context.members.change(joining).await)?;
+        }
+
+        for machine in change
+            .machines
+            .iter()
+            .filter(|machine| machine.role != Role::Joins && machine.member != self.context.me)
+        {
+            let member = machine.member;
+            let certificate = machine.certificate;
+            if known.accepts(member, certificate) {
+                continue;
+            }
+
+            if machine.role == Role::Replaces {
+                self.move_member(member, &machine.address).await?;
+            }
+            reply_to_result(
+                self.context
+                    .certificates
+                    .change(&CertificateChange::Accept { member, certificate })
+                    .await,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Switches to this cosigner's next certificate, if the change rotates it and all peers accept
+    /// it.
+    async fn rotate_certificate(
+        &self,
+        change: &Change,
+        progress: &BTreeMap<MemberId, Progress>,
+    ) -> Result<ChangeStatus, String> {
+        let me = self.context.me;
+        let is_accepted = progress.iter().all(|(member, peer)| *member == me || peer.accepts);
+        let own = change.machine(me).map(|machine| machine.certificate);
+
+        if let Some(own) =
+            own.filter(|own| is_accepted && self.certificates().current(me) != Some(*own))
+        {
+            let used = self.in_home(move |home| {
+                let next =
+                    read_certificate_key(&home.next_certificate_key()).map_err(error_text)?;
+                let is_next = next.is_some_and(|next| next.pin() == own);
+                if is_next {
+                    use_next_certificate(home).map(|()| true).map_err(error_text)
+                } else {
+                    Ok(false)
+                }
+            });
+            if used.await? {
+                self.context.reloader.request(Reload::Asked).await;
+            }
+            reply_to_result(self.context.reloader.outcome())?;
+        }
+
+        Ok(waiting_status(
+            "all cosigners have approved, and the proposer is restarting with its new certificate",
+            "wait a moment",
+        ))
+    }
+
+    /// Leads a reshare of every key, as `cosigner reshare` does.
+    async fn lead(&self, change: &Change, attempts: &mut ReshareAttempts) -> ChangeStatus {
+        if attempts.failures >= MAX_RESHARE_ATTEMPTS {
+            let text = format!("could not create the new shares: {}", attempts.last_failure);
+            return waiting_status(
+                text,
+                &format!(
+                    "fix the error, then run `cosigner approve` again on cosigner {}",
+                    self.context.me
+                ),
+            );
+        }
+        if attempts.has_succeeded {
+            return waiting_status(
+                "the new shares are active, and the cosigners are finishing the \
+                 change",
+                "wait a moment",
+            );
+        }
+
+        self.publish_status(Some(waiting_status(
+            "all cosigners have approved, and the new shares are being created",
+            "wait a moment",
+        )));
+        self.is_leading.store(true, Ordering::SeqCst);
+        let result = self.reshare_all(change).await;
+        let served = self.context.reloader.wait_until_peers_serve().await;
+        served.iter().for_each(|message| info!("{message}"));
+        self.is_leading.store(false, Ordering::SeqCst);
+
+        match result {
+            Ok(()) => attempts.has_succeeded = true,
+            // A new member had to restart before the next one can get its share.
+            Err(CustodyError::NotServing(_)) if !served.is_empty() => {}
+            // A peer has approved, but passes that on to its share maker only at its next poll.
+            Err(error) if error.waits_for_others().is_some() => {
+                return waiting_status(error.to_string(), "wait a moment");
+            }
+            // This cosigner's disk was rolled back in the meantime. A retry cannot help, and no
+            // command is waiting for the error, so the status names the remedy.
+            Err(CustodyError::Outdated(others)) => {
+                let text = format!(
+                    "cosigner {} must create the new shares, but its own shares are stale",
+                    self.context.me
+                );
+                let remedy = format!("run `cosigner reshare` on one of {}", name_members(&others));
+                return waiting_status(text, &remedy);
+            }
+            Err(error) => {
+                warn!(why = %error, "approved change: could not create the new shares");
+                (attempts.failures, attempts.last_failure) =
+                    (attempts.failures.saturating_add(1), error.to_string());
+                tokio::time::sleep(RETRY_DELAY.saturating_mul(attempts.failures)).await;
+            }
+        }
+        waiting_status(
+            "all cosigners have approved, and the new shares are being created",
+            "wait a moment",
+        )
+    }
+
+    async fn reshare_all(&self, change: &Change) -> Result<(), CustodyError> {
+        for chain in change.thresholds.keys() {
+            // A reshare agrees to the request again, so it must not run after a withdrawal.
+            if self.change().as_ref() != Some(change) {
+                return Err(CustodyError::NotApproved);
+            }
+            let log_step = |message| info!(%chain, "{message}");
+            self.context.shares.reshare(chain, &change.reshare_request(chain), &log_step).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(&self, Approval { change, validators, .. }: &Approval) -> Result<(), String> {
+        if change.leaving.contains(&self.context.me) {
+            self.disconnect_nodes_if_removed().await;
+        } else if !change.leaving.is_empty() {
+            self.notify_leaving_members(change).await;
+            let leaving = change.leaving.iter().copied().collect();
+            reply_to_result(self.context.members.change(MemberChange::Remove(leaving)).await)?;
+        }
+
+        let validators = validators.clone();
+        let has_added_nodes = self.in_home(move |home| add_validators(home, &validators)).await?;
+        self.store(None).await?;
+        info!("the approved change is complete");
+        if has_added_nodes {
+            self.context.reloader.request(Reload::Asked).await;
+        }
+        Ok(())
+    }
+}
+
+/// Returns a waiting status if any of `members` has not approved the change or has not answered.
+fn missing_approvals(
+    change: &Change,
+    members: &BTreeSet<MemberId>,
+    progress: &BTreeMap<MemberId, Progress>,
+) -> Option<ChangeStatus> {
+    let (online, offline): (Vec<MemberId>, Vec<MemberId>) =
+        members.iter().partition(|member| progress.contains_key(member));
+    let has_approved = |member: &MemberId| {
+        progress.get(member).is_some_and(|peer| peer.approved.as_ref() == Some(change))
+    };
+    let unapproved: Vec<MemberId> =
+        online.into_iter().filter(|member| !has_approved(member)).collect();
+    if !unapproved.is_empty() {
+        let text = format!("{} not approved it yet", members_and_verb(&unapproved, "has", "have"));
+        return Some(waiting_status(
+            text,
+            "run `cosigner approve` on each cosigner that has not approved. To withdraw an \
+             approval, run `cosigner approve --withdraw`",
+        ));
+    }
+
+    let remedy = if offline.iter().all(|member| change.is_new(*member)) {
+        "wait for `cosigner join` to finish on each new machine, then start the service on it"
+    } else {
+        "start the cosigners that are offline"
+    };
+    (!offline.is_empty()).then(|| {
+        waiting_status(format!("{} not answer", members_and_verb(&offline, "does", "do")), remedy)
+    })
+}
+
+/// Adds node addresses to the settings of the chains that have none. Returns whether it added any.
+fn add_validators(home: &Home, validators: &Validators) -> Result<bool, String> {
+    if validators.is_empty() {
+        return Ok(false);
+    }
+
+    let current = home.settings_text().map_err(error_text)?;
+    let settings = home.settings_in(&current, &Overrides::default()).map_err(error_text)?;
+    let lacks_one = |chain: &ChainId| {
+        settings.chains.iter().any(|configured| configured.id == *chain)
+            && settings.validators.iter().all(|node| node.chain != *chain)
+    };
+    let new = validators.iter().filter(|(chain, _)| lacks_one(chain));
+    let tables: String = new.map(|(chain, address)| validator_table(chain, address)).collect();
+    if tables.is_empty() {
+        return Ok(false);
+    }
+
+    let next = with_tables(&current, tables.trim_start());
+    home.settings_in(&next, &Overrides::default()).map_err(error_text)?;
+    replace(&home.cosigner_toml(), next.as_bytes()).map(|()| true).map_err(error_text)
+}

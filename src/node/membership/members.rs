@@ -1,0 +1,59 @@
+//! Applies membership changes to a running cosigner.
+
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+use tracing::info;
+
+use crate::home::MemberChange;
+use crate::node::control::ControlReply;
+use crate::node::shares::maker::ShareMaker;
+use crate::peer::Setup;
+
+/// Changes the member list, both on disk and in this process.
+#[derive(Clone)]
+pub(in crate::node) struct MemberKeeper {
+    shares: Arc<ShareMaker>,
+    /// The lock serialises changes, so that the newest list is applied last.
+    setup: Arc<Mutex<Arc<Setup>>>,
+}
+
+impl MemberKeeper {
+    pub(in crate::node) fn new(shares: Arc<ShareMaker>, setup: Arc<Setup>) -> Self {
+        Self { shares, setup: Arc::new(Mutex::new(setup)) }
+    }
+
+    /// Applies a change, and replies when it is on disk and active.
+    pub(in crate::node) async fn change(&self, change: MemberChange) -> ControlReply {
+        let setup = self.setup.lock().await;
+        info!(?change, "member list change requested");
+
+        let next = match self.shares.vault().change_members(change).await {
+            Ok(next) => next,
+            Err(reason) => return ControlReply::Failed { why: reason },
+        };
+
+        let changed = setup.cluster.borrow().members() != next.members();
+        if changed {
+            self.shares.clear_approvals();
+
+            // New members may connect only now that the engine knows them.
+            let mut result = Ok(());
+            setup.certificates.send_if_modified(|known| {
+                result = known.for_cluster(&next).map(|next| *known = next);
+                result.is_ok()
+            });
+            if let Err(error) = result {
+                let error = format!(
+                    "the member list was updated, but the change is not applied until this \
+                     cosigner restarts: {error}"
+                );
+                return ControlReply::Failed { why: error };
+            }
+
+            setup.cluster.send_replace(Arc::new(next));
+        }
+
+        ControlReply::Changed { changed }
+    }
+}

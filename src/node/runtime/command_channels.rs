@@ -1,0 +1,37 @@
+//! Lets a command call the members of a cluster without a running cosigner.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::ops::VERSION;
+use crate::peer::{RaftChannels, Setup};
+use crate::protocol::{Certificates, Hello, Identity, PROTOCOL};
+use crate::types::{Cluster, Incarnation, MemberId};
+
+/// These channels open no link, so they take no part in signing.
+pub(in crate::node) fn command_channels(
+    list: &Cluster,
+    me: MemberId,
+    identity: &Identity,
+    certificates: Certificates,
+) -> Result<RaftChannels, String> {
+    let hello = Hello {
+        protocol: PROTOCOL,
+        software: VERSION.to_owned(),
+        serial: list.serial(),
+        member_ids: list.members().keys().copied().collect(),
+        members_hash: list.members_hash(),
+        incarnation: Incarnation { number: 1, id: [0; 16] },
+    };
+
+    let setup = Setup {
+        me,
+        identity: Identity::from_bytes(&identity.to_bytes()).map_err(|error| error.to_string())?,
+        rotated: None,
+        certificates: watch::Sender::new(certificates),
+        cluster: watch::Sender::new(Arc::new(list.clone())),
+        hello,
+    };
+    RaftChannels::new(Arc::new(setup)).map_err(|error| error.to_string())
+}

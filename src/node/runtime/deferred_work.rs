@@ -1,0 +1,129 @@
+//! Work that waits until the engine is idle: log lines, counters, Raft entries.
+//!
+//! All of it happens after the reply, and not between a prevote and its precommit.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc::UnboundedSender;
+
+use crate::history::{Event, History};
+use crate::node::clock::now;
+use crate::node::runtime::event::RaftCommand;
+use crate::ops::{RequestStats, write_line, write_raw_line};
+use crate::raft::SettledSignature;
+use crate::signing::{Conclusion, RawReply, RequestTrace};
+use crate::types::{ChainId, Hrs};
+
+/// After this long without events the engine counts as idle. A precommit follows its prevote
+/// sooner.
+pub(in crate::node) const IDLE_DELAY: Duration = Duration::from_millis(2);
+/// Under load, work is deferred for at most this long.
+const MAX_DEFERRAL: Duration = Duration::from_millis(50);
+/// At most this many entries are deferred.
+const MAX_DEFERRED_ENTRIES: usize = 64;
+
+/// Returns the height, round and step of a chain's newest signature that Raft has replicated.
+pub(in crate::node) type NewestSignatureFn = Box<dyn Fn(&ChainId) -> Option<Hrs> + Send>;
+
+pub(in crate::node) struct DeferredWork {
+    replies: Vec<(Conclusion, Instant)>,
+    raw_replies: Vec<(RawReply, Instant)>,
+    coordinated: Vec<RequestTrace>,
+    settled: BTreeMap<ChainId, SettledSignature>,
+    since: Option<Instant>,
+    request_stats: RequestStats,
+    history: History,
+    newest: NewestSignatureFn,
+    raft: UnboundedSender<RaftCommand>,
+}
+
+impl DeferredWork {
+    /// `newest` looks up a chain's newest signature by any cosigner.
+    pub(in crate::node) fn new(
+        raft: UnboundedSender<RaftCommand>,
+        request_stats: RequestStats,
+        history: History,
+        newest: NewestSignatureFn,
+    ) -> Self {
+        Self {
+            replies: Vec::new(),
+            raw_replies: Vec::new(),
+            coordinated: Vec::new(),
+            settled: BTreeMap::new(),
+            since: None,
+            request_stats,
+            history,
+            newest,
+            raft,
+        }
+    }
+
+    pub(in crate::node) fn reply(&mut self, reply: Conclusion, answered: Instant) {
+        self.since.get_or_insert(answered);
+        self.replies.push((reply, answered));
+    }
+
+    pub(in crate::node) fn raw_reply(&mut self, reply: RawReply, answered: Instant) {
+        self.since.get_or_insert(answered);
+        self.raw_replies.push((reply, answered));
+    }
+
+    pub(in crate::node) fn count(&mut self, coordinated: RequestTrace, now: Instant) {
+        self.since.get_or_insert(now);
+        self.coordinated.push(coordinated);
+    }
+
+    /// Queues a signature for replication, replacing any earlier one of the same chain.
+    pub(in crate::node) fn settle(&mut self, settled: SettledSignature, now: Instant) {
+        self.since.get_or_insert(now);
+        self.settled.insert(settled.chain.clone(), settled);
+    }
+
+    /// Asks Raft to give up leadership. This is not deferred: it costs the engine nothing.
+    pub(in crate::node) fn step_down(&self) {
+        // The receiver is gone in a standalone signer, and during shutdown.
+        let _ = self.raft.send(RaftCommand::StepDown);
+    }
+
+    pub(in crate::node) const fn request_stats(&self) -> &RequestStats {
+        &self.request_stats
+    }
+
+    pub(in crate::node) const fn is_empty(&self) -> bool {
+        self.since.is_none()
+    }
+
+    pub(in crate::node) fn is_overdue(&self, now: Instant) -> bool {
+        self.replies.len() + self.raw_replies.len() + self.coordinated.len() >= MAX_DEFERRED_ENTRIES
+            || self.since.is_some_and(|since| now.saturating_duration_since(since) >= MAX_DEFERRAL)
+    }
+
+    pub(in crate::node) fn flush(&mut self) {
+        self.since = None;
+        let now = now();
+
+        for trace in self.coordinated.drain(..) {
+            self.request_stats.count_coordinated(&trace);
+            self.history.add(&trace.chain, &Event::from_coordination(&trace, now));
+        }
+
+        for (reply, answered) in self.replies.drain(..) {
+            self.request_stats.count(&reply, answered, &self.newest);
+            self.history.add(&reply.trace.chain, &Event::from_reply(&reply, answered, now));
+            write_line(&reply, answered);
+        }
+
+        for (reply, answered) in self.raw_replies.drain(..) {
+            self.request_stats.count_raw(&reply);
+            write_raw_line(&reply, answered);
+        }
+
+        // Replicate last, because the statistics compare each vote with what peers signed before
+        // it.
+        for (_, settled) in std::mem::take(&mut self.settled) {
+            // The receiver is gone in a standalone signer, and during shutdown.
+            let _ = self.raft.send(RaftCommand::Settle(settled));
+        }
+    }
+}

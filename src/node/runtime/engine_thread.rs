@@ -1,0 +1,464 @@
+//! The signing engine's thread: receives events, lets the engine decide, and carries out its
+//! effects.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Instant;
+
+use getrandom::SysRng;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep_until;
+use tracing::{debug, warn};
+
+use crate::node::clock::wall;
+use crate::node::runtime::compute::Compute;
+use crate::node::runtime::deferred_work::{DeferredWork, IDLE_DELAY};
+use crate::node::runtime::event::{EngineStatus, Event, StopReason};
+use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, Task};
+use crate::node::runtime::key_threads::{KeyThread, thread_exited_fault};
+use crate::node::runtime::steps;
+use crate::node::runtime::writers::Writer;
+use crate::peer::{self, Link, Permit};
+use crate::privval::SignRequest;
+use crate::protocol::LinkId;
+use crate::signing::{Conclusion, Effect, Engine, Input, RawReply, RawVerdict, Verdict};
+use crate::types::{ChainId, MemberId};
+use crate::validator::Control;
+use crate::watermark::Transition;
+
+/// Peer messages handled in a row before the sockets are polled again, so that a burst from one
+/// peer does not starve the others.
+const MAX_BURST: usize = 16;
+
+/// The threads that do the engine's slow work.
+pub(in crate::node) struct Threads {
+    pub(in crate::node) writers: BTreeMap<ChainId, Writer>,
+    pub(in crate::node) keys: BTreeMap<ChainId, KeyThread>,
+    pub(in crate::node) compute: Compute,
+    /// `None` for a standalone signer.
+    pub(in crate::node) incarnations: Option<IncarnationKeeper>,
+}
+
+/// The engine, and everything that its effects act on.
+pub(in crate::node) struct EngineThread {
+    engine: Engine<SysRng>,
+    links: HashMap<LinkId, Link>,
+    /// The software version that each peer reported when it last connected.
+    versions: BTreeMap<MemberId, String>,
+    threads: Threads,
+    stop_reason: Option<StopReason>,
+    raft_generations: watch::Sender<BTreeMap<MemberId, u64>>,
+    /// How many messages of each link are being prepared.
+    preparing: HashMap<LinkId, usize>,
+    requests: HashMap<u64, (Instant, oneshot::Sender<Verdict>)>,
+    raw_requests: HashMap<u64, oneshot::Sender<RawVerdict>>,
+    next_ticket: u64,
+    deferred_work: DeferredWork,
+    control: Control,
+    /// Pending watermark writes. They start after the messages have been queued on their links.
+    writes: Vec<(ChainId, Transition)>,
+    has_sent: bool,
+}
+
+impl EngineThread {
+    pub(in crate::node) fn new(
+        engine: Engine<SysRng>,
+        threads: Threads,
+        deferred_work: DeferredWork,
+        control: Control,
+    ) -> Self {
+        Self {
+            engine,
+            links: HashMap::new(),
+            versions: BTreeMap::new(),
+            threads,
+            stop_reason: None,
+            raft_generations: watch::Sender::default(),
+            preparing: HashMap::new(),
+            requests: HashMap::new(),
+            raw_requests: HashMap::new(),
+            next_ticket: 0,
+            deferred_work,
+            control,
+            writes: Vec::new(),
+            has_sent: false,
+        }
+    }
+
+    pub(in crate::node) fn raft_generations(&self) -> watch::Receiver<BTreeMap<MemberId, u64>> {
+        self.raft_generations.subscribe()
+    }
+
+    /// Runs until [`Event::Stop`], then finishes all pending writes. Stops on its own, and returns
+    /// the reason, if this process can no longer release shares.
+    pub(in crate::node) async fn run(
+        mut self,
+        mut events: mpsc::UnboundedReceiver<Event>,
+        mut peers: mpsc::UnboundedReceiver<peer::Event>,
+    ) -> Option<StopReason> {
+        let mut idle_at = Instant::now() + IDLE_DELAY;
+        let mut may_prepare = true;
+        loop {
+            // Sleep until the next timer, or until no event has arrived for a moment.
+            let mut wake = self.engine.next_timer();
+            if may_prepare || !self.deferred_work.is_empty() {
+                wake = wake.min(idle_at);
+            }
+            if self.engine.has_raw_work() {
+                // Raw bytes are signed at once, but after all events that are already queued.
+                wake = wake.min(Instant::now());
+            }
+
+            // Peer messages come first, because each may complete a signature.
+            tokio::select! {
+                biased;
+                Some(event) = peers.recv() => self.handle_peer_event(event),
+                Some(event) = events.recv() => match event {
+                    Event::Stop(stopped) => {
+                        self.stop(Some(stopped));
+                        return None;
+                    }
+                    event => self.handle_event(event),
+                },
+                () = sleep_until(wake.into()) => {
+                    let now = Instant::now();
+                    if self.engine.next_timer() <= now {
+                        self.handle_timer();
+                    } else if self.engine.work_raw(now) {
+                        self.apply_effects();
+                        tokio::task::yield_now().await;
+                    } else {
+                        may_prepare = self.use_idle_time(now);
+                        // A timer in the past never suspends this task, so yield to the sockets'
+                        // tasks.
+                        tokio::task::yield_now().await;
+                    }
+                    self.run_pending_work().await;
+                    continue;
+                }
+            }
+
+            // Messages that arrived together are handled before the slow work that they cause.
+            for _ in 0..MAX_BURST {
+                match peers.try_recv() {
+                    Ok(event) => self.handle_peer_event(event),
+                    Err(_) => break,
+                }
+            }
+            self.run_pending_work().await;
+
+            // A superseded process, or one whose start has failed, must not handle another event.
+            if let Some(reason) = self.stop_reason.take() {
+                self.stop(None);
+                return Some(reason);
+            }
+
+            // A node may ask again soon, so postpone deferred work unless it is overdue.
+            let now = Instant::now();
+            idle_at = now + IDLE_DELAY;
+            may_prepare = true;
+            if self.deferred_work.is_overdue(now) {
+                self.deferred_work.flush();
+            }
+        }
+    }
+
+    /// Sends messages first, then starts the watermark writes, then computes this cosigner's
+    /// shares, so that the three overlap.
+    async fn run_pending_work(&mut self) {
+        loop {
+            if std::mem::take(&mut self.has_sent) && !self.writes.is_empty() {
+                // Sending only queues a message. Its task must run before this thread starts to
+                // compute.
+                tokio::task::yield_now().await;
+            }
+
+            let writes = std::mem::take(&mut self.writes);
+            let has_written = !writes.is_empty();
+            for (chain, transition) in writes {
+                steps::reached("write begun");
+                let written =
+                    self.threads.writers.get(&chain).is_some_and(|writer| writer.write(transition));
+                if !written {
+                    self.handle_input(Input::WriteFailed { chain });
+                }
+            }
+            if has_written {
+                // On a busy machine the writer's thread would otherwise wait until the shares are
+                // computed.
+                std::thread::yield_now();
+            }
+
+            let worked = self.engine.work(Instant::now());
+            if worked {
+                steps::reached("shares computed");
+            }
+            self.apply_effects();
+            if !worked && self.writes.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// Uses idle time for deferred work and new nonces. Returns `false` if nothing is left to do.
+    fn use_idle_time(&mut self, now: Instant) -> bool {
+        if !self.deferred_work.is_empty() {
+            self.deferred_work.flush();
+            return true;
+        }
+        let more = self.engine.idle(now);
+        self.apply_effects();
+        more
+    }
+
+    fn handle_event(&mut self, event: Event) {
+        match event {
+            Event::Sign(chain, SignRequest { fields, extension }, reply) => {
+                steps::reached("asked");
+                let ticket = self.issue_ticket();
+                self.requests.insert(ticket, (Instant::now(), reply));
+                self.input_or_prepare(Input::Ask { ticket, chain, fields, extension }, None);
+            }
+            Event::SignRaw(chain, message, reply) => {
+                let ticket = self.issue_ticket();
+                self.raw_requests.insert(ticket, reply);
+                self.handle_input(Input::AskRaw { ticket, chain, message });
+            }
+            Event::Input(input) => self.handle_input(input),
+            Event::Prepared(input, permit) => self.handle_prepared(*input, permit),
+            Event::EngineStatus(reply) => {
+                self.deferred_work.flush();
+                let snapshot = self.engine.snapshot();
+                let request_stats = self.deferred_work.request_stats().clone();
+                let versions = self.versions.clone();
+                // The caller may have stopped waiting.
+                let _ = reply.send(EngineStatus { snapshot, versions, request_stats });
+            }
+            Event::Testify(chain, claim, reply) => {
+                // The inquiry may have ended.
+                let _ = reply.send(self.engine.testify(&chain, &claim));
+            }
+            Event::Flush(chain, done) => {
+                if let Some(writer) = self.threads.writers.get(&chain) {
+                    writer.flush(done);
+                }
+            }
+            Event::HomeChanges(counted) => {
+                self.send_to_incarnation_keeper(Task::CountChange(counted))
+            }
+            Event::Stop(_) => {}
+        }
+    }
+
+    /// Fires the engine's timer. The timer retries requests, so first abandon those for which no
+    /// node is waiting.
+    fn handle_timer(&mut self) {
+        let abandoned = self.requests.iter().filter(|(_, (_, waiting))| waiting.is_closed());
+        for ticket in abandoned.map(|(ticket, _)| *ticket).collect::<Vec<u64>>() {
+            self.handle_input(Input::Abandoned(ticket));
+        }
+        self.handle_input(Input::Timer);
+    }
+
+    const fn issue_ticket(&mut self) -> u64 {
+        let ticket = self.next_ticket;
+        self.next_ticket = ticket.wrapping_add(1);
+        ticket
+    }
+
+    fn handle_peer_event(&mut self, event: peer::Event) {
+        match event {
+            peer::Event::Up { link, hello } => {
+                let peer = link.peer;
+                let id = link.id;
+                debug!(member = %peer, "link up");
+                self.links.insert(id, link);
+                self.versions.insert(peer, hello.software);
+                self.handle_input(Input::Up { peer, link: id, incarnation: hello.incarnation });
+            }
+            peer::Event::Message { peer, link, message, permit } => {
+                let message = *message;
+                steps::received(&message);
+                self.input_or_prepare(Input::Message { peer, link, message }, Some(permit));
+            }
+            peer::Event::Fault { peer, kind } => {
+                self.handle_input(Input::Fault { member: peer, kind });
+            }
+            peer::Event::Down { peer, link, reason } => {
+                debug!(member = %peer, reason, "link down");
+                self.links.remove(&link);
+                self.handle_input(Input::Down { peer, link });
+            }
+        }
+    }
+
+    /// Sends an input with a long vote extension to another thread, which hashes the extension
+    /// before the engine sees it. A message that only names an extension goes the same way, so that
+    /// it cannot overtake the extension's bytes.
+    fn input_or_prepare(&mut self, input: Input, permit: Option<Permit>) {
+        let must_keep_order = match &input {
+            Input::Message { link, message, .. } => {
+                message.names_extension() && self.preparing.contains_key(link)
+            }
+            _ => false,
+        };
+        if !must_keep_order && input.long_extension().is_none() {
+            self.handle_input(input);
+            return drop(permit);
+        }
+
+        if let Input::Message { link, .. } = &input {
+            let count = self.preparing.entry(*link).or_default();
+            *count = count.saturating_add(1);
+        }
+        self.threads.compute.prepare(Box::new(input), permit);
+    }
+
+    fn handle_prepared(&mut self, input: Input, permit: Option<Permit>) {
+        if let Input::Message { link, .. } = &input
+            && let Some(count) = self.preparing.get_mut(link)
+        {
+            *count = count.saturating_sub(1);
+            if *count == 0 {
+                self.preparing.remove(link);
+            }
+        }
+
+        self.handle_input(input);
+        drop(permit);
+    }
+
+    fn handle_input(&mut self, input: Input) {
+        if matches!(input, Input::Written { .. }) {
+            steps::reached("written");
+        }
+        self.engine.handle(input, Instant::now(), wall());
+        if self.engine.has_failed_to_start() {
+            self.stop_reason = Some(StopReason::NotStarted);
+        }
+        self.apply_effects();
+    }
+
+    fn apply_effects(&mut self) {
+        // Results of keys that answer at once.
+        let mut key_results = Vec::new();
+
+        // The engine has already ordered its effects; none may overtake another.
+        for effect in self.engine.take_effects() {
+            match effect {
+                Effect::Send { link, message } => {
+                    steps::sent(&message);
+                    self.has_sent = true;
+                    if let Some(to) = self.links.get(&link)
+                        && let Err(error) = to.send(message)
+                    {
+                        debug!(why = %error, "not sent");
+                    }
+                }
+                Effect::Write { chain, transition } => self.writes.push((chain, transition)),
+                Effect::StoreIncarnation(incarnation) => {
+                    self.send_to_incarnation_keeper(Task::Store(incarnation))
+                }
+                Effect::BeginIncarnation { number } => {
+                    self.send_to_incarnation_keeper(Task::Begin { number })
+                }
+                Effect::Adopt { incarnations, unconfigured_chains } => self
+                    .send_to_incarnation_keeper(Task::Adopt { incarnations, unconfigured_chains }),
+                Effect::Prove => self.send_to_incarnation_keeper(Task::Prove),
+                Effect::ForgetMembers(members) => {
+                    self.raft_generations.send_if_modified(|known| {
+                        known.extract_if(.., |member, _| members.contains(member)).count() > 0
+                    });
+                    self.send_to_incarnation_keeper(Task::Forget(members));
+                }
+                Effect::Superseded { own, begun } => {
+                    self.send_to_incarnation_keeper(Task::MarkSuperseded);
+                    self.stop_reason = Some(StopReason::Superseded { own, begun });
+                }
+                Effect::RaftGeneration { member, raft_generation } => {
+                    self.raft_generations.send_if_modified(|known| {
+                        known.insert(member, raft_generation) != Some(raft_generation)
+                    });
+                }
+                Effect::UseKey { chain, approved } => {
+                    let key = self.threads.keys.get_mut(&chain);
+                    let result =
+                        key.map_or(Some(Err(thread_exited_fault())), |key| key.use_key(approved));
+                    key_results.extend(result.map(|result| (chain, result)));
+                }
+                Effect::SignRaw { chain, allowed } => {
+                    if !self.threads.keys.get(&chain).is_some_and(|key| key.sign_raw(allowed)) {
+                        self.handle_input(Input::KeyUsedRaw {
+                            chain,
+                            result: Err(thread_exited_fault()),
+                        });
+                    }
+                }
+                Effect::Compute(task) => self.threads.compute.run(task),
+                Effect::StepDown => self.deferred_work.step_down(),
+                Effect::Reply(reply) => self.reply(reply),
+                Effect::Count(trace) => self.deferred_work.count(*trace, Instant::now()),
+                Effect::RawReply(reply) => self.raw_reply(reply),
+                Effect::Replicate(settled) => self.deferred_work.settle(settled, Instant::now()),
+                Effect::DisconnectNodes => self.control.disconnect_validators(),
+                Effect::DisconnectChainNodes(chain) => {
+                    self.control.disconnect_validators_of(&chain)
+                }
+            }
+        }
+
+        // Report the results last: the effects that follow from them come after the effects above.
+        for (chain, result) in key_results {
+            self.handle_input(Input::KeyUsed { chain, result });
+        }
+    }
+
+    fn raw_reply(&mut self, reply: RawReply) {
+        if let Some(waiting) = self.raw_requests.remove(&reply.ticket) {
+            // The node's connection may have ended.
+            let _ = waiting.send(reply.verdict.clone());
+        }
+        self.deferred_work.raw_reply(reply, Instant::now());
+    }
+
+    fn reply(&mut self, mut reply: Conclusion) {
+        steps::reached("settled");
+        if let Some((received, waiting)) = self.requests.remove(&reply.ticket) {
+            reply.trace.received = received;
+            let is_gone = waiting.send(reply.verdict.clone()).is_err();
+            if is_gone && matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
+                // The engine keeps the signature, and returns it if the node asks again.
+                let reason = "signed too late: the node had stopped waiting".to_owned();
+                reply.verdict = Verdict::NotNow(reason);
+            }
+        }
+        self.deferred_work.reply(reply, Instant::now());
+    }
+
+    fn send_to_incarnation_keeper(&mut self, task: Task) {
+        if !self.threads.incarnations.as_ref().is_some_and(|incarnations| incarnations.send(task)) {
+            self.handle_input(Input::AdoptionFailed);
+        }
+    }
+
+    fn stop(mut self, stopped: Option<oneshot::Sender<()>>) {
+        self.deferred_work.flush();
+        let Threads { writers, keys, incarnations, .. } = self.threads;
+
+        // Finish the incarnation keeper first. It holds handles to the watermark writers, which
+        // cannot end until those are dropped.
+        if let Some(incarnations) = incarnations {
+            incarnations.finish();
+        }
+        for (chain, writer) in writers {
+            debug!(%chain, "finishing the watermark's writes");
+            writer.finish();
+        }
+        for (chain, key) in keys {
+            key.finish(&chain);
+        }
+
+        if stopped.is_some_and(|stopped| stopped.send(()).is_err()) {
+            warn!("shutdown did not wait for the signing engine to finish its writes");
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The events between the signing engine and the cosigner's other threads.
+
+use std::collections::BTreeMap;
+
+use cosigner_core::provenance::{Claim, Statement};
+use tokio::sync::oneshot;
+
+use crate::ops::RequestStats;
+use crate::peer::Permit;
+use crate::privval::{RawMessage, SignRequest};
+use crate::raft::SettledSignature;
+use crate::signing::{Input, RawVerdict, Snapshot, Verdict};
+use crate::types::{ChainId, Incarnation, MemberId};
+
+/// An event for the engine. Peer messages arrive on a separate channel.
+pub(in crate::node) enum Event {
+    /// A node's signing request, with the channel for the verdict.
+    Sign(ChainId, SignRequest, oneshot::Sender<Verdict>),
+    SignRaw(ChainId, RawMessage, oneshot::Sender<RawVerdict>),
+    /// An input that the engine handles directly.
+    Input(Input),
+    /// An input that another thread has prepared, with the permit of its message.
+    Prepared(Box<Input>, Option<Permit>),
+    /// Asks for this cosigner's statement about a vote that was seen on a chain.
+    Testify(ChainId, Box<Claim>, oneshot::Sender<Option<Statement>>),
+    /// Asks for a reply once all watermark writes that have started for this chain have returned.
+    Flush(ChainId, oneshot::Sender<()>),
+    EngineStatus(oneshot::Sender<EngineStatus>),
+    /// The shares or the member list are about to change. The change must be counted first, so that
+    /// an earlier copy of this disk is detected as rolled back.
+    HomeChanges(oneshot::Sender<()>),
+    Stop(oneshot::Sender<()>),
+}
+
+/// What `/status` shows of the engine.
+pub(in crate::node) struct EngineStatus {
+    pub(in crate::node) snapshot: Snapshot,
+    /// The software version that each peer is running or last ran.
+    pub(in crate::node) versions: BTreeMap<MemberId, String>,
+    pub(in crate::node) request_stats: RequestStats,
+}
+
+/// Why the engine stopped on its own.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) enum StopReason {
+    /// Another process of this cosigner has started a later incarnation, so this process must
+    /// release no more shares (I8).
+    Superseded { own: Incarnation, begun: Incarnation },
+    /// The result of state recovery could not be written.
+    NotStarted,
+}
+
+/// A command from the signing engine to Raft. None is urgent.
+pub(in crate::node) enum RaftCommand {
+    /// Replicate a signature.
+    Settle(SettledSignature),
+    /// Give up leadership.
+    StepDown,
+}

@@ -1,0 +1,223 @@
+//! Makes the state behind rollback protection durable (I8): the incarnation records in `state/db`,
+//! the watermarks of unconfigured chains, and the boot record.
+//!
+//! One thread carries out the signing engine's tasks in order, and reports a result only after the
+//! write has finished. A peer's state recovery is therefore never answered before its new
+//! incarnation is on disk and counted in the boot record.
+//!
+//! This module decides nothing. The engine runs state recovery, and `rollback` judges the disk at
+//! startup. A standalone signer does not have this thread.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
+use tracing::error;
+
+use crate::home::IncarnationStore;
+use crate::node::error::NodeError;
+use crate::node::runtime::event::Event;
+use crate::peer::Setup;
+use crate::protocol::{Identity, SignedIncarnation};
+use crate::rollback::{BootRecordWriter, PersistError, Watermarks, next_incarnation};
+use crate::signing::{Input, Start};
+use crate::types::{ChainId, Incarnation, KeyId, MemberId};
+use crate::watermark::{Tag, Transition};
+
+/// What the engine asks this thread to store.
+pub(in crate::node) enum Task {
+    /// Record a peer's new incarnation.
+    Store(SignedIncarnation),
+    /// Begin a new incarnation of this cosigner.
+    Begin { number: u64 },
+    /// Store what state recovery has learned from the peers.
+    Adopt {
+        incarnations: Vec<SignedIncarnation>,
+        unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
+    },
+    /// Record that the disk is current, and begin a new boot record.
+    Prove,
+    /// Delete the records of members that have left, or whose IDs now belong to other machines.
+    Forget(BTreeSet<MemberId>),
+    /// Record that a newer process has superseded this cosigner, so that the next start runs state
+    /// recovery.
+    MarkSuperseded,
+    /// Count a change of the shares or the member list before it is made. Replies only on success.
+    CountChange(oneshot::Sender<()>),
+}
+
+/// The storage that the thread owns.
+pub(in crate::node) struct KeeperStorage {
+    pub(in crate::node) setup: Arc<Setup>,
+    pub(in crate::node) incarnation_store: IncarnationStore,
+    pub(in crate::node) boot_record: BootRecordWriter,
+    pub(in crate::node) watermarks: Watermarks,
+}
+
+/// A handle to the thread.
+pub(in crate::node) struct IncarnationKeeper {
+    tasks: mpsc::Sender<Task>,
+    thread: JoinHandle<()>,
+}
+
+impl IncarnationKeeper {
+    /// Starts the thread. If the disk is already known to be current, begins a new boot record
+    /// first. Sends on `report` as soon as the disk is known to be current.
+    pub(in crate::node) fn start(
+        mut storage: KeeperStorage,
+        start: &Start,
+        events: UnboundedSender<Event>,
+        report: oneshot::Sender<()>,
+    ) -> Result<Self, NodeError> {
+        let mut sender = Some(report);
+        // The receiver is gone if the cosigner is stopping.
+        let mut report_current = move || {
+            let _ = sender.take().map(|sender| sender.send(()));
+        };
+        if matches!(start, Start::StateCurrent(_)) {
+            storage.prove()?;
+            report_current();
+        }
+
+        let (tasks, queue) = mpsc::channel();
+        let thread = std::thread::Builder::new().name("lives".to_owned()).spawn(move || {
+            for task in queue {
+                let Some(input) = storage.execute(task) else { continue };
+                if matches!(input, Input::Proven) {
+                    report_current();
+                }
+                if events.send(Event::Input(input)).is_err() {
+                    return;
+                }
+            }
+        });
+
+        Ok(Self { tasks, thread: thread.map_err(NodeError::System)? })
+    }
+
+    /// Queues a task. Returns `false` if the thread has exited.
+    pub(in crate::node) fn send(&self, task: Task) -> bool {
+        self.tasks.send(task).is_ok()
+    }
+
+    /// Waits until all queued tasks are done.
+    pub(in crate::node) fn finish(self) {
+        drop(self.tasks);
+        if self.thread.join().is_err() {
+            error!("the thread that stores incarnations has panicked");
+        }
+    }
+}
+
+impl KeeperStorage {
+    /// Runs one task. Returns the input that reports its result, if the engine expects one.
+    fn execute(&mut self, task: Task) -> Option<Input> {
+        let result = match task {
+            Task::MarkSuperseded => {
+                if let Err(error) = self.incarnation_store.mark_superseded() {
+                    error!(why = %error, "could not record that this process is superseded: the next start will trust this disk and be superseded again");
+                }
+                return None;
+            }
+            Task::CountChange(counted) => {
+                match self.count_change() {
+                    // The caller may have stopped waiting.
+                    Ok(()) => drop(counted.send(())),
+                    Err(error) => {
+                        error!(why = %error, "could not record a change to the home directory")
+                    }
+                }
+                return None;
+            }
+            Task::Forget(members) => {
+                if let Err(error) = self.incarnation_store.forget(&members) {
+                    error!(why = %error,
+                        "could not delete the records of removed members. Before the next start, \
+                         run the same `cosigner member` command again while this cosigner is \
+                         stopped");
+                }
+                return None;
+            }
+            Task::Store(signed_incarnation) => self.store(&signed_incarnation).or_else(|error| {
+                error!(why = %error, member = %signed_incarnation.member(),
+                    "could not record another cosigner's new incarnation, so this cosigner will \
+                     not answer its state recovery");
+                Ok(Input::IncarnationNotStored(signed_incarnation.member()))
+            }),
+            Task::Begin { number } => self.begin(number).map(Input::IncarnationBegun),
+            Task::Adopt { incarnations, unconfigured_chains } => {
+                self.merge(&incarnations, unconfigured_chains).map(|()| Input::Adopted)
+            }
+            Task::Prove => self.prove().map(|()| Input::Proven),
+        };
+
+        Some(result.unwrap_or_else(|error| {
+            error!(why = %error, "could not store the result of the state recovery");
+            Input::AdoptionFailed
+        }))
+    }
+
+    /// Stores a peer's incarnation on disk, and then counts the write in the boot record. Only then
+    /// may the engine answer the peer (I8).
+    fn store(&mut self, signed_incarnation: &SignedIncarnation) -> Result<Input, PersistError> {
+        self.incarnation_store.record(std::slice::from_ref(signed_incarnation))?;
+        let noted = self.boot_record.record_incarnation_count(self.incarnation_store.seq());
+        noted.map_err(|error| format!("cannot write the boot record: {error}"))?;
+
+        Ok(Input::IncarnationStored {
+            member: signed_incarnation.member(),
+            incarnation: signed_incarnation.incarnation(),
+        })
+    }
+
+    /// Counts an empty write, on disk and in the boot record, so that a copy of the disk from
+    /// before a change is detected (I8). Neither of them covers shares or member lists otherwise.
+    fn count_change(&mut self) -> Result<(), PersistError> {
+        self.incarnation_store.record(&[])?;
+        self.boot_record.record_idle_counts()?;
+        Ok(self.boot_record.record_incarnation_count(self.incarnation_store.seq())?)
+    }
+
+    /// Begins an incarnation above one that this disk did not know. The disk is thus stale, and is
+    /// first marked as rolled back, so that the operator can no longer declare it current (I8).
+    fn begin(&mut self, number: u64) -> Result<SignedIncarnation, PersistError> {
+        let incarnation = next_incarnation(number)?;
+        self.incarnation_store.refute()?;
+        self.incarnation_store.begin(incarnation)?;
+        sign_incarnation(&self.setup.identity, self.setup.me, incarnation)
+    }
+
+    /// Stores the watermarks of unconfigured chains and the incarnations that peers have reported.
+    fn merge(
+        &mut self,
+        incarnations: &[SignedIncarnation],
+        unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
+    ) -> Result<(), PersistError> {
+        for (chain, key, transition) in unconfigured_chains {
+            self.watermarks.store_recovered(&chain, &key, &transition)?;
+        }
+        Ok(self.incarnation_store.record(incarnations)?)
+    }
+
+    /// Writes a new random tag to the disk, and then begins a boot record for every state file.
+    fn prove(&mut self) -> Result<(), PersistError> {
+        let tag = Tag::random().map_err(|error| {
+            format!("cannot get random numbers from the operating system: {error}")
+        })?;
+        self.incarnation_store.prove(&tag)?;
+        self.boot_record.begin(&tag, self.incarnation_store.seq())
+    }
+}
+
+/// Signs an incarnation of this cosigner, so that its peers can verify it.
+pub(in crate::node) fn sign_incarnation(
+    identity: &Identity,
+    me: MemberId,
+    incarnation: Incarnation,
+) -> Result<SignedIncarnation, PersistError> {
+    SignedIncarnation::sign(identity, me, incarnation).map_err(|error| {
+        format!("cannot sign with this cosigner's certificate key: {error}").into()
+    })
+}

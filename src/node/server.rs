@@ -1,0 +1,6 @@
+//! Serves the nodes, the other cosigners and the operator's commands.
+
+pub(super) mod control_socket;
+pub(super) mod peer_dispatch;
+pub(super) mod raft_transport;
+pub(super) mod signing_thread;

@@ -1,0 +1,137 @@
+//! Tests of the control socket, on a cosigner that has not started Raft yet.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::*;
+use crate::history::History;
+use crate::node::ask_cosigner;
+use crate::node::chain_check::ChainChecker;
+use crate::node::key_state::activation::BeginKeeper;
+use crate::node::key_state::chain_actions::ChainActions;
+use crate::node::lifecycle::reload::Reloader;
+use crate::node::membership::certificates::CertificateKeeper;
+use crate::node::status::explainer::{Explainer, HistoryResponder};
+use crate::protocol::Certificates;
+use crate::rollback::membership;
+use crate::types::UnixMillis;
+use crate::validator::Control;
+
+fn home(dir: &Path, name: &str) -> Home {
+    let home = Home::new(&dir.join(name));
+    fs::create_dir_all(home.state()).unwrap();
+    home
+}
+
+fn open(dir: &Path, home: &Home) -> ControlSocket {
+    let me = MemberId::FIRST;
+    let cluster = Arc::new(membership(dir).cluster);
+    let certificates = CertificateKeeper {
+        home: home.clone(),
+        cluster: watch::Sender::new(Arc::clone(&cluster)).subscribe(),
+        certificates: watch::Sender::new(Certificates::from_cluster(&cluster)),
+        writing: Arc::default(),
+    };
+
+    let (memory, _) = HistoryResponder::new(History::default(), Handle::current());
+    let events = unbounded_channel().0;
+    fs::write(home.cosigner_toml(), "").unwrap();
+    let reloader =
+        Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
+
+    let begins = BeginKeeper::start(me, home, [].iter(), &events, &History::default(), None);
+    let checker = ChainChecker::start(me, std::iter::empty(), &events, &History::default(), None);
+    let actions = Arc::new(ChainActions::new(me, home, &events, None, &reloader, &begins));
+    let keepers = Keepers {
+        certificates: Some(certificates),
+        ..Keepers::standalone(begins, checker, actions, reloader)
+    };
+
+    let node = StatusSource {
+        me,
+        cluster: Some(watch::Sender::new(cluster).subscribe()),
+        chains: Arc::new(BTreeMap::new()),
+        events,
+        control: Control::new(),
+        raft: watch::channel(None).1,
+        service: None,
+        started: UnixMillis(0),
+        explainer: Explainer { me, memory, others: None },
+        disk_free: watch::channel(None).1,
+        peer_id: None,
+        backup: watch::channel(Default::default()).1,
+        keepers: keepers.clone(),
+        observed: watch::channel(Default::default()).1,
+    };
+
+    ControlSocket::open(home, ControlHandler { node, keepers, drain: unbounded_channel().0 })
+        .unwrap()
+}
+
+/// Sends a request in the way that a command does.
+async fn ask(home: &Home) -> io::Result<ControlReply> {
+    let home = home.clone();
+    let request = ControlRequest::LeaderTransfer { to: None };
+    tokio::task::spawn_blocking(move || ask_cosigner(&home, &request)).await.unwrap()
+}
+
+async fn connect(home: &Home) -> UnixStream {
+    UnixStream::connect(ShortSocketPath::new(&home.control_socket()).unwrap().path()).await.unwrap()
+}
+
+fn is_expected_reply(reply: io::Result<ControlReply>) -> bool {
+    matches!(reply, Ok(ControlReply::Failed { why }) if why.contains("/readyz"))
+}
+
+#[tokio::test]
+async fn control_socket_is_private_supports_long_paths_and_is_cleaned_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let home = home(dir.path(), &"deep".repeat(40));
+    assert_eq!(ask(&home).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+
+    // Leave a stale socket behind, as a killed process does.
+    let short_path = ShortSocketPath::new(&home.control_socket()).unwrap();
+    drop(std::os::unix::net::UnixListener::bind(short_path.path()).unwrap());
+    assert_eq!(ask(&home).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+
+    let socket = open(dir.path(), &home);
+    let mode = fs::metadata(home.control_socket()).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    assert!(is_expected_reply(ask(&home).await));
+
+    drop(socket);
+    assert!(!home.control_socket().exists());
+}
+
+#[tokio::test]
+async fn control_socket_rejects_invalid_requests_and_tolerates_idle_clients() {
+    let dir = tempfile::tempdir().unwrap();
+    let home = home(dir.path(), "home");
+    let _socket = open(dir.path(), &home);
+
+    for request in [
+        "\n",
+        "{}\n",
+        "leader transfer\n",
+        "\"leader_transfer\"\n",
+        "{\"leader_transfer\":{\"to\":2,\"by\":1}}\n",
+        "{\"leader_transfer\":{\"to\":99}}\n",
+        "x".repeat(4096).as_str(),
+    ] {
+        let mut stream = connect(&home).await;
+        let mut reply = String::new();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.read_to_string(&mut reply).await.unwrap();
+        let reply: ControlReply = serde_json::from_str(&reply).unwrap();
+        assert!(matches!(reply, ControlReply::Unfit { .. }), "{request}: {reply:?}");
+    }
+
+    let mut silent = Vec::new();
+    for _ in 0..MAX_CONNECTIONS {
+        silent.push(connect(&home).await);
+    }
+    assert!(is_expected_reply(ask(&home).await));
+}

@@ -1,0 +1,189 @@
+//! The signing engine's thread, with its runtime and its connections to the peers and the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tracing::error;
+
+use crate::config::ValidatorSettings;
+use crate::node::chains::KeyFacts;
+use crate::node::error::NodeError;
+use crate::node::runtime::engine_thread::EngineThread;
+use crate::node::runtime::event::{Event, StopReason};
+use crate::node::runtime::tasks::run_until_error;
+use crate::node::server::raft_transport::IncomingCalls;
+use crate::peer::{self, Setup};
+use crate::privval::noise::Identity;
+use crate::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
+use crate::signing::{Input, RawVerdict, Verdict};
+use crate::types::{ChainId, PublicKey};
+use crate::validator::{self, Control, Sign};
+
+pub(in crate::node) struct EngineParts {
+    pub(in crate::node) thread: EngineThread,
+    pub(in crate::node) events: UnboundedReceiver<Event>,
+    /// `None` for a standalone signer.
+    pub(in crate::node) network: Option<Network>,
+    pub(in crate::node) dialling: DialConfig,
+    pub(in crate::node) stop: watch::Receiver<bool>,
+}
+
+/// What the connections to the nodes need.
+pub(in crate::node) struct DialConfig {
+    pub(in crate::node) validators: Vec<ValidatorSettings>,
+    /// The chains whose old signers are still signing. Their nodes are not dialled yet.
+    pub(in crate::node) not_dialled: watch::Receiver<BTreeSet<ChainId>>,
+    pub(in crate::node) noise_identity: Option<Arc<Identity>>,
+    pub(in crate::node) signer: Signer,
+    pub(in crate::node) control: Control,
+}
+
+/// What the connections to the peers need.
+pub(in crate::node) struct Network {
+    pub(in crate::node) setup: Arc<Setup>,
+    pub(in crate::node) listener: std::net::TcpListener,
+    pub(in crate::node) incoming: IncomingCalls,
+}
+
+/// Starts the thread. The receiver gets the reason if the engine stops by itself.
+pub(in crate::node) fn spawn_signing(
+    parts: EngineParts,
+) -> Result<(JoinHandle<()>, oneshot::Receiver<Option<StopReason>>), NodeError> {
+    let (sender, ended) = oneshot::channel();
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(NodeError::System)?;
+
+    let spawned = std::thread::Builder::new().name("signing".to_owned()).spawn(move || {
+        let ending = runtime.block_on(run_engine(parts));
+        // The receiver is gone if the cosigner is already stopping.
+        let _ = sender.send(ending);
+    });
+    Ok((spawned.map_err(NodeError::System)?, ended))
+}
+
+async fn run_engine(
+    EngineParts { thread, events, network, dialling, stop }: EngineParts,
+) -> Option<StopReason> {
+    let DialConfig { validators, not_dialled, noise_identity, signer, control } = dialling;
+
+    let (peer_events, peer_queue) = unbounded_channel();
+    let mut services = JoinSet::new();
+    if let Some(network) = network
+        && let Err(error) = network.open(&mut services, &peer_events, stop)
+    {
+        error!(why = %error, "cannot accept connections from other cosigners");
+        return None;
+    }
+
+    for ValidatorSettings { chain, address } in validators {
+        let identity = noise_identity.clone();
+        let mut not_dialled = not_dialled.clone();
+        let serving =
+            validator::run(chain.clone(), address, identity, signer.clone(), control.clone());
+        tokio::spawn(async move {
+            if not_dialled.wait_for(|chains| !chains.contains(&chain)).await.is_ok() {
+                serving.await;
+            }
+        });
+    }
+
+    // Run the engine as a task, not as the main future: the runtime polls its sockets each time the
+    // main future is woken.
+    let result = tokio::spawn(thread.run(events, peer_queue)).await;
+    services.shutdown().await;
+
+    match result {
+        Ok(ending) => ending,
+        Err(error) => {
+            error!(why = %error, "the signing engine has panicked");
+            None
+        }
+    }
+}
+
+impl Network {
+    fn open(
+        self,
+        services: &mut JoinSet<()>,
+        events: &UnboundedSender<peer::Event>,
+        stop: watch::Receiver<bool>,
+    ) -> io::Result<()> {
+        let Self { setup, listener, incoming } = self;
+        let listener = TcpListener::from_std(listener)?;
+
+        let serving = peer::serve(
+            listener,
+            Arc::clone(&setup),
+            events.clone(),
+            incoming,
+            stopped(stop.clone()),
+        );
+        services.spawn(run_until_error(serving, "the server for other cosigners has stopped"));
+
+        let dialling = peer::dial_all(setup, events.clone(), stopped(stop));
+        services.spawn(run_until_error(dialling, "this cosigner no longer connects to the others"));
+        Ok(())
+    }
+}
+
+pub(in crate::node) async fn stopped(mut stop: watch::Receiver<bool>) {
+    // A dropped sender also means stop.
+    let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// The reason for a request that the engine can no longer answer.
+const STOPPING: &str = "this cosigner is stopping";
+
+/// Passes the nodes' requests to the signing engine, and waits for its verdicts.
+#[derive(Clone)]
+pub(in crate::node) struct Signer {
+    pub(in crate::node) events: UnboundedSender<Event>,
+    pub(in crate::node) chains: Arc<BTreeMap<ChainId, KeyFacts>>,
+}
+
+impl Sign for Signer {
+    fn public_key(&self, chain: &str) -> Option<PublicKey> {
+        Some(self.chains.get(&ChainId::new(chain).ok()?)?.public_key.clone())
+    }
+
+    fn dialect(&self, chain: &ChainId) -> Dialect {
+        self.chains.get(chain).map(|facts| facts.dialect).unwrap_or_default()
+    }
+
+    fn vote_encoding(&self, chain: &ChainId) -> VoteEncoding {
+        self.chains.get(chain).map(|facts| facts.vote_encoding).unwrap_or_default()
+    }
+
+    fn misfit(&self, chain: &ChainId, reason: Option<String>) {
+        // The receiver is gone if this cosigner is stopping.
+        let _ = self
+            .events
+            .send(Event::Input(Input::SettingsMismatch { chain: chain.clone(), reason }));
+    }
+
+    async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
+        if let Some(facts) = self.chains.get(&chain)
+            && let Err(verdict) =
+                facts.watched.admit(request.fields.hrs().height, &self.events).await
+        {
+            return verdict;
+        }
+
+        let (reply, verdict) = oneshot::channel();
+        // If the engine has stopped, `reply` is dropped, which is handled below.
+        let _ = self.events.send(Event::Sign(chain, request, reply));
+        verdict.await.unwrap_or_else(|_| Verdict::NotNow(STOPPING.to_owned()))
+    }
+
+    async fn sign_raw(&self, chain: ChainId, message: RawMessage) -> RawVerdict {
+        let (reply, verdict) = oneshot::channel();
+        let _ = self.events.send(Event::SignRaw(chain, message, reply));
+        verdict.await.unwrap_or_else(|_| RawVerdict::NotNow(STOPPING.to_owned()))
+    }
+}

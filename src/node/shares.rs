@@ -1,0 +1,5 @@
+//! Creates, stores and activates shares while the cosigner is running.
+
+pub(super) mod maker;
+pub(super) mod storage;
+pub(super) mod unserved_key;

@@ -1,0 +1,629 @@
+//! Connects `custody`, which creates shares together with the peers, to this cosigner's home
+//! directory and signing engine.
+//!
+//! A change of shares is first counted in the boot record (I8), then written to disk, and then
+//! passed to the engine. `custody` decides when each step may run.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use crate::config::rpc_line;
+use crate::custody::{
+    Adoption, Bytes, CustodyError, Generation, ImportExtras, LocalKeyState, Member, ReshareRequest,
+    SigningHistory, Vault,
+};
+use crate::home::{HeldGeneration, KnownShares, MemberChange, generation_of};
+use crate::key_share::KeyShare;
+use crate::node::chains::KeyFacts;
+use crate::node::clock::wall;
+use crate::node::control::{ControlReply, ControlRequest, CreatedShares};
+use crate::node::runtime::event::{EngineStatus, Event};
+use crate::node::runtime::peer_calls::{self, PeerCaller, STOPPING};
+use crate::node::shares::storage::{ChainShares, KeyShares, RunningHome};
+use crate::node::shares::unserved_key::unserved_key;
+use crate::protocol::KnownSigners;
+use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
+use crate::types::{Algorithm, ChainId, Cluster, ClusterKey, MemberId};
+use crate::watermark::{JumpLimit, Record, Stored};
+
+/// A plain reshare needs no operator's approval, unless a cosigner knows different share holders
+/// than the rest. This is the remedy for that case.
+const STALE_HOLDERS_REMEDY: &str = "If a cosigner's keys/ directory is from before a membership change, replace that cosigner \
+     with `cosigner propose --replace`, using an empty home directory (see docs/membership.md)";
+
+const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state for this key, so the key is NOT staged and may sign \
+     from that state. Finish the import with the earlier state. Then pass the later state to \
+     `cosigner begin` on each cosigner before the validator's node starts";
+
+/// How long to wait for the engine's watermark write.
+const WATERMARK_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NO_SHARE: &str = "it has no share of this key";
+
+/// This cosigner's part in creating shares.
+pub(in crate::node) type ShareMaker = Member<PeerCaller, HomeVault>;
+
+/// The shares in `keys/`, the member list that names the active ones, and the engine that signs
+/// with them.
+#[derive(Clone)]
+pub(in crate::node) struct HomeVault {
+    home: RunningHome,
+    me: MemberId,
+    /// The chains that this process serves.
+    chains: BTreeMap<ChainId, KeyFacts>,
+    events: UnboundedSender<Event>,
+    /// The lock on this cache also serialises all access to the home directory.
+    known: Arc<Mutex<SharesCache>>,
+    /// The settings and last signatures that the operator has supplied with imported keys, by
+    /// chain. Each entry names its public key.
+    imported: Arc<Mutex<BTreeMap<ChainId, (Bytes, ImportExtras)>>>,
+}
+
+/// Caches which generations of shares are on disk, by chain.
+type SharesCache = BTreeMap<ChainId, KnownShares>;
+
+/// Leads all cosigners through an operator's request to create, import or reshare a key, and
+/// reports each step on `replies`.
+pub(in crate::node) async fn run_share_request(
+    request: ControlRequest,
+    maker: &ShareMaker,
+    replies: &UnboundedSender<ControlReply>,
+) -> Result<(), String> {
+    // The client may have disconnected.
+    let report_step = |what| drop(replies.send(ControlReply::Step { what }));
+    let report_key = |key: &ClusterKey| {
+        let (threshold, members) = key.threshold.map_or((1, 1), |split| (split.t(), split.n()));
+        let chain = key.chain.to_string();
+        let public_key = key.public_key.base64();
+        let shares =
+            CreatedShares { chain, public_key, threshold, members, generation: key.generation };
+        drop(replies.send(ControlReply::Shares(shares)));
+    };
+
+    match request {
+        ControlRequest::NewKey { chain, threshold, is_bls, rpc } => {
+            let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
+            let key =
+                maker.new_key(&chain, (threshold, algorithm), &report_step).await.map_err(text)?;
+            if let Some(urls) = &rpc {
+                maker
+                    .offer_settings(
+                        &chain,
+                        key.verifying_shares.keys(),
+                        &rpc_line(urls),
+                        &report_step,
+                    )
+                    .await;
+            }
+            report_key(&key)
+        }
+        ControlRequest::AdoptShard(shard) => {
+            match maker.adopt(shard, &report_step).await.map_err(text)? {
+                Adoption::Done(key) => report_key(&key),
+                Adoption::Waiting(missing) => missing.iter().for_each(|(member, reason)| {
+                    report_step(format!("cosigner {member} {reason}"))
+                }),
+            }
+        }
+        ControlRequest::RenewShares { chain, threshold, with, without } => {
+            reshare(
+                maker,
+                chain,
+                &ReshareRequest { threshold, add: with, remove: without },
+                &report_step,
+                report_key,
+            )
+            .await?
+        }
+        _ => return Err("this request does not create shares".to_owned()),
+    }
+
+    Ok(())
+}
+
+/// Reshares one chain's key, or all split keys.
+async fn reshare(
+    maker: &ShareMaker,
+    chain: Option<ChainId>,
+    request: &ReshareRequest,
+    report_step: &(impl Fn(String) + Send + Sync),
+    report_key: impl Fn(&ClusterKey),
+) -> Result<(), String> {
+    let is_single_chain = chain.is_some();
+    if is_single_chain && request.changes_holders() {
+        return Err("a membership change applies to all keys. Run the command without \
+             --chain-id"
+            .to_owned());
+    }
+
+    let chains = match chain {
+        Some(chain) => vec![chain],
+        None => maker.vault().split_chains().await?,
+    };
+
+    // Approve all chains first, because the loop below returns at the first chain that has to wait
+    // for other operators.
+    for chain in &chains {
+        maker.approve_reshare(chain, request).await.map_err(text)?;
+    }
+
+    for chain in chains {
+        match maker.reshare(&chain, request, report_step).await {
+            Ok(key) => report_key(&key),
+            // Such a key no longer signs, and must not block the other keys.
+            Err(error @ CustodyError::TooFewHolders { .. })
+                if !is_single_chain && !maker.vault().serves(&chain) =>
+            {
+                report_step(format!(
+                    "skipped chain {chain}: {error}. If the chain has ended, run `cosigner member \
+                     drop-key {chain}` on each cosigner"
+                ))
+            }
+            Err(error) => {
+                return match error.waits_for_others() {
+                    Some(message) if *request != ReshareRequest::default() => {
+                        report_step(message);
+                        Ok(())
+                    }
+                    Some(_) => Err(format!("chain {chain}: {error}. {STALE_HOLDERS_REMEDY}")),
+                    None => Err(format!("chain {chain}: {error}")),
+                };
+            }
+        }
+    }
+
+    Ok(())
+}
+
+impl Vault for HomeVault {
+    async fn look(&self, chain: &ChainId) -> Result<LocalKeyState, String> {
+        let chain = chain.clone();
+        let is_proven = self.status().await?.snapshot.recovery.is_none();
+        let serves = self.serves(&chain);
+
+        self.blocking(move |home, known| {
+            let cluster = home.home.cluster().map_err(text)?;
+            let in_force = generation_of(&cluster, &chain);
+            let lowest = home.watermark(&chain)?.map_or(0, |stored| stored.record.min_generation());
+            let KnownShares { held, unsettled } = match known.get(&chain) {
+                Some(known) => known.clone(),
+                None => {
+                    let read = home.open()?.known(&cluster, &chain)?;
+                    // Cache only listed chains, so that a peer cannot fill the cache with invented
+                    // ones.
+                    if cluster.keys().contains_key(&chain) {
+                        known.insert(chain, read.clone());
+                    }
+                    read
+                }
+            };
+
+            let is_settled = unsettled.is_none();
+            Ok(LocalKeyState { cluster, in_force, held, is_settled, is_proven, lowest, serves })
+        })
+        .await
+    }
+
+    async fn share(&self, chain: &ChainId, public: Bytes) -> Result<KeyShare, String> {
+        let chain = chain.clone();
+        self.blocking(move |home, _| {
+            home.open()?.share(&chain, &public.0)?.ok_or_else(|| NO_SHARE.to_owned())
+        })
+        .await
+    }
+
+    async fn hold(
+        &self,
+        key: ClusterKey,
+        share: KeyShare,
+        past: SigningHistory,
+    ) -> Result<Generation, String> {
+        let chain = key.chain.clone();
+        let first = self.first_record(&key, past);
+        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, &first, wall());
+        self.change(&chain, hold).await
+    }
+
+    async fn put_in_force(
+        &self,
+        key: ClusterKey,
+        generation: Generation,
+        serial: u64,
+    ) -> Result<Option<String>, String> {
+        let chain = &key.chain.clone();
+        let tables = self.imported(&key).map(|imported| imported.tables);
+        let activate = move |shares: &KeyShares<'_>| {
+            shares.activate(key, generation, serial, tables.as_deref())
+        };
+        let warning =
+            self.change(chain, activate).await?.map(|reason| not_in_settings(chain, &reason));
+
+        info!(%chain, generation = generation.number, "the new shares are active");
+        Ok(warning)
+    }
+
+    async fn forget(
+        &self,
+        chain: &ChainId,
+        generation: Generation,
+    ) -> Result<Option<String>, String> {
+        let changed = chain.clone();
+        self.change(chain, move |shares| shares.forget_previous(&changed, generation)).await?;
+
+        let purged = self.blocking(|home, _| home.open()?.purge()).await;
+        Ok(purged.err().map(|reason| {
+            warn!(%chain, why = reason,
+                "the previous share was deleted but may still be recoverable from this disk");
+            format!(
+                "the previous share was deleted but may still be recoverable from its disk: {reason}"
+            )
+        }))
+    }
+
+    async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, String> {
+        // For a served chain, include what the engine has agreed to but not yet written.
+        let stored = if self.serves(chain) {
+            Some(self.wait_until_written(chain, 0).await?)
+        } else {
+            let chain = chain.clone();
+            self.blocking(move |home, _| home.watermark(&chain)).await?
+        };
+        stored.map(|watermark| watermark.to_bytes().map(Bytes).map_err(text)).transpose()
+    }
+
+    async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, String> {
+        let key = key.clone();
+        Ok(self.blocking(move |home, _| home.watermark_of(&key)).await?.map(|stored| stored.record))
+    }
+
+    async fn take_over(
+        &self,
+        chain: &ChainId,
+        records: Vec<Bytes>,
+        lowest: u32,
+    ) -> Result<(), String> {
+        let malformed = || "it received a malformed watermark".to_owned();
+        let reported =
+            records.iter().map(|bytes| Stored::from_bytes(&bytes.0).ok_or_else(malformed));
+        let reported: Vec<Stored> = reported.collect::<Result<_, _>>()?;
+
+        let served = self.serves(chain);
+        let name = chain.clone();
+        let now = wall();
+        let own = self.blocking(move |home, _| home.watermark(&name)).await?;
+
+        // Measure jumps from the second highest record, so that one malicious peer cannot stop the
+        // key permanently. With fewer than two records, measure from this cosigner's own.
+        let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
+        records.sort_by_key(|record| std::cmp::Reverse(record.hrs()));
+        let known = records.get(1).copied().or(own.as_ref().map(|own| &own.record));
+        let is_too_far = |stored: &Stored| {
+            let hrs = stored.record.hrs().zip(known);
+            hrs.is_some_and(|(hrs, known)| {
+                !known.allows_rise_to(hrs.height, now, JumpLimit::default())
+            })
+        };
+        if reported.iter().any(|stored| stored.chain != *chain || is_too_far(stored)) {
+            return Err(
+                "it received a watermark that is too far above its own or belongs to another chain"
+                    .to_owned(),
+            );
+        }
+
+        let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
+        let name = chain.clone();
+        if !served {
+            let write =
+                move |shares: &KeyShares<'_>| shares.merge_records(&name, &records, lowest, now);
+            return self.change(chain, write).await;
+        }
+
+        self.send_to_engine(Input::TakeOver { chain: name, records, lowest })?;
+        // The engine writes this with its next record, in the same way as a vote.
+        self.wait_until_written(chain, lowest).await.map(drop)
+    }
+
+    fn keep(&self, chain: &ChainId, public_key: Bytes, brought: ImportExtras) {
+        self.imported
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(chain.clone(), (public_key, brought));
+    }
+
+    async fn list_whole(
+        &self,
+        key: ClusterKey,
+        past: SigningHistory,
+    ) -> Result<Option<String>, String> {
+        let chain = &key.chain.clone();
+        let first = self.first_record(&key, past);
+
+        // I2: an interrupted run may already have listed the key here. Its watermark may be in use,
+        // so it is not raised from here.
+        let name = chain.clone();
+        let listed = self.blocking(move |home, _| home.watermark(&name)).await?;
+        if listed.is_some_and(|stored| !past.is_covered_by(&stored.record)) {
+            return Err(LISTED_WITH_EARLIER_STATE.to_owned());
+        }
+        if self.serves(chain) {
+            return Ok(None);
+        }
+
+        let tables = self.imported(&key).map(|imported| imported.tables);
+        let list =
+            move |shares: &KeyShares<'_>| shares.list_whole(key, &first, tables.as_deref(), wall());
+        let warning = self.change(chain, list).await?.map(|reason| not_in_settings(chain, &reason));
+
+        info!(%chain, "added the whole key to the member list");
+        Ok(warning)
+    }
+
+    async fn settings(&self, chain: &ChainId) -> Result<String, String> {
+        let chain = chain.clone();
+        self.blocking(move |home, _| home.settings_of(&chain)).await
+    }
+
+    async fn take_settings(&self, chain: &ChainId, lines: String) -> Result<(), String> {
+        // If this process serves the chain, the operator already knows its settings, so keep them.
+        if self.serves(chain) {
+            return Ok(());
+        }
+        let chain = chain.clone();
+        self.blocking(move |home, _| home.adopt_settings_of(&chain, &lines)).await
+    }
+
+    async fn settle(&self, chain: &ChainId) -> Result<(), String> {
+        let settled = chain.clone();
+        self.change(chain, move |shares| shares.settle(&settled)).await
+    }
+}
+
+impl HomeVault {
+    pub(in crate::node) fn new(
+        home: RunningHome,
+        me: MemberId,
+        chains: BTreeMap<ChainId, KeyFacts>,
+        events: UnboundedSender<Event>,
+    ) -> Self {
+        Self { home, me, chains, events, known: Arc::default(), imported: Arc::default() }
+    }
+
+    fn serves(&self, chain: &ChainId) -> bool {
+        self.chains.contains_key(chain)
+    }
+
+    /// What the operator has supplied with this key, if it is being imported.
+    fn imported(&self, key: &ClusterKey) -> Option<ImportExtras> {
+        let all = self.imported.lock().unwrap_or_else(PoisonError::into_inner);
+        let (public_key, brought) = all.get(&key.chain)?;
+        (public_key.0 == key.public_key.as_bytes()).then(|| brought.clone())
+    }
+
+    /// The watermark record that a new key starts with.
+    fn first_record(&self, key: &ClusterKey, past: SigningHistory) -> Record {
+        past.record(
+            self.imported(key).and_then(|imported| Some(imported.last?.mark(&key.chain))),
+            wall(),
+        )
+    }
+
+    /// Applies a membership change. Returns the member list that this cosigner uses from now on.
+    pub(in crate::node) async fn change_members(
+        &self,
+        change: MemberChange,
+    ) -> Result<Cluster, String> {
+        // Refuse a change during state recovery, because the peers' answers may name previous
+        // members. An address change is the exception: a cosigner that has moved gets no answers
+        // until it has announced its new address.
+        let is_move = matches!(change, MemberChange::Move(..));
+        if !is_move && self.status().await?.snapshot.recovery.is_some() {
+            return Err(
+                "this cosigner is still in state recovery. Wait until `cosigner status` shows it \
+                 as ready, or stop it and run the command again"
+                    .to_owned(),
+            );
+        }
+
+        self.count_change().await?;
+        let next = self.blocking(move |home, known| {
+            known.clear();
+            Ok((home.home.cluster().map_err(text)?, home.open()?.change_members(&change)?))
+        });
+        let (before, next) = next.await?;
+
+        // State recovery must no longer wait for the signers of a key that was dropped from the
+        // list.
+        let dropped = before.keys().keys().filter(|chain| !next.keys().contains_key(chain));
+        for key in dropped
+            .filter_map(|chain| unserved_key(self.me, &before, chain, &KnownShares::default()))
+        {
+            self.send_to_engine(Input::Unserved(
+                UnservedKey { signers: KnownSigners::default(), ..key },
+                None,
+            ))?;
+        }
+
+        self.send_to_engine(Input::Members(next.members().keys().copied().collect()))?;
+        // The engine handles events in order, so its answer shows that it has applied the change.
+        self.status().await?;
+        Ok(next)
+    }
+
+    pub(in crate::node) async fn status(&self) -> Result<EngineStatus, String> {
+        peer_calls::status(&self.events).await
+    }
+
+    /// Counts a change on disk and in the boot record, so that a copy of the home directory from
+    /// before the change has to run state recovery (I8).
+    pub(in crate::node) async fn count_change(&self) -> Result<(), String> {
+        let (counted, done) = oneshot::channel();
+        let sent = self.events.send(Event::HomeChanges(counted)).is_ok();
+        let reason = "the cosigner could not record the change on its disk. Check its log";
+        done.await.map_err(|_| if sent { reason } else { STOPPING }.to_owned())
+    }
+
+    fn send_to_engine(&self, input: Input) -> Result<(), String> {
+        self.events.send(Event::Input(input)).map_err(|_| STOPPING.to_owned())
+    }
+
+    /// Waits until a chain's watermark file durably covers everything that the engine has agreed
+    /// to, and permits no generation below `lowest`.
+    async fn wait_until_written(&self, chain: &ChainId, lowest: u32) -> Result<Stored, String> {
+        let promised = self.status().await?.snapshot.chains.remove(chain);
+        let (highest, ceiling) =
+            promised.map_or((None, None), |state| (state.watermark, state.ceiling));
+
+        let written = timeout(WATERMARK_WRITE_TIMEOUT, async {
+            loop {
+                let name = chain.clone();
+                let found = self.blocking(move |home, _| home.watermark(&name)).await?;
+                let is_up_to_date = |stored: &Stored| {
+                    let is_reached =
+                        stored.record.hrs() >= highest && stored.record.min_generation() >= lowest;
+                    is_reached && stored.record.ceiling() == ceiling
+                };
+                if let Some(found) = found.filter(is_up_to_date) {
+                    let chain = found.chain.clone();
+                    let key = found.key;
+                    self.blocking(move |home, _| home.sync_watermark(&chain, &key)).await?;
+                    return Ok(found);
+                }
+                sleep(Duration::from_millis(5)).await;
+            }
+        });
+
+        written.await.map_err(|_| "it did not write its watermark in time".to_owned())?
+    }
+
+    async fn split_chains(&self) -> Result<Vec<ChainId>, String> {
+        let chains = |home: &RunningHome, _: &mut SharesCache| {
+            let cluster = home.home.cluster().map_err(text)?;
+            let split = cluster.keys().values().filter(|key| key.threshold.is_some());
+            Ok::<Vec<ChainId>, String>(split.map(|key| key.chain.clone()).collect())
+        };
+        let chains = self.blocking(chains).await?;
+        if chains.is_empty() { Err("this cluster has no split key".to_owned()) } else { Ok(chains) }
+    }
+
+    /// Changes the home directory, and then informs the engine which shares to sign with.
+    async fn change<T: Send + 'static>(
+        &self,
+        chain: &ChainId,
+        change: impl FnOnce(&KeyShares<'_>) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        self.count_change().await?;
+
+        let changed = chain.clone();
+        let me = self.me;
+        let served = self.chains.get(chain).cloned();
+        let (output, input) = self
+            .blocking(move |home, known| {
+                known.remove(&changed);
+                let shares = home.open()?;
+                let output = change(&shares)?;
+                let input = match served {
+                    Some(facts) => generations_input(&shares, me, &facts, &changed).transpose()?,
+                    // The peers learn of the key at once, although this process does not serve the
+                    // chain.
+                    None => unserved_input(home, &shares, me, &changed)?,
+                };
+                Ok((output, input))
+            })
+            .await?;
+
+        if let Some(input) = input {
+            self.send_to_engine(input)?;
+            // The engine handles events in order, so its answer shows that it has applied the
+            // input.
+            self.status().await?;
+        }
+        Ok(output)
+    }
+
+    /// Runs a blocking action on the home directory, one action at a time.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&RunningHome, &mut SharesCache) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, String> {
+        let home = self.home.clone();
+        let known = Arc::clone(&self.known);
+        let task = spawn_blocking(move || {
+            action(&home, &mut known.lock().unwrap_or_else(PoisonError::into_inner))
+        });
+        task.await.map_err(text)?
+    }
+}
+
+fn not_in_settings(chain: &ChainId, reason: &str) -> String {
+    warn!(%chain, why = reason,
+        "could not add the new chain to cosigner.toml. Add its [[chain]] table manually");
+    format!(
+        "could not add the chain to its cosigner.toml ({reason}). Add the [[chain]] table manually"
+    )
+}
+
+/// The engine input that describes a chain that this process does not serve. The engine reports it
+/// to the peers.
+fn unserved_input(
+    home: &RunningHome,
+    shares: &KeyShares<'_>,
+    me: MemberId,
+    chain: &ChainId,
+) -> Result<Option<Input>, String> {
+    let cluster = home.home.cluster().map_err(text)?;
+    let Some(key) = unserved_key(me, &cluster, chain, &shares.known(&cluster, chain)?) else {
+        return Ok(None);
+    };
+    let record = home.watermark(chain)?.map(|stored| stored.record);
+    Ok(Some(Input::Unserved(key, record)))
+}
+
+/// The engine input with the current shares of a served chain.
+///
+/// Returns `None` if this cosigner no longer has a share. Until it stops, the engine then leaves
+/// the chain to the peers, because its shares do not match theirs.
+fn generations_input(
+    shares: &KeyShares<'_>,
+    me: MemberId,
+    facts: &KeyFacts,
+    chain: &ChainId,
+) -> Option<Result<Input, String>> {
+    let ChainShares { listed, held, generations, unsettled } = match shares.chain_shares(chain) {
+        Ok(present) => present?,
+        Err(reason) => return Some(Err(reason)),
+    };
+
+    let input = || {
+        let key = ChainKey::new(me, &listed, held.key_hash, held.share)?;
+        let key = key.with_dialect(facts.dialect).with_vote_encoding(facts.vote_encoding);
+        let others = other_generations(me, &key, generations)?;
+        Ok::<Input, ChainKeyError>(Input::Generations { key: Arc::new(key), others, unsettled })
+    };
+    Some(input().map_err(text))
+}
+
+/// Builds the keys of all held generations except the active one, which is `key`.
+pub(in crate::node) fn other_generations(
+    me: MemberId,
+    key: &ChainKey,
+    generations: Vec<HeldGeneration>,
+) -> Result<Vec<Arc<ChainKey>>, ChainKeyError> {
+    let others = generations.into_iter().filter(|held| held.setup != key.setup);
+    let chain_key = |held: HeldGeneration| {
+        let other = ChainKey::new(me, &held.key, held.setup, held.share)?;
+        Ok(Arc::new(other.with_dialect(key.dialect).with_vote_encoding(key.vote_encoding)))
+    };
+    others.map(chain_key).collect()
+}
+
+fn text(error: impl Display) -> String {
+    error.to_string()
+}

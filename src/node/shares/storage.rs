@@ -1,0 +1,453 @@
+//! Changes the shares in the home directory of a running cosigner.
+//!
+//! `keys/` holds every generation of shares, and `cluster.toml` names the active one. A single file
+//! thus decides, and it is always written after the watermark and the shares that it relies on.
+//!
+//! The checks here keep the signing sets of all held generations overlapping (I1), and keep a key
+//! from returning with other members or fewer approvals (I6). They use only this cosigner's disk.
+//! `custody` asks the peers, and decides when each step may run.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+
+use crate::config::{
+    NewChain, Overrides, Settings, render_cluster, shared_settings, with_shared_settings,
+    with_tables,
+};
+use crate::custody::Generation;
+use crate::fs::{read_text, replace, sync};
+use crate::home::{
+    Home, KnownShares, MemberChange, generation_of, known_shares, min_generation_for_first_share,
+};
+use crate::key_share::KeyShare;
+use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
+use crate::rollback::Watermarks;
+use crate::types::{
+    ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, quorums_intersect,
+};
+use crate::watermark::{Event, Fault, Record, Stored, file_name, peek, transition};
+
+/// This cosigner's shares of one chain's key.
+pub(in crate::node) struct ChainShares {
+    /// The key's entry in the member list.
+    pub(in crate::node) listed: ClusterKey,
+    /// The active share.
+    pub(in crate::node) held: HeldShare,
+    /// All held generations, if a reshare is in progress.
+    pub(in crate::node) generations: Vec<HeldGeneration>,
+    /// The share holders before a membership change, until this cosigner knows everything that they
+    /// have signed.
+    pub(in crate::node) unsettled: Option<BTreeSet<MemberId>>,
+}
+
+const NEWER_SHARES_ACTIVE: &str = "newer shares are already active";
+
+/// The home directory of a running cosigner, with the cipher that reopens its `keys/`.
+#[derive(Clone, Debug)]
+pub(in crate::node) struct RunningHome {
+    pub(in crate::node) home: Home,
+    pub(in crate::node) cipher: KeysCipher,
+    pub(in crate::node) watermarks: Watermarks,
+}
+
+/// The open shares of a home directory. Only one instance can exist at a time, and its methods
+/// block. Errors are messages for the operator.
+pub(in crate::node) struct KeyShares<'h> {
+    home: &'h Home,
+    watermarks: &'h Watermarks,
+    keystore: Keystore,
+}
+
+impl RunningHome {
+    /// Opens the shares. Fails if another process or thread has them open, or if they cannot be
+    /// read.
+    pub(in crate::node) fn open(&self) -> Result<KeyShares<'_>, String> {
+        let stored = StoredKeys::open(&self.home.keys()).map_err(text)?;
+        let keystore = stored.read_again(&self.cipher).map_err(text)?;
+        Ok(KeyShares { home: &self.home, watermarks: &self.watermarks, keystore })
+    }
+
+    /// Reads the watermark file of a chain's key. Returns `None` if the chain is not in the member
+    /// list or has no file.
+    pub(in crate::node) fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, String> {
+        let cluster = self.home.cluster().map_err(text)?;
+        cluster.keys().get(chain).map_or(Ok(None), |key| self.watermark_of(key))
+    }
+
+    /// Reads the watermark file of a key that need not be in the member list.
+    pub(in crate::node) fn watermark_of(&self, key: &ClusterKey) -> Result<Option<Stored>, String> {
+        read_watermark(&self.home, &key.chain, &key.public_key.id())
+    }
+
+    /// This cosigner's settings for a chain, as far as a peer that is new to the chain may copy
+    /// them.
+    pub(in crate::node) fn settings_of(&self, chain: &ChainId) -> Result<String, String> {
+        let path = self.home.cosigner_toml();
+        shared_settings(&read_text(&path).map_err(text)?, &path, chain).map_err(text)
+    }
+
+    /// Copies a peer's settings for a chain that was added to `cosigner.toml` with its first share.
+    pub(in crate::node) fn adopt_settings_of(
+        &self,
+        chain: &ChainId,
+        lines: &str,
+    ) -> Result<(), String> {
+        let path = self.home.cosigner_toml();
+        let current = read_text(&path).map_err(text)?;
+        match with_shared_settings(&current, &path, chain, lines).map_err(text)? {
+            Some(updated) => replace(&path, updated.as_bytes()).map_err(text),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes a watermark durable. Content that was just read may not have reached the disk yet.
+    pub(in crate::node) fn sync_watermark(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+    ) -> Result<(), String> {
+        sync(&self.home.watermarks().join(file_name(chain, key))).map_err(text)
+    }
+}
+
+impl KeyShares<'_> {
+    /// Overwrites deleted shares, which could otherwise still be read from the disk. On a disk
+    /// error, the remaining shares stay intact.
+    pub(in crate::node) fn purge(self) -> Result<(), String> {
+        self.keystore.purge().map_err(text)
+    }
+
+    pub(in crate::node) fn known(
+        &self,
+        cluster: &Cluster,
+        chain: &ChainId,
+    ) -> Result<KnownShares, String> {
+        known_shares(&self.keystore, cluster, chain).map_err(text)
+    }
+
+    /// The shares of a chain's key. Returns `None` if only other cosigners hold shares of it.
+    pub(in crate::node) fn chain_shares(
+        &self,
+        chain: &ChainId,
+    ) -> Result<Option<ChainShares>, String> {
+        let cluster = self.home.cluster().map_err(text)?;
+        let listed = cluster.keys().get(chain);
+        if listed.is_some_and(|key| !self.is_holder(key)) {
+            return Ok(None);
+        }
+
+        let held = self.keystore.keys(&cluster, [chain]).map_err(text)?.remove(chain);
+        let (listed, held) =
+            cluster.keys().get(chain).cloned().zip(held).ok_or_else(|| no_share_error(chain))?;
+        let generations = self.keystore.generations(&cluster, chain).map_err(text)?;
+        let unsettled = self.keystore.unsettled(chain).map_err(text)?;
+
+        Ok(Some(ChainShares { listed, held, generations, unsettled }))
+    }
+
+    /// Finds the share with this public part, in any generation.
+    pub(in crate::node) fn share(
+        &self,
+        chain: &ChainId,
+        public: &[u8],
+    ) -> Result<Option<KeyShare>, String> {
+        let Some(ChainShares { held, generations, .. }) = self.chain_shares(chain)? else {
+            return Ok(None);
+        };
+        let all = generations.into_iter().map(|held| held.share);
+        let is_match = |share: &KeyShare| share.public() == public;
+        Ok(std::iter::once(held.share).chain(all).find(is_match))
+    }
+
+    /// Stores a share of an additional generation, without activating it. If the key is new to this
+    /// cosigner, its watermark is written first, and is at least `first`.
+    pub(in crate::node) fn hold(
+        &self,
+        key: ClusterKey,
+        share: &KeyShare,
+        first: &Record,
+        now: UnixMillis,
+    ) -> Result<Generation, String> {
+        let cluster = self.home.cluster().map_err(text)?;
+        let chain = key.chain.clone();
+        if !cluster.keys().contains_key(&chain) {
+            self.init_watermark(&cluster, &key, first, now)?;
+        }
+
+        // I1: any two signing sets must have a member in common, across all generations that this
+        // cosigner signs with.
+        let known = self.known(&cluster, &chain)?.held.into_values();
+        let known =
+            known.chain(cluster.keys().get(&chain).filter(|key| self.is_holder(key)).cloned());
+        let holders = |key: &ClusterKey| {
+            Some((key.verifying_shares.keys().copied().collect::<BTreeSet<_>>(), key.threshold?))
+        };
+        let next = holders(&key);
+        let others = known.filter_map(|key| holders(&key));
+        let overlaps = |other: &(BTreeSet<MemberId>, Threshold)| {
+            next.as_ref()
+                .is_some_and(|next| quorums_intersect((&next.0, next.1), (&other.0, other.1)))
+        };
+        if !others.collect::<Vec<_>>().iter().all(overlaps) {
+            let reason = "it still has shares from an unfinished change, which could sign alongside the new \
+                 ones. First run `cosigner reshare` without flags, or with --remove if a cosigner \
+                 that was to get a share is gone";
+            return Err(reason.to_owned());
+        }
+
+        let next = cluster.with_key(key).map_err(text)?;
+        self.keystore.hold(&cluster, &next, &chain, share).map_err(text)?;
+        generation_of(&next, &chain).ok_or_else(|| no_share_error(&chain))
+    }
+
+    /// Adds a whole key: writes its watermark, then the member list, then its `tables` in
+    /// `cosigner.toml`. Returns `Ok(Some(reason))` if only the tables could not be written.
+    pub(in crate::node) fn list_whole(
+        &self,
+        key: ClusterKey,
+        first: &Record,
+        tables: Option<&str>,
+        now: UnixMillis,
+    ) -> Result<Option<String>, String> {
+        let cluster = self.home.cluster().map_err(text)?;
+        let chain = key.chain.clone();
+
+        match cluster.keys().get(&chain) {
+            Some(listed) if *listed == key => {}
+            Some(_) => return Err(format!("it already has a different key for chain {chain}")),
+            None => {
+                self.check_whole(&cluster, &key)?;
+                self.init_watermark(&cluster, &key, first, now)?;
+                let list = render_cluster(&cluster.with_key(key).map_err(text)?);
+                replace(&self.home.cluster_toml(), list.as_bytes()).map_err(text)?;
+            }
+        }
+
+        let tables = tables.ok_or_else(|| "the location of the key was not given".to_owned());
+        Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
+    }
+
+    /// I6: a split key must not become a whole key, which needs fewer approvals. I7: every member
+    /// takes part in approving a whole key's use.
+    fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
+        if self.keystore.knows(&key.chain, &key.public_key).map_err(text)? {
+            return Err(format!(
+                "this key of chain {} has been split in this cluster. To use it as a whole key, \
+                 create a new cluster",
+                key.chain
+            ));
+        }
+
+        if !cluster.signers().iter().eq(cluster.members().keys()) {
+            return Err(
+                "a cosigner in the member list has no share of the other keys. Finish that \
+                 membership change first"
+                    .to_owned(),
+            );
+        }
+
+        Ok(())
+    }
+
+    /// I1: a key that was dropped from the member list may return only for the same members, and
+    /// never with an earlier generation. Otherwise, backups of its old shares would not count as
+    /// retired, and could sign alongside the new ones.
+    fn check_readded_key(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
+        let last =
+            self.keystore.last_active_generation(&key.chain, &key.public_key).map_err(text)?;
+        // A whole key leaves no share behind, only its watermark. A staged watermark counts too,
+        // because `begin` would also activate it for older member lists.
+        let stored = read_watermark(self.home, &key.chain, &key.public_key.id())?;
+        let is_out = |Stored { record, .. }| !record.state().is_active();
+        let has_left = last.is_some() || (key.threshold.is_none() && stored.is_some_and(is_out));
+
+        if !has_left || (cluster.name().is_none() && last <= Some(key.generation)) {
+            return Ok(());
+        }
+
+        Err(format!(
+            "this key of chain {} was dropped from the member list. It cannot be added again after \
+             a membership change or a reshare, so create a new cluster for it. If the other \
+             cosigners still have the key, copy their cluster.toml to the cosigner that dropped it",
+            key.chain
+        ))
+    }
+
+    /// Activates a generation by writing the member list with this `serial`. If the chain is new to
+    /// this cosigner and it has a share, the chain is appended to `cosigner.toml`.
+    ///
+    /// Returns `Ok(Some(reason))` if only `cosigner.toml` could not be written. Fails without a
+    /// change if this generation is outdated, or if this cosigner's share of it is missing.
+    pub(in crate::node) fn activate(
+        &self,
+        key: ClusterKey,
+        generation: Generation,
+        serial: u64,
+        tables: Option<&str>,
+    ) -> Result<Option<String>, String> {
+        let cluster = self.home.cluster().map_err(text)?;
+        let chain = &key.chain.clone();
+        if generation_of(&cluster, chain) > Some(generation) {
+            return Err(NEWER_SHARES_ACTIVE.to_owned());
+        }
+
+        let holders = |key: &ClusterKey| key.verifying_shares.keys().copied().collect();
+        let current: Option<BTreeSet<MemberId>> = cluster.keys().get(chain).map(holders);
+        let previous_holders = current.filter(|current| *current != holders(&key));
+        let key_id = key.public_key.id();
+        let next = cluster.with_key(key).map_err(text)?;
+        if generation_of(&next, chain) != Some(generation) {
+            return Err(no_share_error(chain));
+        }
+
+        let has_share = next.keys().get(chain).is_some_and(|key| self.is_holder(key));
+        if has_share {
+            self.keystore.keys(&next, [chain]).map_err(text)?;
+        }
+        if let Some(previous_holders) = previous_holders.filter(|_| has_share) {
+            self.keystore.set_unsettled(chain, Some(&previous_holders)).map_err(text)?;
+        }
+
+        let is_new = !cluster.keys().contains_key(chain);
+        let list = render_cluster(&next.as_edition(serial));
+        replace(&self.home.cluster_toml(), list.as_bytes()).map_err(text)?;
+
+        // A cosigner that is new to the chain has not stored a share of it permanently yet. This
+        // also covers a retry after a crash that followed the write above.
+        let is_new = is_new || !self.keystore.has_share(chain).map_err(text)?;
+        if !is_new || !has_share {
+            return Ok(None);
+        }
+
+        // Do not serve a chain that the previous holders have handed over or removed: another
+        // signer may have its key.
+        let is_out = |Stored { record, .. }| !record.state().is_active() && !record.is_staged();
+        if cluster.keys().contains_key(chain)
+            && read_watermark(self.home, chain, &key_id)?.is_some_and(is_out)
+        {
+            return Ok(None);
+        }
+
+        Ok(self.serve_from_next_start(chain, tables).err())
+    }
+
+    /// Wipes the shares of all generations before `generation`, which must be the active one. Fails
+    /// if another generation is active by now, or on a disk error.
+    pub(in crate::node) fn forget_previous(
+        &self,
+        chain: &ChainId,
+        generation: Generation,
+    ) -> Result<(), String> {
+        let cluster = self.home.cluster().map_err(text)?;
+        if generation_of(&cluster, chain) != Some(generation) {
+            return Err(NEWER_SHARES_ACTIVE.to_owned());
+        }
+
+        if cluster.keys().get(chain).is_some_and(|key| !self.is_holder(key)) {
+            return self.keystore.forget_all(chain).map_err(text);
+        }
+        self.keystore.forget_earlier(&cluster, chain).map_err(text)
+    }
+
+    /// Applies a membership change: writes the next member list, and seals the shares to it.
+    /// Returns the list with the addresses that this cosigner uses.
+    pub(in crate::node) fn change_members(&self, change: &MemberChange) -> Result<Cluster, String> {
+        change.write(self.home, &self.keystore)
+    }
+
+    fn is_holder(&self, key: &ClusterKey) -> bool {
+        key.verifying_shares.contains_key(&self.keystore.me())
+    }
+
+    /// Merges the peers' watermark records into this cosigner's own, for a chain that it does not
+    /// serve.
+    pub(in crate::node) fn merge_records(
+        &self,
+        chain: &ChainId,
+        records: &[Record],
+        lowest: u32,
+        now: UnixMillis,
+    ) -> Result<(), String> {
+        let cluster = self.home.cluster().map_err(text)?;
+        let listed = cluster.keys().get(chain).ok_or_else(|| no_share_error(chain))?;
+        let threshold = listed.threshold.ok_or_else(|| no_share_error(chain))?;
+        let key = listed.public_key.id();
+
+        let own = read_watermark(self.home, chain, &key)?.map(|stored| stored.record);
+        let has_share = self.keystore.has_share(chain).map_err(text)?;
+        let event = Event::JoinHolders { records, threshold, lowest, has_share };
+        let next = transition(own.as_ref(), event, now).map_err(text)?;
+
+        match own {
+            Some(_) => self.watermarks.commit(chain, &key, &next).map_err(text),
+            None => self.watermarks.create(chain, &key, next.record()).map_err(text),
+        }
+    }
+
+    /// Records that this cosigner knows everything that the previous holders have signed.
+    pub(in crate::node) fn settle(&self, chain: &ChainId) -> Result<(), String> {
+        self.keystore.set_unsettled(chain, None).map_err(text)
+    }
+
+    /// Creates the watermark of a key that is not in the member list yet. An existing watermark is
+    /// only ever raised (I2).
+    fn init_watermark(
+        &self,
+        cluster: &Cluster,
+        listed: &ClusterKey,
+        first: &Record,
+        now: UnixMillis,
+    ) -> Result<(), String> {
+        self.check_readded_key(cluster, listed)?;
+
+        let chain = &listed.chain;
+        let key = listed.public_key.id();
+        let Some(Stored { record: own, .. }) = read_watermark(self.home, chain, &key)? else {
+            return self.watermarks.create(chain, &key, first).map_err(text);
+        };
+
+        let event = Event::AddKey {
+            first,
+            is_first_generation: listed.generation == 1,
+            lowest: min_generation_for_first_share(cluster, listed),
+        };
+        let next = transition(Some(&own), event, now).map_err(text)?;
+
+        if *next.record() == own {
+            Ok(())
+        } else {
+            self.watermarks.commit(chain, &key, &next).map_err(text)
+        }
+    }
+
+    /// Appends the chain to `cosigner.toml`, unless it is already there.
+    fn serve_from_next_start(&self, chain: &ChainId, tables: Option<&str>) -> Result<(), String> {
+        let settings = self.home.settings(&Overrides::default()).map_err(text)?;
+        if settings.chains.iter().any(|known| known.id == *chain) {
+            return Ok(());
+        }
+
+        let chain = NewChain::split(chain);
+        let path = self.home.cosigner_toml();
+        let updated =
+            with_tables(&read_text(&path).map_err(text)?, tables.unwrap_or(&chain.render()));
+        Settings::parse(&updated, &path, self.home.root()).map_err(text)?;
+        replace(&path, updated.as_bytes()).map_err(text)
+    }
+}
+
+fn read_watermark(home: &Home, chain: &ChainId, key: &KeyId) -> Result<Option<Stored>, String> {
+    match peek(&home.watermarks(), chain, key) {
+        Ok(stored) => Ok(Some(stored)),
+        Err(error) if matches!(error.fault, Fault::Missing) => Ok(None),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn no_share_error(chain: &ChainId) -> String {
+    format!("there is no key share for chain {chain}")
+}
+
+fn text(error: impl Display) -> String {
+    error.to_string()
+}

@@ -1,0 +1,332 @@
+//! What a process starts with once `rollback` has judged its disk: the engine's options, the
+//! connections to the other cosigners, and the keepers.
+
+use crate::config::NodeSettings;
+use crate::frost::HedgeSecret;
+use crate::home::{Home, IncarnationStore, LoadedChain, Membership, StoredShares};
+use crate::node::chain_check::ChainChecker;
+use crate::node::chains::ChainParts;
+use crate::node::error::NodeError;
+use crate::node::keepers::Keepers;
+use crate::node::key_state::activation::BeginKeeper;
+use crate::node::key_state::chain_actions::ChainActions;
+use crate::node::lifecycle::reload::{Origin, ReloadPeers, Reloader};
+use crate::node::listen;
+use crate::node::membership::certificates::CertificateKeeper;
+use crate::node::membership::changes::{ChangeContext, ChangeKeeper};
+use crate::node::membership::members::MemberKeeper;
+use crate::node::runtime::event::Event;
+use crate::node::runtime::incarnation_keeper::sign_incarnation;
+use crate::node::runtime::peer_calls::PeerCaller;
+use crate::node::server::peer_dispatch::{CallDispatcher, ShareCalls};
+use crate::node::server::raft_transport::IncomingCalls;
+use crate::node::server::signing_thread::Network;
+use crate::node::shares::maker::{HomeVault, ShareMaker, other_generations};
+use crate::node::shares::storage::RunningHome;
+use crate::node::shares::unserved_key::unserved_key;
+use crate::node::status::explainer::{Explainer, HistoryResponder};
+use crate::ops::VERSION;
+use crate::peer::{RaftChannels, Setup};
+use crate::protocol::{Hello, Identity, PROTOCOL};
+use crate::raft::{Raft, RaftError, raft_generation_of};
+use crate::rollback::{
+    BootRecordPlaces, BootRecordWriter, MemberStart, OpenDisk, PersistError, Watermarks,
+    next_incarnation,
+};
+use crate::signing::{EngineOptions, Input, KEEP_OPEN, Replica, Start, UnservedKey};
+use crate::store::Store;
+use crate::types::{ChainId, Cluster, Incarnation, MemberId};
+use crate::validator::Control;
+use getrandom::SysRng;
+use rand_core::TryRng as _;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
+
+/// What this cosigner reports to its peers about the keys of chains that it does not serve.
+fn unserved_keys(me: MemberId, cluster: &Cluster, shares: &StoredShares) -> Vec<UnservedKey> {
+    let all = shares.unserved.iter();
+    all.filter_map(|(chain, shares)| unserved_key(me, cluster, chain, shares)).collect()
+}
+
+/// What a cosigner or a standalone signer starts with, after its disk has been judged.
+pub(super) struct StartupState {
+    /// The engine's options. `chains` stays empty until the chains are started.
+    pub(super) options: EngineOptions,
+    pub(super) watermarks: Watermarks,
+    pub(super) boot_record: BootRecordWriter,
+    pub(super) boot_record_places: BootRecordPlaces,
+    /// `None` for a standalone signer.
+    pub(super) member: Option<MemberState>,
+}
+
+/// The part of the startup state that only a member of a cluster has.
+pub(super) struct MemberState {
+    cluster: watch::Receiver<Arc<Cluster>>,
+    network: Network,
+    channels: RaftChannels,
+    state: Store,
+    incarnation_store: IncarnationStore,
+    shares: StoredShares,
+    share_calls: Arc<ShareCalls>,
+}
+
+/// The member list, and the parts for the signing thread, Raft and the incarnation keeper. All are
+/// `None` for a standalone signer.
+pub(super) type MemberParts = (
+    Option<watch::Receiver<Arc<Cluster>>>,
+    Option<Network>,
+    Option<(RaftChannels, Store)>,
+    Option<(Arc<Setup>, IncarnationStore)>,
+);
+
+impl MemberState {
+    pub(super) fn split(member: Option<Self>) -> MemberParts {
+        let Some(Self { cluster, network, channels, state, incarnation_store, .. }) = member else {
+            return MemberParts::default();
+        };
+        let incarnations = (Arc::clone(&network.setup), incarnation_store);
+        (Some(cluster), Some(network), Some((channels, state)), Some(incarnations))
+    }
+}
+
+impl StartupState {
+    pub(super) fn member_list(&self) -> Option<Arc<Cluster>> {
+        self.member.as_ref().map(|member| member.cluster.borrow().clone())
+    }
+
+    /// Starts the components that manage certificates, shares and the member list at runtime.
+    pub(super) fn start_keepers(
+        &mut self,
+        home: &Home,
+        origin: &Origin,
+        parts: &ChainParts,
+        events: &UnboundedSender<Event>,
+        control: &Control,
+    ) -> Result<Keepers, NodeError> {
+        let me = self.options.me;
+        let chains = parts.starting.iter().map(|(chain, _)| chain);
+        let watched = parts.facts.values().map(|facts| Arc::clone(&facts.watched));
+
+        let Some(member) = &mut self.member else {
+            let begins = BeginKeeper::start(me, home, chains, events, &parts.history, None);
+            let checker = ChainChecker::start(me, watched, events, &parts.history, None);
+            let reloader = Reloader::new(origin, None);
+            let actions = Arc::new(ChainActions::new(me, home, events, None, &reloader, &begins));
+            return Ok(Keepers::standalone(begins, checker, actions, reloader));
+        };
+
+        let setup = &member.network.setup;
+        let certificates = CertificateKeeper {
+            home: home.clone(),
+            cluster: member.cluster.clone(),
+            certificates: setup.certificates.clone(),
+            writing: Arc::default(),
+        };
+        tokio::spawn(certificates.clone().persist_changes());
+
+        // During a reshare, a key has several generations of shares. The engine must get them
+        // before any request.
+        for (starting, _) in &parts.starting {
+            let key = Arc::clone(&starting.key);
+            let held = member.shares.generations.remove(&key.chain).unwrap_or_default();
+            let others = other_generations(me, &key, held)?;
+            let unsettled = member.shares.unsettled.remove(&key.chain);
+            if !others.is_empty() || unsettled.is_some() {
+                let input = Input::Generations { key, others, unsettled };
+                let _ = events.send(Event::Input(input));
+            }
+        }
+
+        let running_home = RunningHome {
+            home: home.clone(),
+            cipher: member.shares.cipher.clone(),
+            watermarks: self.watermarks.clone(),
+        };
+        let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
+        let others = PeerCaller { channels: member.channels.clone(), events: events.clone() };
+
+        let begins =
+            BeginKeeper::start(me, home, chains, events, &parts.history, Some(others.clone()));
+        let checker =
+            ChainChecker::start(me, watched, events, &parts.history, Some(others.clone()));
+        let members = ReloadPeers { me, list: member.cluster.clone(), others: others.clone() };
+        let reloader = Reloader::new(origin, Some(members));
+        let actions =
+            Arc::new(ChainActions::new(me, home, events, Some(others.clone()), &reloader, &begins));
+
+        let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
+        let members = MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup));
+        let parts = ChangeContext {
+            home: home.clone(),
+            me,
+            others,
+            certificates: certificates.clone(),
+            members: members.clone(),
+            shares: Arc::clone(&maker),
+            reloader: reloader.clone(),
+            control: control.clone(),
+        };
+        let changes = ChangeKeeper::start(parts, &self.options.start);
+
+        let answerer = CallDispatcher { maker, reloader, changes, begins, checker, actions };
+        member.share_calls.set_dispatcher(answerer.clone());
+        let CallDispatcher { maker, reloader, changes, begins, checker, actions } = answerer;
+
+        let certificates = Some(certificates);
+        let members = Some(members);
+        let changes = Some(changes);
+        Ok(Keepers {
+            certificates,
+            shares: Some(maker),
+            members,
+            changes,
+            begins,
+            checker,
+            actions,
+            reloader,
+        })
+    }
+
+    pub(super) fn explainer(&self, memory: HistoryResponder) -> Explainer {
+        let others = self.member.as_ref().map(|member| member.channels.clone());
+        Explainer { me: self.options.me, memory, others }
+    }
+
+    pub(super) fn for_member(
+        home: &Home,
+        node: &NodeSettings,
+        membership: Membership,
+        chains: &BTreeMap<ChainId, LoadedChain>,
+        raft: &watch::Receiver<Option<Raft>>,
+        memory: &HistoryResponder,
+    ) -> Result<Self, NodeError> {
+        let judged = MemberStart::judge(home, node, &membership, chains)?;
+        // Open the port first: if it is in use, nothing on the disk may change.
+        let listener = listen::open("[node] listen", membership.listen)?;
+
+        let mut incarnation_store =
+            IncarnationStore::new(membership.state.clone(), &membership.incarnations);
+        let (disk, incarnation) = judged.open(&membership, &mut incarnation_store)?;
+        let OpenDisk { start, watermarks, unconfigured_chains, boot_record, places } = disk;
+        let Membership {
+            cluster,
+            me,
+            identity,
+            renewed,
+            certificates,
+            state,
+            incarnations,
+            shares: stored_shares,
+            ..
+        } = membership;
+        let is_trusted = matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());
+
+        // Collect what the engine starts with.
+        let signed_incarnation = sign_incarnation(&identity, me, incarnation)?;
+        let options = EngineOptions {
+            me,
+            signed_incarnation,
+            start,
+            announces_incarnation: node.disk_is_never_restored
+                || is_trusted
+                || incarnations.unannounced,
+            keep_open: KEEP_OPEN,
+            raft_generation: raft_generation_of(&state)?.ok_or(RaftError::NoState)?,
+            unconfigured_chains,
+            unserved_keys: unserved_keys(me, &cluster, &stored_shares),
+            members: cluster.members().keys().copied().collect(),
+            incarnations: incarnations.recorded,
+            hedge: HedgeSecret::random(&mut SysRng)?,
+            chains: Vec::new(),
+            session_base: SysRng.try_next_u64()?,
+            replica: replica(raft.clone()),
+        };
+
+        // Prepare the connections to the other members.
+        let hello = hello(&cluster, incarnation);
+        let cluster = watch::Sender::new(Arc::new(cluster));
+        let listed = cluster.subscribe();
+        let setup = Arc::new(Setup {
+            me,
+            identity,
+            rotated: renewed,
+            certificates: watch::Sender::new(certificates),
+            cluster,
+            hello,
+        });
+        let channels = RaftChannels::new(Arc::clone(&setup))?;
+
+        let background = Handle::current();
+        let memory = memory.clone();
+        let share_calls = Arc::<ShareCalls>::default();
+        let shares = Arc::clone(&share_calls);
+        let incoming = IncomingCalls { raft: raft.clone(), background, memory, shares };
+        let network = Network { setup, listener, incoming };
+
+        let member = MemberState {
+            cluster: listed,
+            network,
+            channels,
+            state,
+            incarnation_store,
+            shares: stored_shares,
+            share_calls,
+        };
+        Ok(Self {
+            options,
+            watermarks,
+            boot_record,
+            boot_record_places: places,
+            member: Some(member),
+        })
+    }
+
+    pub(super) fn for_standalone(
+        disk: OpenDisk,
+        raft: &watch::Receiver<Option<Raft>>,
+    ) -> Result<Self, NodeError> {
+        let OpenDisk { start, watermarks, unconfigured_chains, boot_record, places } = disk;
+        // No peer ever sees this identity.
+        let identity = Identity::generate().map_err(PersistError::from)?;
+        let incarnation = sign_incarnation(&identity, MemberId::FIRST, next_incarnation(1)?)?;
+
+        let options = EngineOptions {
+            me: MemberId::FIRST,
+            signed_incarnation: incarnation,
+            start,
+            announces_incarnation: false,
+            keep_open: KEEP_OPEN,
+            raft_generation: 1,
+            unconfigured_chains,
+            unserved_keys: Vec::new(),
+            members: BTreeSet::from([MemberId::FIRST]),
+            incarnations: BTreeMap::new(),
+            hedge: HedgeSecret::random(&mut SysRng)?,
+            chains: Vec::new(),
+            session_base: SysRng.try_next_u64()?,
+            replica: replica(raft.clone()),
+        };
+        Ok(Self { options, watermarks, boot_record, boot_record_places: places, member: None })
+    }
+}
+
+/// The first message that this process sends to a peer.
+fn hello(cluster: &Cluster, incarnation: Incarnation) -> Hello {
+    Hello {
+        protocol: PROTOCOL,
+        software: VERSION.to_owned(),
+        serial: cluster.serial(),
+        member_ids: cluster.members().keys().copied().collect(),
+        members_hash: cluster.members_hash(),
+        incarnation,
+    }
+}
+
+/// Looks up the newest signature of a chain's key that Raft has replicated. Finds none until Raft
+/// is running.
+pub(super) fn replica(raft: watch::Receiver<Option<Raft>>) -> Replica {
+    Box::new(move |chain, key, from| raft.borrow().as_ref()?.settled(chain, key, from))
+}

@@ -1,0 +1,8 @@
+//! Collects the status and the vote history of this cosigner and its peers.
+
+pub(super) mod backups;
+pub(super) mod explainer;
+pub(super) mod observer;
+pub(super) mod peer_status;
+pub(super) mod responder;
+pub(super) mod source;

@@ -1,0 +1,151 @@
+//! Detects whether the last backup of a home directory is obsolete. `last-backup.json` records what
+//! that backup contains.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Builder;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+
+use crate::config::{ChainSettings, Overrides};
+use crate::fs::{read_text, replace_private};
+use crate::home::{Home, KnownMembers, LoadError, known_members};
+use crate::node::runtime::command_channels::command_channels;
+use crate::node::status::explainer::Explainer;
+use crate::node::status::peer_status::parse_status;
+use crate::ops::{Inventory, InventoryChanges, KeyVersion, Status};
+use crate::protocol::Identity;
+use crate::types::{ClusterKey, MemberId, Refusal};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BackupRecord {
+    /// In seconds since the Unix epoch.
+    pub made_at: u64,
+    pub inventory: Inventory,
+}
+
+impl BackupRecord {
+    pub const FILE_NAME: &str = "last-backup.json";
+
+    fn path(home: &Home) -> PathBuf {
+        home.root().join(Self::FILE_NAME)
+    }
+
+    /// `None` if no backup was made, or the file cannot be read.
+    fn read(home: &Home) -> Option<Self> {
+        serde_json::from_str(&read_text(&Self::path(home)).ok()?).ok()
+    }
+
+    pub fn write(&self, home: &Home) -> io::Result<()> {
+        replace_private(&Self::path(home), &serde_json::to_vec_pretty(self)?)
+    }
+}
+
+/// Lists the members and keys of a home directory. Reads no validator secret, and works while the
+/// cosigner is running.
+pub fn inventory_of(home: &Home) -> Result<Inventory, LoadError> {
+    let Some(KnownMembers { cluster, certificates, .. }) = known_members(home)? else {
+        let version = |chain: &ChainSettings| {
+            let key_id =
+                chain.public_key.as_ref().map(|key| key.id().to_string()).unwrap_or_default();
+            (chain.id.to_string(), KeyVersion { key_id, generation: 1 })
+        };
+        let keys = home.settings(&Overrides::default())?.chains.iter().map(version).collect();
+        return Ok(Inventory { members: BTreeMap::new(), keys });
+    };
+
+    let members =
+        certificates.iter().map(|(member, pins)| (member.get(), pins.current.to_string()));
+    let version = |key: &ClusterKey| {
+        (
+            key.chain.to_string(),
+            KeyVersion { key_id: key.public_key.id().to_string(), generation: key.generation },
+        )
+    };
+    Ok(Inventory {
+        members: members.collect(),
+        keys: cluster.keys().values().map(version).collect(),
+    })
+}
+
+/// Returns what has changed since the last backup. `None` if nothing has, or if there is no backup.
+pub fn changes_since_backup(home: &Home) -> Option<InventoryChanges> {
+    let backup = BackupRecord::read(home)?;
+    inventory_of(home).ok()?.changes_since(&backup.inventory)
+}
+
+/// What `/status` shows about a home directory and its backup.
+#[derive(Clone, Default)]
+pub(in crate::node) struct BackupFacts {
+    pub(in crate::node) inventory: Option<Inventory>,
+    pub(in crate::node) obsolete: Option<String>,
+}
+
+/// Rereads the home directory whenever one of its files changes. A hung disk stalls only this task.
+pub(in crate::node) fn watch_backup(home: &Home) -> watch::Receiver<BackupFacts> {
+    let (sender, facts) = watch::channel(BackupFacts::default());
+    let home = home.clone();
+
+    tokio::spawn(async move {
+        let mut seen = Vec::new();
+        while !sender.is_closed() {
+            let home = home.clone();
+            let sender = sender.clone();
+            let check = spawn_blocking(move || {
+                let stamps = file_stamps(&home);
+                if stamps != seen {
+                    let obsolete = changes_since_backup(&home).map(|changes| changes.to_string());
+                    sender.send_replace(BackupFacts {
+                        inventory: inventory_of(&home).ok(),
+                        obsolete,
+                    });
+                }
+                stamps
+            });
+            seen = check.await.unwrap_or_default();
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    });
+    facts
+}
+
+fn file_stamps(home: &Home) -> Vec<Option<(u64, i64, i64)>> {
+    let files = [
+        home.cosigner_toml(),
+        home.cluster_toml(),
+        home.certificates_toml(),
+        home.certificate_key(),
+        BackupRecord::path(home),
+    ];
+
+    let stamp = |path: &PathBuf| {
+        path.metadata().ok().map(|meta| (meta.ino(), meta.mtime(), meta.mtime_nsec()))
+    };
+    files.iter().map(stamp).collect()
+}
+
+/// Asks the peers for their status while this cosigner is not running. If a peer gives no answer
+/// because a certificate was refused, the error holds that refusal.
+pub fn ask_statuses(
+    known: &KnownMembers,
+    identity: &Identity,
+) -> Result<Vec<Result<Status, Option<Refusal>>>, String> {
+    let channels =
+        command_channels(&known.cluster, known.me, identity, known.certificates.clone())?;
+    let ask = async |member: MemberId| match Explainer::present_of(&channels, member, None).await {
+        Ok(present) => parse_status(member, &present.status).map_err(|_| None),
+        Err(_) => Err(channels.refusal(member).await),
+    };
+
+    let runtime =
+        Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    Ok(runtime.block_on(async { join_all(channels.others().into_iter().map(ask)).await }))
+}

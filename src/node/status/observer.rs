@@ -1,0 +1,141 @@
+//! Polls the peers for their status once a second.
+//!
+//! Everything that shows findings reads these cached results. It therefore uses the same data, and
+//! never waits for a peer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::history::LiveReport;
+use crate::node::status::explainer::Explainer;
+use crate::node::status::peer_status::parse_status;
+use crate::node::status::responder::{RECENT_VOTES_WINDOW, strips};
+use crate::node::status::source::{Observed, StatusSource};
+use crate::peer::RaftCallError;
+use crate::protocol::Misbehaviour;
+use crate::types::{MemberId, Refusal};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a peer is reported as misbehaving after its last fault.
+const MISBEHAVIOUR_RETENTION: Duration = Duration::from_secs(600);
+
+pub(in crate::node) struct Observer {
+    source: StatusSource,
+    observed: watch::Sender<Observed>,
+    /// Each peer's last answer, and when it was requested.
+    answers: BTreeMap<MemberId, (Instant, LiveReport)>,
+    /// The engine's fault counters at the last poll.
+    faults: BTreeMap<(MemberId, Misbehaviour), u64>,
+}
+
+impl Observer {
+    pub(in crate::node) fn new(source: StatusSource, observed: watch::Sender<Observed>) -> Self {
+        let (answers, faults) = Default::default();
+        Self { source, observed, answers, faults }
+    }
+
+    /// Polls until the signing engine has stopped.
+    pub(in crate::node) async fn run(mut self) {
+        let mut ticker = interval(POLL_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        loop {
+            ticker.tick().await;
+            self.poll_peers().await;
+            let Some(engine) = self.source.engine_status().await else { return };
+            self.note_faults(&engine.snapshot.faults);
+
+            let view = self.source.view_of(Some(&engine));
+            self.observed.send_modify(|observed| observed.timeline.update(&view));
+            view.own()
+                .into_iter()
+                .for_each(|own| self.source.keepers.reloader.note_failing_keys(own));
+            self.source.chains.values().for_each(|facts| facts.watched.take_turn(&view));
+        }
+    }
+
+    async fn poll_peers(&mut self) {
+        let explainer = &self.source.explainer;
+        let asked_at = Instant::now();
+        let mut earlier = std::mem::take(&mut self.answers);
+        earlier.retain(|_, (at, _)| at.elapsed() < RECENT_VOTES_WINDOW / 2);
+
+        let others = explainer
+            .others
+            .iter()
+            .flat_map(|channels| channels.others().into_iter().map(move |id| (channels, id)));
+        let calls = others.map(|(channels, member)| {
+            let earlier = earlier.remove(&member).map(|(_, present)| present);
+            async move {
+                let answer = Explainer::present_of(channels, member, earlier).await;
+                let refusal = match &answer {
+                    Err(RaftCallError::OtherList { .. }) => Some(Refusal::OtherList),
+                    Err(RaftCallError::Unreachable { .. } | RaftCallError::Deadline { .. }) => {
+                        channels.refusal(member).await
+                    }
+                    _ => None,
+                };
+                (member, answer.map_err(|error| error.to_string()), refusal)
+            }
+        });
+
+        let mut answers = BTreeMap::new();
+        let mut refusals = BTreeMap::new();
+        for (member, answer, refusal) in join_all(calls).await {
+            answers.insert(member, answer);
+            refusals.extend(refusal.map(|refusal| (member, refusal)));
+        }
+
+        // Reading the votes of many chains takes milliseconds, which would delay Raft on this
+        // runtime.
+        let me = self.source.me;
+        let history = explainer.memory.history().clone();
+        let read = spawn_blocking(move || {
+            let status = |(member, answer): (&MemberId, &Result<LiveReport, String>)| {
+                (
+                    *member,
+                    answer
+                        .as_ref()
+                        .map_err(String::clone)
+                        .and_then(|report| parse_status(*member, &report.status)),
+                )
+            };
+            (
+                answers.iter().map(status).collect(),
+                Arc::new(strips(me, &history, &answers)),
+                answers,
+            )
+        });
+        let Ok((others, votes, answers)) = read.await else { return };
+
+        self.answers = answers
+            .into_iter()
+            .filter_map(|(id, answer)| Some((id, (asked_at, answer.ok()?))))
+            .collect();
+        self.observed.send_modify(|observed| {
+            (observed.others, observed.votes, observed.refusals) = (others, votes, refusals)
+        });
+    }
+
+    /// Records the peers whose fault counters have changed. Ignores faults that a merely slow or
+    /// misconfigured peer also causes.
+    fn note_faults(&mut self, faults: &BTreeMap<(MemberId, Misbehaviour), u64>) {
+        let new = faults.iter().filter(|(key, count)| self.faults.get(key) != Some(count));
+        let new =
+            new.filter(|((_, kind), _)| !kind.is_common() && *kind != Misbehaviour::NotReading);
+
+        self.observed.send_modify(|observed| {
+            observed.misbehaved.retain(|_, (_, at)| at.elapsed() < MISBEHAVIOUR_RETENTION);
+            observed
+                .misbehaved
+                .extend(new.map(|(&(member, kind), _)| (member, (kind, Instant::now()))));
+        });
+        self.faults.clone_from(faults);
+    }
+}

@@ -1,0 +1,101 @@
+//! Answers the peers' requests for this cosigner's current status, and interprets their answers.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use prost::Message as _;
+use tokio::time::timeout;
+
+use crate::history::{
+    History, HistoryResponse, LiveReport, MemberHistory, NewestVotes, RecordedEvents, Vote,
+    recent_votes,
+};
+use crate::node::clock::wall;
+use crate::node::status::explainer::StatusRequests;
+use crate::node::status::source::StatusSource;
+use crate::types::{ChainId, MemberId, UnixMillis};
+
+/// A peer that polls every second gets only the votes of this period.
+pub(in crate::node) const RECENT_VOTES_WINDOW: Duration = Duration::from_secs(10);
+/// How long an answer is cached. However often the peers ask, the signing engine is queried at most
+/// twice a second.
+const MAX_ANSWER_AGE: Duration = Duration::from_millis(500);
+/// Shorter than the time that a peer waits for the answer.
+const ENGINE_TIMEOUT: Duration = Duration::from_millis(800);
+/// Answers the peers' status requests until the channel closes.
+pub(in crate::node) async fn answer(mut questions: StatusRequests, source: StatusSource) {
+    let mut last: Option<(Instant, LiveReport)> = None;
+    while let Some((only_recent, reply)) = questions.recv().await {
+        let (at, present) = match last.take().filter(|(at, _)| at.elapsed() < MAX_ANSWER_AGE) {
+            Some(last) => last,
+            None => {
+                let engine = timeout(ENGINE_TIMEOUT, source.engine_status()).await.ok().flatten();
+                let status =
+                    engine.and_then(|state| serde_json::to_string(&source.assemble(&state)).ok());
+                let chains = source.explainer.memory.history().newest();
+                (
+                    Instant::now(),
+                    LiveReport { status: status.unwrap_or_default(), chains, recent_from: 0 },
+                )
+            }
+        };
+
+        let from = UnixMillis(wall().0.saturating_sub(RECENT_VOTES_WINDOW.as_secs() * 1000));
+        let answer = if only_recent {
+            present.recent(from).encode_to_vec()
+        } else {
+            present.encode_to_vec()
+        };
+
+        // The peer may have stopped waiting.
+        let _ = reply.send(answer);
+        last = Some((at, present));
+    }
+}
+
+/// Combines the newest votes of each chain from this cosigner and its peers, whose answers are
+/// untrusted. Also merges what the peers know about blocks into `history`.
+pub(in crate::node) fn strips(
+    me: MemberId,
+    history: &History,
+    others: &BTreeMap<MemberId, Result<LiveReport, String>>,
+) -> BTreeMap<String, Vec<Vote>> {
+    let remembered = |newest: NewestVotes| {
+        HistoryResponse::Remembered(RecordedEvents::new(newest.events, newest.since))
+    };
+    let votes = |own: NewestVotes| {
+        let chain = ChainId::new(&own.chain).ok()?;
+        let mut members = vec![MemberHistory { member: me.get(), part: remembered(own) }];
+        for (member, answer) in others {
+            let part = match answer {
+                Ok(present) => {
+                    let reported =
+                        present.chains.iter().find(|newest| newest.chain == chain.as_str());
+                    let reported = reported.cloned().unwrap_or_default();
+                    history.update_blocks(&chain, |blocks| blocks.merge(&reported.blocks));
+                    remembered(reported)
+                }
+                Err(reason) => HistoryResponse::Unreachable { unreachable: reason.clone() },
+            };
+            members.push(MemberHistory { member: member.get(), part });
+        }
+        Some((chain.to_string(), recent_votes(&members, &history.blocks(&chain))))
+    };
+
+    history.newest().into_iter().filter_map(votes).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::status::peer_status::parse_status;
+
+    #[test]
+    fn missing_peer_status_adds_nothing_to_the_history_strip() {
+        let [one, two, three] = [1, 2, 3].map(|id| MemberId::new(id).unwrap());
+        assert!(parse_status(two, "").is_err() && parse_status(two, "{}").is_err());
+        let history = History::new([&ChainId::new("c").unwrap()], UnixMillis(1), &[]);
+        let answers = [(two, Ok(LiveReport::default())), (three, Err("no".into()))];
+        assert_eq!(strips(one, &history, &answers.into())["c"], []);
+    }
+}

@@ -1,0 +1,408 @@
+//! Assembles `/status` and `/metrics` from the engine, Raft and the connections to the nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
+
+use crate::history::{Explanation, MissedVotes, Vote};
+use crate::node::chains::KeyFacts;
+use crate::node::clock::wall;
+use crate::node::keepers::Keepers;
+use crate::node::lifecycle::drain::{ClusterHealth, with_findings};
+use crate::node::runtime::event::{EngineStatus, Event};
+use crate::node::service::ServiceView;
+use crate::node::status::backups::BackupFacts;
+use crate::node::status::explainer::Explainer;
+use crate::ops::{
+    ChainStatus, KeyFaultStatus, MemberStatus, MissingStatus, PendingAction, RecoveryStatus,
+    RequestSummary, Sample, Source, Status, Timeline, VERSION, ValidatorStatus, View,
+    WatermarkStatus, assess, evaluate, refusal_status,
+};
+use crate::protocol::Misbehaviour;
+use crate::raft::{Raft, Role};
+use crate::signing::{ChainSnapshot, RecoverySnapshot, Snapshot};
+use crate::types::{Algorithm, ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
+use crate::validator::{ConnectionState, Control};
+
+/// A signing engine that takes longer to answer is shown as not responding.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub(in crate::node) struct StatusSource {
+    pub(in crate::node) me: MemberId,
+    /// `None` for a standalone signer.
+    pub(in crate::node) cluster: Option<watch::Receiver<Arc<Cluster>>>,
+    pub(in crate::node) chains: Arc<BTreeMap<ChainId, KeyFacts>>,
+    pub(in crate::node) events: UnboundedSender<Event>,
+    pub(in crate::node) control: Control,
+    pub(in crate::node) raft: watch::Receiver<Option<Raft>>,
+    pub(in crate::node) service: Option<ServiceView>,
+    pub(in crate::node) started: UnixMillis,
+    pub(in crate::node) explainer: Explainer,
+    /// The disk space that is available to this user in the home directory, in bytes.
+    pub(in crate::node) disk_free: watch::Receiver<Option<u64>>,
+    pub(in crate::node) backup: watch::Receiver<BackupFacts>,
+    pub(in crate::node) keepers: Keepers,
+    /// The ID by which nodes recognise this cosigner on `noise://`.
+    pub(in crate::node) peer_id: Option<String>,
+    pub(in crate::node) observed: watch::Receiver<Observed>,
+}
+
+impl Source for StatusSource {
+    async fn status(&self) -> Option<Status> {
+        self.view_of(Some(&self.engine_status().await?)).into_status()
+    }
+
+    async fn sample(&self) -> Option<Sample> {
+        let engine = self.engine_status().await?;
+        let writes =
+            |(chain, facts): (&ChainId, &KeyFacts)| (chain.clone(), facts.writes.snapshot());
+        let compared =
+            |(chain, facts): (&ChainId, &KeyFacts)| Some((chain.clone(), facts.watched.counts()?));
+
+        Some(Sample {
+            status: self.view_of(Some(&engine)).into_status()?,
+            compared: self.chains.iter().filter_map(compared).collect(),
+            faults: engine.snapshot.faults.clone(),
+            request_stats: engine.request_stats,
+            started: self.started,
+            writes: self.chains.iter().map(writes).collect(),
+        })
+    }
+
+    fn chains(&self) -> Vec<ChainId> {
+        self.chains.keys().cloned().collect()
+    }
+
+    async fn explain(&self, chain: &ChainId, height: i64, round: Option<i32>) -> Explanation {
+        self.explainer.explain(chain, height, round).await
+    }
+
+    async fn missed(&self, chain: &ChainId) -> MissedVotes {
+        self.explainer.missed(chain).await
+    }
+
+    async fn view(&self) -> View {
+        self.view_of(timeout(ENGINE_TIMEOUT, self.engine_status()).await.ok().flatten().as_ref())
+    }
+}
+
+impl ClusterHealth for StatusSource {
+    fn keys(&self) -> &BTreeMap<ChainId, KeyFacts> {
+        &self.chains
+    }
+
+    async fn snapshot_with_findings(&self) -> Option<Snapshot> {
+        let engine = self.engine_status().await?;
+        let findings = self.view_of(Some(&engine)).findings;
+        Some(with_findings(engine.snapshot, &findings))
+    }
+}
+
+impl StatusSource {
+    pub(in crate::node) async fn engine_status(&self) -> Option<EngineStatus> {
+        let (sender, status) = oneshot::channel();
+        self.events.send(Event::EngineStatus(sender)).ok()?;
+        status.await.ok()
+    }
+
+    /// Combines this cosigner's current status with the peers' last polled status, and derives the
+    /// findings. `engine` is `None` if the signing engine did not answer.
+    pub(in crate::node) fn view_of(&self, engine: Option<&EngineStatus>) -> View {
+        let own = engine.map(|engine| self.assemble(engine));
+        let observed = self.observed.borrow();
+        let mut members = observed.others.clone();
+        members
+            .insert(self.me, own.ok_or_else(|| "its signing engine is not responding".to_owned()));
+
+        let votes = Arc::clone(&observed.votes);
+        let mut view = View { me: self.me, now: wall(), members, votes, findings: Vec::new() };
+        evaluate(&mut view);
+        observed.timeline.annotate(&mut view);
+        view
+    }
+
+    /// Builds this cosigner's own status.
+    pub(in crate::node) fn assemble(&self, engine: &EngineStatus) -> Status {
+        // A standalone signer is its own leader. Until Raft is running, a cluster's leader is
+        // unknown.
+        let raft = self.raft.borrow().clone();
+        let leadership = raft.as_ref().map(|raft| raft.leadership().borrow().clone());
+        let is_standalone = self.cluster.is_none();
+        let leader = leadership.as_ref().and_then(|leadership| leadership.leader);
+        let leader = if is_standalone { Some(self.me) } else { leader };
+        let role = match &leadership {
+            _ if is_standalone => "single",
+            // A learner does not vote; it follows the leader.
+            Some(leadership) if leadership.role == Role::Learner => Role::Follower.name(),
+            Some(leadership) => leadership.role.name(),
+            None => Role::Follower.name(),
+        };
+
+        let chains: Vec<ChainStatus> =
+            self.chains.iter().map(|(chain, key)| self.chain(chain, key, engine)).collect();
+        let BackupFacts { inventory, obsolete } = self.backup.borrow().clone();
+
+        let mut status = Status {
+            version: VERSION.to_owned(),
+            node_id: self.me.get(),
+            role: role.to_owned(),
+            leader_id: leader.map(MemberId::get),
+            term: leadership.as_ref().map_or(0, |leadership| leadership.term),
+            is_leader: leader == Some(self.me),
+            leader_addr: leader.and_then(|leader| self.address_of(leader)),
+            ready: false,
+            not_ready: Vec::new(),
+            fence: engine.snapshot.recovery.as_ref().map(recovery_status),
+            cannot_sign: engine.snapshot.quorum_shortfall.as_ref().map(ToString::to_string),
+            get_key: self.key_advice(engine),
+            members: self.members(engine),
+            members_edition: self.cluster.as_ref().map(|list| list.borrow().serial()),
+            // CometKMS's field shows the first chain.
+            last_sign_state: chains.first().and_then(|chain| chain.watermark),
+            chains,
+            validators: self.validators(),
+            service: self.service.as_ref().map(ServiceView::status),
+            raft_applied: raft.as_ref().and_then(|raft| raft.status().applied),
+            raft_voter: raft.as_ref().map(|raft| raft.status().is_voter),
+            raft_failed: leadership.and_then(|leadership| leadership.failed),
+            peer_id: self.peer_id.clone(),
+            disk_free_bytes: *self.disk_free.borrow(),
+            change: self.keepers.changes.as_ref().and_then(|keeper| keeper.status.borrow().clone()),
+            pending: self.pending(),
+            inventory,
+            backup_obsolete: obsolete,
+            removed: self.is_removed(),
+            overview: Vec::new(),
+            findings: Vec::new(),
+        };
+
+        assess(&mut status);
+        status
+    }
+
+    pub(in crate::node) fn address_of(&self, member: MemberId) -> Option<String> {
+        let cluster = self.cluster.as_ref()?.borrow();
+        Some(cluster.members().get(&member)?.address.clone())
+    }
+
+    /// The unfinished actions that an operator has started on this cosigner.
+    fn pending(&self) -> Vec<PendingAction> {
+        let Keepers { actions, begins, shares, reloader, .. } = &self.keepers;
+        let imports = shares.iter().flat_map(|shares| shares.chains_with_shard());
+        let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| {
+            PendingAction {
+            chain_id: Some(chain.to_string()),
+            text: format!("the key of chain {chain} is imported, but not on all cosigners yet"),
+            remedy:
+                "run the same command on the other cosigners, each with its own file, before this \
+                 cosigner restarts".to_owned(),
+        }
+        });
+
+        imports.chain(begins.pending()).chain(actions.pending()).chain(reloader.pending()).collect()
+    }
+
+    fn is_removed(&self) -> bool {
+        self.keepers.changes.as_ref().is_some_and(|changes| changes.is_removed())
+    }
+
+    /// For a cosigner that serves no chain: advises the operator how to get a key that the cluster
+    /// already has.
+    fn key_advice(&self, engine: &EngineStatus) -> Option<String> {
+        let cluster = self.cluster.as_ref().filter(|_| self.chains.is_empty())?.borrow();
+        let mut split = cluster.keys().values().filter(|key| key.threshold.is_some());
+
+        if let Some(chain) = engine.snapshot.unserved.first() {
+            return Some(format!(
+                "this cosigner has a share for chain {chain} but does not serve it. If the chain \
+                 was moved out or removed, that is expected: do not re-add it while another signer \
+                 has the key. If the chain is new, run `cosigner reload`, or copy its [[chain]] \
+                 table from another cosigner's cosigner.toml"
+            ));
+        }
+
+        let me = self.me;
+        let is_listed = split.next()?.verifying_shares.contains_key(&me);
+        Some(if is_listed {
+            "run `cosigner reshare` on another cosigner".to_owned()
+        } else {
+            format!("run `cosigner reshare --add {me}` on every cosigner")
+        })
+    }
+
+    fn members(&self, engine: &EngineStatus) -> Vec<MemberStatus> {
+        let own = &engine.snapshot;
+        let observed = self.observed.borrow();
+
+        let status = |member: &crate::types::Member| {
+            let seen = own.reachable.get(&member.id);
+            let lag = seen.and_then(|seen| {
+                let lags = seen.watermarks.iter().filter_map(|(chain, theirs)| {
+                    let watermark = own.chains.get(chain)?.watermark?;
+                    Some(watermark.height.get().saturating_sub(theirs.height.get()))
+                });
+                lags.max()
+            });
+
+            let is_me = member.id == self.me;
+            let version = match seen {
+                _ if is_me => Some(VERSION.to_owned()),
+                Some(_) => engine.versions.get(&member.id).cloned(),
+                None => None,
+            };
+            let (state_current, incarnation) = match seen {
+                _ if is_me => (Some(own.recovery.is_none()), Some(own.incarnation)),
+                Some(seen) => (Some(seen.state_current), seen.incarnation),
+                None => (None, None),
+            };
+
+            MemberStatus {
+                id: member.id.get(),
+                address: member.address.clone(),
+                connected: is_me || seen.is_some(),
+                rtt_ms: seen.and_then(|seen| seen.rtt).map(|rtt| rtt.as_secs_f64() * 1000.0),
+                proven: state_current,
+                incarnation: incarnation.map(|incarnation| incarnation.to_string()),
+                version,
+                watermark_lag: if is_me { Some(0) } else { lag },
+                clock_ahead_ms: seen.and_then(|seen| seen.clock_ahead_ms),
+                unable: seen.map_or_else(BTreeMap::new, |seen| {
+                    seen.unable
+                        .iter()
+                        .map(|(chain, reason)| (chain.to_string(), reason.clone()))
+                        .collect()
+                }),
+                refusal: (observed.refusals.get(&member.id))
+                    .map(|refusal| refusal_status(self.me, member.id, &member.address, *refusal)),
+                misbehaved: observed.misbehaved.get(&member.id).map(|(kind, _)| kind.to_string()),
+            }
+        };
+
+        let cluster = self.cluster.as_ref().map(|cluster| cluster.borrow().clone());
+        cluster.iter().flat_map(|cluster| cluster.members().values()).map(status).collect()
+    }
+
+    fn chain(&self, chain: &ChainId, facts: &KeyFacts, engine: &EngineStatus) -> ChainStatus {
+        let RequestSummary { counts, last_signed, last_denied, last_failed } =
+            engine.request_stats.summary(chain);
+        let snapshot = engine.snapshot.chains.get(chain).cloned().unwrap_or_default();
+        let ChainSnapshot {
+            watermark,
+            ceiling,
+            record,
+            nonces_ready,
+            key_fault,
+            mismatch: misfit,
+            unable,
+            stopped,
+            holders,
+            ..
+        } = snapshot;
+
+        let threshold = facts.threshold(chain, &engine.snapshot);
+        let blocks =
+            self.explainer.memory.history().update_blocks(chain, |blocks| blocks.compared());
+
+        // Hide the compared height if no cosigner has `rpc` set any more, because it is then stale.
+        let has_rpc = |status: &ChainStatus| status.id == chain.as_str() && status.rpc.is_some();
+        let rpc = facts.watched.rpc_status();
+        let is_compared = rpc.is_some()
+            || self
+                .observed
+                .borrow()
+                .others
+                .values()
+                .flatten()
+                .any(|peer| peer.chains.iter().any(has_rpc));
+
+        ChainStatus {
+            holders: holders.iter().map(|member| member.get()).collect(),
+            able: Vec::new(),
+            state_failed: stopped,
+            settings: facts.settings.clone(),
+            rpc,
+            chain_check: facts.watched.status(),
+            suspended_height: record
+                .as_ref()
+                .and_then(|stored| stored.suspended_at())
+                .map(Height::get),
+            compared_height: blocks.flatten().filter(|_| is_compared).map(|heights| heights.to),
+            id: chain.to_string(),
+            backend: facts.backend.to_owned(),
+            public_key: STANDARD.encode(facts.public_key.as_bytes()),
+            address: hex::encode_upper(facts.public_key.address()),
+            valcons: facts.public_key.valcons(facts.prefix.as_str()),
+            threshold: threshold.t(),
+            members: threshold.n(),
+            watermark: watermark.map(|Hrs { height, round, step }| WatermarkStatus {
+                height: height.get(),
+                round: round.get(),
+                step: step.number(),
+            }),
+            key_state: record.map(|record| record.state().code().to_owned()),
+            ceiling: ceiling.map(Height::get),
+            key_fault: key_fault.map(|fault| KeyFaultStatus {
+                cause: fault.reason_code().to_owned(),
+                text: format!("the key's backend {} {fault}", facts.backend),
+            }),
+            last_signed,
+            last_denied,
+            last_failed,
+            unable,
+            misfit,
+            counts,
+            raw: engine.request_stats.raw_counts(chain),
+            raw_refusal: engine.request_stats.raw_refusal(chain),
+            nonces_ready: (!facts.is_whole && facts.public_key.algorithm() == Algorithm::Ed25519)
+                .then_some(nonces_ready),
+        }
+    }
+
+    fn validators(&self) -> Vec<ValidatorStatus> {
+        let status = |connection: &crate::validator::Connection| {
+            let connected = connection.state == ConnectionState::Connected;
+            ValidatorStatus {
+                chain_id: connection.chain.to_string(),
+                address: connection.address.to_string(),
+                connected,
+                state: connection.state.name().to_owned(),
+                since: connected.then_some(connection.since.0 / 1000),
+                connects: connection.connects,
+                losses: connection.losses,
+                lines_left_out: connection.lines_left_out,
+            }
+        };
+
+        self.control.connections().iter().map(status).collect()
+    }
+}
+
+fn recovery_status(recovery: &RecoverySnapshot) -> RecoveryStatus {
+    let missing = |(id, reason): (&MemberId, &Option<String>)| MissingStatus {
+        id: id.get(),
+        why: reason.clone(),
+    };
+    RecoveryStatus {
+        needed: recovery.needed,
+        answered: recovery.counted.iter().map(|id| id.get()).collect(),
+        missing: recovery.missing.iter().map(missing).collect(),
+        failed: recovery.failed,
+    }
+}
+
+/// What the observer has learned about the cluster, as of its last poll.
+#[derive(Clone, Default)]
+pub(in crate::node) struct Observed {
+    pub(in crate::node) others: BTreeMap<MemberId, Result<Status, String>>,
+    pub(in crate::node) votes: Arc<BTreeMap<String, Vec<Vote>>>,
+    pub(in crate::node) refusals: BTreeMap<MemberId, Refusal>,
+    pub(in crate::node) misbehaved: BTreeMap<MemberId, (Misbehaviour, Instant)>,
+    pub(in crate::node) timeline: Timeline,
+}

@@ -55,7 +55,7 @@ fn split_key_gives_all_homes_one_identity_and_reports_it() {
     }
     assert!(report.contains(&format!("peer id     {id}")), "{report}");
     assert!(
-        report.contains(&format!("priv_validator_laddr = \"noise://{id}@0.0.0.0:26659\"")),
+        report.contains(&format!("priv_validator_laddr = \"noise://{id}@127.0.0.1:26659\"")),
         "{report}"
     );
 
@@ -86,7 +86,7 @@ fn standalone_init_creates_an_identity_or_keeps_an_existing_one() {
     ceremony.write("home/identity.json", &identity_file());
     let report = run(&with(ceremony.init_args(0), "--validator", VALIDATOR)).assert_success();
     assert!(
-        report.contains(&format!("priv_validator_laddr = \"noise://{ID}@0.0.0.0:26659\"")),
+        report.contains(&format!("priv_validator_laddr = \"noise://{ID}@127.0.0.1:26659\"")),
         "{report}"
     );
     assert_eq!(peer_id(&ceremony.path("home")), ID);

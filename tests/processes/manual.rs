@@ -776,7 +776,9 @@ fn documented_chain_list_pause_resume_and_remove_work() {
     };
     let approve = page::block("docs/migrate/out.md", APPROVE);
     assert_signs_after(&mut validator, LAST_HEIGHT);
-    assert!(machines.run("10.0.0.11", &block("list")).contains("3, need 2"));
+    machines.wait_all_can_sign("10.0.0.11");
+    let list = machines.run("10.0.0.11", &block("list"));
+    assert!(list.contains("3, need 2"), "{list}");
 
     for (command, outcome) in
         [("pause", "is paused"), ("resume", "is resumed"), ("remove", "was removed")]

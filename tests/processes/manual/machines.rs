@@ -226,6 +226,16 @@ impl Machines {
         });
     }
 
+    /// Waits until every peer has reported to this cosigner that it can sign. Readiness does not
+    /// imply this, because it needs only a quorum.
+    #[track_caller]
+    pub fn wait_all_can_sign(&self, machine: &str) {
+        self.wait_status(machine, |status| {
+            let chain = &status["chains"][0];
+            Some(chain["able"].as_array()?.len() == chain["holders"].as_array()?.len())
+        });
+    }
+
     #[track_caller]
     fn wait_status(&self, machine: &str, condition: impl Fn(&Value) -> Option<bool>) {
         let answer = || {

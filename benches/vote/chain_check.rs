@@ -57,7 +57,7 @@ fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
 
     let mut sample = Sample { took: Vec::new(), backlog: 0 };
     for height in 1..=heights {
-        let asker = &mut site.askers[leader - 1];
+        let asker = &mut site.nodes[leader - 1];
         let [_, precommit] = [2 * height - 2, 2 * height - 1].map(|number| {
             let ask = nth_vote(number);
             let SignOutcome::Signed(signed) = asker.ask(&ask, TIMEOUT) else {

@@ -55,11 +55,11 @@ pub(crate) fn measure(run: &mut Run) {
     let one = time_writes(run.heights * WRITES_PER_HEIGHT, 1);
     let longest = milliseconds(one.iter().max().copied().unwrap());
     let row = Row::from_votes("the disk alone: one synchronous write", &one);
-    run.add(row.figure("longest write", longest, "ms", Goal::Told));
+    run.add(row.figure("longest write", longest, "ms", Goal::Informational));
 
     let two = Row::from_votes("the disk alone: two at once", &time_writes(run.heights, 2));
     let ratio = two.percentile(50).unwrap() / percentile(&one, 50);
-    run.add(two.figure("p50 / p50 of one", ratio, "", Goal::Told));
+    run.add(two.figure("p50 / p50 of one", ratio, "", Goal::Informational));
 }
 
 /// Times `rounds` rounds of `concurrency` simultaneous writes. Each round lasts until its slowest

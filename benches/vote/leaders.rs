@@ -53,8 +53,8 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
         LeaderFault::Dies | LeaderFault::Hangs => Site::start(shape),
         LeaderFault::CutOff => Site::start_apart(shape, Duration::ZERO),
     };
-    let Site { mut cluster, askers, mesh, .. } = site;
-    let load = Load::new(askers);
+    let Site { mut cluster, nodes, mesh, .. } = site;
+    let load = Load::new(nodes);
 
     let mut votes = Vec::new();
     let mut gaps = Vec::new();

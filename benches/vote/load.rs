@@ -12,7 +12,7 @@ pub(crate) const VOTE_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(crate) struct Load {
     /// One mock node per cosigner, in order of member ID.
-    askers: Vec<Mutex<MockNode>>,
+    nodes: Vec<Mutex<MockNode>>,
     /// The members whose nodes send requests. Locked while a vote is in progress.
     active_members: Mutex<Vec<usize>>,
     /// The number of the next vote.
@@ -38,9 +38,9 @@ impl Drop for StopGuard<'_> {
 
 impl Load {
     /// The nodes must not have requested anything yet.
-    pub(crate) fn new(askers: Vec<MockNode>) -> Self {
-        let askers = askers.into_iter().map(Mutex::new).collect();
-        Self { askers, active_members: Mutex::default(), next: AtomicI64::new(0) }
+    pub(crate) fn new(nodes: Vec<MockNode>) -> Self {
+        let nodes = nodes.into_iter().map(Mutex::new).collect();
+        Self { nodes, active_members: Mutex::default(), next: AtomicI64::new(0) }
     }
 
     /// Makes only these members' nodes send requests, from the next vote on. When this returns, no
@@ -48,7 +48,7 @@ impl Load {
     pub(crate) fn set_active_members(&self, members: &[usize]) {
         let before = self.active_members.lock().unwrap().clone();
         for member in members.iter().filter(|member| !before.contains(member)) {
-            wait_for_signer(&mut self.askers[*member - 1].lock().unwrap());
+            wait_for_signer(&mut self.nodes[*member - 1].lock().unwrap());
         }
         *self.active_members.lock().unwrap() = members.to_vec();
     }
@@ -83,9 +83,9 @@ impl Load {
 
         let took = thread::scope(|scope| {
             let ask_at = |member: &usize| {
-                let asker = &self.askers[*member - 1];
+                let node = &self.nodes[*member - 1];
                 let ask = &ask;
-                scope.spawn(move || vote(&mut asker.lock().unwrap(), ask))
+                scope.spawn(move || vote(&mut node.lock().unwrap(), ask))
             };
             let waiting: Vec<_> = asked.iter().map(ask_at).collect();
             let took: Vec<_> = waiting.into_iter().map(|handle| handle.join().unwrap()).collect();

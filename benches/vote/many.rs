@@ -53,9 +53,9 @@ struct VoteStats {
 
 pub(crate) fn measure(run: &mut Run) {
     let some = sign_for(PACED_CHAINS, Some(VOTE_INTERVAL));
-    run.add(some.row([Goal::Told, Goal::AtMost(1.2), Goal::AtMost(35.0)]));
+    run.add(some.row([Goal::Informational, Goal::AtMost(1.2), Goal::AtMost(35.0)]));
     let fewer = sign_for(FEWER_CHAINS, None);
-    run.add(fewer.row([Goal::Told; 3]));
+    run.add(fewer.row([Goal::Informational; 3]));
     let many = sign_for(MANY_CHAINS, None);
     run.add(many.row([Goal::AtLeast(1000.0), Goal::AtMost(0.6), Goal::AtMost(80.0)]));
 }

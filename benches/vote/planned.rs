@@ -23,8 +23,8 @@ const VOTING_MARGIN: Duration = Duration::from_millis(300);
 const MAX_EXTRA_MS: f64 = 20.0;
 
 pub(crate) fn measure(run: &mut Run) {
-    let Site { mut cluster, askers, .. } = Site::start(ClusterSpec::new(2, 3).in_memory());
-    let load = Load::new(askers);
+    let Site { mut cluster, nodes, .. } = Site::start(ClusterSpec::new(2, 3).in_memory());
+    let load = Load::new(nodes);
     load.set_active_members(&followers(&cluster));
     let healthy =
         load.during(|| thread::sleep(VOTE_INTERVAL * u32::try_from(run.heights).unwrap()));

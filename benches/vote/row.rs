@@ -34,8 +34,9 @@ pub(crate) struct Figure {
 pub(crate) enum Goal {
     AtMost(f64),
     AtLeast(f64),
-    /// The figure is informational and has no target.
-    Told,
+    /// The figure has no target.
+    #[serde(rename = "told")]
+    Informational,
 }
 
 /// One step in signing a vote.
@@ -111,7 +112,7 @@ impl Figure {
         match self.goal {
             Goal::AtMost(max) => Some(self.value <= max),
             Goal::AtLeast(min) => Some(self.value >= min),
-            Goal::Told => None,
+            Goal::Informational => None,
         }
     }
 }

@@ -30,7 +30,7 @@ const BLOCK: [u8; 32] = [9; 32];
 pub(crate) struct Site {
     pub(crate) cluster: Cluster,
     /// One mock node per cosigner, in order of member ID.
-    pub(crate) askers: Vec<MockNode>,
+    pub(crate) nodes: Vec<MockNode>,
     /// The delaying proxies between the cosigners, unless they are connected directly.
     pub(crate) mesh: Option<Mesh>,
     floor: Floor,
@@ -49,43 +49,43 @@ pub(crate) struct Votes {
 
 impl Site {
     /// Starts a cluster.
-    pub(crate) fn start(shape: ClusterSpec) -> Self {
-        Self::prepared(shape, None, |_| {})
+    pub(crate) fn start(spec: ClusterSpec) -> Self {
+        Self::prepared(spec, None, |_| {})
     }
 
     /// Starts a cluster after `configure` has changed its homes.
-    pub(crate) fn start_after(shape: ClusterSpec, configure: impl FnOnce(&Cluster)) -> Self {
-        Self::prepared(shape, None, configure)
+    pub(crate) fn start_after(spec: ClusterSpec, configure: impl FnOnce(&Cluster)) -> Self {
+        Self::prepared(spec, None, configure)
     }
 
     /// Starts a cluster with this round-trip time between any two cosigners.
-    pub(crate) fn start_apart(shape: ClusterSpec, round_trip: Duration) -> Self {
-        Self::prepared(shape, Some(round_trip), |_| {})
+    pub(crate) fn start_apart(spec: ClusterSpec, round_trip: Duration) -> Self {
+        Self::prepared(spec, Some(round_trip), |_| {})
     }
 
     fn prepared(
-        shape: ClusterSpec,
+        spec: ClusterSpec,
         peer_round_trip: Option<Duration>,
         configure: impl FnOnce(&Cluster),
     ) -> Self {
-        let mut askers: Vec<MockNode> = (0..shape.members).map(|_| MockNode::listen()).collect();
-        let shape = askers
+        let mut nodes: Vec<MockNode> = (0..spec.members).map(|_| MockNode::listen()).collect();
+        let spec = nodes
             .iter()
             .enumerate()
-            .fold(shape, |shape, (index, asker)| shape.validator(index + 1, asker.address()));
+            .fold(spec, |spec, (index, node)| spec.validator(index + 1, node.address()));
 
-        let mut cluster = Cluster::new(shape);
+        let mut cluster = Cluster::new(spec);
         let mesh = peer_round_trip.map(|round_trip| Mesh::between(&cluster, round_trip));
         configure(&cluster);
         cluster.start_all();
 
-        for asker in &mut askers {
-            asker.verify_with(cluster.public_key());
+        for node in &mut nodes {
+            node.verify_with(cluster.public_key());
         }
 
         let floor =
             Floor::new(cluster.directory(), cluster.quorum(), peer_round_trip.unwrap_or_default());
-        Self { cluster, askers, mesh, floor, next: 0 }
+        Self { cluster, nodes, mesh, floor, next: 0 }
     }
 
     pub(crate) fn leader(&self) -> usize {
@@ -103,7 +103,7 @@ impl Site {
         let mut votes = Votes::default();
         for _ in 0..heights {
             for _ in 0..VOTES_PER_HEIGHT {
-                match vote(&mut self.askers[member - 1], &nth_vote(self.next)) {
+                match vote(&mut self.nodes[member - 1], &nth_vote(self.next)) {
                     Some(took) => votes.took.push(took),
                     None => votes.lost += 1,
                 }
@@ -163,9 +163,9 @@ pub(crate) fn nth_vote(number: i64) -> NodeRequest {
 }
 
 /// Requests a vote with retries, as CometBFT does. Returns its latency, or `None` if it is lost.
-pub(crate) fn vote(asker: &mut MockNode, ask: &NodeRequest) -> Option<Duration> {
-    match asker.ask(ask, VOTE_TIMEOUT) {
-        SignOutcome::Signed(_) => Some(asker.took()),
+pub(crate) fn vote(node: &mut MockNode, ask: &NodeRequest) -> Option<Duration> {
+    match node.ask(ask, VOTE_TIMEOUT) {
+        SignOutcome::Signed(_) => Some(node.took()),
         SignOutcome::Invalid(reason) => panic!("a signature that does not verify: {reason}"),
         lost @ (SignOutcome::Refused(_) | SignOutcome::Silent) => {
             eprintln!("lost at {}: {lost:?}", ask.fields.hrs());
@@ -175,7 +175,7 @@ pub(crate) fn vote(asker: &mut MockNode, ask: &NodeRequest) -> Option<Duration> 
 }
 
 /// Waits until the node has a cosigner that responds. Its previous one may have exited.
-pub(crate) fn wait_for_signer(asker: &mut MockNode) {
-    let answers = || asker.ask_public_key(CONNECT_TIMEOUT).is_some();
+pub(crate) fn wait_for_signer(node: &mut MockNode) {
+    let answers = || node.ask_public_key(CONNECT_TIMEOUT).is_some();
     wait::until(CONNECT_TIMEOUT, || "a signer for a validator".to_owned(), answers);
 }

@@ -12,14 +12,14 @@ const STARTS: i64 = 5;
 
 /// With two of three cosigners running, restarts one while the other's node requests a vote.
 pub(crate) fn measure(run: &mut Run) {
-    let Site { mut cluster, mut askers, .. } = Site::start(ClusterSpec::new(2, 3));
+    let Site { mut cluster, mut nodes, .. } = Site::start(ClusterSpec::new(2, 3));
     cluster.terminate(3);
 
     let mut longest = 0.0_f64;
     for number in 0..STARTS {
         let (restarted, stays) = if number % 2 == 0 { (1, 2) } else { (2, 1) };
         cluster.wait_leader();
-        let asker = &mut askers[stays - 1];
+        let asker = &mut nodes[stays - 1];
         wait_for_signer(asker);
 
         cluster.terminate(restarted);

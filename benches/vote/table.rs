@@ -103,7 +103,7 @@ fn markdown_row(row: &Row) -> String {
 fn markdown_figure(figure: &Figure) -> String {
     let mark = if figure.is_met() == Some(false) { "**" } else { "" };
     let goal = match figure.goal {
-        Goal::Told => String::new(),
+        Goal::Informational => String::new(),
         judged => format!(" ({})", goal(judged)),
     };
     format!("{}: {mark}{}{mark}{goal}", figure.what, measured(figure))
@@ -125,6 +125,6 @@ fn goal(goal: Goal) -> String {
     match goal {
         Goal::AtMost(max) => format!("≤ {max}"),
         Goal::AtLeast(min) => format!("≥ {min}"),
-        Goal::Told => String::new(),
+        Goal::Informational => String::new(),
     }
 }

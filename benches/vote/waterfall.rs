@@ -60,13 +60,13 @@ pub(crate) fn measure(run: &mut Run) {
 /// Returns the steps of the vote with the median latency.
 fn moments(shape: ClusterSpec) -> Vec<Moment> {
     let is_standalone = shape.members == 1;
-    let Site { cluster, mut askers, .. } = Site::start(shape.log_level(LOG_LEVEL));
+    let Site { cluster, mut nodes, .. } = Site::start(shape.log_level(LOG_LEVEL));
     let leader = if is_standalone { 1 } else { cluster.wait_leader() };
 
     let mut votes = Vec::new();
     for number in 0..WARM_UP_VOTES + VOTES {
         let began = now();
-        let took = vote(&mut askers[leader - 1], &nth_vote(number));
+        let took = vote(&mut nodes[leader - 1], &nth_vote(number));
         thread::sleep(VOTE_INTERVAL);
         if number >= WARM_UP_VOTES {
             votes.push(TimedVote { took: took.expect("a signature"), began });

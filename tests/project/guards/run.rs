@@ -31,8 +31,11 @@ fn chosen() -> Vec<Guard> {
 fn assert_baseline_passes(scratch: &Scratch, guards: &[Guard]) {
     let all: BTreeSet<&Test> = guards.iter().flat_map(|guard| &guard.tests).collect();
     for (file, tests) in by_file(all) {
-        let TestRun { failed, aborted: broke } = scratch.run(file, &tests, None);
-        assert!(broke.is_none() && failed.is_empty(), "fail with all guards: {failed:?} {broke:?}");
+        let TestRun { failed, aborted } = scratch.run(file, &tests, None);
+        assert!(
+            aborted.is_none() && failed.is_empty(),
+            "fail with all guards: {failed:?} {aborted:?}"
+        );
     }
 }
 
@@ -41,13 +44,13 @@ fn assert_baseline_passes(scratch: &Scratch, guards: &[Guard]) {
 fn run_without_guard(scratch: &Scratch, guard: &Guard) -> Result<String, String> {
     let mut detected_by = Vec::new();
     for (file, tests) in by_file(&guard.tests) {
-        let TestRun { failed, aborted: broke } = scratch.run(file, &tests, Some(&guard.name));
+        let TestRun { failed, aborted } = scratch.run(file, &tests, Some(&guard.name));
         let names: BTreeSet<&str> = tests.iter().map(|test| test.name.as_str()).collect();
         let passing: Vec<&str> =
             names.iter().copied().filter(|name| !failed.contains(*name)).collect();
         let names = Vec::from_iter(names).join(", ");
 
-        match broke {
+        match aborted {
             Some(reason) => detected_by.push(format!("{names} ({reason})")),
             None if passing.is_empty() => detected_by.push(names),
             None => return Err(passing.join(", ")),

@@ -67,9 +67,8 @@ impl Scratch {
         let tree = place.join("tree");
         let target = place.join("target");
         let log = place.join("log");
-        let programs = Vec::new();
         fs::create_dir_all(&tree).unwrap();
-        let scratch = Self { tree, target, log, binaries: programs };
+        let scratch = Self { tree, target, log, binaries: Vec::new() };
         scratch.copy_all(&guards());
         scratch
     }
@@ -192,9 +191,9 @@ impl Scratch {
         let mut combined = TestRun { failed: BTreeSet::new(), aborted: None };
         // Both crates have a library.
         for (_, binary) in self.binaries.iter().filter(|(name, _)| name == binary_of(file)) {
-            let TestRun { failed, aborted: broke } = self.run_binary(binary, tests, disabled);
+            let TestRun { failed, aborted } = self.run_binary(binary, tests, disabled);
             combined.failed.extend(failed);
-            combined.aborted = combined.aborted.or(broke);
+            combined.aborted = combined.aborted.or(aborted);
         }
         combined
     }
@@ -212,12 +211,12 @@ impl Scratch {
         let failed = output.lines().filter_map(|line| line.strip_suffix(" ... FAILED"));
         let failed = failed.filter_map(|line| line.strip_prefix("test ")?.rsplit("::").next());
         let failed: BTreeSet<String> = failed.map(str::to_owned).collect();
-        let broke = match exit_status {
+        let aborted = match exit_status {
             None => Some("did not end"),
             Some(status) if !status.success() && failed.is_empty() => Some("ended the process"),
             Some(_) => None,
         };
-        TestRun { failed, aborted: broke }
+        TestRun { failed, aborted }
     }
 
     /// Runs a command, and returns its exit status and output. The status is `None` after a

@@ -9,6 +9,7 @@
 
 mod chain_check;
 mod chains;
+mod compare;
 mod crowd;
 mod disk;
 mod far;
@@ -64,6 +65,9 @@ struct Arguments {
     /// Measures only the groups whose name contains WORD; can be repeated
     #[arg(long, value_name = "WORD")]
     only: Vec<String>,
+    /// Compares these cosigner binaries with the first of them instead, in 2-of-3 clusters
+    #[arg(long, value_name = "BINARY", num_args = 2.., conflicts_with_all = ["only", "crowd"])]
+    compare: Vec<PathBuf>,
     /// Writes vote.json, vote.txt, vote.md and vote.svg there
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -132,6 +136,10 @@ fn main() -> ExitCode {
     } else if arguments.crowd {
         let Arguments { chains, votes, .. } = arguments;
         crowd::measure(&crowd::Plan { chains, votes });
+    } else if !arguments.compare.is_empty() {
+        let mut run = Run::new(arguments.heights);
+        compare::measure(&mut run, &arguments.compare);
+        report(run, arguments.out.as_deref());
     } else {
         return measure(&arguments);
     }
@@ -159,18 +167,23 @@ fn measure(arguments: &Arguments) -> ExitCode {
         }
     }
 
-    let Run { rows, waterfalls, .. } = run;
-    let report = Report { machine: machine::machine(), date: machine::date(), rows, waterfalls };
-    println!("{}", table::text(&report));
-    if let Some(directory) = &arguments.out {
-        write_report(&report, directory);
-    }
+    report(run, arguments.out.as_deref());
 
     if failed.is_empty() {
         return ExitCode::SUCCESS;
     }
     eprintln!("NOT MEASURED, see above: {}", failed.join(", "));
     ExitCode::FAILURE
+}
+
+/// Prints the results, and writes them to `out` if it is given.
+fn report(run: Run, out: Option<&Path>) {
+    let Run { rows, waterfalls, .. } = run;
+    let report = Report { machine: machine::machine(), date: machine::date(), rows, waterfalls };
+    println!("{}", table::text(&report));
+    if let Some(directory) = out {
+        write_report(&report, directory);
+    }
 }
 
 fn write_report(report: &Report, directory: &Path) {

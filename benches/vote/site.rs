@@ -16,7 +16,7 @@ const HEIGHT_INTERVAL: Duration = Duration::from_millis(5);
 /// A prevote and its precommit.
 const VOTES_PER_HEIGHT: i64 = 2;
 
-const WARM_UP_HEIGHTS: i64 = 20;
+pub(crate) const WARM_UP_HEIGHTS: i64 = 20;
 
 /// How long a vote is retried before it counts as lost.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +48,7 @@ pub(crate) struct Votes {
 }
 
 impl Site {
-    /// Starts a cluster.
+    /// Starts a cluster with the binary that creates its homes.
     pub(crate) fn start(spec: ClusterSpec) -> Self {
         Self::prepared(spec, None, |_| {})
     }
@@ -74,10 +74,15 @@ impl Site {
             .enumerate()
             .fold(spec, |spec, (index, node)| spec.validator(index + 1, node.address()));
 
+        let binary = spec.made_by.clone();
         let mut cluster = Cluster::new(spec);
         let mesh = peer_round_trip.map(|round_trip| Mesh::between(&cluster, round_trip));
         configure(&cluster);
-        cluster.start_all();
+        for id in cluster.ids() {
+            cluster.start_as(id, &binary);
+        }
+        cluster.wait_all_ready();
+        cluster.wait_all_linked();
 
         for node in &mut nodes {
             node.verify_with(cluster.public_key());
@@ -121,6 +126,12 @@ impl Site {
 }
 
 impl Votes {
+    pub(crate) fn extend(&mut self, later: Self) {
+        self.took.extend(later.took);
+        self.lost += later.lost;
+        self.floors.extend(later.floors);
+    }
+
     /// The latency at this percentile, in ms.
     pub(crate) fn percentile(&self, percent: usize) -> f64 {
         percentile(&self.took, percent)

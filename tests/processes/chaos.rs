@@ -41,10 +41,10 @@ const BLOCK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Injects kills, pauses, reboots, disk rollbacks and wrong clocks until the [`RunLimits`] are
 /// reached, then runs the oracle.
-fn assert_survives_faults(title: &'static str, shape: ClusterSpec) {
+fn assert_survives_faults(title: &'static str, spec: ClusterSpec) {
     let mut rng = Rng::from_environment();
-    let (validators, shape) = IdleNodes::for_cluster(shape.log_level(gave::LOG_LEVEL));
-    let mut cluster = Cluster::new(shape);
+    let (validators, spec) = IdleNodes::for_cluster(spec.log_level(gave::LOG_LEVEL));
+    let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
     let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
@@ -115,9 +115,9 @@ fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
     }
 
     let mut rng = Rng::from_environment();
-    let (validators, shape) =
+    let (validators, spec) =
         IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(gave::LOG_LEVEL));
-    let mut cluster = Cluster::new(shape);
+    let mut cluster = Cluster::new(spec);
     cluster.start_all();
     let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
 
@@ -140,9 +140,9 @@ fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
 #[ignore = "needs a minute; step: chaos"]
 fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     let mut rng = Rng::from_environment();
-    let (validators, shape) =
+    let (validators, spec) =
         IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(gave::LOG_LEVEL));
-    let mut cluster = Cluster::new(shape);
+    let mut cluster = Cluster::new(spec);
     let disks: Vec<_> =
         cluster.ids().iter().map_while(|id| SmallDisk::for_state(&cluster, *id)).collect();
     if disks.len() < cluster.ids().len() {
@@ -210,7 +210,7 @@ fn last_line(log: &str) -> &str {
 
 /// Checks the cosigner on disk images after simulated power cuts. `COSIGNER_CHAOS_IMAGES` (default
 /// 100) is the total for both tests that call this function.
-fn assert_survives_power_cuts(title: &'static str, shape: ClusterSpec) {
+fn assert_survives_power_cuts(title: &'static str, spec: ClusterSpec) {
     if !trace::is_possible("power cuts") {
         return;
     }
@@ -219,7 +219,7 @@ fn assert_survives_power_cuts(title: &'static str, shape: ClusterSpec) {
     let mut rng = Rng::from_environment();
     // A run with more images records for longer, so that it has more distinct instants to cut at.
     let seconds = 4 + (images / 100).min(30);
-    let recording = Recording::record(shape, Duration::from_secs(seconds), &mut rng);
+    let recording = Recording::record(spec, Duration::from_secs(seconds), &mut rng);
 
     let mut figures = Figures::new(title);
     recording.assert_durable_before_release(&mut rng, &mut figures);

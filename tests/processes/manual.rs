@@ -271,8 +271,8 @@ fn documented_reshare_and_membership_changes_keep_the_cluster_signing() {
     assert!(machines.run("10.0.0.12", &renew).contains("2-of-3, generation 2"));
     assert_signs_after(&mut validator, LAST_HEIGHT);
 
-    let begins = [APPROVE, "sudo -u cosigner cosigner invite", "cosigner join", PROPOSE];
-    let [approve, invite, join, add] = begins.map(|begins| page.take(begins));
+    let prefixes = [APPROVE, "sudo -u cosigner cosigner invite", "cosigner join", PROPOSE];
+    let [approve, invite, join, add] = prefixes.map(|prefix| page.take(prefix));
     let [remove, replace, threshold] = [PROPOSE; 3].map(|prefix| page.take(prefix));
 
     // Cosigner 1 proposes a change, and `others` approve it.

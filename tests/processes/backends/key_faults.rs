@@ -44,9 +44,9 @@ struct StandaloneRig {
 
 impl StandaloneRig {
     /// Starts the signer and waits until it has signed three votes.
-    fn new(shape: ClusterSpec) -> Self {
+    fn new(spec: ClusterSpec) -> Self {
         let mut asker = MockNode::listen();
-        let mut cluster = Cluster::new(shape.validator(1, asker.address()));
+        let mut cluster = Cluster::new(spec.validator(1, asker.address()));
         cluster.start_all();
         asker.verify_with(cluster.public_key());
 
@@ -301,13 +301,13 @@ impl KmsCluster {
         let kms: Vec<MockKms> = (0..3).map(|_| MockKms::start([42; 32])).collect();
         let mut askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
 
-        let mut shape = ClusterSpec::with_backend(environment.mock_backend(&kms[0]), 3);
+        let mut spec = ClusterSpec::with_backend(environment.mock_backend(&kms[0]), 3);
         for id in 1..=3 {
-            shape = shape.validator(id, askers[id - 1].address());
-            shape = shape.endpoint(id, kms[id - 1].endpoint());
+            spec = spec.validator(id, askers[id - 1].address());
+            spec = spec.endpoint(id, kms[id - 1].endpoint());
         }
 
-        let mut cluster = Cluster::new(shape);
+        let mut cluster = Cluster::new(spec);
         cluster.start_all();
         for asker in &mut askers {
             asker.verify_with(cluster.public_key());

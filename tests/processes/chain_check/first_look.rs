@@ -30,8 +30,8 @@ fn restore_after(rig: &mut Rig, meanwhile: impl FnOnce(&mut Rig)) {
 /// A new home does not sign if a recent block has a vote from the old signer.
 #[test]
 fn new_home_does_not_sign_after_a_recent_vote_from_the_old_signer() {
-    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
-        let mut rig = Rig::new(shape);
+    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
+        let mut rig = Rig::new(spec);
         rig.chain().commit(rig.foreign(30, 9));
         // Only the startup check finds this vote, because watching begins at a later block.
         rig.chain().letters.push_str("aaa");
@@ -43,8 +43,8 @@ fn new_home_does_not_sign_after_a_recent_vote_from_the_old_signer() {
 
 #[test]
 fn chain_check_detects_a_rollback_of_all_disks() {
-    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
-        let mut rig = Rig::new(shape).started();
+    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
+        let mut rig = Rig::new(spec).started();
         restore_after(&mut rig, |rig| {
             let vote = rig.sign(3);
             rig.chain().commit(vote);
@@ -92,8 +92,8 @@ fn lagging_cosigner_searches_above_the_recovered_watermark() {
 
 #[test]
 fn lost_vote_at_the_open_height_blocks_only_that_height() {
-    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
-        let mut rig = Rig::new(shape).started();
+    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
+        let mut rig = Rig::new(spec).started();
         restore_after(&mut rig, |rig| {
             let ending = rig.asker.ask(&NodeRequest::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
             assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");

@@ -31,8 +31,8 @@ fn wait_state(cluster: &Cluster, state: &str) {
 }
 
 /// Builds a cluster from disk images of `original`. Only its addresses differ.
-fn clone_cluster(original: &mut Cluster, shape: ClusterSpec) -> Cluster {
-    let clone = Cluster::new(shape);
+fn clone_cluster(original: &mut Cluster, spec: ClusterSpec) -> Cluster {
+    let clone = Cluster::new(spec);
     let path = clone.home(1).join("cluster.toml");
     let list = parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
     let addresses: toml::Table = list
@@ -69,7 +69,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
 
     let key = nodes[0].take_key();
     let rpc = nodes[1].rpc_url();
-    let shape = |address: &str| {
+    let spec = |address: &str| {
         ClusterSpec::new(2, 3)
             .key_file(key.clone())
             .validator_of_all(address)
@@ -77,7 +77,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
     };
 
     let address = free_address();
-    let mut cluster = Cluster::new(shape(&address));
+    let mut cluster = Cluster::new(spec(&address));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     nodes[0].start(&Signer::Remote(address));
     nodes[1..].iter_mut().for_each(|node| node.start(&Signer::Own));
@@ -90,7 +90,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
 
     // A second cluster is started from images of the disks, with a node of its own.
     let address = free_address();
-    let mut clone = clone_cluster(&mut cluster, shape(&address));
+    let mut clone = clone_cluster(&mut cluster, spec(&address));
     nodes[1].wait_blocks(2, TIMEOUT);
     clone.ids().into_iter().for_each(|id| clone.start(id));
     clones_node.start(&Signer::Remote(address));
@@ -142,10 +142,10 @@ impl Soak {
         for id in self.cluster.running() {
             let status = chain_status(&self.cluster, id);
             let check = &status["chain_check"];
-            let is_calm = status["suspended_height"].is_null()
+            let has_no_alarm = status["suspended_height"].is_null()
                 && check["foreign_height"].is_null()
                 && check["held_height"].is_null();
-            assert!(is_calm, "member {id}: {status}");
+            assert!(has_no_alarm, "member {id}: {status}");
         }
         self.disruptions += 1;
     }
@@ -223,10 +223,10 @@ fn cluster_disruptions_never_cause_a_false_suspension() {
     }
 
     let addresses = [free_address(), free_address()];
-    let shape = ClusterSpec::new(2, 3).made_by(&released).key_file(nodes[0].take_key());
-    let shape = shape.chain_setting("rpc", nodes[0].rpc_url());
+    let spec = ClusterSpec::new(2, 3).made_by(&released).key_file(nodes[0].take_key());
+    let spec = spec.chain_setting("rpc", nodes[0].rpc_url());
     let mut cluster =
-        Cluster::new(shape.validator_of_all(&addresses[0]).validator_of_all(&addresses[1]));
+        Cluster::new(spec.validator_of_all(&addresses[0]).validator_of_all(&addresses[1]));
     cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released));
     for (node, address) in nodes.iter_mut().zip(&addresses) {
         node.start(&Signer::Remote(address.clone()));

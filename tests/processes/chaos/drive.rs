@@ -76,7 +76,7 @@ pub struct Drive {
 
 impl Drive {
     /// Loads the current files under `root`. `as_root` is the path of that directory in the trace.
-    pub fn load(root: &Path, as_root: &Path, lies: bool) -> Self {
+    pub fn load(root: &Path, as_root: &Path, ignores_syncs: bool) -> Self {
         let mut drive = Self {
             root: as_root.to_owned(),
             directories: Vec::new(),
@@ -85,7 +85,7 @@ impl Drive {
             durable_names: Names::new(),
             pending_names: Vec::new(),
             positions: BTreeMap::new(),
-            ignores_syncs: lies,
+            ignores_syncs,
         };
 
         drive.load_directory(root, as_root);

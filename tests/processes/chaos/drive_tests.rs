@@ -18,12 +18,12 @@ fn write(name: &str, at: u64, data: Vec<u8>, durable: bool) -> FileOperation {
 
 /// Returns a disk that started with one file of 1024 zeros and then saw these calls. The last call
 /// is still in progress unless `last_returns` is set.
-fn drive_after(acts: Vec<FileOperation>, last_returns: bool) -> Drive {
+fn drive_after(operations: Vec<FileOperation>, last_returns: bool) -> Drive {
     let before = tempfile::tempdir().unwrap();
     fs::write(before.path().join("file"), [0; 1024]).unwrap();
     let mut drive = Drive::load(before.path(), &root(), false);
 
-    let trace = Trace { operations: acts, events: Vec::new() };
+    let trace = Trace { operations, events: Vec::new() };
     for call in 0..trace.operations.len() {
         drive.replay(&trace, TraceEvent::Begin(call));
         if last_returns || call + 1 < trace.operations.len() {
@@ -62,13 +62,13 @@ fn durable_write_survives_a_power_cut_once_it_has_returned() {
 fn completed_sync_preserves_earlier_writes() {
     let mut rng = Rng::from_environment();
     let file = root().join("file");
-    let acts =
+    let operations =
         || vec![write("file", 0, vec![1; 512], false), FileOperation::Sync { path: file.clone() }];
     let kept =
-        content_after_cut(&drive_after(acts(), true), Cut::Nothing, &mut rng, "file").unwrap();
+        content_after_cut(&drive_after(operations(), true), Cut::Nothing, &mut rng, "file").unwrap();
     assert_eq!((&kept[..512], &kept[512..]), ([1; 512].as_slice(), [0; 512].as_slice()));
     let lost =
-        content_after_cut(&drive_after(acts(), false), Cut::Nothing, &mut rng, "file").unwrap();
+        content_after_cut(&drive_after(operations(), false), Cut::Nothing, &mut rng, "file").unwrap();
     assert_eq!(lost, [0; 1024], "the sync had not returned");
 }
 
@@ -106,12 +106,12 @@ fn directory_entry_is_durable_only_after_a_directory_sync() {
     assert_eq!(content_after_cut(&drive, Cut::Nothing, &mut rng, "new"), Some(Vec::new()));
 
     let to = Path::new("/disk/file").to_owned();
-    let acts = vec![
+    let operations = vec![
         create(),
         FileOperation::Sync { path: root() },
         FileOperation::Rename { from: new.clone(), to },
     ];
-    let drive = drive_after(acts, true);
+    let drive = drive_after(operations, true);
     assert_eq!(content_after_cut(&drive, Cut::Nothing, &mut rng, "file"), Some(vec![0; 1024]));
     assert_eq!(content_after_cut(&drive, Cut::All, &mut rng, "file"), Some(Vec::new()));
     assert_eq!(content_after_cut(&drive, Cut::All, &mut rng, "new"), None);

@@ -112,23 +112,23 @@ pub struct IdleNodes(Vec<MockNode>);
 impl IdleNodes {
     /// Creates the nodes and adds them to the description of a cluster. Every cosigner dials the
     /// first node, and half of the cosigners dial each other node.
-    pub fn for_cluster(mut shape: ClusterSpec) -> (Self, ClusterSpec) {
+    pub fn for_cluster(mut spec: ClusterSpec) -> (Self, ClusterSpec) {
         let askers: Vec<MockNode> = (0..NODE_COUNT).map(|_| MockNode::listen()).collect();
         for (number, asker) in askers.iter().enumerate() {
-            for id in 1..=shape.members {
+            for id in 1..=spec.members {
                 if number == 0 || id % 2 == number % 2 {
-                    shape = shape.validator(id, asker.address());
+                    spec = spec.validator(id, asker.address());
                 }
             }
         }
-        (Self(askers), shape)
+        (Self(askers), spec)
     }
 
-    /// Starts the nodes, which advance by one height per `pace`.
-    pub fn start_load(self, cluster: &Cluster, rng: &mut Rng, pace: Duration) -> Load {
+    /// Starts the nodes, which advance by one height per `block_interval`.
+    pub fn start_load(self, cluster: &Cluster, rng: &mut Rng, block_interval: Duration) -> Load {
         let shared = Arc::new(Shared {
             started_at: Instant::now(),
-            block_interval: pace,
+            block_interval,
             stop: AtomicBool::new(false),
             results: Mutex::default(),
         });

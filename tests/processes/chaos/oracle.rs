@@ -21,7 +21,7 @@ pub type Eras = BTreeMap<usize, Vec<usize>>;
 
 /// A released share or approval, with the era in which it was released.
 pub(super) struct ReleaseInEra {
-    pub(super) gave: ReleasedShare,
+    pub(super) share: ReleasedShare,
     /// The number of times that the cosigner's disk had been rolled back before.
     pub(super) era: usize,
     pub(super) is_last_era: bool,
@@ -43,7 +43,7 @@ pub fn assert_safety(cluster: &Cluster, eras: &Eras, results: &LoadResults) -> u
 
     for id in cluster.ids() {
         let own: Vec<&ReleaseInEra> =
-            releases.iter().filter(|release| release.gave.member == id).collect();
+            releases.iter().filter(|release| release.share.member == id).collect();
         assert_watermark_covers(cluster, id, &own, &complete);
     }
 
@@ -62,8 +62,8 @@ fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
             let (piece, after) = rest.split_at(end - begin);
             (rest, begin) = (after, *end);
             let is_last_era = era == rollbacks.len();
-            let of_member = |gave| ReleaseInEra {
-                gave: ReleasedShare { member: id, ..gave },
+            let of_member = |share| ReleaseInEra {
+                share: ReleasedShare { member: id, ..share },
                 era,
                 is_last_era,
             };
@@ -79,8 +79,8 @@ fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
 pub(super) fn assert_one_content_per_era(releases: &[ReleaseInEra]) {
     let mut contents: BTreeMap<(usize, usize, &str), BTreeSet<&str>> = BTreeMap::new();
     for release in releases {
-        let place = (release.gave.member, release.era, release.gave.hrs.as_str());
-        contents.entry(place).or_default().insert(&release.gave.content);
+        let place = (release.share.member, release.era, release.share.hrs.as_str());
+        contents.entry(place).or_default().insert(&release.share.content);
     }
 
     let violations: Vec<_> = contents.iter().filter(|(_, contents)| contents.len() > 1).collect();
@@ -94,9 +94,9 @@ pub(super) fn assert_one_complete_content(
     quorum: usize,
 ) -> BTreeMap<String, String> {
     let mut sessions: BTreeMap<(&str, &str, &str, u64), BTreeSet<usize>> = BTreeMap::new();
-    for ReleaseInEra { gave, .. } in releases {
-        let session = (gave.hrs.as_str(), gave.content.as_str(), gave.session.as_str(), gave.set);
-        sessions.entry(session).or_default().insert(gave.member);
+    for ReleaseInEra { share, .. } in releases {
+        let session = (share.hrs.as_str(), share.content.as_str(), share.session.as_str(), share.set);
+        sessions.entry(session).or_default().insert(share.member);
     }
 
     let mut complete: BTreeMap<String, String> = BTreeMap::new();
@@ -144,10 +144,10 @@ fn assert_watermark_covers(
 
     for release in own {
         let must_be_covered =
-            release.is_last_era || complete.get(&release.gave.hrs) == Some(&release.gave.content);
-        let released_at = parse(&release.gave.hrs);
+            release.is_last_era || complete.get(&release.share.hrs) == Some(&release.share.content);
+        let released_at = parse(&release.share.hrs);
         if must_be_covered && current < Some(released_at) {
-            panic!("member {id} gave {:?} and its watermark is {current:?}", release.gave);
+            panic!("member {id} gave {:?} and its watermark is {current:?}", release.share);
         }
 
         // A release at the watermark itself must also match the recorded content.
@@ -157,7 +157,7 @@ fn assert_watermark_covers(
         {
             let bytes = sign_bytes(&stored.chain, &fields.with_timestamp(Timestamp::GO_ZERO));
             let content = hex::encode(Sha256::digest(bytes));
-            assert_eq!(release.gave.content, content, "member {id} at its watermark {current:?}");
+            assert_eq!(release.share.content, content, "member {id} at its watermark {current:?}");
         }
     }
 }

@@ -3,8 +3,8 @@
 use crate::chaos::oracle::{ReleaseInEra, assert_one_complete_content, assert_one_content_per_era};
 use crate::support::gave::ReleasedShare;
 
-fn gave(member: usize, content: &str, session: &str, era: usize) -> ReleaseInEra {
-    let gave = ReleasedShare {
+fn release(member: usize, content: &str, session: &str, era: usize) -> ReleaseInEra {
+    let share = ReleasedShare {
         member,
         chain: "test-1".into(),
         hrs: "7/0/2".into(),
@@ -13,31 +13,31 @@ fn gave(member: usize, content: &str, session: &str, era: usize) -> ReleaseInEra
         set: 0,
         kind: "prevote".into(),
     };
-    ReleaseInEra { gave, era, is_last_era: era > 0 }
+    ReleaseInEra { share, era, is_last_era: era > 0 }
 }
 
 #[test]
 #[should_panic(expected = "with two contents")]
 fn oracle_detects_shares_for_two_contents_from_one_cosigner() {
-    assert_one_content_per_era(&[gave(1, "a", "s", 0), gave(1, "b", "u", 0)]);
+    assert_one_content_per_era(&[release(1, "a", "s", 0), release(1, "b", "u", 0)]);
 }
 
 /// Two contents from one cosigner do not violate I1 if a rollback lies between them.
 #[test]
 fn oracle_allows_two_contents_from_one_cosigner_across_a_rollback() {
-    assert_one_content_per_era(&[gave(1, "a", "s", 0), gave(1, "b", "u", 1)]);
+    assert_one_content_per_era(&[release(1, "a", "s", 0), release(1, "b", "u", 1)]);
 }
 
 #[test]
 #[should_panic(expected = "DOUBLE SIGN")]
 fn oracle_detects_two_completed_contents() {
-    let first = [gave(1, "a", "s", 0), gave(2, "a", "s", 0)];
-    let second = [gave(1, "b", "u", 1), gave(3, "b", "u", 0)];
+    let first = [release(1, "a", "s", 0), release(2, "a", "s", 0)];
+    let second = [release(1, "b", "u", 1), release(3, "b", "u", 0)];
     assert_one_complete_content(&first.into_iter().chain(second).collect::<Vec<_>>(), 2);
 }
 
 #[test]
 fn oracle_does_not_combine_shares_from_different_sessions() {
-    let apart = [gave(1, "a", "s", 0), gave(2, "a", "other", 0)];
+    let apart = [release(1, "a", "s", 0), release(2, "a", "other", 0)];
     assert!(assert_one_complete_content(&apart, 2).is_empty());
 }

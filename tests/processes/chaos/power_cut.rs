@@ -60,16 +60,16 @@ struct Image {
 impl Recording {
     /// Traces a cosigner that signs for `lasting` while its peers are killed and rebooted. This
     /// makes it also vote in Raft and record its peers' incarnations.
-    pub fn record(shape: ClusterSpec, lasting: Duration, rng: &mut Rng) -> Self {
-        let (validators, shape) = IdleNodes::for_cluster(shape.log_level(gave::LOG_LEVEL));
-        let mut cluster = Cluster::new(shape);
+    pub fn record(spec: ClusterSpec, lasting: Duration, rng: &mut Rng) -> Self {
+        let (validators, spec) = IdleNodes::for_cluster(spec.log_level(gave::LOG_LEVEL));
+        let mut cluster = Cluster::new(spec);
         cluster.start_all();
         cluster.kill(TRACED);
 
         let home = cluster.home(TRACED).to_owned();
         let memory = cluster.memory(TRACED).to_owned();
         let disk = Drive::load(&home, &home, false);
-        let lying_disk = Drive::load(&home, &home, true);
+        let disk_ignoring_syncs = Drive::load(&home, &home, true);
         let memory = Drive::load(&memory, &memory, false);
 
         let file = cluster.directory().join("trace");
@@ -124,7 +124,7 @@ impl Recording {
             cluster,
             trace,
             disk,
-            disk_ignoring_syncs: lying_disk,
+            disk_ignoring_syncs,
             memory,
             released: given,
             started_at: up,

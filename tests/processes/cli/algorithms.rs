@@ -284,8 +284,8 @@ fn state_import_verifies_signatures_of_non_ed25519_algorithms() {
 fn cluster_exports_replicated_secp256k1eth_and_ml_dsa_signatures() {
     for algorithm in [Algorithm::Secp256k1Eth, Algorithm::MlDsa65] {
         let mut asker = MockNode::listen();
-        let shape = ClusterSpec::file(3).algorithm(algorithm).validator(1, asker.address());
-        let mut cluster = Cluster::new(shape);
+        let spec = ClusterSpec::file(3).algorithm(algorithm).validator(1, asker.address());
+        let mut cluster = Cluster::new(spec);
         cluster.start_all();
 
         // A leader that stops right after its reply may not have replicated the signature.

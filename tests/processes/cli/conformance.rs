@@ -73,7 +73,7 @@ fn each_conformance_rule_detects_a_signer_that_violates_it() {
         assert!(matches!(judged.code, 1 | 3), "{rule}: {:#?}", judged.rules);
         // A broken rule may also fail later rules, but never earlier ones.
         let first =
-            RULES.iter().map(|entry| entry.name).find(|name| judged.rules[*name].0 != "passed");
+            RULES.iter().map(|rule| rule.name).find(|name| judged.rules[*name].0 != "passed");
         assert_eq!(first, Some(rule), "{:#?}", judged.rules);
         assert_eq!(judged.rules[rule].0, "failed");
     };

@@ -33,8 +33,8 @@ fn position(state: &Value) -> (i64, i64, i64) {
 #[test]
 fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
     let mut asker = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator_of_all(&asker.address());
-    let mut cluster = Cluster::new(shape.give_up_after("never"));
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&asker.address());
+    let mut cluster = Cluster::new(spec.give_up_after("never"));
     asker.verify_with(cluster.public_key());
 
     for id in cluster.ids() {

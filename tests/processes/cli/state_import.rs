@@ -246,10 +246,10 @@ fn state_import_keeps_the_ceiling_and_refuses_a_home_in_use() {
 
 #[test]
 fn standalone_state_import_creates_but_never_lowers_the_watermark() {
-    let lone = StandaloneHome::new();
+    let standalone = StandaloneHome::new();
     let import = |text: &str| {
-        let path = lone.write("priv_validator_state.json", text);
-        lone.state(&["import", "--from", "cometbft", &path])
+        let path = standalone.write("priv_validator_state.json", text);
+        standalone.state(&["import", "--from", "cometbft", &path])
     };
 
     let theirs = Precommit::from_seed([7; 32], CHAIN, 100, 1);

@@ -109,7 +109,7 @@ impl MixedCluster<'_> {
     fn replace(&mut self, id: usize) {
         let votes = self.votes;
         let first = self.votes.count();
-        let began = Instant::now();
+        let started_at = Instant::now();
 
         let next = match self.programs[id - 1] {
             // Not every earlier release has `drain`.
@@ -151,7 +151,7 @@ impl MixedCluster<'_> {
              after it",
             self.programs,
             votes.count() - first,
-            began.elapsed(),
+            started_at.elapsed(),
             votes.longest_since(stopped),
         );
         let longest = votes.longest_since(first);
@@ -175,11 +175,11 @@ impl MixedCluster<'_> {
 }
 
 /// Starts all cosigners on the previous release, and then upgrades and downgrades each in turn.
-fn upgrade_and_downgrade(shape: ClusterSpec, homes_of: Program) {
+fn upgrade_and_downgrade(spec: ClusterSpec, homes_of: Program) {
     let released = Program::Released.path();
     let mut asker = MockNode::listen();
-    let shape = shape.made_by(&homes_of.path()).with_state_recovery().log_level(gave::LOG_LEVEL);
-    let mut cluster = Cluster::new(shape.validator_of_all(&asker.address()));
+    let spec = spec.made_by(&homes_of.path()).with_state_recovery().log_level(gave::LOG_LEVEL);
+    let mut cluster = Cluster::new(spec.validator_of_all(&asker.address()));
 
     for id in cluster.ids() {
         cluster.start_as(id, &released);
@@ -191,7 +191,7 @@ fn upgrade_and_downgrade(shape: ClusterSpec, homes_of: Program) {
     let votes = Votes::default();
     let finished = AtomicBool::new(false);
     thread::scope(|scope| {
-        let casting = scope.spawn(|| votes.cast(&mut asker, &finished));
+        let voter = scope.spawn(|| votes.cast(&mut asker, &finished));
         let finishing = StopOnDrop(&finished);
         let programs = [Program::Released; 3];
         let mut mix = MixedCluster { cluster: &mut cluster, programs, votes: &votes };
@@ -199,12 +199,12 @@ fn upgrade_and_downgrade(shape: ClusterSpec, homes_of: Program) {
             mix.replace(id);
         }
         drop(finishing);
-        casting.join().unwrap();
+        voter.join().unwrap();
     });
 
-    let given = gave::collect(&cluster.logs());
-    gave::assert_one_content_per_member(&given);
-    gave::assert_one_complete_content(&given, cluster.quorum());
+    let releases = gave::collect(&cluster.logs());
+    gave::assert_one_content_per_member(&releases);
+    gave::assert_one_complete_content(&releases, cluster.quorum());
     println!("{} votes, none lost, the longest took {:?}", votes.count(), votes.longest_since(0));
 }
 

@@ -691,10 +691,10 @@ fn whole_key_cluster_can_add_whole_and_split_keys() {
         assert!(summary.contains(&format!("chain {CHAIN}: whole key")), "{summary}");
     }
 
-    let alone = Ceremony::new();
-    run(&alone.init_args(0)).assert_success();
-    let home = alone.path("home");
-    run(&and(split_args(&alone, SECOND), &["--join", &home]))
+    let standalone = Ceremony::new();
+    run(&standalone.init_args(0)).assert_success();
+    let home = standalone.path("home");
+    run(&and(split_args(&standalone, SECOND), &["--join", &home]))
         .assert_fails(2, &["standalone signer"]);
 }
 

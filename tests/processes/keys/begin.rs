@@ -38,19 +38,19 @@ struct Migration {
 }
 
 impl Migration {
-    fn new(shape: ClusterSpec) -> Self {
+    fn new(spec: ClusterSpec) -> Self {
         let mut asker = MockNode::listen();
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("key.json");
         let seed = key::write_with_seed(&file);
-        let shape = if shape.is_split() { shape.key_file(file) } else { shape };
-        let state = if shape.is_split() {
+        let spec = if spec.is_split() { spec.key_file(file) } else { spec };
+        let state = if spec.is_split() {
             Precommit::from_seed(seed, CHAIN, LAST_HEIGHT, 1).cometbft()
         } else {
             String::new()
         };
 
-        let mut cluster = Cluster::new(shape.state_later().validator_of_all(&asker.address()));
+        let mut cluster = Cluster::new(spec.state_later().validator_of_all(&asker.address()));
         asker.verify_with(cluster.public_key());
         cluster.ids().into_iter().for_each(|id| cluster.start(id));
         cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
@@ -120,14 +120,14 @@ fn begin_without_a_reply_warns_against_restarting_the_old_signer() {
     // A mock cosigner that dies after it has accepted the request.
     let socket = Home::new(migration.cluster.home(1)).control_socket();
     let listener = UnixListener::bind(socket).unwrap();
-    let dies = std::thread::spawn(move || drop(listener.accept()));
+    let closing_server = std::thread::spawn(move || drop(listener.accept()));
 
     let (code, output) = run(migration.cluster.home(1), &["begin", "--state-height", "7"], "");
     assert!(
         code == 1 && output.contains("old signer unless `cosigner approve --withdraw`"),
         "{output}"
     );
-    dies.join().unwrap();
+    closing_server.join().unwrap();
 }
 
 #[test]

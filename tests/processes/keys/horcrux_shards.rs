@@ -166,7 +166,7 @@ fn horcrux_shards_import_above_the_old_state_and_export_again() {
     let (exported, output): (Vec<PathBuf>, Vec<String>) = exported.unzip();
     // One cosigner may not have taken part in the last vote.
     let next = format!("horcrux state set {MIGRATED_CHAIN} 5003\n");
-    assert!(output.iter().filter(|output| output.contains(&next)).count() >= 2, "{output:?}");
+    assert!(output.iter().filter(|text| text.contains(&next)).count() >= 2, "{output:?}");
     assert_shards_sign(&exported[..2], &dealt);
     assert_shards_sign(&exported[1..], &dealt);
 

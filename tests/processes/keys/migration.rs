@@ -107,10 +107,10 @@ struct MigratedCluster {
 
 impl MigratedCluster {
     /// Creates the homes and imports the state. The cosigners are not started yet.
-    fn new(old_signer: &OldSigner, shape: ClusterSpec, from: &str, files: &[&Path]) -> Self {
+    fn new(old_signer: &OldSigner, spec: ClusterSpec, from: &str, files: &[&Path]) -> Self {
         let mut asker = MockNode::listen();
         asker.verify_with(old_signer.public.clone());
-        let cluster = Cluster::new(shape.validator_of_all(&asker.address()));
+        let cluster = Cluster::new(spec.validator_of_all(&asker.address()));
         import(&cluster, from, files);
         Self { cluster, asker }
     }
@@ -146,9 +146,9 @@ fn key_and_state_migrate_from_cometbft() {
     let old_signer = OldSigner::new();
     let last = old_signer.precommit(5_000);
     let state = old_signer.write("data/priv_validator_state.json", &last.cometbft());
-    let shape = ClusterSpec::file(1).key_file(old_signer.key_file.clone());
-    let shape = shape.begin("--state-file", state.display());
-    let mut moved = MigratedCluster::new(&old_signer, shape, "cometbft", &[&state]);
+    let spec = ClusterSpec::file(1).key_file(old_signer.key_file.clone());
+    let spec = spec.begin("--state-file", state.display());
+    let mut moved = MigratedCluster::new(&old_signer, spec, "cometbft", &[&state]);
     assert_watermark(&moved.cluster, 5_000, 3, Some(last.signbytes()));
     moved.assert_continues_after(5_000);
 }
@@ -160,8 +160,8 @@ fn key_and_state_migrate_from_tmkms() {
     let state =
         old_signer.write("state/cosigner-test-1_priv_validator_state.json", &tmkms(5_000, 2));
     let seed: [u8; 32] = *old_signer.private.first_chunk().unwrap();
-    let shape = old_signer.standalone(&seed).begin("--state-height", 4_999);
-    let mut moved = MigratedCluster::new(&old_signer, shape, "tmkms", &[&state]);
+    let spec = old_signer.standalone(&seed).begin("--state-height", 4_999);
+    let mut moved = MigratedCluster::new(&old_signer, spec, "tmkms", &[&state]);
     assert_watermark(&moved.cluster, 5_000, 3, None);
     moved.assert_continues_after(5_000);
 }
@@ -172,8 +172,8 @@ fn key_and_state_migrate_from_cosmos_kms() {
     let last = old_signer.precommit(5_000);
     let state = old_signer.write("state/cosigner-test-1.json", &last.cometbft());
     // A cosmos/kms key file may hold the seed and the public key in base64.
-    let shape = old_signer.standalone(&old_signer.private).begin("--state-file", state.display());
-    let mut moved = MigratedCluster::new(&old_signer, shape, "kms", &[&state]);
+    let spec = old_signer.standalone(&old_signer.private).begin("--state-file", state.display());
+    let mut moved = MigratedCluster::new(&old_signer, spec, "kms", &[&state]);
     assert_watermark(&moved.cluster, 5_000, 3, Some(last.signbytes()));
     moved.assert_continues_after(5_000);
 }
@@ -182,9 +182,9 @@ fn key_and_state_migrate_from_cosmos_kms() {
 fn last_vote_is_signed_again_after_migration_if_its_content_is_known() {
     let old_signer = OldSigner::new();
     let state = old_signer.write("state.json", &old_signer.precommit(5_000).cometbft());
-    let shape = ClusterSpec::file(1).key_file(old_signer.key_file.clone());
-    let shape = shape.begin("--state-file", state.display());
-    let mut moved = MigratedCluster::new(&old_signer, shape, "kms", &[&state]);
+    let spec = ClusterSpec::file(1).key_file(old_signer.key_file.clone());
+    let spec = spec.begin("--state-file", state.display());
+    let mut moved = MigratedCluster::new(&old_signer, spec, "kms", &[&state]);
     moved.cluster.start_all();
     moved.refuses(Kind::Precommit, 5_000, OTHER_BLOCK);
     moved.signs(Kind::Precommit, 5_000, BLOCK);
@@ -204,9 +204,9 @@ fn whole_key_cluster_migrates_from_cometkms_at_the_highest_state() {
     ];
 
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
-    let shape =
+    let spec =
         ClusterSpec::file(3).key_file(old_signer.key_file.clone()).begin("--state-height", 4_999);
-    let mut moved = MigratedCluster::new(&old_signer, shape, "cometkms", &files);
+    let mut moved = MigratedCluster::new(&old_signer, spec, "cometkms", &files);
     assert_watermark(&moved.cluster, 5_002, 3, Some(last.signbytes()));
     moved.assert_continues_after(5_002);
 }
@@ -226,9 +226,9 @@ fn split_key_migrates_from_horcrux_at_the_highest_state() {
     ];
 
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
-    let shape =
+    let spec =
         ClusterSpec::new(2, 3).key_file(old_signer.key_file.clone()).begin("--state-height", 4_999);
-    let mut moved = MigratedCluster::new(&old_signer, shape, "horcrux", &files);
+    let mut moved = MigratedCluster::new(&old_signer, spec, "horcrux", &files);
     assert_watermark(&moved.cluster, 5_001, 3, Some(last.signbytes()));
     moved.assert_continues_after(5_001);
 }
@@ -237,11 +237,11 @@ fn split_key_migrates_from_horcrux_at_the_highest_state() {
 #[test]
 fn cutover_at_a_ceiling_lets_only_one_signer_sign_each_height() {
     let old_signer = OldSigner::new();
-    let shape =
+    let spec =
         ClusterSpec::file(1).key_file(old_signer.key_file.clone()).begin("--state-height", 4_999);
     let mut old = MigratedCluster::new(
         &old_signer,
-        shape,
+        spec,
         "tmkms",
         &[&old_signer.write("s.json", &tmkms(5_000, 2))],
     );
@@ -249,9 +249,9 @@ fn cutover_at_a_ceiling_lets_only_one_signer_sign_each_height() {
     old.cluster.start_all();
     old.signs(Kind::Precommit, 5_001, BLOCK);
 
-    let shape =
+    let spec =
         ClusterSpec::new(2, 3).key_file(old_signer.key_file.clone()).begin("--state-height", 5_001);
-    let mut new = Cluster::new(shape.validator_of_all(&old.asker.address()));
+    let mut new = Cluster::new(spec.validator_of_all(&old.asker.address()));
     new.start_all();
     old.refuses(Kind::Proposal, 5_002, BLOCK);
     assert_eq!(old.cluster.status(1)["not_ready"][0], "ceiling_reached");
@@ -278,9 +278,9 @@ fn chain_continues_through_migration_to_a_cosigner_and_back() {
     let key_file = node.take_key();
 
     let address = node.socket();
-    let shape = ClusterSpec::file(1).key_file(key_file.clone()).give_up_after("never");
+    let spec = ClusterSpec::file(1).key_file(key_file.clone()).give_up_after("never");
     let mut cluster =
-        Cluster::new(shape.begin("--state-file", state.display()).validator(1, &address));
+        Cluster::new(spec.begin("--state-file", state.display()).validator(1, &address));
     let before: Value = serde_json::from_slice(&fs::read(&state).unwrap()).unwrap();
     let taken = checked_state(&cluster, 1);
     assert_eq!(taken["watermark"]["height"].to_string(), before["height"].as_str().unwrap());

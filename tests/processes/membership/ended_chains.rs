@@ -209,7 +209,7 @@ fn reshared_key_cannot_be_dropped_and_added_again() {
 #[test]
 fn removed_chain_stays_handed_over_on_a_cosigner_given_its_first_share() {
     let (mut cluster, _asker) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
-    let is_out = |cluster: &Cluster, id| {
+    let is_handed_over = |cluster: &Cluster, id| {
         let shown = run_ok(cluster.home(id), &["state", "show"], "");
         let mut sections = shown.split("chain ").filter(|section| section.starts_with(ENDED));
         let settings = fs::read_to_string(cluster.home(id).join("cosigner.toml")).unwrap();
@@ -218,7 +218,7 @@ fn removed_chain_stays_handed_over_on_a_cosigner_given_its_first_share() {
 
     let (new, address) = admit(&mut cluster);
     all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]);
-    assert!(is_out(&cluster, new));
+    assert!(is_handed_over(&cluster, new));
 
     // Cosigner 3 loses its shares, like a replaced machine, and gets new ones.
     cluster.terminate(3);
@@ -229,7 +229,7 @@ fn removed_chain_stays_handed_over_on_a_cosigner_given_its_first_share() {
 
     let try_reshare = || reshare(&cluster, 1, &["--chain-id", ENDED]);
     wait::until(TIMEOUT, || format!("{:?}", try_reshare()), || try_reshare().is_ok());
-    assert!(is_out(&cluster, 3));
+    assert!(is_handed_over(&cluster, 3));
 }
 
 /// `state raise` reports that it has reactivated a chain that was removed from the settings.

@@ -86,7 +86,7 @@ impl Members {
     /// Waits until all cosigners follow the same leader, and the missing key is their only reason
     /// for not being ready.
     fn wait_only_key_missing(&self) {
-        let is_led = || {
+        let only_key_is_missing = || {
             let statuses: Option<Vec<Value>> = (0..3).map(|index| self.status(index)).collect();
             statuses.is_some_and(|all| {
                 let leader = &all[0]["leader_id"];
@@ -97,7 +97,7 @@ impl Members {
             })
         };
 
-        wait::until(TIMEOUT, || "a leader, and no reason but no_key".to_owned(), is_led);
+        wait::until(TIMEOUT, || "a leader, and no reason but no_key".to_owned(), only_key_is_missing);
     }
 
     fn wait_ready(&self, index: usize) {

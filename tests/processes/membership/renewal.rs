@@ -43,8 +43,8 @@ fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {
 #[test]
 fn cluster_keeps_signing_while_all_certificates_are_rotated() {
     let mut node = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator_of_all(&node.address());
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cosigner::types::{Cluster as List, PublicKey};
+use cosigner::types::{Cluster as MemberList, PublicKey};
 
 use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::cosigner;
@@ -26,12 +26,12 @@ fn slowest<'v>(votes: impl IntoIterator<Item = &'v Vote>) -> Duration {
 }
 
 /// Asserts that all cosigners have the same member list, and returns it.
-fn member_list(cluster: &Cluster) -> List {
+fn member_list(cluster: &Cluster) -> MemberList {
     let lists = cluster.ids().into_iter().map(|id| {
         let path = cluster.home(id).join("cluster.toml");
         cosigner::config::parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap()
     });
-    let mut lists: Vec<List> = lists.collect();
+    let mut lists: Vec<MemberList> = lists.collect();
     let first = lists.remove(0);
     assert!(lists.iter().all(|list| *list == first), "{first:?}, {lists:?}");
     first
@@ -45,8 +45,8 @@ fn generation(cluster: &Cluster) -> u32 {
 #[test]
 fn cluster_signs_during_reshare_and_refuses_previous_shares() {
     let mut node = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator_of_all(&node.address());
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();
@@ -160,8 +160,8 @@ fn dkg_key_signs_before_and_after_a_reshare() {
 #[test]
 fn reshare_interrupted_by_a_kill_completes_when_repeated() {
     let mut node = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator_of_all(&node.address());
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
 
@@ -270,8 +270,8 @@ fn replacement_in_a_3_of_4_cluster_needs_all_three_peers() {
 #[test]
 fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     let mut node = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator_of_all(&node.address());
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_all_linked();
@@ -320,8 +320,8 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     assert!(shown.contains(&format!("former, refused now: {pin}")), "{shown}");
 
     cluster.terminate(3);
-    let back = cluster.start_command(3, &lost);
-    cluster.start_by(3, back);
+    let start_lost_home = cluster.start_command(3, &lost);
+    cluster.start_by(3, start_lost_home);
     let is_known = || cluster.log(1).contains("is the former certificate of member 3");
     wait::until(TIMEOUT, || cluster.log(1), is_known);
     assert!(cluster.fenced(3).is_some());

@@ -39,9 +39,9 @@ fn command_in(text: &str, words: &str) -> Vec<String> {
 
 impl Scenario {
     /// Creates the cluster without starting it.
-    fn new(shape: ClusterSpec) -> Self {
+    fn new(spec: ClusterSpec) -> Self {
         let mut asker = MockNode::listen();
-        let cluster = Cluster::new(shape.validator_of_all(&asker.address()));
+        let cluster = Cluster::new(spec.validator_of_all(&asker.address()));
         asker.verify_with(cluster.public_key());
         Self { cluster, asker, height: 0 }
     }
@@ -189,11 +189,11 @@ fn offline_cosigners_and_remaining_redundancy_are_reported() {
 /// A cluster without redundancy and a standalone signer both count as healthy.
 #[test]
 fn cluster_without_redundancy_and_standalone_signer_are_healthy() {
-    for (shape, fact) in [
+    for (spec, fact) in [
         (ClusterSpec::new(2, 2), "no redundancy left"),
         (ClusterSpec::file(1), "standalone signer"),
     ] {
-        let scenario = Scenario::new(shape).started();
+        let scenario = Scenario::new(spec).started();
         assert!(get(&scenario.cluster, 1, "/").contains(fact));
     }
 }
@@ -367,7 +367,7 @@ fn findings_name_the_chain_that_a_cosigner_lacks_or_whose_node_is_offline() {
         });
     }
 
-    let _back = MockNode::listen_on(&address);
+    let _restarted_node = MockNode::listen_on(&address);
     scenario.assert_healthy();
 }
 

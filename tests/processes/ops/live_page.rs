@@ -49,10 +49,10 @@ struct VotingNode {
 
 impl VotingNode {
     fn start(mut asker: MockNode) -> Self {
-        let ends = Arc::<AtomicBool>::default();
-        let skips = Arc::<AtomicBool>::default();
-        let stop_flag = Arc::clone(&ends);
-        let skip_flag = Arc::clone(&skips);
+        let should_stop = Arc::<AtomicBool>::default();
+        let should_skip = Arc::<AtomicBool>::default();
+        let stop_flag = Arc::clone(&should_stop);
+        let skip_flag = Arc::clone(&should_skip);
 
         let votes = move || {
             for height in (1..).take_while(|_| !stop_flag.load(Ordering::Relaxed)) {
@@ -67,7 +67,7 @@ impl VotingNode {
             }
         };
 
-        Self { should_stop: ends, should_skip: skips, thread: thread::spawn(votes) }
+        Self { should_stop, should_skip, thread: thread::spawn(votes) }
     }
 
     fn stop(self) {
@@ -82,8 +82,8 @@ impl VotingNode {
 fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
     let mut asker = MockNode::listen();
     let mut wrong = MockNode::listen_for(MARKUP);
-    let shape = ClusterSpec::new(2, 3).validator(2, asker.address()).validator(2, wrong.address());
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).validator(2, asker.address()).validator(2, wrong.address());
+    let mut cluster = Cluster::new(spec);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
 
@@ -132,8 +132,8 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
 
     cluster.kill(3);
     let address = cluster.status(1)["members"][2]["address"].as_str().unwrap().to_owned();
-    let away = format!("Cosigner 3 at {address} is offline or unreachable");
-    browser.wait_shown(&["Signing, with warnings", &away, "Start it", "2 of 3 cosigners"]);
+    let offline_warning = format!("Cosigner 3 at {address} is offline or unreachable");
+    browser.wait_shown(&["Signing, with warnings", &offline_warning, "Start it", "2 of 3 cosigners"]);
     browser.screenshot("member-killed");
     browser.emulate_screen(360, true);
     assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));

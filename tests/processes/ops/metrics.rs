@@ -181,8 +181,8 @@ fn metrics_reference_matches_the_exported_metrics() {
 fn standalone_signer_counters_match_the_requests_of_its_node() {
     let mut asker = MockNode::listen();
     let odd = "unix:///nowhere/a\"b\\c";
-    let shape = ClusterSpec::file(1).validator(1, asker.address()).validator(1, odd);
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::file(1).validator(1, asker.address()).validator(1, odd);
+    let mut cluster = Cluster::new(spec);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
 
@@ -257,8 +257,8 @@ fn standalone_signer_counters_match_the_requests_of_its_node() {
 #[test]
 fn cluster_metrics_report_peers_and_signing_phase_durations() {
     let mut asker = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator_of_all(&asker.address());
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&asker.address());
+    let mut cluster = Cluster::new(spec);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
     let leader = cluster.wait_leader();

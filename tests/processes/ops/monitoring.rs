@@ -195,8 +195,8 @@ struct FaultyNode {
 
 impl FaultyNode {
     fn start(mut asker: MockNode) -> Self {
-        let ends = Arc::new(AtomicBool::new(false));
-        let stop_flag = Arc::clone(&ends);
+        let should_stop = Arc::new(AtomicBool::new(false));
+        let stop_flag = Arc::clone(&should_stop);
 
         let votes = move || {
             for height in (1..).step_by(10).take_while(|_| !stop_flag.load(Ordering::Relaxed)) {
@@ -210,7 +210,7 @@ impl FaultyNode {
             }
         };
 
-        Self { should_stop: ends, thread: Some(thread::spawn(votes)) }
+        Self { should_stop, thread: Some(thread::spawn(votes)) }
     }
 }
 
@@ -243,11 +243,11 @@ fn each_alert_fires_on_its_fault() {
     let mut asker = MockNode::listen();
     let mut raw = MockNode::listen();
     let offline = format!("tcp://127.0.0.1:{}", ports::free());
-    let shape =
+    let spec =
         ClusterSpec::new(2, 3).validator_of_all(&asker.address()).validator_of_all(&offline);
     // Only cosigner 1 allows raw bytes, so it asks its peers for something that they forbid.
-    let shape = shape.raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
-    let mut cluster = Cluster::new(shape);
+    let spec = spec.raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
+    let mut cluster = Cluster::new(spec);
     asker.verify_with(cluster.public_key());
 
     let mesh = Mesh::between(&cluster, Duration::ZERO);

@@ -20,11 +20,11 @@ fn chain_resumes_unattended_after_cosigner_quorum_outages() {
     Comet::join(&nodes);
 
     let address = format!("tcp://127.0.0.1:{}", ports::free());
-    let shape = ClusterSpec::new(2, 3)
+    let spec = ClusterSpec::new(2, 3)
         .key_file(nodes[0].take_key())
         .validator_of_all(&address)
         .give_up_after("never");
-    let mut cluster = Cluster::new(shape);
+    let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
     nodes[0].start(&Signer::Remote(address));

@@ -25,7 +25,7 @@ fn setting(name: &str, default_value: &str) -> String {
     env::var(name).unwrap_or_else(|_| default_value.to_owned())
 }
 
-fn makes_blocks(shape: ClusterSpec) {
+fn makes_blocks(spec: ClusterSpec) {
     let extensions = has_extensions() && setting("COSIGNER_NODE_EXTENSIONS", "on") == "on";
     let transport = setting("COSIGNER_NODE_TRANSPORT", "tcp");
     let mut node = Comet::init(extensions);
@@ -38,16 +38,16 @@ fn makes_blocks(shape: ClusterSpec) {
     };
 
     let key_file = node.take_key();
-    let mut shape = shape
+    let mut spec = spec
         .algorithm(key::public_of(&key_file).algorithm())
         .key_file(key_file)
         .give_up_after("never");
-    shape = shape.validator_of_all(&address);
+    spec = spec.validator_of_all(&address);
     if is_v2() && extensions {
-        shape = shape.chain_setting("privval_version", "v2");
-        shape = shape.chain_setting("non_rp_extensions", true);
+        spec = spec.chain_setting("privval_version", "v2");
+        spec = spec.chain_setting("non_rp_extensions", true);
     }
-    let mut cluster = Cluster::new(shape);
+    let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
     let listen_address = match transport.as_str() {
@@ -92,11 +92,11 @@ fn run_with_faults(nodes: &mut [Comet]) -> (Cluster, FailoverStats) {
     node.start(&Signer::Remote(address));
     others.iter_mut().for_each(|other| other.start(&Signer::Own));
 
-    let mut story = FailoverStats::default();
+    let mut stats = FailoverStats::default();
     for round in 1..=4 {
         node.wait_height(25 * round, BLOCKS_TIMEOUT);
         let leader = cluster.wait_leader();
-        kill_and_restart(&mut cluster, node, leader, &mut story);
+        kill_and_restart(&mut cluster, node, leader, &mut stats);
         cluster.wait_all_linked();
         reshare(&cluster, leader, &[]).unwrap();
     }
@@ -104,7 +104,7 @@ fn run_with_faults(nodes: &mut [Comet]) -> (Cluster, FailoverStats) {
     node.wait_blocks(5, BLOCKS_TIMEOUT);
     nodes.iter_mut().for_each(Comet::assert_healthy);
     cluster.assert_running();
-    (cluster, story)
+    (cluster, stats)
 }
 
 #[test]
@@ -112,8 +112,8 @@ fn run_with_faults(nodes: &mut [Comet]) -> (Cluster, FailoverStats) {
 fn shares_make_blocks_during_leader_failures_and_reshares() {
     let mut nodes =
         [Comet::init(has_extensions() && setting("COSIGNER_NODE_EXTENSIONS", "on") == "on")];
-    let (_cluster, story) = run_with_faults(&mut nodes);
-    check_every_commit(&nodes[0], &story);
+    let (_cluster, stats) = run_with_faults(&mut nodes);
+    check_every_commit(&nodes[0], &stats);
 }
 
 #[test]
@@ -122,16 +122,16 @@ fn shares_make_blocks_as_one_of_four_validators() {
     let mut nodes = [false; 4].map(Comet::init);
     Comet::join(&nodes);
     nodes.iter().for_each(|node| node.set_timeout_commit("700ms"));
-    let (cluster, story) = run_with_faults(&mut nodes);
+    let (cluster, stats) = run_with_faults(&mut nodes);
 
     let last = nodes[1].height() - 1;
     let missed = nodes[1].missed(&cluster.public_key(), last);
     println!(
         "{}: {last} blocks, missed {missed:?}, connection holder killed {} times",
         nodes[0].version(),
-        story.holders_killed
+        stats.holders_killed
     );
     // The other validators continue while the node finds another cosigner, and may also start the
     // chain without it.
-    assert!(missed.len() <= 3 + 5 * story.holders_killed);
+    assert!(missed.len() <= 3 + 5 * stats.holders_killed);
 }

@@ -46,8 +46,8 @@ fn makes_blocks_standalone(node: &mut Comet, cluster: &mut Cluster) {
 #[ignore = "needs Go; step: nodes"]
 fn standalone_key_file_makes_blocks_over_noise() {
     let mut node = Comet::init_of(VERSION, false);
-    let shape = ClusterSpec::file(1).key_file(node.take_key()).give_up_after("never");
-    makes_blocks_standalone(&mut node, &mut Cluster::new(shape));
+    let spec = ClusterSpec::file(1).key_file(node.take_key()).give_up_after("never");
+    makes_blocks_standalone(&mut node, &mut Cluster::new(spec));
 }
 
 #[test]
@@ -56,8 +56,8 @@ fn noise_accepts_secp256k1_identities_on_both_sides() {
     let mut node = Comet::init_of(VERSION, true);
     node.set_node_key(&secp256k1(1));
     assert!(node.peer_id().starts_with("16Uiu2"), "{}", node.peer_id());
-    let shape = ClusterSpec::file(1).key_file(node.take_key()).give_up_after("never");
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::file(1).key_file(node.take_key()).give_up_after("never");
+    let mut cluster = Cluster::new(spec);
     fs::write(cluster.home(1).join("identity.json"), secp256k1(2)).unwrap();
     assert!(cluster.peer_id(1).starts_with("16Uiu2"), "{}", cluster.peer_id(1));
     makes_blocks_standalone(&mut node, &mut cluster);
@@ -68,24 +68,24 @@ fn noise_accepts_secp256k1_identities_on_both_sides() {
 #[ignore = "needs Go and a minute; step: nodes"]
 fn cosigners_sharing_a_noise_identity_take_over_the_connection() {
     let mut node = Comet::init_of(VERSION, true);
-    let shape = ClusterSpec::new(2, 3).key_file(node.take_key()).give_up_after("never");
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).key_file(node.take_key()).give_up_after("never");
+    let mut cluster = Cluster::new(spec);
     let listen_address = pin_each_other(&node, &cluster, &cluster.peer_id(1));
     cluster.start_all();
     cluster.wait_leader();
     node.start(&listen_address);
     node.wait_height(BLOCKS, TIMEOUT);
 
-    let mut story = FailoverStats::default();
+    let mut stats = FailoverStats::default();
     for _ in 0..3 {
         let holder = wait_holder(&cluster);
-        kill_and_restart(&mut cluster, &mut node, holder, &mut story);
+        kill_and_restart(&mut cluster, &mut node, holder, &mut stats);
         assert_ne!(wait_holder(&cluster), holder, "the next in the backlog has taken over");
     }
-    assert_eq!(story.holders_killed, 3);
+    assert_eq!(stats.holders_killed, 3);
 
     node.assert_healthy();
-    check_every_commit(&node, &story);
+    check_every_commit(&node, &stats);
     cluster.assert_running();
     for id in cluster.ids() {
         cluster.terminate(id);

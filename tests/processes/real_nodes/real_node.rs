@@ -31,36 +31,36 @@ fn hang_a_bystander(cluster: &mut Cluster, node: &mut Comet) {
 fn makes_blocks_while_members_die(vote_extensions: bool, address: Option<String>) {
     let mut node = Comet::init(vote_extensions);
     let address = address.unwrap_or_else(|| node.socket());
-    let shape = ClusterSpec::new(2, 3)
+    let spec = ClusterSpec::new(2, 3)
         .key_file(node.take_key())
         .validator_of_all(&address)
         .give_up_after("never");
-    let mut cluster = Cluster::new(shape);
+    let mut cluster = Cluster::new(spec);
 
     cluster.start_all();
     node.start(&Signer::Remote(address));
     node.wait_height(100, TIMEOUT);
 
-    let mut story = FailoverStats::default();
+    let mut stats = FailoverStats::default();
     let mut killed = Vec::new();
     for _ in 0..10 {
         let leader = cluster.wait_leader();
         killed.push(leader);
-        kill_and_restart(&mut cluster, &mut node, leader, &mut story);
+        kill_and_restart(&mut cluster, &mut node, leader, &mut stats);
     }
     for id in cluster.ids() {
         if !killed.contains(&id) {
-            kill_and_restart(&mut cluster, &mut node, id, &mut story);
+            kill_and_restart(&mut cluster, &mut node, id, &mut stats);
         }
     }
 
     hang_a_bystander(&mut cluster, &mut node);
     let holder = wait_holder(&cluster);
-    kill_and_restart(&mut cluster, &mut node, holder, &mut story);
-    assert!(story.holders_killed >= 1);
+    kill_and_restart(&mut cluster, &mut node, holder, &mut stats);
+    assert!(stats.holders_killed >= 1);
 
     node.assert_healthy();
-    check_every_commit(&node, &story);
+    check_every_commit(&node, &stats);
     cluster.assert_running();
     for id in cluster.ids() {
         cluster.terminate(id);
@@ -116,7 +116,7 @@ fn dkg_key_makes_blocks_through_reshares_and_membership_changes() {
     node.set_validator(key);
     node.start(&Signer::Remote(address.clone()));
 
-    let mut story = FailoverStats::default();
+    let mut stats = FailoverStats::default();
     for round in 1..=25 {
         node.wait_height(20 * round, TIMEOUT);
         if round == 10 {
@@ -129,13 +129,13 @@ fn dkg_key_makes_blocks_through_reshares_and_membership_changes() {
         let lead = 1 + usize::try_from(round).unwrap() % 3;
         run(&cluster, lead, &["reshare"]);
         if round % 5 == 0 {
-            kill_and_restart(&mut cluster, &mut node, lead, &mut story);
+            kill_and_restart(&mut cluster, &mut node, lead, &mut stats);
         }
     }
 
     node.wait_height(500, TIMEOUT);
     node.assert_healthy();
-    check_every_commit(&node, &story);
+    check_every_commit(&node, &stats);
 }
 
 /// The other tests rely on this control: the harness reports a healthy chain as healthy.

@@ -26,10 +26,10 @@ const BLOCKS: i64 = 100;
 const KILLS: usize = 10;
 
 /// Runs a chain with a standalone signer, and checks that each block is signed in its first round.
-fn makes_blocks(mut node: Comet, shape: ClusterSpec, address: &str) {
+fn makes_blocks(mut node: Comet, spec: ClusterSpec, address: &str) {
     // This is the chain's only validator, so a refused vote would halt the chain permanently.
-    let shape = shape.validator(1, address).give_up_after("never");
-    let mut cluster = Cluster::new(shape);
+    let spec = spec.validator(1, address).give_up_after("never");
+    let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
     node.start(&Signer::Remote(address.to_owned()));
@@ -48,8 +48,8 @@ fn free_tcp_address() -> String {
 #[ignore = "needs Go; step: nodes"]
 fn standalone_key_file_makes_blocks() {
     let node = Comet::init(false);
-    let shape = ClusterSpec::file(1).key_file(node.take_key());
-    makes_blocks(node, shape, &free_tcp_address());
+    let spec = ClusterSpec::file(1).key_file(node.take_key());
+    makes_blocks(node, spec, &free_tcp_address());
 }
 
 /// Covers the algorithms other than Ed25519 that the node's release supports.
@@ -99,24 +99,24 @@ fn standalone_aws_kms_makes_blocks_with_vote_extensions() {
 fn whole_key_cluster_makes_blocks_while_leaders_die() {
     let mut node = Comet::init(true);
     let address = free_tcp_address();
-    let shape = ClusterSpec::file(3)
+    let spec = ClusterSpec::file(3)
         .key_file(node.take_key())
         .validator_of_all(&address)
         .give_up_after("never");
-    let mut cluster = Cluster::new(shape);
+    let mut cluster = Cluster::new(spec);
 
     cluster.start_all();
     node.start(&Signer::Remote(address));
     node.wait_height(BLOCKS, BLOCKS_TIMEOUT);
 
-    let mut story = FailoverStats::default();
+    let mut stats = FailoverStats::default();
     for _ in 0..KILLS {
         let leader = cluster.wait_leader();
-        kill_and_restart(&mut cluster, &mut node, leader, &mut story);
+        kill_and_restart(&mut cluster, &mut node, leader, &mut stats);
     }
 
     node.assert_healthy();
-    check_every_commit(&node, &story);
+    check_every_commit(&node, &stats);
     cluster.assert_running();
     for id in cluster.ids() {
         cluster.terminate(id);

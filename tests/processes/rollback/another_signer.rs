@@ -32,10 +32,10 @@ use cosigner::types::{ChainId, Height, KeyId, MemberId, PublicKey, UnixMillis};
 use cosigner::watermark::{self, Record, WatermarkFile};
 
 /// Starts a cluster in which all cosigners dial one mock node.
-fn start_cluster(shape: ClusterSpec) -> (Cluster, MockNode) {
+fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
     let mut asker = MockNode::listen();
-    let shape = shape.validator_of_all(&asker.address()).log_level(gave::LOG_LEVEL);
-    let mut cluster = Cluster::new(shape.give_up_after("never"));
+    let spec = spec.validator_of_all(&asker.address()).log_level(gave::LOG_LEVEL);
+    let mut cluster = Cluster::new(spec.give_up_after("never"));
     asker.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();
@@ -544,7 +544,9 @@ fn rolled_back_disk_is_refused_across_environments_and_reboots_until_raised() {
     let start_in = |cluster: &mut Cluster, unit: Option<&Path>, login: &Path| {
         let mut start = cluster.start_command(1, &home);
         start.env("XDG_RUNTIME_DIR", login);
-        unit.map(|unit| start.env("RUNTIME_DIRECTORY", unit));
+        if let Some(unit) = unit {
+            start.env("RUNTIME_DIRECTORY", unit);
+        }
         cluster.start_by(1, start);
     };
 
@@ -789,8 +791,8 @@ fn only_chain_of_a_standalone_signer_must_be_raised_when_added_back() {
 /// would have told the operator that another signer may start.
 #[test]
 fn disk_is_invalidated_before_a_removed_chain_is_marked_as_handed_over() {
-    for shape in [ClusterSpec::file(1), ClusterSpec::new(2, 3)] {
-        let (mut cluster, mut asker) = start_cluster(shape);
+    for spec in [ClusterSpec::file(1), ClusterSpec::new(2, 3)] {
+        let (mut cluster, mut asker) = start_cluster(spec);
         assert_signs(&mut asker, 3, 1);
         let is_standalone = stop_all(&mut cluster).len() == 1;
 
@@ -1395,8 +1397,8 @@ fn key_state_and_ceiling(cluster: &Cluster, id: usize) -> (String, Option<i64>) 
 /// cosigner 1 has a node.
 fn cluster_with_limit_lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, MockNode) {
     let mut asker = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator(1, asker.address()).log_level(gave::LOG_LEVEL);
-    let mut cluster = Cluster::new(shape.give_up_after("never"));
+    let spec = ClusterSpec::new(2, 3).validator(1, asker.address()).log_level(gave::LOG_LEVEL);
+    let mut cluster = Cluster::new(spec.give_up_after("never"));
     asker.verify_with(cluster.public_key());
     cluster.start_all();
     assert_signs(&mut asker, 10, 1);

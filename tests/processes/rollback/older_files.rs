@@ -37,12 +37,12 @@ fn rows() -> Vec<Row> {
 }
 
 /// Stops the cosigner and restores `files`. Returns the message that the manual predicts.
-fn put_back(cluster: &mut Cluster, from: &Path, older_than: &str, files: &[&str]) -> String {
+fn restore(cluster: &mut Cluster, from: &Path, older_than: &str, files: &[&str]) -> String {
     cluster.terminate(RESTORED);
-    put_back_stopped(cluster, from, older_than, files)
+    restore_stopped(cluster, from, older_than, files)
 }
 
-fn put_back_stopped(cluster: &Cluster, from: &Path, older_than: &str, files: &[&str]) -> String {
+fn restore_stopped(cluster: &Cluster, from: &Path, older_than: &str, files: &[&str]) -> String {
     let row = rows().into_iter().find(|(older, all, _)| older == older_than && all == files);
     let (_, _, message) = row.unwrap_or_else(|| panic!("the page has no row for {files:?}"));
     copy(from, cluster.home(RESTORED), files);
@@ -97,17 +97,17 @@ fn files_from_before_a_join_produce_documented_errors_and_remedies() {
     let (new, address) = admit(&mut cluster);
     let join_request = join_request_of(&cluster, &address);
 
-    let said = put_back(&mut cluster, &before, JOINED, &["cluster.toml"]);
-    assert!(refused_start(&mut cluster).contains(&said));
+    let expected = restore(&mut cluster, &before, JOINED, &["cluster.toml"]);
+    assert!(refused_start(&mut cluster).contains(&expected));
     copy(cluster.home(2), cluster.home(RESTORED), &["cluster.toml"]);
     cluster.start(RESTORED);
     wait_linked(&cluster, RESTORED, new);
 
-    let said = put_back(&mut cluster, &before, JOINED, &["keys"]);
-    assert!(refused_start(&mut cluster).contains(&said));
+    let expected = restore(&mut cluster, &before, JOINED, &["keys"]);
+    assert!(refused_start(&mut cluster).contains(&expected));
 
-    let said = put_back_stopped(&cluster, &before, JOINED, &["keys", "cluster.toml"]);
-    start_and_wait_for_log(&mut cluster, RESTORED, &said);
+    let expected = restore_stopped(&cluster, &before, JOINED, &["keys", "cluster.toml"]);
+    start_and_wait_for_log(&mut cluster, RESTORED, &expected);
     assert!(cluster.log(RESTORED).contains("on cosigner 1, run `cosigner member add`"));
     run_ok(cluster.home(RESTORED), &["member", "add", &join_request], "");
     wait_linked(&cluster, RESTORED, new);
@@ -124,14 +124,14 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     let before = backup(&mut cluster, "before");
     reshare(&cluster, 2, &[]).unwrap();
 
-    let said = put_back(&mut cluster, &before, SHARES, &["keys"]);
-    assert!(refused_start(&mut cluster).contains(&said));
+    let expected = restore(&mut cluster, &before, SHARES, &["keys"]);
+    assert!(refused_start(&mut cluster).contains(&expected));
 
-    let said = put_back_stopped(&cluster, &before, SHARES, &["keys", "cluster.toml"]);
+    let expected = restore_stopped(&cluster, &before, SHARES, &["keys", "cluster.toml"]);
     cluster.start(RESTORED);
     cluster.wait_all_linked();
     let refused = reshare(&cluster, RESTORED, &[]).unwrap_err();
-    assert!(refused.contains(&said), "{refused}");
+    assert!(refused.contains(&expected), "{refused}");
     reshare(&cluster, 2, &[]).unwrap();
     reshare(&cluster, RESTORED, &[]).unwrap();
 
@@ -140,16 +140,16 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     let renewed = backup(&mut cluster, "renewed");
     renew(&mut cluster, RESTORED);
     let own = "a renewal of this member's certificate";
-    let said = put_back(&mut cluster, &renewed, own, &["certificate.key"]);
-    start_and_wait_for_log(&mut cluster, 2, &format!("{said} 1"));
+    let expected = restore(&mut cluster, &renewed, own, &["certificate.key"]);
+    start_and_wait_for_log(&mut cluster, 2, &format!("{expected} 1"));
     renew(&mut cluster, RESTORED);
 
     // A file from before the rotation of a peer's certificate.
     let before = backup(&mut cluster, "before-another");
     renew(&mut cluster, 2);
     let another = "a renewal of another member's certificate";
-    let said = put_back(&mut cluster, &before, another, &["certificates.toml"]);
-    start_and_wait_for_log(&mut cluster, RESTORED, &said);
+    let expected = restore(&mut cluster, &before, another, &["certificates.toml"]);
+    start_and_wait_for_log(&mut cluster, RESTORED, &expected);
     let shown = run_ok(cluster.home(3), &["certificate", "show"], "");
     let certificate = shown.lines().find_map(|line| line.strip_prefix("member 2  ")).unwrap();
     run_ok(cluster.home(RESTORED), &["certificate", "accept", "2", certificate], "");
@@ -219,10 +219,10 @@ fn other_pairs_of_stale_files_need_only_the_remedy_for_each_file() {
 }
 
 /// The manual's table has as many rows as this file has cases. The count searches the source for
-/// calls of `put_back` or `put_back_stopped` whose result is bound to `said`, so keep these names.
+/// calls of `restore` or `restore_stopped` whose result is bound to `expected`. Keep these names.
 #[test]
 fn stale_files_table_has_as_many_rows_as_test_cases() {
     let source = include_str!("older_files.rs");
-    let tried = source.matches(&["said =", " put_back"].concat()).count();
+    let tried = source.matches(&["expected =", " restore"].concat()).count();
     assert_eq!(rows().len(), tried);
 }

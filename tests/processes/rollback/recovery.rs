@@ -30,25 +30,25 @@ struct Scenario {
 }
 
 impl Scenario {
-    fn new(shape: ClusterSpec) -> Self {
-        let mut askers: Vec<MockNode> = (0..shape.members).map(|_| MockNode::listen()).collect();
-        let shape = askers
+    fn new(spec: ClusterSpec) -> Self {
+        let mut askers: Vec<MockNode> = (0..spec.members).map(|_| MockNode::listen()).collect();
+        let spec = askers
             .iter()
             .enumerate()
-            .fold(shape.log_level(gave::LOG_LEVEL), |shape, (index, asker)| {
-                shape.validator(index + 1, asker.address())
+            .fold(spec.log_level(gave::LOG_LEVEL), |spec, (index, asker)| {
+                spec.validator(index + 1, asker.address())
             });
 
         // These tests provoke refusals, which must not affect later votes.
-        let cluster = Cluster::new(shape.give_up_after("never"));
+        let cluster = Cluster::new(spec.give_up_after("never"));
         for asker in &mut askers {
             asker.verify_with(cluster.public_key());
         }
         Self { cluster, askers }
     }
 
-    fn started(shape: ClusterSpec) -> Self {
-        let mut scenario = Self::new(shape);
+    fn started(spec: ClusterSpec) -> Self {
+        let mut scenario = Self::new(spec);
         scenario.cluster.start_all();
         scenario.cluster.wait_leader();
         scenario.cluster.wait_all_linked();
@@ -77,10 +77,10 @@ impl Scenario {
 
     /// Checks the shares and approvals that the processes have logged for conflicts.
     fn assert_no_double_sign(&self, logs: &[String]) {
-        let given = gave::collect(logs);
-        assert!(!given.is_empty());
-        gave::assert_one_content_per_member(&given);
-        gave::assert_one_complete_content(&given, self.cluster.quorum());
+        let releases = gave::collect(logs);
+        assert!(!releases.is_empty());
+        gave::assert_one_content_per_member(&releases);
+        gave::assert_one_complete_content(&releases, self.cluster.quorum());
     }
 }
 
@@ -104,8 +104,8 @@ fn restart_without_a_reboot_needs_no_state_recovery() {
     assert!(!log.contains("to answer before signing"), "a restart has asked");
 }
 
-fn check_recovery_after_reboot(shape: ClusterSpec) {
-    let mut scenario = Scenario::started(shape);
+fn check_recovery_after_reboot(spec: ClusterSpec) {
+    let mut scenario = Scenario::started(spec);
     scenario.assert_signs(1, 1..=3);
 
     scenario.cluster.kill(1);
@@ -378,8 +378,8 @@ fn rebooted_cosigner_needs_three_peers_in_a_cluster_of_five() {
 
 /// Cosigners 1 and 2 sign while 3 is offline, and then 1 is rolled back. Without state recovery, 1
 /// and 3 would sign another block at the same heights.
-fn check_recovery_after_rollback(shape: ClusterSpec, rebooted: bool) {
-    let mut scenario = Scenario::started(shape);
+fn check_recovery_after_rollback(spec: ClusterSpec, rebooted: bool) {
+    let mut scenario = Scenario::started(spec);
     scenario.assert_signs(1, 1..=2);
     let old = disk::snapshot(&mut scenario.cluster, 1, "state", "old-state");
     scenario.cluster.kill(3);
@@ -527,8 +527,8 @@ fn start_clone(scenario: &mut Scenario, id: usize, same_machine: bool) -> Proces
 }
 
 /// Runs a cosigner and its copy at the same time. The earlier process must exit each time.
-fn check_only_one_copy_survives(shape: ClusterSpec) {
-    let mut scenario = Scenario::started(shape);
+fn check_only_one_copy_survives(spec: ClusterSpec) {
+    let mut scenario = Scenario::started(spec);
     scenario.assert_signs(1, 1..=3);
     let mut clone = start_clone(&mut scenario, 1, false);
     let log = |scenario: &Scenario| {
@@ -579,12 +579,12 @@ fn check_only_one_copy_survives(shape: ClusterSpec) {
     // and the copy counted as one member, no two contents reach the threshold.
     let mut logs = scenario.cluster.logs();
     logs.push(log(&scenario));
-    let mut given = gave::collect(&logs);
-    gave::assert_one_content_per_member(&given);
-    for clone_entry in given.iter_mut().filter(|gave| gave.member == logs.len()) {
+    let mut releases = gave::collect(&logs);
+    gave::assert_one_content_per_member(&releases);
+    for clone_entry in releases.iter_mut().filter(|release| release.member == logs.len()) {
         clone_entry.member = 1;
     }
-    gave::assert_one_complete_content(&given, scenario.cluster.quorum());
+    gave::assert_one_complete_content(&releases, scenario.cluster.quorum());
 }
 
 /// When a copy of a home starts on another machine, only one of the two processes keeps running.

@@ -13,10 +13,10 @@ use crate::support::{disk, gave, wait};
 const BLOCK: [u8; 32] = [1; 32];
 
 /// Starts a cluster in which only cosigner 1 has a node.
-fn start_cluster(shape: ClusterSpec) -> (Cluster, MockNode) {
+fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
     let mut asker = MockNode::listen();
-    let shape = shape.validator(1, asker.address()).log_level(gave::LOG_LEVEL);
-    let mut cluster = Cluster::new(shape.give_up_after("never"));
+    let spec = spec.validator(1, asker.address()).log_level(gave::LOG_LEVEL);
+    let mut cluster = Cluster::new(spec.give_up_after("never"));
     asker.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();
@@ -100,13 +100,13 @@ fn check_full_recovery(mut cluster: Cluster, mut asker: MockNode) {
     assert_eq!(cluster.fenced(3), None);
     cluster.wait_all_ready();
 
-    let given = gave::collect(&cluster.logs());
-    gave::assert_one_content_per_member(&given);
-    gave::assert_one_complete_content(&given, cluster.quorum());
+    let releases = gave::collect(&cluster.logs());
+    gave::assert_one_content_per_member(&releases);
+    gave::assert_one_complete_content(&releases, cluster.quorum());
 }
 
-fn check_rejoin(shape: ClusterSpec) {
-    let (mut cluster, mut asker) = start_cluster(shape);
+fn check_rejoin(spec: ClusterSpec) {
+    let (mut cluster, mut asker) = start_cluster(spec);
     assert_signs(&mut asker, 1..=5);
     let message = refused_command(&cluster, 3, &["state", "rejoin"]);
     assert!(message.contains("the state already exists"), "{message}");

@@ -136,16 +136,16 @@ fn check_outcomes(endings: &BTreeMap<(i64, Kind), Vec<(u8, SignOutcome)>>) -> Ve
 /// Injects faults while the nodes send requests, and returns their number.
 type InjectFaults = fn(&mut Cluster, &mut Rng, &Barrier) -> usize;
 
-fn never_signs_two_blocks(shape: ClusterSpec, inject_faults: InjectFaults) {
+fn never_signs_two_blocks(spec: ClusterSpec, inject_faults: InjectFaults) {
     let mut rng = Rng::from_environment();
     let askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
-    let shape = askers
+    let spec = askers
         .iter()
         .enumerate()
-        .fold(shape.log_level(gave::LOG_LEVEL), |shape, (index, asker)| {
-            shape.validator(index + 1, asker.address())
+        .fold(spec.log_level(gave::LOG_LEVEL), |spec, (index, asker)| {
+            spec.validator(index + 1, asker.address())
         });
-    let mut cluster = Cluster::new(shape);
+    let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
     let endings: Arc<OutcomesByStep> = Arc::default();

@@ -101,14 +101,14 @@ fn fail_over(
     longest_gap
 }
 
-fn assert_failovers_within(shape: ClusterSpec, failure: LeaderFailure, limit: Duration) {
+fn assert_failovers_within(spec: ClusterSpec, failure: LeaderFailure, limit: Duration) {
     let mut rng = Rng::from_environment();
     let mut askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
-    let shape = askers
+    let spec = askers
         .iter()
         .enumerate()
-        .fold(shape, |shape, (index, asker)| shape.validator(index + 1, asker.address()));
-    let mut cluster = Cluster::new(shape);
+        .fold(spec, |spec, (index, asker)| spec.validator(index + 1, asker.address()));
+    let mut cluster = Cluster::new(spec);
     cluster.start_all();
     for asker in &mut askers {
         asker.verify_with(cluster.public_key());

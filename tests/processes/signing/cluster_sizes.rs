@@ -24,8 +24,8 @@ fn assert_signs_down_to_threshold(threshold: usize, members: usize) {
     let mut rng = Rng::from_environment();
     let mut asker = MockNode::listen();
     // Every cosigner dials the node, so that any survivor can take over the connection.
-    let shape = ClusterSpec::new(threshold, members).validator_of_all(&asker.address());
-    let mut cluster = Cluster::new(shape.give_up_after("never"));
+    let spec = ClusterSpec::new(threshold, members).validator_of_all(&asker.address());
+    let mut cluster = Cluster::new(spec.give_up_after("never"));
     asker.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();

@@ -19,13 +19,13 @@ fn fast_askers(directory: &Path, members: usize) -> Vec<MockNode> {
 }
 
 /// Starts a cluster in which each cosigner has its own node.
-fn cluster(shape: ClusterSpec, mut askers: Vec<MockNode>) -> (Cluster, Vec<MockNode>) {
+fn cluster(spec: ClusterSpec, mut askers: Vec<MockNode>) -> (Cluster, Vec<MockNode>) {
     let addresses: Vec<String> = askers.iter().map(MockNode::address).collect();
-    let shape = addresses
+    let spec = addresses
         .iter()
         .zip(1..)
-        .fold(shape, |shape, (address, id)| shape.validator(id, address.as_str()));
-    let mut cluster = Cluster::new(shape.give_up_after("never"));
+        .fold(spec, |spec, (address, id)| spec.validator(id, address.as_str()));
+    let mut cluster = Cluster::new(spec.give_up_after("never"));
     askers.iter_mut().for_each(|asker| asker.verify_with(cluster.public_key()));
     cluster.start_all();
     (cluster, askers)

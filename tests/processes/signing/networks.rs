@@ -59,14 +59,14 @@ impl Recording {
     }
 
     /// Starts cosigners with the settings that set-up writes, and a node that all of them dial.
-    fn start(&self, shape: ClusterSpec) -> (Cluster, MockNode) {
+    fn start(&self, spec: ClusterSpec) -> (Cluster, MockNode) {
         let mut node = MockNode::listen_for(self.chain);
-        let shape = shape
+        let spec = spec
             .chain(self.chain)
             .algorithm(self.algorithm)
             .key_file(self.directory.path().join("key.json"))
             .validator_of_all(&node.address());
-        let mut cluster = Cluster::new(shape);
+        let mut cluster = Cluster::new(spec);
 
         node.verify_with(cluster.public_key());
         if self.chain == BERACHAIN {
@@ -119,14 +119,14 @@ fn replace_setting(cluster: &Cluster, id: usize, from: &str, to: &str) {
 fn replies_with_deterministic_signatures_equal_the_recorded_ones() {
     let berachain = Recording::berachain();
     let celestia = Recording::celestia();
-    for (recording, shape) in [
+    for (recording, spec) in [
         (&berachain, ClusterSpec::new(2, 3)),
         (&berachain, ClusterSpec::file(3)),
         (&berachain, ClusterSpec::file(1)),
         (&celestia, ClusterSpec::file(3)),
         (&celestia, ClusterSpec::file(1)),
     ] {
-        let (cluster, mut node) = recording.start(shape);
+        let (cluster, mut node) = recording.start(spec);
         for exchange in recording.exchanges() {
             // The second request is a repeat, as after a restart of the node.
             for _ in 0..2 {
@@ -168,8 +168,8 @@ fn berachain_state_files_are_imported_and_their_last_vote_is_repeated() {
     let path = recording.directory.path().join("state.json");
     for (name, state) in recording.data["priv_validator_state_after"].as_object().unwrap() {
         fs::write(&path, state.to_string()).unwrap();
-        let shape = ClusterSpec::file(1).begin("--state-file", path.display());
-        let (cluster, mut node) = recording.start(shape);
+        let spec = ClusterSpec::file(1).begin("--state-file", path.display());
+        let (cluster, mut node) = recording.start(spec);
         let output = run_ok(cluster.home(1), &["state", "show", "--json"], "");
         assert!(output.contains(state["signbytes"].as_str().unwrap()), "{name}: {output}");
 
@@ -206,9 +206,9 @@ fn a_berachain_export_has_the_sign_bytes_that_the_node_would_write() {
 
 #[test]
 fn changing_the_vote_encoding_permits_no_second_block_and_a_wrong_one_is_reported() {
-    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
+    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let recording = Recording::berachain();
-        let (mut cluster, mut node) = recording.start(shape);
+        let (mut cluster, mut node) = recording.start(spec);
         signs(&mut node, 5);
 
         for (height, from, to) in [(5, "no_timestamp", "standard"), (6, "standard", "no_timestamp")]
@@ -239,8 +239,8 @@ fn changing_the_vote_encoding_permits_no_second_block_and_a_wrong_one_is_reporte
 #[test]
 fn the_vote_encoding_survives_a_reshare_and_a_new_cosigner_inherits_it() {
     let mut node = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).chain_setting("vote_encoding", "no_timestamp");
-    let mut cluster = Cluster::new(shape.validator_of_all(&node.address()));
+    let spec = ClusterSpec::new(2, 3).chain_setting("vote_encoding", "no_timestamp");
+    let mut cluster = Cluster::new(spec.validator_of_all(&node.address()));
     node.verify_with(cluster.public_key());
     node.use_vote_encoding(VoteEncoding::NoTimestamp);
     cluster.start_all();

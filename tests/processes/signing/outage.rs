@@ -13,8 +13,8 @@ const OUTAGE: Duration = Duration::from_millis(2500);
 #[test]
 fn vote_waits_for_the_quorum_and_is_signed_when_it_returns() {
     let mut asker = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).validator(1, asker.address()).give_up_after("never");
-    let mut cluster = Cluster::new(shape);
+    let spec = ClusterSpec::new(2, 3).validator(1, asker.address()).give_up_after("never");
+    let mut cluster = Cluster::new(spec);
     asker.verify_with(cluster.public_key());
     cluster.start_all();
 

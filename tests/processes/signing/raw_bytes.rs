@@ -80,8 +80,8 @@ fn conflicting_vote(height: i64) -> Vec<u8> {
     sign_bytes(&ChainId::new(CHAIN).unwrap(), &fields)
 }
 
-fn started(shape: ClusterSpec, askers: &mut [&mut MockNode]) -> Cluster {
-    let mut cluster = Cluster::new(shape.give_up_after("never").log_level(LOG_LEVEL));
+fn started(spec: ClusterSpec, askers: &mut [&mut MockNode]) -> Cluster {
+    let mut cluster = Cluster::new(spec.give_up_after("never").log_level(LOG_LEVEL));
     askers.iter_mut().for_each(|asker| asker.verify_with(cluster.public_key()));
     cluster.start_all();
     cluster.wait_leader();
@@ -89,11 +89,11 @@ fn started(shape: ClusterSpec, askers: &mut [&mut MockNode]) -> Cluster {
 }
 
 /// One cosigner serves votes while another receives a continuous stream of raw bytes requests.
-fn sign_concurrently_with_votes(shape: ClusterSpec) -> Cluster {
+fn sign_concurrently_with_votes(spec: ClusterSpec) -> Cluster {
     let mut voter = MockNode::listen();
     let mut asker = MockNode::listen();
-    let shape = shape.validator(1, voter.address()).validator(2, asker.address());
-    let cluster = started(shape, &mut [&mut voter, &mut asker]);
+    let spec = spec.validator(1, voter.address()).validator(2, asker.address());
+    let cluster = started(spec, &mut [&mut voter, &mut asker]);
     let public_key = cluster.public_key();
     assert_votes(&mut voter, 1..2);
 
@@ -177,8 +177,8 @@ fn whole_key_cluster_signs_v1_raw_bytes_concurrently_with_votes() {
 #[test]
 fn celestia_raw_bytes_are_signed_although_one_cosigner_disables_them() {
     let mut asker = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).raw_bytes(&[1, 2], "celestia").validator(1, asker.address());
-    let cluster = started(shape, &mut [&mut asker]);
+    let spec = ClusterSpec::new(2, 3).raw_bytes(&[1, 2], "celestia").validator(1, asker.address());
+    let cluster = started(spec, &mut [&mut asker]);
 
     for number in 0..6 {
         let id = format!("job {number}");
@@ -214,8 +214,8 @@ fn assert_refuses_everything_else(asker: &mut MockNode) {
 #[ignore = "needs a core to itself; step: heavy"]
 fn standalone_signer_signs_both_forms_of_raw_bytes() {
     let mut asker = MockNode::listen();
-    let shape = ClusterSpec::file(1).raw_bytes(&[1], "sign_bytes").validator(1, asker.address());
-    let cluster = started(shape, &mut [&mut asker]);
+    let spec = ClusterSpec::file(1).raw_bytes(&[1], "sign_bytes").validator(1, asker.address());
+    let cluster = started(spec, &mut [&mut asker]);
 
     assert_signed(&ask(&mut asker, plain(SECRET)), cluster.public_key(), SECRET);
     assert_signed(&ask(&mut asker, plain(b"")), cluster.public_key(), b"");
@@ -228,8 +228,8 @@ fn standalone_signer_signs_both_forms_of_raw_bytes() {
     stop(cluster);
 
     let mut asker = MockNode::listen();
-    let shape = ClusterSpec::file(1).raw_bytes(&[1], "celestia").validator(1, asker.address());
-    let cluster = started(shape, &mut [&mut asker]);
+    let spec = ClusterSpec::file(1).raw_bytes(&[1], "celestia").validator(1, asker.address());
+    let cluster = started(spec, &mut [&mut asker]);
     let response = ask(&mut asker, celestia(SECRET, "job"));
     assert_signed(&response, cluster.public_key(), &celestia_bytes(SECRET, "job"));
     stop(cluster);
@@ -239,9 +239,9 @@ fn standalone_signer_signs_both_forms_of_raw_bytes() {
 #[ignore = "needs a core to itself; step: heavy"]
 fn cluster_signs_a_mebibyte_of_raw_bytes() {
     let mut asker = MockNode::listen();
-    let shape =
+    let spec =
         ClusterSpec::new(2, 3).raw_bytes(&[1, 2, 3], "sign_bytes").validator(3, asker.address());
-    let cluster = started(shape, &mut [&mut asker]);
+    let cluster = started(spec, &mut [&mut asker]);
     let long = vec![b'x'; 1024 * 1024];
     assert_signed(&ask(&mut asker, plain(&long)), cluster.public_key(), &long);
     stop(cluster);
@@ -249,9 +249,9 @@ fn cluster_signs_a_mebibyte_of_raw_bytes() {
 
 #[test]
 fn raw_bytes_are_refused_by_default_without_closing_the_connection() {
-    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
+    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut asker = MockNode::listen();
-        let cluster = started(shape.validator(1, asker.address()), &mut [&mut asker]);
+        let cluster = started(spec.validator(1, asker.address()), &mut [&mut asker]);
         for request in [plain(SECRET), celestia(SECRET, "job")] {
             let response = ask(&mut asker, request);
             let expected = "error signing bytes: raw bytes are not signed, because they could encode a \

@@ -27,14 +27,14 @@ const EXPECTED_TEXTS: [(&str, &str); 9] = [
 ];
 
 /// Checks that `cosigner conformance` reports no failure, with raw bytes enabled.
-fn assert_conforms(shape: ClusterSpec) {
+fn assert_conforms(spec: ClusterSpec) {
     let listen = [(); 2].map(|()| format!("tcp://127.0.0.1:{}", ports::free()));
-    let last = shape.members;
-    let all = Vec::from_iter(1..=shape.members);
-    let shape =
-        ClusterSpec { chain: CHAIN, ..shape }.raw_bytes(&all, "sign_bytes").give_up_after("never");
+    let last = spec.members;
+    let all = Vec::from_iter(1..=spec.members);
+    let spec =
+        ClusterSpec { chain: CHAIN, ..spec }.raw_bytes(&all, "sign_bytes").give_up_after("never");
     let mut cluster =
-        Cluster::new(shape.validator(1, listen[0].clone()).validator(last, listen[1].clone()));
+        Cluster::new(spec.validator(1, listen[0].clone()).validator(last, listen[1].clone()));
     cluster.start_all();
 
     let key = hex::encode(cluster.public_key().address());
@@ -52,9 +52,9 @@ fn assert_conforms(shape: ClusterSpec) {
     }
 }
 
-fn started(shape: ClusterSpec) -> (Cluster, MockNode) {
+fn started(spec: ClusterSpec) -> (Cluster, MockNode) {
     let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(shape.validator(1, asker.address()));
+    let mut cluster = Cluster::new(spec.validator(1, asker.address()));
     cluster.start_all();
     asker.verify_with(cluster.public_key());
     (cluster, asker)
@@ -67,8 +67,8 @@ fn prevote(asker: &mut MockNode, height: i64) -> SignOutcome {
 /// FilePV has no height jump limit, so the conformance rules do not cover it.
 #[test]
 fn a_height_too_far_ahead_is_refused_and_changes_nothing() {
-    for shape in [ClusterSpec::new(2, 3), ClusterSpec::file(1), ClusterSpec::file(3)] {
-        let (_cluster, mut asker) = started(shape);
+    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1), ClusterSpec::file(3)] {
+        let (_cluster, mut asker) = started(spec);
         assert!(matches!(prevote(&mut asker, 30), SignOutcome::Signed(_)));
         assert!(
             matches!(prevote(&mut asker, 5_000_000), SignOutcome::Refused(reason) if reason.contains("too far ahead"))
@@ -131,8 +131,8 @@ fn ml_dsa_65_key_file_conforms_in_a_cluster() {
 fn v1_and_v2_nodes_read_the_public_key_of_every_algorithm() {
     for algorithm in Algorithm::ALL {
         for version in ["v1", "v2"] {
-            let shape = ClusterSpec::file(1).algorithm(algorithm).privval_version(version);
-            let (cluster, mut asker) = started(shape);
+            let spec = ClusterSpec::file(1).algorithm(algorithm).privval_version(version);
+            let (cluster, mut asker) = started(spec);
             assert_eq!(
                 asker.ask_public_key(VOTE_TIMEOUT),
                 Some(cluster.public_key()),

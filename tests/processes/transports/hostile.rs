@@ -26,18 +26,18 @@ fn cluster() -> ClusterSpec {
 }
 
 /// Starts a rig with one malicious node, on `tcp://` or on a Unix socket.
-fn rig(shape: ClusterSpec, unix: bool) -> (Rig, MaliciousNode, Option<tempfile::TempDir>) {
+fn rig(spec: ClusterSpec, unix: bool) -> (Rig, MaliciousNode, Option<tempfile::TempDir>) {
     let folder = unix.then(|| tempfile::tempdir().unwrap());
     let listener = match &folder {
         Some(folder) => Listener::unix(folder.path().join("privval.sock")),
         None => Listener::tcp(),
     };
-    let (rig, mut bad) = Rig::new(shape, vec![listener]);
+    let (rig, mut bad) = Rig::new(spec, vec![listener]);
     (rig, bad.remove(0), folder)
 }
 
-fn survives_messages(shape: ClusterSpec, unix: bool) {
-    let (mut rig, mut bad, _folder) = rig(shape, unix);
+fn survives_messages(spec: ClusterSpec, unix: bool) {
+    let (mut rig, mut bad, _folder) = rig(spec, unix);
     let messages = messages::all();
     println!("{} messages", messages.len());
     for message in messages {
@@ -92,8 +92,8 @@ fn standalone_signer_survives_malformed_messages_on_a_unix_socket() {
 }
 
 /// `step` is the distance in bytes between the points at which a valid request is truncated.
-fn survives_streams(shape: ClusterSpec, unix: bool, step: usize) {
-    let (mut rig, mut bad, _folder) = rig(shape, unix);
+fn survives_streams(spec: ClusterSpec, unix: bool, step: usize) {
+    let (mut rig, mut bad, _folder) = rig(spec, unix);
     rig.run_cases(&mut bad, streams::breaks());
     streams::truncated(&mut bad, step);
     rig.assert_unharmed(&mut bad);
@@ -119,8 +119,8 @@ fn standalone_signer_survives_broken_streams_on_a_unix_socket() {
     survives_streams(standalone(), true, 3);
 }
 
-fn survives_handshakes(shape: ClusterSpec) {
-    let (mut rig, mut bad, _) = rig(shape, false);
+fn survives_handshakes(spec: ClusterSpec) {
+    let (mut rig, mut bad, _) = rig(spec, false);
     rig.run_cases(&mut bad, handshakes::all());
     rig.finish(vec![bad]);
 }
@@ -138,12 +138,12 @@ fn cluster_survives_invalid_handshakes_and_frames() {
 }
 
 /// Runs all slow cases concurrently, each on its own node.
-fn survives_slowness(shape: ClusterSpec) {
+fn survives_slowness(spec: ClusterSpec) {
     let cases: Vec<Case> = handshakes::slow().into_iter().chain(streams::slow()).collect();
     let listeners = cases.iter().map(|_| Listener::tcp()).collect();
-    let (mut rig, bad) = Rig::new(shape, listeners);
+    let (mut rig, bad) = Rig::new(spec, listeners);
 
-    let playing: Vec<_> = cases
+    let case_threads: Vec<_> = cases
         .into_iter()
         .zip(bad)
         .map(|(case, mut bad)| {
@@ -156,7 +156,7 @@ fn survives_slowness(shape: ClusterSpec) {
         .collect();
 
     let mut bad: Vec<MaliciousNode> =
-        playing.into_iter().map(|thread| thread.join().unwrap()).collect();
+        case_threads.into_iter().map(|thread| thread.join().unwrap()).collect();
     for bad in &mut bad {
         rig.assert_unharmed(bad);
     }
@@ -175,8 +175,8 @@ fn cluster_survives_stalling_nodes() {
     survives_slowness(cluster());
 }
 
-fn survives_floods(shape: ClusterSpec) {
-    let (mut rig, mut bad, _) = rig(shape, false);
+fn survives_floods(spec: ClusterSpec) {
+    let (mut rig, mut bad, _) = rig(spec, false);
     for flood in streams::floods() {
         let votes = rig.votes();
         let lines = rig.log_lines();

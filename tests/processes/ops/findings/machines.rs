@@ -88,8 +88,8 @@ fn root_cannot_rotate_the_certificate_in_a_home_owned_by_another_user() {
     );
 
     for step in ["renew", "use"] {
-        let said = output_of(&cluster, 1, &["certificate", step]);
-        assert!(said.contains("sudo -u"), "{said}");
+        let report = output_of(&cluster, 1, &["certificate", step]);
+        assert!(report.contains("sudo -u"), "{report}");
     }
 }
 
@@ -109,8 +109,8 @@ fn config_check_and_doctor_warn_before_the_service_certificate_expires() {
         make.args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=c -keyout k.pem -out s.pem".split(' '));
         assert!(make.args(["-days", days]).current_dir(home).output().unwrap().status.success());
         for command in [&["config", "check"][..], &["doctor"]] {
-            let said = output_of(&cluster, 1, command);
-            assert_eq!(said.contains("[service] certificate expires in"), is_reported, "{said}");
+            let report = output_of(&cluster, 1, command);
+            assert_eq!(report.contains("[service] certificate expires in"), is_reported, "{report}");
         }
     }
 }

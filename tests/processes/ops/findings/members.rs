@@ -35,8 +35,8 @@ fn stopped_raft_is_reported_until_the_cosigner_restarts() {
 #[test]
 fn misbehaving_cosigner_is_reported_and_its_peers_sign_without_it() {
     let mut raw = MockNode::listen();
-    let shape = ClusterSpec::new(2, 3).raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
-    let mut scenario = Scenario::new(shape);
+    let spec = ClusterSpec::new(2, 3).raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
+    let mut scenario = Scenario::new(spec);
     scenario.cluster.start_all();
     scenario.assert_healthy_except(&["settings_differ"]);
 
@@ -67,7 +67,7 @@ fn stale_member_list_is_reported_with_the_member_add_remedy() {
 
     let list = fs::read_to_string(scenario.cluster.home(1).join("cluster.toml")).unwrap();
     let mut after = list.split_once(&address).unwrap().1.split('"');
-    let certificate = after.find(|value| value.starts_with("sha256:")).unwrap();
+    let certificate = after.find(|word| word.starts_with("sha256:")).unwrap();
     run_ok(&home, &["member", "add", &format!("{address} {certificate}")], "");
     scenario.assert_healthy_except(&["no_key", "no_validator"]);
 }

@@ -123,9 +123,9 @@ impl StandaloneScenario {
         for index in
             (0..2).filter(|chain_index| self.is_listed(*chain_index)).collect::<Vec<usize>>()
         {
-            let ServedChain { chain, is_handed_over: is_elsewhere, .. } = &mut self.chains[index];
+            let ServedChain { chain, is_handed_over, .. } = &mut self.chains[index];
             chain.check_conflict_refused(&self.cluster)?;
-            if !*is_elsewhere {
+            if !*is_handed_over {
                 self.votes += chain.advance();
             }
         }

@@ -14,7 +14,7 @@ struct ClusterScenario {
     cluster: Cluster,
     chain: Chain,
     /// The only cosigner whose disk is rolled back. The design tolerates one rollback at a time.
-    unlucky: usize,
+    victim: usize,
     images: Images,
     /// That cosigner's disk was restored, and it has not completed state recovery yet.
     is_restored: bool,
@@ -25,30 +25,30 @@ struct ClusterScenario {
 pub fn schedule(rng: &mut Rng) -> Outcome {
     let mut scenario = ClusterScenario::new(rng.pick(&MEMBERS));
     scenario.run(&MEMBERS)?;
-    let unlucky = scenario.unlucky;
-    scenario.images.take(&scenario.cluster, unlucky);
+    let victim = scenario.victim;
+    scenario.images.take(&scenario.cluster, victim);
 
     for _ in 0..STEPS {
         let other = rng.pick(&scenario.others());
         match rng.below::<u8>(10) {
-            0..=3 => scenario.run(&[unlucky, other])?,
+            0..=3 => scenario.run(&[victim, other])?,
             4 => scenario.run(&MEMBERS)?,
             5..=6 => {
                 scenario.trust_disk();
-                scenario.images.take(&scenario.cluster, unlucky);
+                scenario.images.take(&scenario.cluster, victim);
             }
             _ => {
-                scenario.images.restore(&scenario.cluster, unlucky, rng);
+                scenario.images.restore(&scenario.cluster, victim, rng);
                 scenario.is_restored = true;
                 if rng.pick(&[true, false]) {
-                    reboot(&scenario.cluster, unlucky);
+                    reboot(&scenario.cluster, victim);
                 }
             }
         }
     }
 
     // `state export` tells the operator to collect the files of at least two cosigners.
-    let from = [unlucky, rng.pick(&scenario.others())];
+    let from = [victim, rng.pick(&scenario.others())];
     if let [Some(one), Some(other)] = from.map(|id| export(&scenario.cluster, id, CHAIN)) {
         scenario.chain.check_export(one.max(other))?;
     }
@@ -56,24 +56,24 @@ pub fn schedule(rng: &mut Rng) -> Outcome {
 }
 
 impl ClusterScenario {
-    fn new(unlucky: usize) -> Self {
+    fn new(victim: usize) -> Self {
         let mut asker = MockNode::listen();
         let cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
         asker.verify_with(cluster.public_key());
         let chain = Chain::new(CHAIN, asker);
         let images = Images::default();
-        Self { cluster, chain, unlucky, images, is_restored: false, votes: 0 }
+        Self { cluster, chain, victim, images, is_restored: false, votes: 0 }
     }
 
     fn others(&self) -> Vec<usize> {
-        MEMBERS.into_iter().filter(|id| *id != self.unlucky).collect()
+        MEMBERS.into_iter().filter(|id| *id != self.victim).collect()
     }
 
     /// Reboots the machine and runs `state trust-disk`, but only if the disk really is current.
     fn trust_disk(&self) {
         if !self.is_restored {
-            reboot(&self.cluster, self.unlucky);
-            run_state_command(&self.cluster, self.unlucky, "trust\n", &["trust-disk"]);
+            reboot(&self.cluster, self.victim);
+            run_state_command(&self.cluster, self.victim, "trust\n", &["trust-disk"]);
         }
     }
 
@@ -81,18 +81,18 @@ impl ClusterScenario {
     /// vote and a new vote in between.
     fn run(&mut self, ids: &[usize]) -> Result<(), String> {
         println!("  members {ids:?} run");
-        let before = self.cluster.log(self.unlucky).len();
+        let before = self.cluster.log(self.victim).len();
         ids.iter().for_each(|id| self.cluster.start(*id));
 
         let are_recovered = |cluster: &Cluster| ids.iter().all(|id| cluster.fenced(*id).is_none());
         // Two cosigners cannot complete state recovery, unless the disk is trusted.
         let can_sign = are_recovered(&self.cluster)
             || ids == MEMBERS
-            || self.cluster.log(self.unlucky)[before..].contains("trusting this disk");
+            || self.cluster.log(self.victim)[before..].contains("trusting this disk");
         if can_sign {
             wait::until(
                 TIMEOUT,
-                || self.cluster.log(self.unlucky),
+                || self.cluster.log(self.victim),
                 || are_recovered(&self.cluster),
             );
             self.is_restored &= ids != MEMBERS;

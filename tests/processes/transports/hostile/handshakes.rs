@@ -29,8 +29,8 @@ const NOT_MASKED: [&str; 5] = [
     "dbffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff",
 ];
 
-fn case(name: &'static str, does: fn(&mut MaliciousNode)) -> Case {
-    Case { name, run: does }
+fn case(name: &'static str, run: fn(&mut MaliciousNode)) -> Case {
+    Case { name, run }
 }
 
 fn point(hex: &str) -> [u8; 32] {

@@ -195,19 +195,19 @@ pub struct Rig {
 
 impl Rig {
     /// Starts the cluster, with a malicious node on each listener.
-    pub fn new(mut shape: ClusterSpec, listeners: Vec<Listener>) -> (Self, Vec<MaliciousNode>) {
+    pub fn new(mut spec: ClusterSpec, listeners: Vec<Listener>) -> (Self, Vec<MaliciousNode>) {
         let mut honest = MockNode::listen();
-        shape = shape.validator(1, honest.address());
+        spec = spec.validator(1, honest.address());
         for listener in &listeners {
-            shape = shape.validator(1, listener.address());
+            spec = spec.validator(1, listener.address());
         }
-        let mut cluster = Cluster::new(shape);
+        let mut cluster = Cluster::new(spec);
         cluster.start_all();
 
         let key = cluster.public_key();
         honest.verify_with(cluster.public_key());
         let heights = Heights(Arc::new(Mutex::new(0)));
-        let bystander = HonestNode::start(honest, heights.clone());
+        let honest_node = HonestNode::start(honest, heights.clone());
 
         let bad = |listener| MaliciousNode {
             listener,
@@ -220,7 +220,7 @@ impl Rig {
         bad.iter_mut().for_each(MaliciousNode::assert_served);
 
         let peak_kib = cluster.peak_kib(1);
-        (Self { cluster, honest_node: bystander, peak_kib }, bad)
+        (Self { cluster, honest_node, peak_kib }, bad)
     }
 
     /// The number of requests that the honest node has completed so far.

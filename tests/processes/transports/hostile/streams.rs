@@ -18,8 +18,8 @@ pub const FLOOD_DURATION: Duration = Duration::from_secs(3);
 /// How long the node keeps accepting connections and closing them immediately.
 const ACCEPT_AND_CLOSE_DURATION: Duration = Duration::from_secs(3);
 
-fn case(name: &'static str, does: fn(&mut MaliciousNode)) -> Case {
-    Case { name, run: does }
+fn case(name: &'static str, run: fn(&mut MaliciousNode)) -> Case {
+    Case { name, run }
 }
 
 /// Sends only a length prefix, and expects the signer to close the connection.

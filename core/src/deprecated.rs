@@ -1,5 +1,8 @@
 //! Methods and constants under the names that earlier releases gave them. Each forwards to its
-//! replacement. Renamed types and functions are re-exported by their own modules.
+//! replacement. Renamed types and functions have aliases in their own modules.
+//!
+//! Enums, and tuple structs with public fields, are re-exported instead, although Rust cannot
+//! deprecate a re-export. A type alias would break `use Enum::Variant` and the tuple constructor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -21,9 +21,14 @@ pub use raw::{MAX_RAW_BYTES, RawAllowed, RawMessage, RawRefused};
 pub use reply::{Echo, Reply, ReplyError, ReplyKind, SignedReply};
 pub use request::{InvalidRequest, Request, RequestError, parse, parse_for};
 pub use vote_encoding::VoteEncoding;
-// The names that earlier releases gave these types.
+
+// The names that earlier releases used. See `deprecated.rs`.
 #[doc(hidden)]
-pub use {dialect::UnknownValue as UnknownWord, fields::FieldsDiff as Likeness};
+pub use fields::FieldsDiff as Likeness;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `UnknownValue`")]
+pub type UnknownWord = UnknownValue;
 
 /// The messages of `proto/privval.proto`, decoded but not yet validated.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

@@ -21,6 +21,8 @@ mod text;
 mod timestamp;
 mod verify;
 
+use std::collections::BTreeSet;
+
 pub use bls::{BlsKey, BlsSecret};
 pub use chain::{ChainId, ChainIdError, TypedChainIdError};
 pub use check_number::VerificationCode;
@@ -45,9 +47,25 @@ pub use text::{
 pub use timestamp::{Timestamp, TimestampError, UnixMillis};
 pub use verify::{InvalidKey, Verifier};
 
-// The names that earlier releases gave these items.
+// The names that earlier releases used. See `deprecated.rs`.
 #[doc(hidden)]
-pub use {
-    check_number::VerificationCode as CheckNumber, member::quorums_intersect as always_meet,
-    text::strip_bom as without_mark, verify::InvalidKey as UnfitKey,
-};
+pub use verify::InvalidKey as UnfitKey;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `VerificationCode`")]
+pub type CheckNumber = VerificationCode;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `quorums_intersect`")]
+pub fn always_meet(
+    one: (&BTreeSet<MemberId>, Threshold),
+    other: (&BTreeSet<MemberId>, Threshold),
+) -> bool {
+    quorums_intersect(one, other)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `strip_bom`")]
+pub fn without_mark(content: &[u8]) -> &[u8] {
+    strip_bom(content)
+}

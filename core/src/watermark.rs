@@ -63,14 +63,41 @@ pub use rule::{Decision, InactiveReason, JumpLimit, MAX_CREDIT, Mark, Record, de
 pub use slot::{SLOT_BYTES, Stored, file_name};
 pub use transition::{Event, FileCondition, Refusal, Reports, Transition, transition};
 
-// Aliases for the names that release 0.1.0 used.
+// The names that earlier releases used. See `deprecated.rs`.
 #[doc(hidden)]
-pub use boot_record::{
-    BootRecord as Witness, BootRecordError as WitnessError, BootRecordLock as Witnessing,
-    BootRecordSlot as WitnessSlot,
-};
+pub use {boot_record::BootRecordError as WitnessError, rule::InactiveReason as Elsewhere};
+
 #[doc(hidden)]
-pub use {
-    file::repair::Repair as Mend, merge::PeerReport as Told, merge::merge as adopt,
-    observed_height::ObservedHeight as Sighting, rule::InactiveReason as Elsewhere,
-};
+#[deprecated(note = "renamed to `BootRecord`")]
+pub type Witness = BootRecord;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `BootRecordLock`")]
+pub type Witnessing = BootRecordLock;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `BootRecordSlot`")]
+pub type WitnessSlot = BootRecordSlot;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `Repair`")]
+pub type Mend = Repair;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `PeerReport`")]
+pub type Told = PeerReport;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ObservedHeight`")]
+pub type Sighting = ObservedHeight;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `merge`")]
+#[must_use]
+pub fn adopt<'m>(
+    own: Option<&'m Record>,
+    reported: impl IntoIterator<Item = Option<&'m Mark>>,
+    now: crate::types::UnixMillis,
+) -> Option<Record> {
+    merge(own, reported, now)
+}

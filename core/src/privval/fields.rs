@@ -162,6 +162,7 @@ impl Fields {
 
     /// The name of [`Self::diff`] in 0.1.0.
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `diff`")]
     pub fn likeness(&self, other: &Self) -> FieldsDiff {
         self.diff(other)
     }

@@ -219,12 +219,14 @@ impl WatermarkFile {
 
     /// [`Self::open_for_recovery`] by its name in 0.1.0.
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `open_for_recovery`")]
     pub fn open_for_fence(dir: &Path, chain: &ChainId, key: &KeyId) -> Result<Opened, FileError> {
         Self::open_for_recovery(dir, chain, key)
     }
 
     /// [`Self::repair`] by its name in 0.1.0.
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `repair`")]
     pub fn mend(
         dir: &Path,
         chain: &ChainId,

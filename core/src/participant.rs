@@ -387,8 +387,9 @@ impl Participant {
             return false;
         }
 
-        (state.key, state.other_generations, state.unsettled_holders) =
-            (Arc::clone(key), others, unsettled);
+        state.key = Arc::clone(key);
+        state.other_generations = others;
+        state.unsettled_holders = unsettled;
         true
     }
 

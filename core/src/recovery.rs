@@ -147,8 +147,11 @@ impl Recovery {
             .find(|(chain, key)| reports(chain, key).is_empty());
         if let Some((chain, _)) = unknown {
             let is_new = self.answers.ignore_all_lacking_chain(&chain);
-            let news = is_new.then_some(AdoptError::UnknownToAll(chain));
-            return Err(news.unwrap_or(AdoptError::TooFewAnswers));
+            return Err(if is_new {
+                AdoptError::UnknownToAll(chain)
+            } else {
+                AdoptError::TooFewAnswers
+            });
         }
 
         let keys = participant.keys().into_iter();
@@ -219,13 +222,13 @@ fn reject_too_many_chains(
 /// Rejects a watermark so high that a malicious peer could use it to stop this cosigner
 /// permanently.
 fn reject_height_jump(
-    own: &Participant,
+    participant: &Participant,
     unserved: &UnservedChains,
     reported: &KnownWatermark,
     now: UnixMillis,
 ) -> Option<IgnoreReason> {
     let at = reported.mark.as_ref().map(Mark::hrs)?;
-    let (own, limit) = match own.readable_record(&reported.chain, &reported.key) {
+    let (own, limit) = match participant.readable_record(&reported.chain, &reported.key) {
         Some((record, limit)) => (record, limit),
         None => (unserved.record(&reported.chain, &reported.key)?, JumpLimit::default()),
     };

@@ -128,10 +128,14 @@ impl Holders {
     fn answers_needed(&self, is_replacement: bool) -> usize {
         let signers: BTreeSet<&MemberId> = self.present.union(&self.others).collect();
         let peers = signers.iter().filter(|member| ***member != self.me).count();
-        match !self.is_unsettled && signers.len() == self.present.len() {
-            true if is_replacement => peers.min(signers.len() / 2 + 1),
-            true => Threshold::in_every_set(signers.len()),
-            false => peers,
+        let is_changing = self.is_unsettled || signers.len() != self.present.len();
+
+        if is_changing {
+            peers
+        } else if is_replacement {
+            peers.min(signers.len() / 2 + 1)
+        } else {
+            Threshold::in_every_set(signers.len())
         }
     }
 }

@@ -67,9 +67,9 @@ impl BootRecordPlaces {
         // A reboot or the end of a login session removes the directory.
         let saved = saved.filter(|dir| dir.is_dir());
         let wanted = wanted.into_iter().flatten().next();
-        let present = wanted.or_else(|| saved.clone()).or_else(fallback);
-        let earlier = saved.filter(|dir| Some(dir) != present.as_ref());
-        Self { current: present, previous: earlier }
+        let current = wanted.or_else(|| saved.clone()).or_else(fallback);
+        let previous = saved.filter(|dir| Some(dir) != current.as_ref());
+        Self { current, previous }
     }
 
     /// Both directories, plus every directory that another start by this user could have used. A
@@ -89,7 +89,7 @@ impl BootRecordPlaces {
         };
 
         let linked = dir_visible_to_services().ok_or_else(|| io::ErrorKind::NotFound.into());
-        if let Err(error) = linked.and_then(|usual| link(&usual, dir)) {
+        if let Err(error) = linked.and_then(|default_dir| link(&default_dir, dir)) {
             warn!(
                 why = %error,
                 "a start from a restored disk will not find this boot record. Reboot the machine \
@@ -175,8 +175,9 @@ fn link(default_dir: &Path, dir: &Path) -> io::Result<()> {
 /// another user may have created the directory.
 fn linked_from(default_dir: &Path) -> Vec<PathBuf> {
     let links = fs::read_dir(default_dir.join(LINKS_DIR)).into_iter().flatten().flatten();
-    let own =
-        links.filter(|entry| entry.metadata().is_ok_and(|entry| entry.uid() == geteuid().as_raw()));
+    let own = links.filter(|entry| {
+        entry.metadata().is_ok_and(|metadata| metadata.uid() == geteuid().as_raw())
+    });
     own.filter_map(|entry| fs::read_link(entry.path()).ok()).collect()
 }
 
@@ -237,7 +238,7 @@ fn shared_memory_dir(user: u32) -> PathBuf {
 }
 
 pub(super) fn save_boot_record_dir(home: &Home, dir: &Path) -> io::Result<()> {
-    if saved_dir(home).is_some_and(|noted| noted == dir) {
+    if saved_dir(home).is_some_and(|saved| saved == dir) {
         return Ok(());
     }
 

@@ -87,7 +87,6 @@ impl Standalone {
         let behind = files.iter().filter(is_unseen).filter(|file| is_behind_history(home, file));
         let behind_history = behind.map(Stored::file_name).collect();
 
-        let lacks_a_start = missing_start.is_some();
         let disk = StandaloneDisk {
             served,
             files,
@@ -95,7 +94,7 @@ impl Standalone {
             noted,
             started,
             behind_history,
-            predates_a_start: lacks_a_start,
+            predates_a_start: missing_start.is_some(),
         };
 
         // Writing the start count erases the evidence that the disk predates a start, so write the
@@ -127,14 +126,15 @@ impl Standalone {
     pub(super) fn lock(&self) -> Result<BootRecords, RollbackError> {
         let keys = &self.disk.served;
         // A signer without chains needs no boot record, and several may run on one machine.
-        let open_in = |dir: &Option<PathBuf>| {
-            dir.as_ref().filter(|_| !keys.is_empty()).map_or(Ok(None), |dir| open(dir, keys))
+        let open_in = |dir: &Option<PathBuf>| match dir {
+            Some(dir) if !keys.is_empty() => open(dir, keys),
+            _ => Ok(None),
         };
-        let present = open_in(&self.places.current)?;
-        let earlier = open_in(&self.places.previous)?;
+        let current = open_in(&self.places.current)?;
+        let previous = open_in(&self.places.previous)?;
 
         check_no_other_home(&self.places, keys)?;
-        Ok(BootRecords { current: present, previous: earlier })
+        Ok(BootRecords { current, previous })
     }
 
     /// Writes `counts` to the boot records of `keys`, so that every other copy of the disk is

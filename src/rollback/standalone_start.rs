@@ -36,14 +36,14 @@ pub fn start_standalone(
     };
 
     // The commands that a refusal suggests must find the same boot record.
-    let (BootRecords { current: present, previous: earlier }, receipt, judged) =
+    let (BootRecords { current, previous }, receipt, judged) =
         check().inspect_err(|_| places.save_if_unset(home))?;
 
     Ok(OpenDisk {
         start: Start::StateCurrent(receipt),
         unconfigured_chains: leave_out(&judged, |_| true)?,
         watermarks: Watermarks::after_verdict(home),
-        boot_record: BootRecordWriter::new(present, earlier, home.watermarks()),
+        boot_record: BootRecordWriter::new(current, previous, home.watermarks()),
         places,
     })
 }

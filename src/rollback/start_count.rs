@@ -36,15 +36,15 @@ pub struct StartCount {
 impl StartCount {
     /// The count of a new home, which has no snapshots yet.
     pub fn first() -> io::Result<Self> {
-        let mut name = [0; 16];
-        getrandom::fill(&mut name).map_err(io::Error::other)?;
-        Ok(Self { home_id: hex::encode(name), count: 0 })
+        let mut home_id = [0; 16];
+        getrandom::fill(&mut home_id).map_err(io::Error::other)?;
+        Ok(Self { home_id: hex::encode(home_id), count: 0 })
     }
 
     fn on_disk(home: &Home) -> Option<Self> {
         let text = fs::read_to_string(home.state().join(START_COUNT_FILE)).ok()?;
-        let (name, count) = text.trim_end().split_once(' ')?;
-        Some(Self { home_id: name.to_owned(), count: count.parse().ok()? })
+        let (home_id, count) = text.trim_end().split_once(' ')?;
+        Some(Self { home_id: home_id.to_owned(), count: count.parse().ok()? })
     }
 
     /// Returns the count in memory if it is higher than the count on the disk. The disk was then

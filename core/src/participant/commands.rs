@@ -51,7 +51,10 @@ impl Participant {
             KeyCommand::Unpause { .. } if !record.state().is_active() => None,
             KeyCommand::Unpause { above } => {
                 if let Some(above) = above {
-                    record.allows_rise_to(above, now, state.height_jump).then_some(())?;
+                    if !record.allows_rise_to(above, now, state.height_jump) {
+                        return None;
+                    }
+
                     // The next transition includes this one, so no crash can separate them (I2).
                     let _raised =
                         self.apply_event(chain, Event::Raise(above, FileCondition::Current), now);

@@ -20,7 +20,8 @@ impl Participant {
 
     /// Switches to a new incarnation, in which the disk is not proven yet.
     pub const fn begin_incarnation(&mut self, incarnation: Incarnation) {
-        (self.incarnation, self.state_current) = (incarnation, None);
+        self.incarnation = incarnation;
+        self.state_current = None;
     }
 
     /// Takes the proof that the disk is current. The cosigner then gives shares and approvals.

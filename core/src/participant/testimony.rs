@@ -61,7 +61,10 @@ impl Participant {
     ) -> Option<Transition> {
         // A peer may request this, and must not be able to stop the key permanently.
         let state = self.chains.get(chain)?;
-        state.record.allows_rise_to(above, now, state.height_jump).then_some(())?;
+        if !state.record.allows_rise_to(above, now, state.height_jump) {
+            return None;
+        }
+
         self.apply_event(chain, Event::Resume(above), now)
     }
 }

@@ -222,8 +222,11 @@ fn read_timestamp(time: Option<proto::Timestamp>) -> Result<Timestamp, Canonical
 
 fn read_block_id(block_id: CanonicalBlockId) -> Result<BlockId, CanonicalError> {
     let parts = block_id.part_set_header.unwrap_or_default();
-    let (hash, parts_hash) = (hash(&block_id.hash)?, hash(&parts.hash)?);
-    Ok(BlockId { hash, parts_total: parts.total, parts_hash })
+    Ok(BlockId {
+        hash: hash(&block_id.hash)?,
+        parts_total: parts.total,
+        parts_hash: hash(&parts.hash)?,
+    })
 }
 
 fn hash(bytes: &[u8]) -> Result<Option<Hash>, CanonicalError> {

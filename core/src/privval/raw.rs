@@ -145,12 +145,15 @@ impl RawAllowed {
     /// Empty extensions must be accepted, because v2 requires their signature too. That signature
     /// is useless elsewhere: every consensus message starts with its length, so none is empty.
     pub fn non_rp_extension(dialect: &Dialect, bytes: &Bytes) -> Result<Self, RawRefused> {
-        match dialect.non_rp_extensions {
-            // As in `new`, these bytes must not pass for a Celestia message on another chain.
-            true if bytes.starts_with(CELESTIA_PREFIX) => Err(RawRefused::CelestiaPrefix),
-            true => Self::checked(bytes.clone()),
-            false => Err(RawRefused::NonRpExtensions),
+        if !dialect.non_rp_extensions {
+            return Err(RawRefused::NonRpExtensions);
         }
+        // As in `new`, these bytes must not pass for a Celestia message on another chain.
+        if bytes.starts_with(CELESTIA_PREFIX) {
+            return Err(RawRefused::CelestiaPrefix);
+        }
+
+        Self::checked(bytes.clone())
     }
 
     fn checked(bytes: impl Into<Bytes>) -> Result<Self, RawRefused> {

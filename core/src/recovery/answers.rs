@@ -126,18 +126,14 @@ fn excludes(members: &BTreeSet<MemberId>, member: MemberId) -> bool {
 
 impl RecoveryAnswers {
     pub(super) fn new(me: MemberId, needed: usize, asked: Incarnation) -> Self {
-        let received = BTreeMap::new();
-        let ignored = BTreeMap::new();
-        let signers = KnownSigners::default();
-        let required_reports = 1;
         Self {
             me,
             needed,
             asked,
-            signers,
-            required_reports,
-            received,
-            ignored,
+            signers: KnownSigners::default(),
+            required_reports: 1,
+            received: BTreeMap::new(),
+            ignored: BTreeMap::new(),
             unknown_chain: None,
         }
     }
@@ -145,7 +141,8 @@ impl RecoveryAnswers {
     /// Updates the members that may have signed according to this disk, and the number of reports
     /// that confirm a replacement or a departure.
     pub(super) fn set_signers(&mut self, signers: KnownSigners, required_reports: usize) {
-        (self.signers, self.required_reports) = (signers, required_reports);
+        self.signers = signers;
+        self.required_reports = required_reports;
     }
 
     /// Whether every signature that this cosigner may have contributed to is known to a peer that
@@ -335,8 +332,8 @@ impl RecoveryAnswers {
             let others = self.received.iter().filter(|(reporter, _)| **reporter != member);
             let reported: Vec<_> =
                 others.filter_map(|(_, answer)| answer.replaced.get(&member)).collect();
-            if let Some(&&certificate) =
-                reported.first().filter(|_| reported.len() >= self.required_reports)
+            if let Some(&&certificate) = reported.first()
+                && reported.len() >= self.required_reports
             {
                 self.ignored.insert(member, IgnoreReason::Replaced { certificate });
             }
@@ -385,7 +382,7 @@ impl RecoveryAnswers {
             let has_no_share = reported.is_idle && !self.can_have_signed(*member);
             let elsewhere = reported
                 .elsewhere
-                .filter(|limit| !has_no_share || *limit != InactiveReason::LeftOut);
+                .filter(|reason| !has_no_share || *reason != InactiveReason::LeftOut);
 
             // A removed member may not know that it was removed, or that the others have since
             // stopped serving the chain.

@@ -74,7 +74,8 @@ mod tests {
 
         let groups = number(2);
         let groups: Vec<&str> = groups.split(' ').collect();
-        let is_group = |it: &&str| it.len() == 4 && it.bytes().all(|it| it.is_ascii_digit());
+        let is_group =
+            |group: &&str| group.len() == 4 && group.bytes().all(|byte| byte.is_ascii_digit());
         assert!(groups.len() == 5 && groups.iter().all(is_group), "{groups:?}");
     }
 }

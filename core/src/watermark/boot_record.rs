@@ -45,7 +45,7 @@ pub struct BootRecord {
     file: Arc<BootRecordFile>,
     owner: [u8; 32],
     boot: BootId,
-    // The content that the previous process left, if it is valid.
+    /// The content that the previous process left, if it is valid.
     previous: Option<BootRecordContent>,
 }
 
@@ -90,8 +90,8 @@ impl BootRecord {
         let path = dir.join(place::file_name(owner));
         let file = BootRecordFile::open(dir, path.clone())?;
         let content = file.read().map_err(BootRecordError::io(&path, "read"))?;
-        let found = format::from_bytes(&content, owner);
-        Ok(Self { path, file: Arc::new(file), owner: *owner, boot, previous: found })
+        let previous = format::from_bytes(&content, owner);
+        Ok(Self { path, file: Arc::new(file), owner: *owner, boot, previous })
     }
 
     /// Takes the lock for a watermark file's name, which applies across all owners. A whole key may
@@ -301,8 +301,12 @@ impl BootRecord {
         // killed here, the boot record still contradicts an older disk.
         let has_same_files =
             self.previous.as_ref().is_some_and(|content| content.files.keys().eq(disk.keys()));
-        if has_same_files { Ok(()) } else { self.invalidate() }
-            .and_then(|()| slots.values_mut().try_for_each(|(slot, seq)| slot.note(*seq)))
+        if !has_same_files {
+            self.invalidate().map_err(BootRecordError::io(&self.path, "write"))?;
+        }
+        slots
+            .values_mut()
+            .try_for_each(|(slot, seq)| slot.note(*seq))
             .map_err(BootRecordError::io(&self.path, "write"))?;
 
         Ok(slots.into_iter().map(|(name, (slot, _))| (name, slot)).collect())

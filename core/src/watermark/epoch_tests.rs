@@ -48,7 +48,7 @@ fn reports_from(peers: &[&Record]) -> Vec<PeerReport> {
     peers.iter().map(|&record| record.clone().into()).collect()
 }
 
-/// The local record after a state recovery in a t-of-n cluster. `told` holds the reports of the
+/// The local record after a state recovery in a t-of-n cluster. `peer_reports` come from the
 /// peers. `lowest` is the minimum share generation, so 0 retires no key shares.
 fn recovered(own: &Record, peer_reports: &[PeerReport], (t, n): (u16, u16)) -> Record {
     let reports =

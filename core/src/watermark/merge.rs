@@ -95,7 +95,7 @@ fn merge_confirmed(
     let record = merged.or_else(|| own.cloned())?;
 
     let mut reported: Vec<u32> = reports.iter().map(|peer| peer.record.min_generation()).collect();
-    reported.sort_unstable_by_key(|reported| Reverse(*reported));
+    reported.sort_unstable_by_key(|generation| Reverse(*generation));
     let required = required_reports(reports, needed, |record| record.min_generation() > 0);
     let record = record.with_lowest(reported.get(required - 1).copied().unwrap_or(0));
 
@@ -122,14 +122,15 @@ fn is_serving(peer: &PeerReport) -> bool {
 
 /// The lowest ceiling (`state ceiling`) that is set locally or confirmed by enough peers. A peer's
 /// ceiling also confirms every higher one.
-fn merged_ceiling(own: Option<&Record>, reported: &[PeerReport], needed: usize) -> Option<Height> {
+fn merged_ceiling(own: Option<&Record>, reports: &[PeerReport], needed: usize) -> Option<Height> {
     let required =
-        required_reports(reported, needed, |record| record.configured_ceiling().is_some());
-    let mut reported: Vec<Height> =
-        reported.iter().filter_map(|peer| peer.record.configured_ceiling()).collect();
-    reported.sort_unstable();
-    let reported = reported.get(required - 1).copied();
-    own.and_then(Record::configured_ceiling).into_iter().chain(reported).min()
+        required_reports(reports, needed, |record| record.configured_ceiling().is_some());
+    let mut ceilings: Vec<Height> =
+        reports.iter().filter_map(|peer| peer.record.configured_ceiling()).collect();
+    ceilings.sort_unstable();
+
+    let confirmed = ceilings.get(required - 1).copied();
+    own.and_then(Record::configured_ceiling).into_iter().chain(confirmed).min()
 }
 
 /// Whether the key must be inactive, because another signer may have signed since the highest

@@ -209,25 +209,21 @@ impl Record {
     pub(crate) const fn from_report(
         mark: Option<Mark>,
         ceiling: Option<Height>,
-        elsewhere: Option<InactiveReason>,
+        inactive_reason: Option<InactiveReason>,
         epochs: Epochs,
-        lowest: u32,
+        min_generation: u32,
         now: UnixMillis,
     ) -> Self {
-        let suspended_at = None;
-        let reset_at = None;
-        let at = now;
-        let credit = MAX_CREDIT;
         Self {
             mark,
-            at,
-            credit,
+            at: now,
+            credit: MAX_CREDIT,
             ceiling,
-            inactive_reason: elsewhere,
+            inactive_reason,
             epochs,
-            min_generation: lowest,
-            suspended_at,
-            reset_at,
+            min_generation,
+            suspended_at: None,
+            reset_at: None,
         }
     }
 
@@ -272,13 +268,13 @@ impl Record {
     /// The same record, inactive for the given reason, or active if there is none. The configured
     /// ceiling is kept.
     #[must_use]
-    pub const fn with_elsewhere(mut self, elsewhere: Option<InactiveReason>) -> Self {
-        self.inactive_reason = elsewhere;
-        if !matches!(elsewhere, Some(InactiveReason::LeftOut)) {
+    pub const fn with_elsewhere(mut self, reason: Option<InactiveReason>) -> Self {
+        self.inactive_reason = reason;
+        if !matches!(reason, Some(InactiveReason::LeftOut)) {
             self.suspended_at = None;
         }
 
-        if elsewhere.is_some() {
+        if reason.is_some() {
             // The file cannot store the credit of an inactive key, and the chain may advance by any
             // number of heights in the meantime.
             self.credit = MAX_CREDIT;
@@ -311,9 +307,9 @@ impl Record {
 
     /// The same record, suspended at this height if it is left out. No other state changes.
     pub(crate) fn suspended_if_left_out(self, height: Option<Height>) -> Self {
-        match height.filter(|_| self.state() == KeyState::LeftOut) {
-            Some(height) => self.suspended(height),
-            None => self,
+        match height {
+            Some(height) if self.state() == KeyState::LeftOut => self.suspended(height),
+            _ => self,
         }
     }
 
@@ -400,7 +396,7 @@ impl Record {
         if self.inactive_reason.is_some() { Some(Height::FIRST) } else { self.ceiling }
     }
 
-    /// Returns the configured ceiling, which is kept while the key is inactive. This is a getter.
+    /// The configured ceiling, which is kept while the key is inactive.
     pub const fn configured_ceiling(&self) -> Option<Height> {
         self.ceiling
     }
@@ -409,7 +405,11 @@ impl Record {
     /// greater height is ignored (I8), because a malicious peer could otherwise stop the key
     /// permanently. A staged key does not know the chain's height, so it allows any rise.
     pub fn allows_rise_to(&self, height: Height, now: UnixMillis, limit: JumpLimit) -> bool {
-        self.hrs().filter(|_| !self.is_staged()).is_none_or(|recorded| {
+        if self.is_staged() {
+            return true;
+        }
+
+        self.hrs().is_none_or(|recorded| {
             height <= recorded.height
                 || self.credit_after(recorded.height, height, now, limit).is_ok()
         })

@@ -166,8 +166,11 @@ pub(super) fn decode(slot: &[u8]) -> Result<Stored, DecodeError> {
 
 /// The epochs of a record with their checksum; `None` if it has none.
 fn epoch_bytes(record: &Record) -> Option<[u8; EPOCH_BYTES]> {
-    let Epochs { ceiling, handover } =
-        Some(record.epochs()).filter(|epochs| *epochs != Epochs::NONE)?;
+    if record.epochs() == Epochs::NONE {
+        return None;
+    }
+
+    let Epochs { ceiling, handover } = record.epochs();
     let ceiling = ceiling.0.to_be_bytes();
     let handover = handover.0.to_be_bytes();
     let state = match record.inactive_reason() {
@@ -236,7 +239,7 @@ fn with_stored_notes(record: Record, bytes: &[u8]) -> Record {
 /// inactive key keeps in its credit field.
 fn with_stored_limits(record: Record, ceiling: Option<Height>) -> Record {
     let credit = record.credit();
-    let elsewhere = match (credit & (HANDED_OVER | LEFT_OUT), ceiling) {
+    let reason = match (credit & (HANDED_OVER | LEFT_OUT), ceiling) {
         (HANDED_OVER, Some(Height::FIRST)) => InactiveReason::HandedOver,
         (LEFT_OUT, Some(Height::FIRST)) => InactiveReason::LeftOut,
         _ => return record.with_ceiling(ceiling),
@@ -245,7 +248,7 @@ fn with_stored_limits(record: Record, ceiling: Option<Height>) -> Record {
     let configured =
         i64::try_from(credit & !(HANDED_OVER | LEFT_OUT)).ok().filter(|height| *height > 0);
     let ceiling = configured.and_then(|height| Height::new(height).ok());
-    record.with_ceiling(ceiling).with_elsewhere(Some(elsewhere))
+    record.with_ceiling(ceiling).with_elsewhere(Some(reason))
 }
 
 fn encode_body(stored: &Stored) -> Result<Vec<u8>, Fault> {
@@ -303,7 +306,7 @@ fn encode_body(stored: &Stored) -> Result<Vec<u8>, Fault> {
 /// Reads everything after the version.
 fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
     let [kind, chain_length] = rest.take()?;
-    let lowest = u32::from_be_bytes(rest.take()?);
+    let min_generation = u32::from_be_bytes(rest.take()?);
     let seq = u64::from_be_bytes(rest.take()?);
     let key = KeyId::from_bytes(rest.take()?);
     let chain = rest.slice(CHAIN_BYTES)?.split_at_checked(usize::from(chain_length))?.0;
@@ -332,7 +335,7 @@ fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
         chain,
         key,
         seq,
-        record: Record::from_parts(mark, at, credit).with_lowest(lowest),
+        record: Record::from_parts(mark, at, credit).with_lowest(min_generation),
     })
 }
 

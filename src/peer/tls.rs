@@ -54,8 +54,8 @@ pub(super) enum PinError {
     UnknownPeer(CertificatePin),
     /// The member has rotated this certificate, or has left the cluster.
     #[error(
-        "{found} is the former certificate of member {member} and was rotated or removed. Either \
-         the peer is running from an old copy of that home directory, or someone else has the old \
+        "{found} is the former certificate of member {member} and has been rotated. Either the \
+         peer is running from an old copy of that home directory, or someone else has the old \
          certificate's key"
     )]
     Former { member: MemberId, found: CertificatePin },

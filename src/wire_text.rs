@@ -1,8 +1,9 @@
 //! Texts that one process writes and another one interprets.
 //!
-//! Earlier releases sent some facts only as English text, and they still look for that exact text in what this release sends.
-//! The strings in this module are therefore part of the protocol: **rewording one breaks rolling upgrades**. No other module
-//! may branch on the text of a message that `cosigner` wrote; it converts the text here, on receipt.
+//! Earlier releases sent some facts only as English text, and they still look for that exact text
+//! in what this release sends. The strings in this module are therefore part of the protocol:
+//! **rewording one breaks rolling upgrades**. No other module may branch on the text of a message
+//! that `cosigner` wrote; it converts the text here, on receipt.
 
 use std::fmt::Display;
 
@@ -66,7 +67,8 @@ pub fn unknown_control_request(error: &impl Display) -> String {
     format!("{UNKNOWN_CONTROL_REQUEST}: {error}")
 }
 
-/// A mismatch between a node and the settings, as it is passed on from the cosigner that observed it.
+/// A mismatch between a node and the settings, as it is passed on from the cosigner that observed
+/// it.
 pub fn observed_by(mismatch: &str, observer: MemberId) -> String {
     format!("{mismatch}{OBSERVED_BY}{observer}")
 }
@@ -94,7 +96,8 @@ impl<'a> Inability<'a> {
     }
 }
 
-/// The literals here are what released binaries write and look for. Do not update them to match a change above.
+/// The literals here are what released binaries write and look for. Do not update them to match a
+/// change above.
 #[cfg(test)]
 mod tests {
     use super::*;

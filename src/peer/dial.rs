@@ -53,7 +53,7 @@ pub(super) struct Dialer {
 pub(super) enum DialError {
     #[error("{address} cannot be reached: {error}")]
     Tcp { address: String, error: io::Error },
-    #[error("{address}{}", not_the_member(error))]
+    #[error("{address}{}", tls_error_suffix(error))]
     Tls { address: String, error: io::Error },
     #[error("{address} did not respond within {} s", CONNECT_TIMEOUT.as_secs())]
     Timeout { address: String },
@@ -61,7 +61,7 @@ pub(super) enum DialError {
 
 /// Formats the part of the message after the address. Only a TLS error is reported as a failed
 /// handshake, because a connection that merely closes reveals nothing about the server.
-fn not_the_member(error: &io::Error) -> String {
+fn tls_error_suffix(error: &io::Error) -> String {
     let is_tls_error = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     let text = tls::explain(error);
     if is_tls_error { format!(" failed the TLS handshake: {text}") } else { format!(": {text}") }
@@ -148,11 +148,11 @@ pub(super) async fn connect_once(
     let stream = dialer.connect().await?;
     let (link, outgoing, stopped) = link::new(dialer.peer, events.clone());
     let abort_handle = stream.abort_handle.clone();
-    let ended = link.clone();
+    let link_to_end = link.clone();
     let certificate = stream.caller.certificate;
 
-    let _end = OnDrop(move || {
-        ended.end(&CloseReason::Stopping);
+    let _close_on_drop = OnDrop(move || {
+        link_to_end.end(&CloseReason::Stopping);
         abort_handle.abort();
     });
 

@@ -263,9 +263,7 @@ impl Link {
                 Ok(permit) => permit,
                 Err(TryAcquireError::Closed) => return CloseReason::Closed,
                 Err(TryAcquireError::NoPermits) => {
-                    if last_report
-                        .is_none_or(|last_report| last_report.elapsed() >= REPORT_INTERVAL)
-                    {
+                    if last_report.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
                         last_report = Some(Instant::now());
                         self.report_flood();
                     }
@@ -298,6 +296,7 @@ impl Link {
 
     /// Reports a message. Returns `false` if the link has ended or the receiver is gone.
     fn deliver(&self, message: Message, permit: Permit) -> bool {
+        // Hold the lock while sending, so that no message is reported after `Down`.
         let phase = self.shared.phase();
         let peer = self.peer;
         let link = self.id;

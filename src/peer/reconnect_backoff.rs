@@ -44,10 +44,12 @@ impl ReconnectBackoff {
     pub(super) fn admit(&mut self, now: Instant) -> Admission {
         let wait = self.wait(now);
         if wait > MAX_ADMISSION_DELAY {
-            let last_report =
-                self.last_report.map(|last_report| now.saturating_duration_since(last_report));
-            let report = last_report.is_none_or(|since| since >= REPORT_INTERVAL);
-            self.last_report = if report { Some(now) } else { self.last_report };
+            let report = self
+                .last_report
+                .is_none_or(|at| now.saturating_duration_since(at) >= REPORT_INTERVAL);
+            if report {
+                self.last_report = Some(now);
+            }
             return Admission::Refused { report };
         }
 

@@ -80,14 +80,17 @@ impl Setup {
 
     /// The member list entry of a peer. Returns `None` for this cosigner's own ID.
     pub(super) fn listed(&self, peer: MemberId) -> Option<Member> {
-        self.cluster.borrow().members().get(&peer).filter(|_| peer != self.me).cloned()
+        if peer == self.me {
+            return None;
+        }
+        self.cluster.borrow().members().get(&peer).cloned()
     }
 
     /// The hello for a new stream. It is rebuilt because members may have joined or left since
     /// startup.
     pub(super) fn current_hello(&self) -> Hello {
-        let Edition { serial, members: present } = Edition::from_cluster(&self.cluster.borrow());
-        Hello { serial, member_ids: present, ..self.hello.clone() }
+        let Edition { serial, members: member_ids } = Edition::from_cluster(&self.cluster.borrow());
+        Hello { serial, member_ids, ..self.hello.clone() }
     }
 
     /// The identity that this cosigner presents in TLS handshakes.

@@ -161,7 +161,7 @@ pub struct Report {
     pub fields: Option<Fields>,
     /// The signature over those fields, if known.
     pub signature: Option<Signature>,
-    /// Whether the sender believes that it could sign with a whole key now. True for a split key.
+    /// Whether the sender serves the chain and believes that its share or whole key is usable.
     pub key_ready: bool,
     /// What one of the sender's nodes requests that the sender's settings do not allow.
     pub mismatch: Option<String>,
@@ -216,8 +216,8 @@ pub struct Standing {
     pub state_current: bool,
     pub raft_generation: u64,
     /// The incarnations that the sender has recorded for its peers, and its own if its disk is
-    /// current. Each is signed by the cosigner that it belongs to. They are sent only when a link
-    /// comes up.
+    /// current. Each is signed by the cosigner that it belongs to. They are sent when a link comes
+    /// up, and when a state recovery restarts or completes.
     pub recorded: Vec<SignedIncarnation>,
 }
 

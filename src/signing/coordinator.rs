@@ -191,7 +191,7 @@ impl Coordinator {
     }
 
     /// Answers a request from a known signature, rejects it, queues it or starts a session for it.
-    pub(crate) fn take_request(
+    pub(crate) fn on_request(
         &mut self,
         chain: &ChainId,
         request: SigningRequest,
@@ -319,7 +319,7 @@ impl Coordinator {
                 self.blame(&chain, id, &culprits, event);
                 self.settle_if_complete(&chain, id, event);
             }
-            AnswerBody::BlsShares(shares) => self.take_shares(&chain, id, member, shares),
+            AnswerBody::BlsShares(shares) => self.on_bls_shares(&chain, id, member, shares),
             AnswerBody::Approval(approval) => {
                 self.on_approval(&chain, id, member, approval, evidence.into_approval(), event);
             }
@@ -371,20 +371,20 @@ impl Coordinator {
         self.settle_if_complete(chain, id, event);
     }
 
-    /// Handles a peer's watermark report. `follows` means that another cosigner is the leader, and
-    /// so knows what was signed. Returns a signature that was not known here, to be replicated.
+    /// Handles a peer's watermark report. A follower ignores it unless it is collecting reports for
+    /// this epoch. Returns a signature that was not known here, to be replicated.
     pub(crate) fn report(
         &mut self,
         member: MemberId,
         report: Report,
-        follows: bool,
+        is_follower: bool,
         event: EventContext<'_>,
     ) -> Option<SettledSignature> {
         let chain = report.chain.clone();
         let queue = self.chain_queues.get_mut(&chain).filter(|queue| queue.key.id == report.key)?;
 
         let is_recovering = queue.recovery.epoch == Some(self.epoch);
-        if follows && !is_recovering {
+        if is_follower && !is_recovering {
             return None;
         }
 
@@ -480,7 +480,9 @@ impl Coordinator {
 
         let sessions = self.chain_queues.values_mut().flat_map(|queue| &mut queue.sessions);
         // A peer forgets the extensions that it received over a link when that link closes.
-        sessions.for_each(|session| session.peers_with_extension.retain(|&known| known != member));
+        for session in sessions {
+            session.peers_with_extension.remove(&member);
+        }
 
         for (chain, id) in self.sessions() {
             let waits = find_session(&mut self.chain_queues, &chain, id)

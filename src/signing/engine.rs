@@ -107,12 +107,12 @@ impl<R: TryCryptoRng> Engine<R> {
         // The participant needs the key and the record of each chain, the coordinator only the key.
         let mut keys = BTreeMap::new();
         let mut failure_timers = HashMap::new();
-        let mut starting = Vec::new();
+        let mut initial_states = Vec::new();
         for (chain, give_up_after) in options.chains {
             let name = chain.key.chain.clone();
             keys.insert(name.clone(), Arc::clone(&chain.key));
             failure_timers.insert(name, FailureTimer::new(give_up_after));
-            starting.push(chain);
+            initial_states.push(chain);
         }
 
         let all_keys = keys.values().cloned();
@@ -128,7 +128,7 @@ impl<R: TryCryptoRng> Engine<R> {
             recorded.collect(),
             state_current,
             options.hedge,
-            starting,
+            initial_states,
         );
         participant.open_pool(Caller::Own);
 
@@ -171,7 +171,8 @@ impl<R: TryCryptoRng> Engine<R> {
     /// Takes one input. Effects are then available from [`Self::take_effects`], and there may be
     /// work.
     pub fn handle(&mut self, input: Input, now: Instant, wall: UnixMillis) {
-        (self.cx.now, self.cx.wall) = (now, wall);
+        self.cx.now = now;
+        self.cx.wall = wall;
         let cx = &mut self.cx;
 
         // Each input goes to the part that owns its state.
@@ -184,7 +185,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 let received = now;
                 let deadline = now + REQUEST_TIMEOUT;
                 let (coordinator, event) = cx.coordinating();
-                coordinator.take_raw_request(
+                coordinator.on_raw_request(
                     RawSigningRequest { ticket, chain, message, received, deadline },
                     event,
                 );
@@ -209,12 +210,12 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.recovery.incarnation_stored(cx, member, incarnation);
             }
             Input::IncarnationNotStored(member) => self.recovery.incarnation_not_stored(member),
-            Input::IncarnationBegun(begun) => self.recovery.on_own_incarnation_stored(cx, begun),
+            Input::IncarnationBegun(signed) => self.recovery.on_own_incarnation_stored(cx, signed),
             Input::Adopted => self.recovery.on_adopted(cx),
             Input::AdoptionFailed => self.recovery.write_failed(),
             Input::Proven => {
                 if self.recovery.on_proven(cx) {
-                    self.begin_to_sign();
+                    self.start_signing();
                 }
             }
             Input::KeyUsed { chain, result } => self.whole_keys.on_vote_signed(cx, &chain, result),
@@ -225,30 +226,40 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.set_generations(&key, others, unsettled);
             }
             Input::TakeOver { chain, records, lowest } => {
-                cx.change_record(chain, |own, chain| {
-                    own.adopt_holder_records(chain, records, lowest, wall)
+                cx.change_record(chain, |participant, chain| {
+                    participant.adopt_holder_records(chain, records, lowest, wall)
                 });
             }
             Input::Begin(chain, last, reports) => {
-                cx.change_record(chain, |own, chain| own.begin(chain, &last, &reports, wall));
+                cx.change_record(chain, |participant, chain| {
+                    participant.begin(chain, &last, &reports, wall)
+                });
             }
             Input::Raise(chain, last) => cx.raise(chain, last),
             Input::Follow(chain, reports) => {
-                cx.change_record(chain, |own, chain| own.follow(chain, &reports, wall));
+                cx.change_record(chain, |participant, chain| {
+                    participant.follow(chain, &reports, wall)
+                });
             }
             Input::Suspend(chain, foreign) => {
-                cx.change_record(chain, |own, chain| own.suspend(chain, &foreign, wall));
+                cx.change_record(chain, |participant, chain| {
+                    participant.suspend(chain, &foreign, wall)
+                });
             }
             Input::Resume(chain, above) => {
-                cx.change_record(chain, |own, chain| own.resume(chain, above, wall));
+                cx.change_record(chain, |participant, chain| {
+                    participant.resume(chain, above, wall)
+                });
             }
             Input::Command(chain, command) => {
-                cx.change_record(chain, |own, chain| own.command(chain, command, wall));
+                cx.change_record(chain, |participant, chain| {
+                    participant.command(chain, command, wall)
+                });
             }
             Input::Unserved(key, record) => self.recovery.update_unserved(key, record),
             Input::SettingsMismatch { chain, reason } => cx.mismatches.set(chain, reason, now),
             Input::Members(members) => self.set_members(members),
-            Input::Leader(leader) => self.new_leader(leader),
+            Input::Leader(leader) => self.on_leader_change(leader),
             Input::Fault { member, kind } => cx.fault(member, kind),
             Input::Timer => self.timer(),
         }
@@ -272,9 +283,10 @@ impl<R: TryCryptoRng> Engine<R> {
         let coordinator = &cx.coordinator;
         let chain = work.chain().clone();
         let session = work.session();
-        let own = work.caller() == Caller::Own;
-        let known =
-            |raw: &_| own.then(|| coordinator.decoded_commitment(&chain, session, raw)).flatten();
+        let is_own = work.caller() == Caller::Own;
+        let known = |raw: &_| {
+            if is_own { coordinator.decoded_commitment(&chain, session, raw) } else { None }
+        };
 
         if work.is_long() {
             let known = work.commitments().filter_map(known).collect();
@@ -349,8 +361,8 @@ impl<R: TryCryptoRng> Engine<R> {
                 let (coordinator, event) = cx.coordinating();
                 coordinator.on_packages(&chain, session, packages, event);
             }
-            TaskResult::Forwarded { peer, forwarded, verified_vote: vote } => {
-                self.requests.on_answer_checked(cx, peer, forwarded, vote);
+            TaskResult::Forwarded { peer, forwarded, verified_vote } => {
+                self.requests.on_answer_checked(cx, peer, forwarded, verified_vote);
             }
             TaskResult::WholeKeyVerified { chain, result: signatures } => {
                 self.whole_keys.finish_call(cx, &chain, signatures)
@@ -462,17 +474,19 @@ impl<R: TryCryptoRng> Engine<R> {
 
             // Status reports, state recovery and pings.
             Message::AskWatermark { chain, key } => {
-                let unserved = || self.recovery.unserved_reason(&chain);
-                let unable = (!cx.keys.contains_key(&chain)).then(unserved);
                 let mut report = cx.report(chain, key);
-                report.unable = unable.or(report.unable);
+                if report.unserved {
+                    report.unable = Some(self.recovery.unserved_reason(&report.chain));
+                }
                 cx.send_on(link, Message::Watermark(report));
             }
             Message::Watermark(report) => self.on_watermark_report(peer, report),
-            Message::AskRecovery(begun) => self.recovery.on_recovery_request(cx, peer, link, begun),
+            Message::AskRecovery(signed) => {
+                self.recovery.on_recovery_request(cx, peer, link, signed)
+            }
             Message::RecoveryAnswer(answer) => self.recovery.on_recovery_answer(cx, peer, answer),
             Message::Standing(standing) => self.recovery.on_standing(cx, peer, standing),
-            Message::Superseded(begun) => self.recovery.on_superseded(cx, begun),
+            Message::Superseded(signed) => self.recovery.on_superseded(cx, signed),
             Message::Ping(number) => cx.send_on(link, Message::Pong(number)),
             Message::Pong(number) => self.on_pong(peer, number),
         }
@@ -481,9 +495,9 @@ impl<R: TryCryptoRng> Engine<R> {
     /// Passes a request from a coordinator, which may be the local one, to the participant.
     fn on_coordinator_request(&mut self, caller: Caller, from: MemberId, message: Message) {
         match message {
-            Message::ShareRequest(request) => self.share_request(caller, request),
-            Message::ApprovalRequest(request) => self.approval_request(caller, from, request),
-            Message::RawShareRequest(request) => self.raw_share_request(caller, request),
+            Message::ShareRequest(request) => self.on_share_request(caller, request),
+            Message::ApprovalRequest(request) => self.on_approval_request(caller, from, request),
+            Message::RawShareRequest(request) => self.on_raw_share_request(caller, request),
             Message::NeedCommitments(count) => {
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
                 self.nonces.refill(&mut self.cx, caller, count.min(NONCE_REFILL_COUNT));
@@ -494,7 +508,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
     /// Takes a request for signature shares as a participant: applies the double-sign rule, starts
     /// the watermark write, and leaves the computation to [`Self::work`].
-    fn share_request(&mut self, caller: Caller, request: ShareRequest) {
+    fn on_share_request(&mut self, caller: Caller, request: ShareRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
         cx.catch_up_for_request(&chain, request.fields.hrs());
@@ -517,7 +531,7 @@ impl<R: TryCryptoRng> Engine<R> {
     }
 
     /// Takes a request for raw bytes as a participant. [`Self::work_raw`] computes the shares.
-    fn raw_share_request(&mut self, caller: Caller, request: RawShareRequest) {
+    fn on_raw_share_request(&mut self, caller: Caller, request: RawShareRequest) {
         let cx = &mut self.cx;
         let later_incarnations =
             cx.later_incarnations(request.sets.iter().flat_map(SigningSet::signer_incarnations));
@@ -538,14 +552,14 @@ impl<R: TryCryptoRng> Engine<R> {
     }
 
     /// Takes a request for an approval of a whole key, or for shares of a BLS signature.
-    fn approval_request(&mut self, caller: Caller, from: MemberId, request: ApprovalRequest) {
+    fn on_approval_request(&mut self, caller: Caller, from: MemberId, request: ApprovalRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
         cx.catch_up_for_request(&chain, request.fields.hrs());
 
         let named = request.asked.iter().map(|(&member, &incarnation)| (member, incarnation));
-        let named = cx.later_incarnations(named);
-        cx.report_superseded(caller, named);
+        let later_incarnations = cx.later_incarnations(named);
+        cx.report_superseded(caller, later_incarnations);
 
         let approving = cx.participant.approval(caller, from, request, cx.wall);
         if let Some(transition) = approving.write {
@@ -605,19 +619,19 @@ impl<R: TryCryptoRng> Engine<R> {
             });
             known.seen.key_ready.insert(report.chain.clone(), report.key_ready);
 
-            // Release 0.2.0 and earlier does not report why its key is not ready.
+            // Releases up to 0.2.0 do not report why their key is not ready.
             let is_served = report.key_ready || key.is_whole();
             if report.unserved || (!is_served && report.unable.is_none()) {
-                known.seen.unserved.insert(report.chain.clone())
+                known.seen.unserved.insert(report.chain.clone());
             } else {
-                known.seen.unserved.remove(&report.chain)
-            };
+                known.seen.unserved.remove(&report.chain);
+            }
 
             if report.is_activated {
-                known.seen.active_chains.insert(report.chain.clone())
+                known.seen.active_chains.insert(report.chain.clone());
             } else {
-                known.seen.active_chains.remove(&report.chain)
-            };
+                known.seen.active_chains.remove(&report.chain);
+            }
 
             let unable = report
                 .unable
@@ -637,17 +651,19 @@ impl<R: TryCryptoRng> Engine<R> {
             }
         }
 
-        let leads = cx.leader == Some(cx.me);
-        let follows = cx.leader.is_some() && !leads;
+        let is_leader = cx.leader == Some(cx.me);
+        let is_follower = cx.leader.is_some() && !is_leader;
         let (coordinator, event) = cx.coordinating();
-        let learnt = coordinator.report(peer, report, follows, event);
-        cx.effects.extend(learnt.filter(|_| leads).map(Effect::Replicate));
+        let learnt = coordinator.report(peer, report, is_follower, event);
+        if is_leader && let Some(signature) = learnt {
+            cx.effects.push(Effect::Replicate(signature));
+        }
     }
 
     fn on_pong(&mut self, member: MemberId, number: u64) {
         let now = self.cx.now;
         if let Some(peer) = self.cx.peers.get_mut(&member)
-            && let Some((_, sent)) = peer.ping.take_if(|(sent, _)| *sent == number)
+            && let Some((_, sent)) = peer.ping.take_if(|(expected, _)| *expected == number)
         {
             peer.seen.rtt = Some(now.saturating_duration_since(sent));
             self.requests.clear_late(member);
@@ -656,7 +672,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
     /// Sends nonce commitments to every coordinator, now that this disk is proven to be current
     /// (I8).
-    fn begin_to_sign(&mut self) {
+    fn start_signing(&mut self) {
         let cx = &mut self.cx;
         self.nonces.refill(cx, Caller::Own, NONCE_REFILL_COUNT);
         let peers: Vec<(MemberId, LinkId)> =
@@ -688,7 +704,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
     // ---- leadership -----------------------------------------------------------------------------
 
-    fn new_leader(&mut self, leader: Option<MemberId>) {
+    fn on_leader_change(&mut self, leader: Option<MemberId>) {
         let cx = &mut self.cx;
         if leader == cx.leader {
             return;
@@ -886,7 +902,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let cx = &self.cx;
         let nonces_ready = cx.coordinator.nonces_ready();
 
-        let chain = |chain: &ChainId| {
+        let chain_snapshot = |chain: &ChainId| {
             let snapshot = ChainSnapshot {
                 threshold: cx.keys.get(chain).map(|key| key.threshold),
                 holders: cx.keys.get(chain).map(|key| key.members.clone()).unwrap_or_default(),
@@ -903,10 +919,12 @@ impl<R: TryCryptoRng> Engine<R> {
             (chain.clone(), snapshot)
         };
 
-        let seen = |member: MemberId, peer: &Peer| {
+        let peer_snapshot = |member: MemberId, peer: &Peer| {
             let inability = |(chain, key): (&ChainId, &Arc<ChainKey>)| {
-                let reason = cx.inability(chain, member).filter(|_| key.members.contains(&member));
-                Some((chain.clone(), reason?))
+                if !key.members.contains(&member) {
+                    return None;
+                }
+                Some((chain.clone(), cx.inability(chain, member)?))
             };
             PeerSnapshot {
                 unable: cx.keys.iter().filter_map(inability).collect(),
@@ -919,7 +937,7 @@ impl<R: TryCryptoRng> Engine<R> {
             reachable: cx
                 .peers
                 .iter()
-                .map(|(&member, peer)| (member, seen(member, peer)))
+                .map(|(&member, peer)| (member, peer_snapshot(member, peer)))
                 .collect(),
             incarnation: cx.participant.incarnation(),
             incarnations: recorded
@@ -928,7 +946,7 @@ impl<R: TryCryptoRng> Engine<R> {
             recovery: self.recovery.snapshot(cx),
             quorum_shortfall: cx.quorum_shortfall(),
             faults: cx.faults.counts(),
-            chains: cx.keys.keys().map(chain).collect(),
+            chains: cx.keys.keys().map(chain_snapshot).collect(),
             unserved: self.recovery.unserved_shares(),
         }
     }

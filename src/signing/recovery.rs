@@ -119,14 +119,13 @@ fn is_number_reused(one: Incarnation, other: Incarnation) -> bool {
 impl StateRecovery {
     pub(crate) fn new(options: &mut EngineOptions, now: Instant) -> Self {
         let signed_incarnation = options.signed_incarnation.clone();
-        let (phase, needed, lost, stop_waiting_at) = match options.start {
+        let (phase, required_answers, is_state_lost, stop_waiting_at) = match options.start {
             Start::StateCurrent(_) => (Phase::StateCurrent, 0, false, None),
-            Start::StateRecovery(must_ask) => {
-                let stop_waiting_at = must_ask.is_operator_trusted().then(|| now + ANSWER_TIMEOUT);
-                let recovery =
-                    Recovery::new(options.me, must_ask, signed_incarnation.incarnation());
+            Start::StateRecovery(plan) => {
+                let stop_waiting_at = plan.is_operator_trusted().then(|| now + ANSWER_TIMEOUT);
+                let recovery = Recovery::new(options.me, plan, signed_incarnation.incarnation());
                 let needed = recovery.needed();
-                (Phase::Asking(Box::new(recovery)), needed, must_ask.is_lost(), stop_waiting_at)
+                (Phase::Asking(Box::new(recovery)), needed, plan.is_lost(), stop_waiting_at)
             }
         };
 
@@ -137,21 +136,19 @@ impl StateRecovery {
         let keys = std::mem::take(&mut options.unserved_keys);
         let unserved = UnservedChains::new(files, keys, options.members.len());
 
-        let storing = BTreeSet::new();
-        let pending = Vec::new();
         Self {
             signed_incarnation,
             raft_generation: options.raft_generation,
             phase,
-            required_answers: needed,
+            required_answers,
             reported_incarnations: BTreeMap::new(),
             stored,
-            storing,
+            storing: BTreeSet::new(),
             unserved,
-            is_state_lost: lost,
+            is_state_lost,
             stop_waiting_at,
             announces_incarnation: options.announces_incarnation,
-            pending,
+            pending: Vec::new(),
         }
     }
 
@@ -208,8 +205,8 @@ impl StateRecovery {
         let standing = protocol::Standing { recorded, ..self.standing() };
         cx.send(peer, Message::Standing(standing));
 
-        if let Phase::Asking(answers) = &self.phase
-            && !answers.counted().contains(&peer)
+        if let Phase::Asking(recovery) = &self.phase
+            && !recovery.counted().contains(&peer)
         {
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
         }
@@ -328,26 +325,28 @@ impl StateRecovery {
             Phase::StateCurrent => return None,
             Phase::Failed | Phase::Superseded => snapshot.failed = true,
             Phase::StoringIncarnation(_) | Phase::Adopting(..) | Phase::Proving(_) => {}
-            Phase::Asking(answers) => {
-                snapshot.counted = answers.counted();
+            Phase::Asking(recovery) => {
+                snapshot.counted = recovery.counted();
                 let others = cx.members.iter().filter(|&&member| member != cx.me);
                 let missing = others.filter(|&member| !snapshot.counted.contains(member));
 
-                let is_unconfirmed = answers.waits_for_confirmation(&cx.participant, cx.wall);
-                let has_usual_number =
-                    snapshot.counted.len() >= self.required_answers && answers.ignored().is_empty();
-                let reason_for = |member| match answers.ignored().get(member) {
+                let is_unconfirmed = recovery.waits_for_confirmation(&cx.participant, cx.wall);
+                let has_usual_number = snapshot.counted.len() >= self.required_answers
+                    && recovery.ignored().is_empty();
+                let reason_for = |member| match recovery.ignored().get(member) {
                     Some(cause) => Some(cause.to_string()),
                     None if is_unconfirmed => Some(UNCONFIRMED_REASON.to_owned()),
                     None => has_usual_number.then(|| CHANGED_HOLDERS_REASON.to_owned()),
                 };
                 snapshot.missing = missing.map(|member| (*member, reason_for(member))).collect();
 
-                let others = answers.missing().into_iter().filter_map(|member| {
-                    let reason = match cx.members.contains(&member) {
-                        false => UNLISTED_HOLDER_REASON,
-                        true if snapshot.counted.contains(&member) => STALE_SHARES_REASON,
-                        true => return None,
+                let others = recovery.missing().into_iter().filter_map(|member| {
+                    let reason = if !cx.members.contains(&member) {
+                        UNLISTED_HOLDER_REASON
+                    } else if snapshot.counted.contains(&member) {
+                        STALE_SHARES_REASON
+                    } else {
+                        return None;
                     };
                     Some((member, Some(reason.to_owned())))
                 });
@@ -364,13 +363,13 @@ impl StateRecovery {
     /// peer is asked too, because its earlier answer stops counting once its new incarnation is
     /// known.
     pub(crate) fn ask_again(&mut self, cx: &mut Context, restarted: Option<MemberId>) {
-        let Phase::Asking(answers) = &self.phase else { return };
-        let counted = answers.counted();
+        let Phase::Asking(recovery) = &self.phase else { return };
+        let counted = recovery.counted();
 
         // Reports about a replaced machine mean something different once its certificate is
         // accepted here, so all peers are asked again.
         let is_replaced = |cause| matches!(cause, &IgnoreReason::Replaced { .. });
-        let asks_all = answers.ignored().values().any(is_replaced);
+        let asks_all = recovery.ignored().values().any(is_replaced);
         let is_asked =
             |peer: &MemberId| asks_all || !counted.contains(peer) || restarted == Some(*peer);
 
@@ -476,13 +475,13 @@ impl StateRecovery {
         cx: &mut Context,
         signed: SignedIncarnation,
     ) {
-        let Phase::StoringIncarnation(must_ask) = self.phase else { return };
+        let Phase::StoringIncarnation(plan) = self.phase else { return };
 
         let incarnation = signed.incarnation();
         cx.participant.begin_incarnation(incarnation);
         cx.coordinator.record_standing(cx.me, incarnation, false);
         self.signed_incarnation = signed;
-        self.phase = Phase::Asking(Box::new(Recovery::new(cx.me, must_ask, incarnation)));
+        self.phase = Phase::Asking(Box::new(Recovery::new(cx.me, plan, incarnation)));
 
         let peers: Vec<MemberId> = cx.peers.keys().copied().collect();
         for peer in peers {
@@ -619,7 +618,7 @@ impl StateRecovery {
         // The answer must also cover replicated signatures that this cosigner took no part in.
         let served: Vec<ChainId> = cx.keys.keys().cloned().collect();
         served.iter().for_each(|chain| cx.catch_up(chain, None));
-        let (mut watermarks, until) = cx.participant.watermarks_to_report();
+        let (mut watermarks, must_be_durable) = cx.participant.watermarks_to_report();
         watermarks.extend(self.unserved.watermarks());
 
         self.pending.retain(|pending| pending.peer != peer);
@@ -628,7 +627,7 @@ impl StateRecovery {
             link,
             signed: signed.clone(),
             watermarks,
-            must_be_durable: until,
+            must_be_durable,
         });
         self.store_incarnation(cx, peer);
         self.send_answers(cx);
@@ -698,6 +697,7 @@ impl StateRecovery {
                 signers.present.clone_from(&cx.members);
             }
 
+            // Not sent: the receiver derives `replaced` when it verifies the incarnations.
             let replaced = BTreeMap::new();
             let body =
                 RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced };

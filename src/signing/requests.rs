@@ -108,8 +108,15 @@ struct ForwardAttempt {
 
 impl Requests {
     pub(crate) fn new(failure_timers: HashMap<ChainId, FailureTimer>, keep_open: Duration) -> Self {
-        let (pending, paused, forwards, health) = Default::default();
-        Self { pending, paused, keep_open, forwards, next_id: 0, health, failure_timers }
+        Self {
+            pending: BTreeMap::new(),
+            paused: BTreeMap::new(),
+            keep_open,
+            forwards: HashMap::new(),
+            next_id: 0,
+            health: BTreeMap::new(),
+            failure_timers,
+        }
     }
 
     pub(crate) fn ask(
@@ -226,10 +233,10 @@ impl Requests {
         let may_sign = cx.participant.is_state_current();
         let is_proven =
             |member: &MemberId| cx.peers.get(member).is_some_and(|peer| peer.seen.state_current);
-        let may_sign = prefer(ready, |member| may_sign || is_proven(member));
+        let able = prefer(ready, |member| may_sign || is_proven(member));
 
         // Avoid cosigners that fail requests, even the leader: any cosigner may coordinate.
-        prefer(may_sign, |member| {
+        prefer(able, |member| {
             !self.health.get(member).is_some_and(|health| health.is_avoided(cx.now))
         })
     }
@@ -268,8 +275,8 @@ impl Requests {
     fn forward_timeout(&self, cx: &Context, chain: &ChainId, to: MemberId) -> Duration {
         let max_timeout =
             if cx.is_whole(chain) { MAX_WHOLE_KEY_FORWARD_TIMEOUT } else { MAX_FORWARD_TIMEOUT };
-        let usually = self.health.get(&to).and_then(|health| health.usually_answers_within(chain));
-        usually.map_or(max_timeout, |usually| (usually * 2).clamp(MIN_FORWARD_TIMEOUT, max_timeout))
+        let latency = self.health.get(&to).and_then(|health| health.usually_answers_within(chain));
+        latency.map_or(max_timeout, |latency| (latency * 2).clamp(MIN_FORWARD_TIMEOUT, max_timeout))
     }
 
     fn try_elsewhere(&mut self, cx: &mut Context, ticket: u64, instead_of: MemberId) {
@@ -367,7 +374,10 @@ impl Requests {
         let Some(ForwardAttempt { ticket, to, at, .. }) = self.forwards.get(&id).copied() else {
             return;
         };
-        let Some(pending) = self.pending.get_mut(&ticket).filter(|_| to == peer) else { return };
+        if to != peer {
+            return;
+        }
+        let Some(pending) = self.pending.get_mut(&ticket) else { return };
         pending.checking.remove(&peer);
 
         let is_late = pending.forwarded.is_none_or(|sent| sent.id != id);
@@ -532,8 +542,8 @@ impl Requests {
         if matches!(verdict, Verdict::NotNow(_)) && cx.now + RETRY_DELAY < pending.open_until {
             self.paused.insert(ticket, (cx.now + RETRY_DELAY, pending));
         } else {
-            let settings = is_unsignable.then_some(Cause::Settings);
-            reply(cx, ticket, verdict, trace, coordinator, settings);
+            let cause = is_unsignable.then_some(Cause::Settings);
+            reply(cx, ticket, verdict, trace, coordinator, cause);
         }
     }
 
@@ -681,6 +691,7 @@ fn reply(
     let deputy = is_answered && cx.leader != Some(coordinator);
     let cause = match cause {
         Some(cause) => cause,
+        // A placeholder: a signed or denied request has no cause.
         None if is_answered => Cause::Late,
         None => cx.cause_of_failure(&trace.chain),
     };

@@ -131,12 +131,12 @@ impl Task {
         Self(Job::RawShares { work: Box::new(work), me })
     }
 
-    pub(crate) const fn aggregate(sum: BlsAggregation, content: Content) -> Self {
-        Self(Job::Aggregate(sum, content))
+    pub(crate) const fn aggregate(aggregation: BlsAggregation, content: Content) -> Self {
+        Self(Job::Aggregate(aggregation, content))
     }
 
-    pub(crate) const fn aggregate_raw(sum: BlsAggregation, bytes: Vec<u8>) -> Self {
-        Self(Job::AggregateRaw(sum, bytes))
+    pub(crate) const fn aggregate_raw(aggregation: BlsAggregation, bytes: Vec<u8>) -> Self {
+        Self(Job::AggregateRaw(aggregation, bytes))
     }
 
     pub(crate) const fn packages(packages: PackageJob) -> Self {
@@ -203,12 +203,12 @@ impl PackageJob {
     /// Computes the packages, and skips any that fail. A signing set without its package never
     /// completes, so the coordinator opens another.
     fn compute(self) -> TaskResult {
-        let Self { key, session, fields, extension, instances: inputs } = self;
+        let Self { key, session, fields, extension, instances } = self;
         let package = |(id, part, commitments): (u32, Part, BTreeMap<_, _>)| {
             let message = message_of(part, &key, &fields, extension.as_ref())?;
             Some((id, key.package(&commitments, &message).ok()?))
         };
-        let packages = inputs.into_iter().filter_map(package).collect();
+        let packages = instances.into_iter().filter_map(package).collect();
         TaskResult::Packages { chain: key.chain.clone(), session, packages }
     }
 }

@@ -1,6 +1,10 @@
 //! Schedules the calls to *whole keys*: keys that are not split, in a file, a PKCS#11 token or AWS
 //! KMS. Each key signs one request at a time, with votes before *raw bytes* (application data that
 //! cannot be a vote). This module also tracks whether this cosigner can access each key.
+//!
+//! It does not decide what may be signed: a call needs an [`Approved`] receipt from a quorum (I7),
+//! or a [`RawAllowed`] one. The backend is not trusted, so its signatures are verified before they
+//! are released (I5). Calls are never cancelled, so one that hangs blocks its key on this cosigner.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -74,7 +78,10 @@ impl KeyQueue {
     /// The cached signatures for this content, if their request had ended before they arrived. This
     /// is only for extensions: the vote's signature is already known by then, and is repeated.
     fn unclaimed(&self, content: &Content) -> Option<&VerifiedSignatures> {
-        let (signed, signatures) = self.unclaimed.as_ref().filter(|_| !content.wants_vote)?;
+        if content.wants_vote {
+            return None;
+        }
+        let (signed, signatures) = self.unclaimed.as_ref()?;
         let is_same = signed.fields == content.fields && signed.extension == content.extension;
         is_same.then_some(signatures)
     }
@@ -341,14 +348,16 @@ impl WholeKeys {
     /// Transfers leadership if this leader's key keeps failing or its watermark cannot be written,
     /// and another cosigner can sign.
     fn step_down_if_failing(&mut self, cx: &mut Context, chain: &ChainId) {
-        let leads = cx.leader == Some(cx.me) && cx.others_ready(chain).next().is_some();
-        let Some(queue) = self.0.get_mut(chain).filter(|_| leads) else { return };
+        if cx.leader != Some(cx.me) || cx.others_ready(chain).next().is_none() {
+            return;
+        }
+        let Some(queue) = self.0.get_mut(chain) else { return };
 
         let failing = cx.key_faults.get(chain);
-        let fails_for_long = failing.is_some_and(|(_, at)| cx.now >= *at + STEP_DOWN_DELAY);
-        let may_again =
+        let keeps_failing = failing.is_some_and(|(_, at)| cx.now >= *at + STEP_DOWN_DELAY);
+        let may_step_down =
             queue.stepped_down_at.is_none_or(|at| cx.now >= at + MIN_STEP_DOWN_INTERVAL);
-        if (fails_for_long || cx.participant.has_stopped(chain)) && may_again {
+        if (keeps_failing || cx.participant.has_stopped(chain)) && may_step_down {
             queue.stepped_down_at = Some(cx.now);
             warn!(%chain, "this leader cannot use the key, but another cosigner can; transferring \
                 leadership");

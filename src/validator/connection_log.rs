@@ -32,7 +32,7 @@ pub(super) struct ConnectionLog {
     connected_at: Option<Instant>,
     /// The previous connection was short, so the current connection is logged only after
     /// [`MIN_STABLE_DURATION`].
-    log_when_steady: bool,
+    log_when_stable: bool,
     refusals: LineLimit,
     losses: LineLimit,
     /// All suppressed lines, for the status.
@@ -47,7 +47,7 @@ impl ConnectionLog {
             last_logged: None,
             last_refusal: None,
             connected_at: None,
-            log_when_steady: false,
+            log_when_stable: false,
             refusals: LineLimit::new(MAX_REFUSAL_LINES, RATE_LIMIT_WINDOW),
             losses: LineLimit::new(MAX_LOSS_LINES, RATE_LIMIT_WINDOW),
             lines_left_out: Arc::default(),
@@ -71,16 +71,16 @@ impl ConnectionLog {
 
     pub(super) fn connected(&mut self) {
         self.connected_at = Some(Instant::now());
-        if !self.log_when_steady {
+        if !self.log_when_stable {
             self.log_connected();
         }
     }
 
     pub(super) fn answered(&mut self) {
-        if self.log_when_steady
+        if self.log_when_stable
             && self.connected_at.is_some_and(|at| at.elapsed() >= MIN_STABLE_DURATION)
         {
-            self.log_when_steady = false;
+            self.log_when_stable = false;
             self.log_connected();
         }
         self.log_suppressed_counts();
@@ -132,7 +132,7 @@ impl ConnectionLog {
             }
         }
 
-        self.log_when_steady =
+        self.log_when_stable =
             self.connected_at.take().is_some_and(|at| at.elapsed() < MIN_STABLE_DURATION);
         self.log_suppressed_counts();
     }

@@ -71,7 +71,9 @@ impl Control {
 
     /// Like [`Self::disconnect_validators`], for the nodes of one chain.
     pub fn disconnect_validators_of(&self, chain: &ChainId) {
-        self.chains().get(chain).into_iter().for_each(close);
+        if let Some(connections) = self.chains().get(chain) {
+            close(connections);
+        }
     }
 
     /// Ends every connection after its current request, and prevents new ones.
@@ -109,13 +111,10 @@ impl Control {
         let number = table.next;
         table.next = table.next.wrapping_add(1);
 
-        let chain = chain.clone();
-        let address = address.clone();
-        let state = ConnectionState::Dialling;
         let connection = Connection {
-            chain,
-            address,
-            state,
+            chain: chain.clone(),
+            address: address.clone(),
+            state: ConnectionState::Dialling,
             since: now(),
             connects: 0,
             losses: 0,

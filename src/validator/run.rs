@@ -50,16 +50,16 @@ pub async fn run<S: Sign>(
     let mut link = Link { identity, entry, commands, responder };
 
     loop {
-        let loss = link.connect_and_serve().await;
+        let error = link.connect_and_serve().await;
         link.entry.set(ConnectionState::Dialling);
-        link.responder.connection_log.lost(&loss);
+        link.responder.connection_log.lost(&error);
 
-        let ended = tokio::select! {
+        let is_shutting_down = tokio::select! {
             biased;
             () = link.commands.wait_for_shutdown() => true,
             () = sleep(redial_delay()) => false,
         };
-        if ended {
+        if is_shutting_down {
             return;
         }
     }
@@ -88,22 +88,24 @@ impl<S: Sign> Link<S> {
         };
 
         let result = match dialled {
-            Ok(DialledSocket::Tcp(stream)) => self.tcp(stream).await,
-            Ok(DialledSocket::Noise(stream, peer)) => self.noise(stream, peer).await,
+            Ok(DialledSocket::Tcp(stream)) => self.serve_tcp(stream).await,
+            Ok(DialledSocket::Noise(stream, peer)) => self.serve_noise(stream, peer).await,
             Ok(DialledSocket::Unix(stream)) => {
                 let (reader, mut writer) = stream.into_split();
                 let mut reader = request_reader(reader);
                 match self.wait_in_backlog(first_request(&mut reader)).await {
                     Ok(first) => Ok(self.serve(&mut reader, &mut writer, first).await),
-                    Err(loss) => Err(loss),
+                    Err(error) => Err(error),
                 }
             }
             Err(error) => Err(error.into()),
         };
-        result.unwrap_or_else(|loss| loss)
+        result.unwrap_or_else(|error| error)
     }
 
-    async fn tcp(&mut self, stream: TcpStream) -> Result<ConnectionError, ConnectionError> {
+    /// Serves a `tcp://` connection. Returns why it ended: as `Err` if that was before the first
+    /// request, and as `Ok` afterwards.
+    async fn serve_tcp(&mut self, stream: TcpStream) -> Result<ConnectionError, ConnectionError> {
         // Do not use `into_split`: dropping its halves closes the stream gracefully, not with the
         // RST that `dial` needs.
         let (reader, writer) = tokio::io::split(stream);
@@ -120,7 +122,8 @@ impl<S: Sign> Link<S> {
         Ok(self.serve(&mut reader, &mut writer, first).await)
     }
 
-    async fn noise(
+    /// Like [`Self::serve_tcp`], for `noise://`.
+    async fn serve_noise(
         &mut self,
         stream: TcpStream,
         peer: PeerId,

@@ -57,6 +57,7 @@ impl Outlined for Envelope {
             outline_bytes,
         )?;
         check_limit("an answer to a state recovery", MAX_RECOVERY_ANSWER_BYTES, answer_bytes)?;
+        // Besides its two lists, an answer has the fields `incarnation` and `signers`.
         let max_entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
         check_limit("an answer to a state recovery", max_entries, given_entries)
     }

@@ -18,7 +18,7 @@ use crate::protocol::{
 };
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
 use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
-use pb::known_watermark::Mark as Wire;
+use pb::known_watermark::Mark as WireMark;
 use pb::recovery_answer::Body;
 
 pub(super) fn encode_signed_incarnation(
@@ -162,7 +162,9 @@ fn reported_incarnations(
                 member,
                 found,
                 ..
-            })) if certificates.check_new(found).is_ok() => drop(replaced.insert(member, found)),
+            })) if certificates.check_new(found).is_ok() => {
+                replaced.insert(member, found);
+            }
             Err(_) => {}
         }
     }
@@ -172,8 +174,8 @@ fn reported_incarnations(
 
 fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
     let mark = known.mark.map(|mark| match mark.fields() {
-        Some(fields) => Wire::Fields(encode_fields(fields.clone())),
-        None => Wire::BytesUnknown(encode_hrs(mark.hrs())),
+        Some(fields) => WireMark::Fields(encode_fields(fields.clone())),
+        None => WireMark::BytesUnknown(encode_hrs(mark.hrs())),
     });
     let ceiling = known.ceiling.map_or(0, Height::get);
 
@@ -204,8 +206,8 @@ fn from_legacy_watermark(known: pb::KnownWatermark) -> pb::KnownWatermark {
 
 fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireError> {
     let mark = match known.mark {
-        Some(Wire::Fields(fields)) => Some(Mark::signed(decode_fields(Some(fields))?)),
-        Some(Wire::BytesUnknown(hrs)) => Some(Mark::bytes_unknown(decode_hrs(Some(hrs))?)),
+        Some(WireMark::Fields(fields)) => Some(Mark::signed(decode_fields(Some(fields))?)),
+        Some(WireMark::BytesUnknown(hrs)) => Some(Mark::bytes_unknown(decode_hrs(Some(hrs))?)),
         None => None,
     };
 
@@ -216,8 +218,6 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
     let ceiling = (ceiling != 0).then(|| Height::new(ceiling)).transpose()?;
 
     let chain = ChainId::new(known.chain)?;
-    let lowest = known.lowest;
-    let is_idle = known.idle;
     let epochs =
         Epochs { ceiling: Epoch(known.ceiling_epoch), handover: Epoch(known.handover_epoch) };
     let key = key(&known.key)?;
@@ -232,8 +232,8 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
         elsewhere,
         suspended_at,
         epochs,
-        min_generation: lowest,
-        is_idle,
+        min_generation: known.lowest,
+        is_idle: known.idle,
     })
 }
 

@@ -88,7 +88,7 @@ impl Coordinator {
         session.hedge_at = Some(now + OWN_APPROVAL_TIMEOUT);
         session.approvals =
             Some(OpenApprovals { asked: members, refused: BTreeSet::new(), set: Some(set) });
-        self.ask_all(chain, previous, (id, asked), now);
+        self.ask_all(chain, previous, id, asked, now);
     }
 
     /// Renames the session from `previous` to `id`, and sends its request to the `asked` cosigners.
@@ -96,7 +96,8 @@ impl Coordinator {
         &mut self,
         chain: &ChainId,
         previous: SessionId,
-        (id, asked): (SessionId, BTreeMap<MemberId, Incarnation>),
+        id: SessionId,
+        asked: BTreeMap<MemberId, Incarnation>,
         now: Instant,
     ) {
         let me = self.member_table.me();
@@ -235,13 +236,13 @@ impl Coordinator {
 
         let mut waited = Vec::new();
         for session in queue.sessions.iter_mut().filter(|session| session.waits_for(content)) {
-            session.take_signatures(signatures);
+            session.store_signatures(signatures);
             waited.push(session.id);
         }
 
         let known = queue.settled.as_ref().map(|settled| settled.fields().hrs());
         let is_unclaimed_and_new = waited.is_empty() && known.is_none_or(|known| known < hrs);
-        if let (true, Some(verified)) = (is_unclaimed_and_new, verified) {
+        if is_unclaimed_and_new && let Some(verified) = verified {
             debug!(%chain, %hrs, "the signature arrived after the request ended; keeping it in \
                 case the node retries");
             self.actions.push(Action::Settle(verified::settled(&key, verified)));

@@ -40,7 +40,7 @@ impl Coordinator {
         }
 
         session.bls_shares = Some(BlsCollector::new(members));
-        self.ask_all(chain, previous, (id, asked), now);
+        self.ask_all(chain, previous, id, asked, now);
     }
 
     /// Records that a cosigner will not send a share, and schedules a new session if too few
@@ -53,14 +53,16 @@ impl Coordinator {
         now: Instant,
     ) {
         let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
-        session.bls_shares.iter_mut().for_each(|collector| collector.stop_waiting_for(member));
+        if let Some(collector) = &mut session.bls_shares {
+            collector.stop_waiting_for(member);
+        }
         if !session.has_live_set() {
             session.hedges = session.hedges.saturating_add(1);
             session.hedge_at = Some(now + REOPEN_DELAY * 2_u32.pow(session.hedges.min(5)));
         }
     }
 
-    pub(super) fn take_shares(
+    pub(super) fn on_bls_shares(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -69,7 +71,9 @@ impl Coordinator {
     ) {
         let collector = find_session(&mut self.chain_queues, chain, id)
             .and_then(|session| session.bls_shares.as_mut());
-        collector.into_iter().for_each(|collector| collector.take(member, shares.clone()));
+        if let Some(collector) = collector {
+            collector.add_shares(member, shares);
+        }
         self.aggregate_bls(chain, id);
     }
 
@@ -104,14 +108,13 @@ impl Coordinator {
         match outcome {
             Ok(signatures) => {
                 session.trace.signers = signers;
-                session.take_signatures(&signatures);
+                session.store_signatures(&signatures);
                 self.settle_if_complete(chain, id, event);
             }
             Err(culprits) => {
-                session
-                    .bls_shares
-                    .iter_mut()
-                    .for_each(|collector| collector.drop_shares(&culprits));
+                if let Some(collector) = &mut session.bls_shares {
+                    collector.drop_shares(&culprits);
+                }
                 self.blame(chain, id, &culprits, event);
                 self.aggregate_bls(chain, id);
             }

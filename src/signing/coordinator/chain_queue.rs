@@ -129,10 +129,9 @@ impl ChainQueue {
                 && session.fields.hrs() == request.fields.hrs()
                 && session.extension == request.extension
         });
-        same.is_some_and(|session| {
-            session.join(request.clone());
-            true
-        })
+        let Some(session) = same else { return false };
+        session.join(request.clone());
+        true
     }
 
     /// Queues a request. Each forwarding peer has its own limit, so that a flood from one peer does
@@ -187,9 +186,9 @@ impl ChainQueue {
         let Some(fields) = report.fields else { return Ok(None) };
         let known = self.settled.as_ref().map(|settled| settled.fields().hrs());
         // Members report every second, so skip the verification of known signatures.
-        let signature = report.signature.filter(|_| known < Some(fields.hrs()));
+        let is_new = known < Some(fields.hrs());
         let mut learnt = None;
-        if let Some(signature) = signature {
+        if is_new && let Some(signature) = report.signature {
             let verified = Verified::check(&self.key, &fields, &signature).ok_or(WrongSignature)?;
             learnt = Some(verified::settled(&self.key, &verified));
             self.learn(verified);

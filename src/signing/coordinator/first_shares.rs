@@ -47,7 +47,7 @@ impl BlsCollector {
     }
 
     /// Stores a cosigner's shares. Only its first answer counts.
-    pub(crate) fn take(&mut self, member: MemberId, shares: Vec<SignatureShare>) {
+    pub(crate) fn add_shares(&mut self, member: MemberId, shares: Vec<SignatureShare>) {
         if self.late().contains(&member) {
             self.received.insert(member, shares);
         }

@@ -314,8 +314,8 @@ impl MemberTable {
 
     /// How long a signing set of these members may take before another is opened.
     pub(crate) fn timeout(&self, members: &BTreeSet<MemberId>) -> Duration {
-        let timeout = members.iter().filter_map(|member| self.entries.get(member));
-        timeout.map(|entry| entry.latency.timeout()).max().unwrap_or_default()
+        let entries = members.iter().filter_map(|member| self.entries.get(member));
+        entries.map(|entry| entry.latency.timeout()).max().unwrap_or_default()
     }
 
     /// The members of the best signing set that can be opened now. Members rank in this order: not
@@ -422,18 +422,18 @@ impl Entry {
 
     /// The member's incarnation, if it is reachable and may sign.
     fn available_incarnation(&self) -> Option<Incarnation> {
-        let incarnation = self.incarnation.filter(|_| !self.is_recovering)?;
         // A superseded process would spoil every signing set that names it.
-        (!self.is_superseded()).then_some(incarnation)
+        if self.is_recovering || self.is_superseded() { None } else { self.incarnation }
     }
 
     /// Counts slow answers in a row. Answers that waited for the same stall count as one.
     fn count_slow_answer(&mut self, took: Duration, now: Instant) {
         if took < SLOW_DISK_LATENCY {
-            (self.slow_answers, self.slow_answer_at) = (0, None);
+            self.slow_answers = 0;
+            self.slow_answer_at = None;
         } else if self.slow_answer_at.is_none_or(|last| last + took <= now) {
-            (self.slow_answers, self.slow_answer_at) =
-                (self.slow_answers.saturating_add(1), Some(now));
+            self.slow_answers = self.slow_answers.saturating_add(1);
+            self.slow_answer_at = Some(now);
         }
     }
 

@@ -54,31 +54,24 @@ impl OpenSets {
         let is_open = |members: &BTreeSet<MemberId>| self.live().any(|set| set.members == *members);
         let members = member_table.choose_ready(wanted, parts.len(), is_open, now)?;
 
-        let mut per_part = Vec::with_capacity(parts.len());
+        let mut instances = Vec::with_capacity(parts.len());
         for part in parts {
             let mut commitments = BTreeMap::new();
             for &member in &members {
                 commitments.insert(member, member_table.take(member)?);
             }
-            let id = self.next_instance_id;
-            let shares = BTreeMap::new();
-            per_part.push(FrostInstance {
-                id,
+            instances.push(FrostInstance {
+                id: self.next_instance_id,
                 part,
                 awaits_package: false,
                 commitments,
                 package: None,
-                shares,
+                shares: BTreeMap::new(),
             });
             self.next_instance_id = self.next_instance_id.wrapping_add(1);
         }
 
-        self.sets.push(OpenSet {
-            members,
-            answered: BTreeSet::new(),
-            instances: per_part,
-            dead: false,
-        });
+        self.sets.push(OpenSet { members, answered: BTreeSet::new(), instances, dead: false });
         self.sets.len().checked_sub(1)
     }
 
@@ -111,8 +104,9 @@ impl OpenSets {
         self.sets.iter().any(|set| set.members.contains(&member))
     }
 
-    pub(crate) fn asked_in(&self, member: MemberId, instance: u32) -> bool {
-        self.instance(instance).is_some_and(|instance| instance.commitments.contains_key(&member))
+    pub(crate) fn asked_in(&self, member: MemberId, instance_id: u32) -> bool {
+        self.instance(instance_id)
+            .is_some_and(|instance| instance.commitments.contains_key(&member))
     }
 
     pub(crate) fn instance(&self, id: u32) -> Option<&FrostInstance> {
@@ -143,17 +137,17 @@ impl OpenSets {
 
     /// Stores one requested signature share. The local participant's share comes with the
     /// instance's signing package.
-    pub(crate) fn take_share(
+    pub(crate) fn add_share(
         &mut self,
         member: MemberId,
-        instance: u32,
+        instance_id: u32,
         share: RawShare,
         package: Option<SigningPackage>,
     ) {
-        let has_round =
-            |set: &&mut OpenSet| set.instances.iter().any(|candidate| candidate.id == instance);
-        let Some(set) = self.sets.iter_mut().find(has_round) else { return };
-        let Some(instance) = set.instances.iter_mut().find(|candidate| candidate.id == instance)
+        let has_instance =
+            |set: &&mut OpenSet| set.instances.iter().any(|instance| instance.id == instance_id);
+        let Some(set) = self.sets.iter_mut().find(has_instance) else { return };
+        let Some(instance) = set.instances.iter_mut().find(|instance| instance.id == instance_id)
         else {
             return;
         };
@@ -174,27 +168,27 @@ impl OpenSets {
     }
 
     /// Stores a package that was computed off the signing thread.
-    pub(crate) fn set_package(&mut self, instance: u32, package: SigningPackage) {
+    pub(crate) fn set_package(&mut self, instance_id: u32, package: SigningPackage) {
         let mut instances = self.sets.iter_mut().flat_map(|set| &mut set.instances);
-        if let Some(instance) = instances.find(|candidate| candidate.id == instance) {
+        if let Some(instance) = instances.find(|instance| instance.id == instance_id) {
             instance.package = Some(package);
         }
     }
 
     /// Aggregates an instance once its signature shares and its package are complete.
     ///
-    /// `frost` returns the aggregate only if it verifies over the message (I5). Otherwise the set
+    /// `combine` returns the aggregate only if it verifies over the message (I5). Otherwise the set
     /// has failed, and the error names the members whose shares are invalid.
     pub(crate) fn aggregate<'m, S>(
         &mut self,
-        instance: u32,
+        instance_id: u32,
         key: &ChainKey,
         message: impl FnOnce() -> Option<Cow<'m, [u8]>>,
         combine: impl FnOnce(&SigningPackage, &BTreeMap<MemberId, RawShare>) -> Result<S, FrostError>,
     ) -> Result<Option<S>, FrostError> {
         for set in &mut self.sets {
             let Some(instance) =
-                set.instances.iter_mut().find(|candidate| candidate.id == instance)
+                set.instances.iter_mut().find(|instance| instance.id == instance_id)
             else {
                 continue;
             };
@@ -234,9 +228,7 @@ impl FrostInstance {
             None => key.package(&self.commitments, &message().ok_or(FrostError::NoSigners)?),
         }
     }
-}
 
-impl FrostInstance {
     /// The instance's signing set as it appears in a request, with each member's current
     /// incarnation.
     pub(crate) fn signing_set(&self, table: &MemberTable) -> SigningSet {

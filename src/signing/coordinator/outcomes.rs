@@ -47,11 +47,12 @@ impl Coordinator {
         id: SessionId,
         event: EventContext<'_>,
     ) {
-        let complete = find_session(&mut self.chain_queues, chain, id)
+        let is_complete = find_session(&mut self.chain_queues, chain, id)
             .is_some_and(|session| session.is_complete());
-        let Some(mut session) = complete.then(|| self.remove(chain, id)).flatten() else {
+        if !is_complete {
             return;
-        };
+        }
+        let Some(mut session) = self.remove(chain, id) else { return };
         let Some(vote) = session.vote.take() else { return };
 
         session.trace.settled = Some(event.now);
@@ -101,7 +102,7 @@ impl Coordinator {
             return;
         }
         for request in std::mem::take(&mut queue.waiting) {
-            self.take_request(chain, request, event);
+            self.on_request(chain, request, event);
         }
     }
 

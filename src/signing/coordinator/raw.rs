@@ -59,7 +59,7 @@ const COMMITMENTS_RESERVED_FOR_VOTES: usize = POOL_TARGET / 2;
 impl Coordinator {
     /// Starts a local node's raw-bytes request. This cosigner coordinates it, even if it is not the
     /// leader.
-    pub(crate) fn take_raw_request(&mut self, request: RawSigningRequest, event: EventContext<'_>) {
+    pub(crate) fn on_raw_request(&mut self, request: RawSigningRequest, event: EventContext<'_>) {
         // Check the local settings first, so that no peer is asked for bytes that they forbid.
         let key = self.chain_queues.get(&request.chain).map(|queue| Arc::clone(&queue.key));
         let permission = event.participant.allow_raw(&request.chain, &request.message);
@@ -147,7 +147,7 @@ impl Coordinator {
         let session = raw.sessions.iter_mut().find(|session| session.id == id);
         let Some(session) = session else { return };
 
-        let asked = if session.key.has_nonces() {
+        let asked: Option<(Vec<MemberId>, Vec<SigningSet>)> = if session.key.has_nonces() {
             let set = open(member_table, session, now);
             let timeout = SET_TIMEOUT * 2_u32.pow(session.trace.sets.saturating_sub(1).min(5));
             session.hedge_at = Some(now + timeout);
@@ -157,10 +157,10 @@ impl Coordinator {
         };
 
         match asked {
-            Some((members, sets)) => {
+            Some((mut members, sets)) => {
                 // Ask the peers first, so that the messages travel while this cosigner computes its
                 // signature share.
-                let (mut members, request): (Vec<MemberId>, _) = (members, session.request(sets));
+                let request = session.request(sets);
                 members.sort_by_key(|&member| member == member_table.me());
                 for to in members {
                     self.actions.push(Action::Send {
@@ -190,13 +190,11 @@ impl Coordinator {
         };
 
         let has_nonces = session.key.has_nonces();
-        for to in self
-            .member_table
-            .take_low_on_commitments(COMMITMENTS_RESERVED_FOR_VOTES + 1)
-            .into_iter()
-            .filter(|_| has_nonces)
-        {
-            self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
+        let low = self.member_table.take_low_on_commitments(COMMITMENTS_RESERVED_FOR_VOTES + 1);
+        if has_nonces {
+            for to in low {
+                self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
+            }
         }
 
         self.finish_raw(id, verdict);
@@ -225,7 +223,9 @@ impl Coordinator {
             RawAnswerBody::BlsShare(share) => {
                 let collector =
                     self.raw_signing_session(id).and_then(|session| session.bls_shares.as_mut());
-                collector.into_iter().for_each(|collector| collector.take(member, vec![share]));
+                if let Some(collector) = collector {
+                    collector.add_shares(member, vec![share]);
+                }
                 self.aggregate_raw_bls(id);
             }
             RawAnswerBody::Refused(reason) => {
@@ -315,14 +315,14 @@ impl Coordinator {
 
         match outcome {
             Ok(signature) => {
-                (session.trace.settled, session.trace.signers) = (Some(now), signers);
+                session.trace.settled = Some(now);
+                session.trace.signers = signers;
                 self.finish_raw(id, RawVerdict::Signed(signature));
             }
             Err(culprits) => {
-                session
-                    .bls_shares
-                    .iter_mut()
-                    .for_each(|collector| collector.drop_shares(&culprits));
+                if let Some(collector) = &mut session.bls_shares {
+                    collector.drop_shares(&culprits);
+                }
                 self.blame_raw(id, &culprits, now);
                 self.aggregate_raw_bls(id);
                 self.open_raw_set_if_none_live(id, now);

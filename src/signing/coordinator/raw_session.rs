@@ -165,7 +165,7 @@ impl RawSigningSession {
         member: MemberId,
         share: SetShare,
     ) -> Result<Option<Signature>, FrostError> {
-        self.sets.take_share(member, share.set, share.share, None);
+        self.sets.add_share(member, share.set, share.share, None);
         let message = || Some(Cow::Borrowed(self.bytes.as_slice()));
         let key = &self.key;
         let signature = self

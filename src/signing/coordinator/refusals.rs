@@ -69,7 +69,7 @@ impl Coordinator {
         if failure == Failure::OtherSetup && self.started_before_reshare(chain, id) {
             let session = self.remove(chain, id);
             for request in session.into_iter().flat_map(|session| session.requests) {
-                self.take_request(chain, request, event);
+                self.on_request(chain, request, event);
             }
             return;
         }
@@ -162,6 +162,9 @@ impl Coordinator {
         let superseded =
             session.asked_members().filter(|&member| self.member_table.is_superseded(member));
         let superseded: BTreeSet<MemberId> = superseded.collect();
+        if superseded.is_empty() {
+            return false;
+        }
 
         for &member in &superseded {
             session.sets.end(member, &[]);
@@ -171,14 +174,14 @@ impl Coordinator {
             }
         }
 
-        if let Some(approvals) = session.approvals.as_mut().filter(|_| !superseded.is_empty()) {
+        if let Some(approvals) = session.approvals.as_mut() {
             approvals.refused.clone_from(&approvals.asked);
         }
-        if let Some(open) = session.bls_shares.as_mut().filter(|_| !superseded.is_empty()) {
-            open.drop_shares(&open.asked.clone());
+        if let Some(collector) = session.bls_shares.as_mut() {
+            collector.drop_shares(&collector.asked.clone());
         }
 
-        !superseded.is_empty()
+        true
     }
 
     fn started_before_reshare(&self, chain: &ChainId, id: SessionId) -> bool {
@@ -218,9 +221,10 @@ impl Coordinator {
         setups: &[SetupHash],
         now: Instant,
     ) {
-        let Some(queue) = self.chain_queues.get_mut(chain).filter(|_| !setups.is_empty()) else {
+        if setups.is_empty() {
             return;
-        };
+        }
+        let Some(queue) = self.chain_queues.get_mut(chain) else { return };
 
         if setups.contains(&queue.key.setup) {
             queue.other_generation_since.remove(&member);

@@ -193,12 +193,12 @@ impl Coordinator {
 
     /// Opens signing sets for sessions that could not open one before.
     pub(crate) fn retry(&mut self, now: Instant) {
-        let stuck =
+        let is_stuck =
             |session: &&SigningSession| !session.key.has_nonces() || !session.has_live_set();
         let sessions = self.chain_queues.values().flat_map(|queue| &queue.sessions);
         let stuck: Vec<(ChainId, SessionId)> = sessions
             .filter(|session| !session.is_complete())
-            .filter(stuck)
+            .filter(is_stuck)
             .map(|session| (session.key.chain.clone(), session.id))
             .collect();
 
@@ -331,23 +331,23 @@ fn package_job(session: &mut SigningSession, opened: &[usize], me: MemberId) -> 
         return None;
     }
 
-    let mut inputs = Vec::new();
+    let mut instances = Vec::new();
     for &index in opened {
-        let without = session.sets.get_mut(index).filter(|set| !set.members.contains(&me));
-        for instance in without.into_iter().flat_map(|set| &mut set.instances) {
+        let remote_set = session.sets.get_mut(index).filter(|set| !set.members.contains(&me));
+        for instance in remote_set.into_iter().flat_map(|set| &mut set.instances) {
             instance.awaits_package = true;
-            inputs.push((instance.id, instance.part, instance.commitments.clone()));
+            instances.push((instance.id, instance.part, instance.commitments.clone()));
         }
     }
 
     let key = session.key.clone();
     let fields = session.fields.clone();
     let extension = session.extension.clone();
-    (!inputs.is_empty()).then_some(PackageJob {
+    (!instances.is_empty()).then_some(PackageJob {
         key,
         session: session.id,
         fields,
         extension,
-        instances: inputs,
+        instances,
     })
 }

@@ -188,7 +188,9 @@ impl SigningSession {
 
     /// Adds a request with the same content.
     pub(crate) fn join(&mut self, request: SigningRequest) {
-        self.peers_with_extension.extend(request.from.filter(|_| request.extension.is_some()));
+        if request.extension.is_some() {
+            self.peers_with_extension.extend(request.from);
+        }
         self.requests.push(request);
     }
 
@@ -262,7 +264,7 @@ impl SigningSession {
     }
 
     /// Stores signatures that arrive all at once, from a whole key or a BLS aggregation.
-    pub(crate) fn take_signatures(&mut self, signatures: &VerifiedSignatures) {
+    pub(crate) fn store_signatures(&mut self, signatures: &VerifiedSignatures) {
         let (vote, extension) = signatures.parts();
         if self.wants_vote() {
             self.vote = vote.cloned();
@@ -322,7 +324,7 @@ impl SigningSession {
         share: RawShare,
         package: Option<SigningPackage>,
     ) -> BTreeSet<MemberId> {
-        self.sets.take_share(member, instance_id, share, package);
+        self.sets.add_share(member, instance_id, share, package);
         self.aggregate(instance_id)
     }
 

@@ -144,7 +144,7 @@ impl Context {
         self.learn_replicated(chain, Some(asked));
         self.observe_height(chain, asked.height);
         let (coordinator, event) = self.coordinating();
-        coordinator.take_request(chain, request, event);
+        coordinator.on_request(chain, request, event);
     }
 
     /// Updates the participant with what peers have signed, before it applies the double-sign rule
@@ -161,9 +161,10 @@ impl Context {
     pub(crate) fn catch_up(&mut self, chain: &ChainId, from: Option<Hrs>) {
         // Do not write during state recovery, which would mistake the write for one of its own. The
         // record of an inactive key must not change either.
-        let signs = |own: &&Record| self.participant.is_state_current() && own.state().is_active();
-        let own = self.participant.record(chain).filter(signs);
-        let Some((own, key)) = own.zip(self.keys.get(chain)) else { return };
+        let may_write =
+            |own: &&Record| self.participant.is_state_current() && own.state().is_active();
+        let Some(own) = self.participant.record(chain).filter(may_write) else { return };
+        let Some(key) = self.keys.get(chain) else { return };
 
         let is_ahead = |hrs| Some(hrs) > own.hrs() && Some(hrs) >= from;
         let ahead =
@@ -177,7 +178,9 @@ impl Context {
     pub(super) fn raise(&mut self, chain: ChainId, last: Mark) {
         let records = vec![Record::at_mark(last, self.wall)];
         let wall = self.wall;
-        self.change_record(chain, |own, chain| own.adopt_holder_records(chain, records, 0, wall));
+        self.change_record(chain, |participant, chain| {
+            participant.adopt_holder_records(chain, records, 0, wall)
+        });
     }
 
     /// If a height is far above this cosigner's watermark, shows the participant the latest known
@@ -293,12 +296,12 @@ impl Context {
         let signature = same.map(|settled| settled.signature().clone());
 
         let key_ready = self.keys.contains_key(&chain) && self.is_key_ready(&chain);
-        let misfit = self.mismatches.current(&chain, self.now).cloned();
+        let mismatch = self.mismatches.current(&chain, self.now).cloned();
         let setups = self.participant.setups(&chain);
         let unable = self.own_inability(&chain);
         let unserved = !self.keys.contains_key(&chain);
         let now = self.wall;
-        let has_begun =
+        let is_activated =
             self.participant.record(&chain).is_some_and(|record| record.state().is_active());
 
         Report {
@@ -307,18 +310,18 @@ impl Context {
             fields,
             signature,
             key_ready,
-            mismatch: misfit,
+            mismatch,
             setups,
             unable,
             unserved,
-            is_activated: has_begun,
+            is_activated,
             now,
         }
     }
 
     /// Whether the key is inactive here, while it is active on a peer with a proven disk. A key
     /// that is inactive on all cosigners is not a fault.
-    fn is_handed_over_only_here(&self, chain: &ChainId) -> bool {
+    fn is_inactive_only_here(&self, chain: &ChainId) -> bool {
         let is_inactive =
             self.participant.record(chain).is_some_and(|record| !record.state().is_active());
         let is_signing =
@@ -335,17 +338,18 @@ impl Context {
             return Some(reason.to_owned());
         }
 
-        let is_outdated = self.participant.is_key_retired(chain);
-        let reason = if is_outdated && self.is_whole(chain) {
-            STALE_WHOLE_KEY_REASON
-        } else {
-            STALE_SHARE_REASON
-        };
-        let stale = (is_outdated || self.coordinator.has_stale_shares(chain)).then_some(reason);
-
+        let is_retired = self.participant.is_key_retired(chain);
         let is_suspended = self.participant.record(chain).and_then(Record::suspended_at).is_some();
-        let inactive = if is_suspended { SUSPENDED_ONLY_HERE } else { HANDED_OVER_ONLY_HERE };
-        stale.or(self.is_handed_over_only_here(chain).then_some(inactive)).map(str::to_owned)
+        let reason = if is_retired && self.is_whole(chain) {
+            STALE_WHOLE_KEY_REASON
+        } else if is_retired || self.coordinator.has_stale_shares(chain) {
+            STALE_SHARE_REASON
+        } else if self.is_inactive_only_here(chain) {
+            if is_suspended { SUSPENDED_ONLY_HERE } else { HANDED_OVER_ONLY_HERE }
+        } else {
+            return None;
+        };
+        Some(reason.to_owned())
     }
 
     /// Why a cosigner cannot sign for a chain, as far as is known here. `None` if it is not
@@ -371,7 +375,7 @@ impl Context {
     pub(crate) fn is_key_ready(&self, chain: &ChainId) -> bool {
         let is_stale =
             self.participant.is_key_retired(chain) || self.coordinator.has_stale_shares(chain);
-        if is_stale || self.is_handed_over_only_here(chain) {
+        if is_stale || self.is_inactive_only_here(chain) {
             return false;
         }
 

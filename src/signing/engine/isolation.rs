@@ -40,7 +40,8 @@ impl Isolation {
         let reaches_leader = cx.leader.is_some_and(|leader| cx.peers.contains_key(&leader));
 
         if has_quorum || reaches_leader {
-            (self.since, self.has_disconnected) = (None, false);
+            self.since = None;
+            self.has_disconnected = false;
         } else {
             self.since.get_or_insert(cx.now);
         }
@@ -69,7 +70,10 @@ impl Isolation {
 
     /// When [`Self::take_disconnect`] may return `true`.
     pub(super) fn next_timer(&self) -> Option<Instant> {
-        self.since.filter(|_| !self.has_disconnected).map(|since| since + ISOLATION_TIMEOUT)
+        if self.has_disconnected {
+            return None;
+        }
+        self.since.map(|since| since + ISOLATION_TIMEOUT)
     }
 
     /// Whether the isolation has lasted too long. Returns `true` once per period of isolation.

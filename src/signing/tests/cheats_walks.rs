@@ -406,7 +406,7 @@ impl Walk {
 
 fn walk(seeds: std::ops::Range<u64>, steps: usize) {
     let mut signed = 0;
-    let mut most_kinds = 0;
+    let mut max_kinds = 0;
     for seed in seeds {
         let mut cluster = Cluster::new(3, 4);
         cluster.set_leader(Some(id(1)));
@@ -423,13 +423,13 @@ fn walk(seeds: std::ops::Range<u64>, steps: usize) {
         }
         let (count, kinds) = walk.finish();
         signed += count;
-        most_kinds = most_kinds.max(kinds);
+        max_kinds = max_kinds.max(kinds);
     }
 
     println!(
-        "{signed} heights signed meanwhile, up to {most_kinds} kinds of misbehaviour in one walk"
+        "{signed} heights signed meanwhile, up to {max_kinds} kinds of misbehaviour in one walk"
     );
-    assert!(signed > 0 && most_kinds >= 5, "{signed} {most_kinds}");
+    assert!(signed > 0 && max_kinds >= 5, "{signed} {max_kinds}");
 }
 
 #[test]

@@ -184,8 +184,8 @@ impl ChainHistory {
     }
 
     fn push(&mut self, event: &Event) {
-        let is_not_prevoted = self.prevoted.is_some_and(|prevoted| prevoted < event.height);
-        let marked = is_not_prevoted.then(|| event.without_prevote()).flatten();
+        let lacks_prevote = self.prevoted.is_some_and(|prevoted| prevoted < event.height);
+        let marked = if lacks_prevote { event.without_prevote() } else { None };
         let event = marked.as_ref().unwrap_or(event);
         self.all.push(event);
         self.push_recent(event);
@@ -216,10 +216,12 @@ impl History {
         for chain in chains {
             let mut history = ChainHistory { since: now.0, ..ChainHistory::default() };
             let mut blocks = Blocks::default();
-            if let Some(known) = stored.chains.iter().find(|entry| entry.chain == chain.as_str()) {
+            if let Some(known) = stored.chains.iter().find(|saved| saved.chain == chain.as_str()) {
                 history.all = Ring::from_bytes(known.events.clone());
                 let newest = history.all.last(newest::MAX_EVENTS);
-                newest.iter().for_each(|event| history.push_recent(event));
+                for event in &newest {
+                    history.push_recent(event);
+                }
                 blocks.merge(&known.blocks);
                 // After a crash, the events since the last save are lost.
                 history.since = if stored.is_complete { known.since } else { now.0 };

@@ -72,7 +72,7 @@ async fn run_demo(options: &LocalnetOptions) -> io::Result<()> {
     let mut screen = Screen { blocks: options.blocks, failover, ..Screen::default() };
     match &options.cometbft {
         None => with_simulated_node(options, &mut screen).await,
-        Some(program) => with_cometbft(program.clone(), options, &mut screen).await,
+        Some(binary) => with_cometbft(binary.clone(), options, &mut screen).await,
     }
 }
 
@@ -108,11 +108,11 @@ async fn with_simulated_node(options: &LocalnetOptions, screen: &mut Screen) -> 
 }
 
 async fn with_cometbft(
-    program: PathBuf,
+    binary: PathBuf,
     options: &LocalnetOptions,
     screen: &mut Screen,
 ) -> io::Result<()> {
-    let mut comet = Comet::init(program, options.interval)?;
+    let mut comet = Comet::init(binary, options.interval)?;
     let mut cluster = Cluster::start(comet.signer_address(), Some(comet.key_file())).await?;
     screen.print_header(&cluster)?;
     comet.start()?;
@@ -164,9 +164,11 @@ impl Screen {
     }
 
     fn print_summary(&self, summary: Option<&Summary>) -> io::Result<()> {
-        let Self { blocks_seen: seen, failovers, longest_gap: longest, .. } = self;
-        let gap = longest.as_millis();
-        print(&format!("\nlocalnet: blocks={seen} failovers={failovers} longest_gap_ms={gap}\n"))?;
+        let Self { blocks_seen, failovers, longest_gap, .. } = self;
+        let gap = longest_gap.as_millis();
+        print(&format!(
+            "\nlocalnet: blocks={blocks_seen} failovers={failovers} longest_gap_ms={gap}\n"
+        ))?;
         if let Some(summary) = summary {
             print(&format!("validator: {}\n", summary.to_string().trim_start_matches("summary ")))?;
         }
@@ -210,13 +212,13 @@ impl Row {
         let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let interval = gap.map(|gap| format!("{} ms", gap.as_millis())).unwrap_or_default();
         let leader = or_dash(cluster.leader().map(|id| id.to_string()));
-        let PrecommitLog { signers: shares_of, total_ms } = cluster.precommit(self.height);
-        let shares = shares_of.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+        let PrecommitLog { signers, total_ms } = cluster.precommit(self.height);
+        let signers = signers.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         let took = or_dash(total_ms.map(|ms| format!("{ms:.2} ms")));
 
         let Self { height, round, remark } = self;
         let line = format!(
-            "{height:>8} {round:>6} {interval:>10} {leader:>7} {shares:>9} {took:>13}  {remark}"
+            "{height:>8} {round:>6} {interval:>10} {leader:>7} {signers:>9} {took:>13}  {remark}"
         );
         format!("{}\n", line.trim_end())
     }
@@ -243,7 +245,7 @@ impl Failover {
     /// was the first block after a kill. `remaining` is the number of blocks to come, if known.
     fn after_block(
         &mut self,
-        seen: u64,
+        blocks_seen: u64,
         remaining: Option<u64>,
         cluster: &mut Cluster,
     ) -> io::Result<(Vec<String>, bool)> {
@@ -255,20 +257,20 @@ impl Failover {
                 .push(format!("first block without cosigner {dead}, {ms} ms after it was killed"));
         }
 
+        let can_finish_cycle =
+            remaining.is_none_or(|blocks| blocks >= RESTART_AFTER_BLOCK - KILL_AFTER_BLOCK);
         match self.killed {
-            // Kill the leader only if enough blocks remain to finish the cycle.
-            None if seen % CYCLE_BLOCKS == KILL_AFTER_BLOCK
-                && remaining.is_none_or(|remaining| {
-                    remaining >= RESTART_AFTER_BLOCK - KILL_AFTER_BLOCK
-                }) =>
-            {
+            None if blocks_seen % CYCLE_BLOCKS == KILL_AFTER_BLOCK && can_finish_cycle => {
                 if let Some(leader) = cluster.leader() {
                     cluster.kill_member(leader)?;
-                    (self.killed, self.killed_at) = (Some(leader), Some(Instant::now()));
+                    self.killed = Some(leader);
+                    self.killed_at = Some(Instant::now());
                     events.push(format!("killed the leader, cosigner {leader} (kill -9)"));
                 }
             }
-            Some(dead) if seen % CYCLE_BLOCKS == RESTART_AFTER_BLOCK && remaining != Some(0) => {
+            Some(dead)
+                if blocks_seen % CYCLE_BLOCKS == RESTART_AFTER_BLOCK && remaining != Some(0) =>
+            {
                 cluster.start_member(dead)?;
                 self.killed = None;
                 events.push(format!("restarted cosigner {dead}"));

@@ -302,8 +302,8 @@ impl StoreError {
             sled::Error::Io(source) if source.kind() == io::ErrorKind::StorageFull => {
                 Self::Full { doing }
             }
-            // Neither error means that the stored data is damaged. Typical causes are permissions,
-            // the open file limit or an unresponsive disk.
+            // An OS error does not mean that the stored data is damaged. Typical causes are
+            // permissions, the open file limit or an unresponsive disk.
             sled::Error::Io(source) if source.raw_os_error().is_some() => {
                 Self::Refused { doing, error: source.to_string() }
             }

@@ -125,16 +125,15 @@ impl AwsKms {
             (Err(fault), _) => return Err(fault),
         };
 
-        let last_used = connection.is_some().then(Instant::now);
-        let hold = None;
+        let last_success = connection.is_some().then(Instant::now);
         Ok(Self {
             blocking,
             credentials_cache,
             setup,
             public_key,
             connection,
-            last_success: last_used,
-            cached_fault: hold,
+            last_success,
+            cached_fault: None,
         })
     }
 
@@ -211,7 +210,7 @@ impl WholeKey for AwsKms {
         }
 
         // Read the version before the call, because the credentials may be renewed during it.
-        let credentials = Some(self.credentials_cache.version());
+        let credentials_version = Some(self.credentials_cache.version());
         let signed = self.send(KmsRequest::Sign(messages));
 
         match &signed {
@@ -220,11 +219,8 @@ impl WholeKey for AwsKms {
                 fault @ (KeyFault::Credentials(_) | KeyFault::Other(_) | KeyFault::BadSignature),
             ) => {
                 let until = Instant::now() + SIGN_FAULT_TTL;
-                self.cached_fault = Some(CachedFault {
-                    until,
-                    fault: fault.clone(),
-                    credentials_version: credentials,
-                });
+                self.cached_fault =
+                    Some(CachedFault { until, fault: fault.clone(), credentials_version });
             }
             Err(_) => {}
         }
@@ -270,7 +266,11 @@ const MAX_LOOKUP_THREADS: usize = 4;
 ///
 /// A current-thread runtime would not run between two signatures. It would not notice that KMS has
 /// closed a connection, or that the credentials are about to expire.
-struct BlockingRuntime(Option<Runtime>, Handle);
+struct BlockingRuntime {
+    /// `None` only during `drop`.
+    runtime: Option<Runtime>,
+    handle: Handle,
+}
 
 impl BlockingRuntime {
     fn new() -> Result<Self, KeyFault> {
@@ -282,12 +282,12 @@ impl BlockingRuntime {
             .build()
             .map_err(|error| KeyFault::Other(format!("cannot start a thread: {error}")))?;
         let handle = runtime.handle().clone();
-        Ok(Self(Some(runtime), handle))
+        Ok(Self { runtime: Some(runtime), handle })
     }
 
     /// The handle for tasks that continue between calls.
     const fn handle(&self) -> &Handle {
-        &self.1
+        &self.handle
     }
 
     /// Blocks until `future` completes. A runtime's thread must not block on another runtime, so a
@@ -297,7 +297,7 @@ impl BlockingRuntime {
         F: Future + Send,
         F::Output: Send,
     {
-        let Self(_, handle) = self;
+        let handle = &self.handle;
         if Handle::try_current().is_err() {
             return Ok(handle.block_on(future));
         }
@@ -314,7 +314,7 @@ impl BlockingRuntime {
 impl Drop for BlockingRuntime {
     fn drop(&mut self) {
         // Do not wait for the worker, because that panics if the key is dropped inside a runtime.
-        if let Some(runtime) = self.0.take() {
+        if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }

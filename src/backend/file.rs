@@ -56,7 +56,7 @@ impl FileKey {
     ) -> Result<Self, FileKeyError> {
         let FileSource { algorithm, path } = source;
         let content = secret_file::read(path, "validator's key file", MAX_FILE_BYTES)?;
-        let refused = |why| FileKeyError::Content { path: path.clone(), why };
+        let refused = |reason| FileKeyError::Content { path: path.clone(), why: reason };
         let secret = parse(&content, *algorithm, expected).map_err(refused)?;
 
         let found = secret.algorithm();

@@ -15,8 +15,9 @@ use crate::types::{Signature, Timestamp, Verifier};
 
 /// The number of heights at which two connections send conflicting requests at once.
 const RACES: usize = 20;
-/// The maximum number of heights and the maximum duration of the latency check.
-const LATENCY_SAMPLE_LIMITS: (usize, Duration) = (200, Duration::from_secs(5));
+/// The latency check ends at whichever of these two limits it reaches first.
+const MAX_LATENCY_CHECK_HEIGHTS: usize = 200;
+const MAX_LATENCY_CHECK_DURATION: Duration = Duration::from_secs(5);
 /// Half of the time that a node waits for late votes.
 const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(500);
 /// Larger than two vote extensions of the maximum length.
@@ -495,9 +496,11 @@ pub(super) fn oversized(session: &mut Session<'_>) -> CheckResult {
 pub(super) fn latency(session: &mut Session<'_>) -> CheckResult {
     let started_at = Instant::now();
     let mut times = Vec::new();
-    for _ in
-        (0..LATENCY_SAMPLE_LIMITS.0).take_while(|_| started_at.elapsed() < LATENCY_SAMPLE_LIMITS.1)
-    {
+    for _ in 0..MAX_LATENCY_CHECK_HEIGHTS {
+        if started_at.elapsed() >= MAX_LATENCY_CHECK_DURATION {
+            break;
+        }
+
         let height = session.next_height();
         for fields in [Prevote, Precommit].map(|kind| vote(kind, height, 0, 1)) {
             let request = session.request(&fields, &[]);

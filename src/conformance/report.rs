@@ -64,7 +64,7 @@ impl Report {
     }
 
     pub fn count(&self, verdict: Verdict) -> usize {
-        self.rules.iter().filter(|line| line.verdict == verdict).count()
+        self.rules.iter().filter(|result| result.verdict == verdict).count()
     }
 }
 
@@ -81,7 +81,7 @@ impl fmt::Display for Verdict {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for RuleResult { rule, verdict, seen, why, source } in
-            self.rules.iter().filter(|line| line.seen != RUN_ENDED_EARLY)
+            self.rules.iter().filter(|result| result.seen != RUN_ENDED_EARLY)
         {
             writeln!(f, "{rule:<22}{verdict:<11}{seen}\n{:<33}why: {why} ({source})", "")?;
         }

@@ -119,12 +119,14 @@ impl<'p> Session<'p> {
     }
 
     /// Accepts the next connection that reports the expected key. Any other key ends the run.
-    fn accept(&mut self, node: usize, timeout: Duration) -> CheckResult<Wire> {
+    fn accept(&mut self, node_index: usize, timeout: Duration) -> CheckResult<Wire> {
         let deadline = Instant::now() + timeout;
         let mut last_error = "no signer connected".to_owned();
         let Self { nodes, runtime, plan, key, .. } = self;
 
-        while let Some(node) = nodes.get_mut(node).filter(|_| Instant::now() < deadline) {
+        while let Some(node) = nodes.get_mut(node_index)
+            && Instant::now() < deadline
+        {
             let exchanged = runtime.block_on(async {
                 let mut wire = node.take_signer().await?;
                 let request = proto::PubKeyRequest { chain_id: plan.chain.to_string() };
@@ -297,11 +299,11 @@ fn public_key(reply: Option<Sum>) -> Result<(PublicKey, &'static str), Fault> {
         PublicKey::from_encoding(algorithm, &bytes).ok()
     });
 
-    let new = Algorithm::from_name(&response.pub_key_type).ok();
-    match (
-        old,
-        new.and_then(|algorithm| PublicKey::from_encoding(algorithm, &response.pub_key_bytes).ok()),
-    ) {
+    let new = Algorithm::from_name(&response.pub_key_type)
+        .ok()
+        .and_then(|algorithm| PublicKey::from_encoding(algorithm, &response.pub_key_bytes).ok());
+
+    match (old, new) {
         (Some(old), Some(new)) if old == new => Ok((old, "all CometBFT versions")),
         (Some(old), None) => Ok((old, "CometBFT v0.34 to v0.40")),
         (None, Some(new)) => Ok((new, "CometBFT v1 and v2")),

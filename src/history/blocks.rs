@@ -107,7 +107,9 @@ impl Blocks {
     pub fn merge(&mut self, other: &Self) {
         if other.edition > self.edition {
             self.edition = other.edition;
-            other.runs.iter().take(MAX_RUNS).for_each(|run| self.push(*run));
+            for run in other.runs.iter().take(MAX_RUNS) {
+                self.push(*run);
+            }
         }
     }
 
@@ -125,10 +127,11 @@ impl Blocks {
         self.runs.truncate(self.runs.partition_point(|earlier| earlier.from < run.from));
         match self.runs.last_mut() {
             Some(last) if last.vote == run.vote && last.to >= run.from - 1 => last.to = run.to,
-            last => {
-                last.into_iter().for_each(|last| last.to = last.to.min(run.from - 1));
+            Some(last) => {
+                last.to = last.to.min(run.from - 1);
                 self.runs.push(run);
             }
+            None => self.runs.push(run),
         }
 
         if self.runs.len() > MAX_RUNS {

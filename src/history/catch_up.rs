@@ -26,16 +26,17 @@ struct RequestTimes {
 
 impl RequestTiming {
     pub(super) fn new<'e>(precommits: impl Iterator<Item = (u16, &'e Event)>) -> Self {
-        let mut all: BTreeMap<u16, RequestTimes> = BTreeMap::new();
+        let mut members: BTreeMap<u16, RequestTimes> = BTreeMap::new();
         for (member, event) in precommits {
-            let times = &mut all.entry(member).or_default().at;
+            let times = &mut members.entry(member).or_default().at;
             let first = times.entry(event.height).or_insert(event.at);
             *first = event.at.min(*first);
         }
 
-        all.values_mut()
-            .for_each(|times| times.catch_up_heights = find_catch_up_heights(&times.at));
-        Self { members: all }
+        for times in members.values_mut() {
+            times.catch_up_heights = find_catch_up_heights(&times.at);
+        }
+        Self { members }
     }
 
     /// Whether the node of `member` requested `height` after the chain had moved on.

@@ -113,7 +113,7 @@ pub(super) type MemberReply<'m> = (u16, &'m Event, &'m ReplyEvent);
 pub(super) struct VoteIndex<'m> {
     members: &'m [MemberHistory],
     blocks: &'m Blocks,
-    pace: RequestTiming,
+    timing: RequestTiming,
     /// The precommit replies and the unsigned requests, by height.
     pub(super) answers: BTreeMap<i64, Vec<MemberReply<'m>>>,
 }
@@ -151,9 +151,9 @@ impl<'m> VoteIndex<'m> {
             answers.entry(event.height).or_default().extend(answer);
         }
 
-        let pace =
+        let timing =
             RequestTiming::new(precommits(members).map(|(member, event, _)| (member, event)));
-        Self { members, blocks, pace, answers }
+        Self { members, blocks, timing, answers }
     }
 
     /// The replies in `round`. The default is the last round with a precommit, because that round
@@ -182,7 +182,7 @@ impl<'m> VoteIndex<'m> {
             event.at.saturating_sub(first.at).saturating_add((answered.took_us / 1000).into());
 
         // A node that follows the chain always prevotes first.
-        let is_catch_up = answered.no_prevote || self.pace.is_catch_up(member, height);
+        let is_catch_up = answered.no_prevote || self.timing.is_catch_up(member, height);
         Some(SignedVote { member, answered, waited, first_failure: &failure.why, is_catch_up })
     }
 
@@ -266,7 +266,7 @@ impl<'m> VoteIndex<'m> {
             return (code, format!("the node {}. Then {in_time}", failover.text));
         }
 
-        match lateness(self.pace.pause(member, height)) {
+        match lateness(self.timing.pause(member, height)) {
             Some(late) => ("asked_late", format!("{late}. Then {in_time}")),
             None => ("signed", format!("signed in time: {in_time}")),
         }
@@ -279,8 +279,11 @@ impl<'m> VoteIndex<'m> {
             let answers = self.answers.get(&height.saturating_sub(back));
             answers.is_some_and(|answers| answers.iter().any(|(by, ..)| *by == member))
         };
-        let is_near_start = !(1..=MAX_FAILOVER_HEIGHTS).all(has_answered);
-        is_near_start.then(|| Failover::find(self.members, member, height)).flatten()
+        if (1..=MAX_FAILOVER_HEIGHTS).all(has_answered) {
+            return None;
+        }
+
+        Failover::find(self.members, member, height)
     }
 
     /// Describes what the node had been waiting for before `height`. `member` served that height.
@@ -384,7 +387,8 @@ fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (&'static st
         }) = &member.part
             && *last > 0
         {
-            (oldest, newest) = (oldest.min(*first), newest.max(*last));
+            oldest = oldest.min(*first);
+            newest = newest.max(*last);
             let events = events.iter().filter(|event| event.height == height);
             at_height.extend(events.map(|event| (member.member, event)));
         }
@@ -394,7 +398,9 @@ fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (&'static st
     let prevotes = prevotes.filter_map(|(member, event)| Some((*member, event.answered()?)));
     let prevote = prevotes.max_by_key(|(_, answered)| answered.is_signed());
     let has_prevote = prevote.is_some_and(|(_, answered)| answered.is_signed());
-    if let Some((member, answered)) = prevote.filter(|_| !has_prevote) {
+    if let Some((member, answered)) = prevote
+        && !has_prevote
+    {
         return explain_refusal("prevote", member, answered);
     }
 

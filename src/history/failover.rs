@@ -43,8 +43,8 @@ impl Failover {
         let woke_up = events(members).any(|(by, event)| {
             Some(by) == previous && event.height >= first && event.answered().is_some()
         });
-        let has_forgotten = |part: &MemberHistory| match &part.part {
-            HistoryResponse::Remembered(remembered) => remembered.since > previous_vote_at,
+        let has_forgotten = |history: &MemberHistory| match &history.part {
+            HistoryResponse::Remembered(recorded) => recorded.since > previous_vote_at,
             HistoryResponse::Unreachable { .. } => true,
         };
         let is_lost = previous.is_none() && members.iter().any(has_forgotten);

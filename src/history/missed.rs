@@ -110,12 +110,12 @@ fn outside(gap: HeightRange, compared: Option<HeightRange>) -> Vec<HeightRange> 
 }
 
 fn gap(HeightRange { from, to }: HeightRange, index: &VoteIndex<'_>) -> Gap {
-    let last = index.answers.range(from..=to).next_back().and_then(|(height, answers)| {
+    let outcome = index.answers.range(from..=to).next_back().and_then(|(height, answers)| {
         let (_, _, answered) = answers.iter().max_by_key(|(_, event, _)| event.at)?;
         let is_signed = index.signed(*height, None).is_some();
         Some(if is_signed { "late".to_owned() } else { answered.outcome.clone() })
     });
-    Gap { from, to, outcome: last }
+    Gap { from, to, outcome }
 }
 
 #[cfg(test)]

@@ -103,10 +103,10 @@ pub fn recent_votes(members: &[MemberHistory], blocks: &Blocks) -> Vec<Vote> {
         return Vec::new();
     };
 
-    let record = VoteIndex::new(members, blocks);
+    let index = VoteIndex::new(members, blocks);
     let vote = |height: i64| {
-        let Verdict { code, is_missed: missed, .. } = record.verdict(height, None);
-        let took_us = record.signed(height, None).map(|signed| signed.answered.took_us);
+        let Verdict { code, is_missed: missed, .. } = index.verdict(height, None);
+        let took_us = index.signed(height, None).map(|signed| signed.answered.took_us);
         Vote {
             height,
             verdict: code.to_owned(),

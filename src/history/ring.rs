@@ -28,7 +28,10 @@ impl Ring {
             match Event::decode_length_delimited(&mut self.bytes) {
                 Ok(oldest) => self.forgotten_until = Some(oldest.at),
                 // There is nothing left to drop.
-                Err(_) => return *self = Self::default(),
+                Err(_) => {
+                    *self = Self::default();
+                    return;
+                }
             }
             self.count = self.count.saturating_sub(1);
         }
@@ -68,8 +71,10 @@ impl Ring {
 
     pub(super) fn events(mut self) -> impl Iterator<Item = Event> {
         std::iter::from_fn(move || {
-            (!self.bytes.is_empty())
-                .then(|| Event::decode_length_delimited(&mut self.bytes).ok())?
+            if self.bytes.is_empty() {
+                return None;
+            }
+            Event::decode_length_delimited(&mut self.bytes).ok()
         })
     }
 }

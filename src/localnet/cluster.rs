@@ -29,7 +29,7 @@ const FALLBACK_RUNTIME_DIR: &str = "/dev/shm";
 
 /// The running cosigners. Dropping this stops their processes and removes their files.
 pub(super) struct Cluster {
-    program: PathBuf,
+    binary: PathBuf,
     members: BTreeMap<u16, Member>,
     directory: TempDir,
     /// Holds the boot records, which show a restarted cosigner that its disk was not rolled back.
@@ -58,14 +58,14 @@ impl Cluster {
     ///
     /// The key file is **deleted** once it has been split, even if the caller supplied it.
     pub(super) async fn start(validator: &str, key: Option<PathBuf>) -> io::Result<Self> {
-        let program =
+        let binary =
             std::env::current_exe().map_err(with_context("cannot find the cosigner binary"))?;
         let directory = temp_dir_in(&std::env::temp_dir())?;
-        let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-        let memory = runtime
+        let xdg_runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+        let runtime_dir = xdg_runtime_dir
             .into_iter()
             .chain([FALLBACK_RUNTIME_DIR.into()])
-            .find_map(|place| temp_dir_in(&place).ok());
+            .find_map(|parent| temp_dir_in(&parent).ok());
 
         let key = match key {
             Some(key) => key,
@@ -77,8 +77,7 @@ impl Cluster {
             }
         };
 
-        let mut cluster =
-            Self { program, members: BTreeMap::new(), directory, runtime_dir: memory };
+        let mut cluster = Self { binary, members: BTreeMap::new(), directory, runtime_dir };
         cluster.split(validator, &key)?;
         for id in 1..=3 {
             cluster.start_member(id)?;
@@ -114,7 +113,7 @@ impl Cluster {
     /// A command for this binary, without the environment variables that may be meant for a real
     /// cosigner on this machine.
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("COSIGNER_") {
                 command.env_remove(name);
@@ -122,8 +121,8 @@ impl Cluster {
         }
 
         command.env_remove("RUNTIME_DIRECTORY").env_remove("XDG_RUNTIME_DIR");
-        if let Some(memory) = &self.runtime_dir {
-            command.env("XDG_RUNTIME_DIR", memory.path());
+        if let Some(runtime_dir) = &self.runtime_dir {
+            command.env("XDG_RUNTIME_DIR", runtime_dir.path());
         }
 
         command

@@ -22,7 +22,7 @@ const COMMITTED: i64 = 2;
 
 /// A CometBFT process. Dropping this kills it and removes its files.
 pub(super) struct Comet {
-    program: PathBuf,
+    binary: PathBuf,
     home: TempDir,
     rpc: SocketAddr,
     signer_address: String,
@@ -31,10 +31,10 @@ pub(super) struct Comet {
 
 impl Comet {
     /// Runs `cometbft init`, and sets the demo's chain ID, addresses and block interval.
-    pub(super) fn init(program: PathBuf, interval: Duration) -> io::Result<Self> {
+    pub(super) fn init(binary: PathBuf, interval: Duration) -> io::Result<Self> {
         let home = temp_dir_in(&std::env::temp_dir())?;
-        let mut init = Command::new(&program);
-        let name = format!("{} init", program.display());
+        let mut init = Command::new(&binary);
+        let name = format!("{} init", binary.display());
         run_to_completion(init.arg("init").arg("--home").arg(home.path()), &name)?;
 
         let rpc = free_address()?;
@@ -47,7 +47,7 @@ impl Comet {
             edited.and_then(|()| edit_config(&config.join("config.toml"), rpc, p2p, interval));
         edited.map_err(with_context("cannot edit the node's configuration"))?;
 
-        Ok(Self { program, home, rpc, signer_address: format!("tcp://{signer}"), process: None })
+        Ok(Self { binary, home, rpc, signer_address: format!("tcp://{signer}"), process: None })
     }
 
     /// Where the node will listen for its signer.
@@ -66,7 +66,7 @@ impl Comet {
     /// Starts the node. The cosigners must already be dialling, because a node waits only 3 s for
     /// its signer.
     pub(super) fn start(&mut self) -> io::Result<()> {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         command.arg("start").arg("--home").arg(self.home.path()).args(["--proxy_app", "kvstore"]);
         command.args(["--priv_validator_laddr", &self.signer_address]);
         let started = spawn_logged(&mut command, &self.log());

@@ -94,15 +94,9 @@ impl Node {
     /// Listens on `tcp://host:port`, `unix://path` or `noise://signer@ip:port`. Port 0 picks a free
     /// port. A stale socket file is removed.
     pub async fn listen(address: &str, chain: &str) -> std::io::Result<Self> {
-        let bound = Listener::bind(address).await?;
+        let listener = Listener::bind(address).await?;
         let last_exchange = Instant::now();
-        Ok(Self {
-            chain: chain.to_owned(),
-            listener: bound,
-            wire: None,
-            accepted: 0,
-            last_exchange,
-        })
+        Ok(Self { chain: chain.to_owned(), listener, wire: None, accepted: 0, last_exchange })
     }
 
     pub fn address(&self) -> String {

@@ -45,8 +45,8 @@ impl View {
         &'v self,
         id: &'v str,
     ) -> impl Iterator<Item = (u16, &'v ChainStatus)> + Clone {
-        self.statuses().filter_map(move |entry| {
-            Some((entry.node_id, entry.chains.iter().find(|entry| entry.id == id)?))
+        self.statuses().filter_map(move |status| {
+            Some((status.node_id, status.chains.iter().find(|chain| chain.id == id)?))
         })
     }
 

@@ -34,7 +34,7 @@ pub enum FrameError {
 /// Encrypts a transport's frames, which must be sent in the order in which they were sealed.
 pub trait Seal {
     /// The maximum number of plaintext bytes that are sealed into one buffer.
-    const MOST_BYTES: usize;
+    const MAX_PLAINTEXT_BYTES: usize;
 
     /// Appends `data` to `out` as whole frames.
     ///
@@ -218,7 +218,7 @@ impl<W: AsyncWrite + Unpin, F: Seal + Unpin> AsyncWrite for SealedWriter<W, F> {
         // return `Pending`.
         ready!(this.poll_drain(context))?;
 
-        let part = data.get(..F::MOST_BYTES).unwrap_or(data);
+        let part = data.get(..F::MAX_PLAINTEXT_BYTES).unwrap_or(data);
         if let Err(error) = this.sealer.seal(part, &mut this.sealed) {
             this.sealed.clear();
             return Poll::Ready(Err(invalid_data(error)));

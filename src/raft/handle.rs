@@ -133,7 +133,7 @@ impl Raft {
         let metrics = core.metrics().borrow().clone();
         // Do not compare a previous leader's entries with the applied log. openraft responds to
         // that leader with the current vote.
-        let applied = metrics.last_applied.filter(|_| *request.vote() >= metrics.vote);
+        let applied = if *request.vote() >= metrics.vote { metrics.last_applied } else { None };
         if let Some(violation) = validate::find_violation(&request, applied) {
             return RaftReply::Refused(format!("cosigner {from} sent {violation}"));
         }

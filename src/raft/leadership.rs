@@ -71,7 +71,7 @@ impl Leadership {
             ServerState::Follower => Role::Follower,
             ServerState::Learner | ServerState::Shutdown => Role::Learner,
         };
-        let leader = metrics.current_leader.filter(|_| fatal_error.is_none());
+        let leader = if fatal_error.is_none() { metrics.current_leader } else { None };
 
         Self {
             term: metrics.current_term,

@@ -172,7 +172,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(batch) => {
-                    batch.into_iter().for_each(|settled| applied.apply(settled))
+                    for settled in batch.into_iter() {
+                        applied.apply(settled);
+                    }
                 }
                 EntryPayload::Membership(members) => {
                     applied.membership = Membership::new(Some(entry.log_id), members);

@@ -51,7 +51,6 @@ fn find_entries_violation(
     applied: Option<LogId>,
     is_impossible: impl Fn(&LogId) -> bool,
 ) -> Option<&'static str> {
-    let mut last = rpc.prev_log_id;
     for id in rpc.prev_log_id.iter().chain(rpc.entries.iter().map(|entry| &entry.log_id)) {
         let contradicts = |applied: LogId| match id.index.cmp(&applied.index) {
             Ordering::Less => id.leader_id > applied.leader_id,
@@ -63,6 +62,7 @@ fn find_entries_violation(
         }
     }
 
+    let mut last = rpc.prev_log_id;
     for entry in &rpc.entries {
         let id = entry.log_id;
         let next = last.map_or(0, |last| last.index.saturating_add(1));

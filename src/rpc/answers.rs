@@ -98,7 +98,8 @@ pub(super) fn wrong_chain_error(name: &str) -> RpcError {
 pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> {
     // An absent precommit has no address.
     let signatures = list(result, "/signed_header/commit/signatures")?;
-    let own = signatures.iter().find(|entry| has_address(entry, "/validator_address", address));
+    let own =
+        signatures.iter().find(|precommit| has_address(precommit, "/validator_address", address));
     let in_block = match own.map(|own| number(own, "/block_id_flag")).transpose()? {
         Some(flag) if NIL_FLAGS.contains(&flag) => Some(InBlock::Nil),
         Some(flag) if flag > 1 => Some(InBlock::Commit),
@@ -106,7 +107,7 @@ pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> 
     };
 
     let commit = result.pointer("/signed_header/commit").unwrap_or(&Value::Null);
-    let block = commit.get("block_id").filter(|_| in_block == Some(InBlock::Commit));
+    let block = if in_block == Some(InBlock::Commit) { commit.get("block_id") } else { None };
     let evidence_hash = text(result, "/signed_header/header/evidence_hash");
 
     Ok(Commit {

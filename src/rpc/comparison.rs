@@ -62,14 +62,15 @@ impl Comparison {
     ) -> Result<(), RpcError> {
         let status = reader.status().await?;
         let latest = status.latest;
-        let last = status.latest - 1;
+        // A commit is final only once the next block exists.
+        let last = latest - 1;
 
         let is_far_below = |height: i64| Some(height.saturating_add(RESTART_GAP_BLOCKS)) < compared;
         let has_restarted = is_far_below(latest) && signed.is_some_and(is_far_below);
-        let next = compared
-            .filter(|_| !has_restarted)
-            .map_or(last, |height| height.saturating_add(1))
-            .max(1);
+        let next = match compared {
+            Some(height) if !has_restarted => height.saturating_add(1).max(1),
+            _ => last.max(1),
+        };
         let first = next.max(status.earliest).max(last.saturating_sub(MAX_BACKLOG_BLOCKS));
         if first > next && compared.is_some() {
             result.heights.push((HeightRange { from: next, to: first - 1 }, InBlock::Unknown));

@@ -88,10 +88,11 @@ impl ChainReader {
 
             let validators = list(&page, "/validators")?;
             seen += validators.len();
-            let is_in =
-                validators.iter().any(|entry| has_address(entry, "/address", &self.address));
-            if is_in || i64::try_from(seen).unwrap_or(i64::MAX) >= number(&page, "/total")? {
-                return Ok(Some(is_in));
+            let is_listed = validators
+                .iter()
+                .any(|validator| has_address(validator, "/address", &self.address));
+            if is_listed || i64::try_from(seen).unwrap_or(i64::MAX) >= number(&page, "/total")? {
+                return Ok(Some(is_listed));
             }
         }
 

@@ -64,9 +64,9 @@ impl Connection {
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {
-        let Connection { active_calls: calls, last_call: last, clock, .. } = &*self.0;
-        last.store(clock.fetch_add(1, Ordering::SeqCst), Ordering::SeqCst);
-        calls.fetch_sub(1, Ordering::SeqCst);
+        let Connection { active_calls, last_call, clock, .. } = &*self.0;
+        last_call.store(clock.fetch_add(1, Ordering::SeqCst), Ordering::SeqCst);
+        active_calls.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

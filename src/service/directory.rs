@@ -179,8 +179,7 @@ impl Entry {
 
     pub(super) fn count_request(&self, signed: bool) {
         let mut state = locked(&self.state);
-        let State { signed: successes, failed: failures, .. } = &mut *state;
-        let count = if signed { successes } else { failures };
+        let count = if signed { &mut state.signed } else { &mut state.failed };
         *count = count.saturating_add(1);
     }
 
@@ -195,8 +194,8 @@ impl Entry {
     }
 
     fn status(&self) -> KeyStatus {
-        let State { public_key, problem: trouble, signed, failed } = locked(&self.state).clone();
-        KeyStatus { facts: self.facts.clone(), public_key, signed, failed, problem: trouble }
+        let State { public_key, problem, signed, failed } = locked(&self.state).clone();
+        KeyStatus { facts: self.facts.clone(), public_key, signed, failed, problem }
     }
 }
 

@@ -95,14 +95,12 @@ impl SignerService for Rpc {
 
         let total_ms = started.elapsed().as_secs_f64() * 1000.0;
         let key = entry.facts.id.as_str();
-        let scheme = scheme(entry.facts.algorithm);
-        let scheme = scheme.as_str_name();
+        let scheme = scheme(entry.facts.algorithm).as_str_name();
         match &result {
             Ok(_) => info!(key, scheme, bytes, total_ms, "service signed"),
             Err(error) => {
                 let code = error.code();
-                let error = error.message();
-                warn!(key, scheme, bytes, total_ms, ?code, why = error, "service failed");
+                warn!(key, scheme, bytes, total_ms, ?code, why = error.message(), "service failed");
             }
         }
 
@@ -138,7 +136,7 @@ async fn sign(entry: &Entry, payload: Option<Kind>, started: Instant) -> Result<
 
     match timeout_at(deadline.into(), signed).await {
         Ok(Ok(Ok(signature))) => Ok(signature),
-        Ok(Ok(Err(Failure::Key(trouble)))) => Err(unusable(trouble.cause)),
+        Ok(Ok(Err(Failure::Key(problem)))) => Err(unusable(problem.cause)),
         Ok(Ok(Err(Failure::TooLong { limit }))) => Err(too_long(limit)),
         Ok(Ok(Err(Failure::Payload(text)))) => Err(Status::invalid_argument(text)),
         Ok(Err(_)) => Err(Status::unavailable("the service is stopping")),

@@ -55,16 +55,12 @@ enum KeyState {
 
 impl Worker {
     /// Adds a key to the directory and returns its worker, which the caller runs on a thread.
-    pub fn new(facts: ServiceKeyInfo, opened: KeySetup, directory: &mut Directory) -> Self {
+    pub fn new(facts: ServiceKeyInfo, setup: KeySetup, directory: &mut Directory) -> Self {
         let (sender, jobs) = sync_channel(MAX_QUEUED_REQUESTS);
         let entry = Arc::new(Entry::new(facts, sender));
         directory.add(Arc::clone(&entry));
-        let mut worker = Self {
-            entry,
-            jobs,
-            state: KeyState::Unopened { retry_at: Instant::now() },
-            setup: opened,
-        };
+        let mut worker =
+            Self { entry, jobs, state: KeyState::Unopened { retry_at: Instant::now() }, setup };
 
         if let Some(key) = worker.setup.key.take() {
             // If the key is rejected, `accept` logs that and records it in the worker's state.

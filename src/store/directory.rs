@@ -100,7 +100,7 @@ fn unfinished_snapshots(path: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Syncs the files of a new store, its directory and the parent directory.
 pub(super) fn sync_new(path: &Path) -> Result<(), StoreError> {
-    let synced = || {
+    let sync_all = || {
         for name in ["db", "conf"] {
             let file = path.join(name);
             fs::set_permissions(&file, Permissions::from_mode(0o600))?;
@@ -110,7 +110,7 @@ pub(super) fn sync_new(path: &Path) -> Result<(), StoreError> {
         sync(path)?;
         sync_directory_of(path)
     };
-    synced().map_err(|error| StoreError::io("sync", path, error))
+    sync_all().map_err(|error| StoreError::io("sync", path, error))
 }
 
 /// Opens a separate handle to the database file. An `fdatasync` on it also covers sled's writes.

@@ -39,11 +39,11 @@ struct Drive {
 /// Simulates a drive. Each sync makes the earlier writes durable, unless `ignores_sync` is set.
 fn drive(path: &Path, ignores_sync: bool) -> (Arc<Mutex<Drive>>, SyncFile) {
     let drive = Arc::new(Mutex::new(Drive::default()));
-    let own = drive.clone();
+    let shared_drive = drive.clone();
     let file = path.join("db");
 
     let sync: SyncFile = Box::new(move |_| {
-        let mut drive = own.lock().unwrap();
+        let mut drive = shared_drive.lock().unwrap();
         let sent = fs::read(&file)?;
         // Keep the image from before this sync, which a power cut during this commit falls back to.
         drive.durable = if ignores_sync && !drive.durable.is_empty() {
@@ -137,7 +137,7 @@ fn cut_power(steps: u64, cuts: u64, seed: u64, ignores_sync: bool) -> (u64, u64)
 
     let mut random = Random(seed);
     let mut lost = 0;
-    let mut all = 0;
+    let mut total = 0;
     for number in 1..=steps {
         store.commit_blocking(step(number, &mut random)).unwrap();
         if number == 1 {
@@ -149,7 +149,7 @@ fn cut_power(steps: u64, cuts: u64, seed: u64, ignores_sync: bool) -> (u64, u64)
             copy_with(&path, &copy, &image);
             // The cut is during commit `number`; the one before was acknowledged.
             let kept = Store::open(&copy).ok().and_then(|store| survivor(&store));
-            all += 1;
+            total += 1;
             if kept != Some(number - 1) && kept != Some(number) {
                 lost += 1;
             }
@@ -157,19 +157,19 @@ fn cut_power(steps: u64, cuts: u64, seed: u64, ignores_sync: bool) -> (u64, u64)
         }
     }
 
-    (lost, all)
+    (lost, total)
 }
 
 #[test]
 fn commits_are_atomic_and_durable_across_power_cuts() {
-    let (lost, all) = cut_power(80, 3, 1, false);
-    assert_eq!(lost, 0, "of {all} power cuts");
+    let (lost, total) = cut_power(80, 3, 1, false);
+    assert_eq!(lost, 0, "of {total} power cuts");
 }
 
 /// Checks that the test above can fail: with a sync that does nothing, as in plain sled, commits
 /// are lost.
 #[test]
 fn without_the_sync_the_same_power_cuts_lose_commits() {
-    let (lost, all) = cut_power(12, 3, 1, true);
-    assert!(lost > all / 2, "only {lost} of {all} power cuts lost something");
+    let (lost, total) = cut_power(12, 3, 1, true);
+    assert!(lost > total / 2, "only {lost} of {total} power cuts lost something");
 }

@@ -150,9 +150,9 @@ async fn refresh_loop(load: LoadFn, sender: watch::Sender<(u64, State)>, refused
             Some(text) => {
                 // The last search failed, and AWS has now refused the cached credentials. If they
                 // have also expired, discard them and search again soon.
-                let has_none = publish_failure(&sender, &text, |loaded| !has_expired(loaded));
+                let were_discarded = publish_failure(&sender, &text, |loaded| !has_expired(loaded));
                 due.map(|at| {
-                    if has_none {
+                    if were_discarded {
                         at.min(Instant::now() + MAX_BACKOFF_WITHOUT_CREDENTIALS)
                     } else {
                         at
@@ -219,27 +219,27 @@ async fn wait_until(due: Option<Instant>) {
 }
 
 /// Counts a failed search, or credentials that AWS refused, and returns when to search again.
-fn record_failure(failures: &mut Backoff, longest: Duration) -> Instant {
-    let pauses = BackoffPolicy {
+fn record_failure(failures: &mut Backoff, max_delay: Duration) -> Instant {
+    let policy = BackoffPolicy {
         initial_delay: MIN_SEARCH_INTERVAL,
-        max_delay: longest,
+        max_delay,
         reset_after: BACKOFF_RESET_INTERVAL,
     };
-    failures.record_failure(pauses, Instant::now().into_std()).into()
+    failures.record_failure(policy, Instant::now().into_std()).into()
 }
 
-fn time_until(end: SystemTime) -> Duration {
-    end.duration_since(SystemTime::now()).unwrap_or_default()
+fn time_until(expiry: SystemTime) -> Duration {
+    expiry.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
-/// How long to wait before renewing credentials that expire at `end`.
-fn renewal_delay(end: SystemTime) -> Duration {
-    let left = time_until(end);
+/// How long to wait before renewing credentials that expire at `expiry`.
+fn renewal_delay(expiry: SystemTime) -> Duration {
+    let left = time_until(expiry);
     left.saturating_sub(RENEWAL_MARGIN).max(left / 2).max(MIN_SEARCH_INTERVAL)
 }
 
 fn has_expired(loaded: &LoadedCredentials) -> bool {
-    loaded.credentials.expiry().is_some_and(|end| time_until(end).is_zero())
+    loaded.credentials.expiry().is_some_and(|expiry| time_until(expiry).is_zero())
 }
 
 impl ProvideCredentials for CredentialsCache {

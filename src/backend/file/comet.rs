@@ -233,14 +233,14 @@ impl ExpandedKey {
     /// Nonces are derived from `prefix`, so it must be secret and random.
     pub fn new(scalar: &[u8; 32], prefix: &[u8; 32]) -> Self {
         let clamped = clamped(scalar);
-        let is_for_tmkms = clamped.is_some();
+        let is_tmkms_compatible = clamped.is_some();
         let scalar = clamped.unwrap_or_else(|| Zeroizing::new(*scalar));
 
         let mut bytes = Zeroizing::new([0; 64]);
         let (first, second) = bytes.split_at_mut(32);
         first.copy_from_slice(&*scalar);
         second.copy_from_slice(prefix);
-        Self { text: Zeroizing::new(BASE64.encode(*bytes)), is_tmkms_compatible: is_for_tmkms }
+        Self { text: Zeroizing::new(BASE64.encode(*bytes)), is_tmkms_compatible }
     }
 }
 

@@ -103,7 +103,7 @@ pub(super) fn key(
     Ok((*object, public_key(session, key, algorithm)?))
 }
 
-/// Reads the public key from the public key object, or from the private key if that has no point.
+/// Reads the point of the matching public key object. Falls back to the private key's own point.
 fn public_key(
     session: &Session,
     key: &KeyAttributes,

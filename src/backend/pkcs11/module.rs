@@ -70,9 +70,12 @@ impl Modules {
 
 impl Module {
     pub(super) fn new(path: &Path, reset_interval: Duration) -> Self {
-        let library = RwLock::default();
-        let refused = Mutex::default();
-        Self { path: path.to_owned(), library, refused, reset_interval }
+        Self {
+            path: path.to_owned(),
+            library: RwLock::default(),
+            refused: Mutex::default(),
+            reset_interval,
+        }
     }
 
     /// Runs `attempt`. If it fails with a fault that a restart may fix, restarts the module and
@@ -186,12 +189,13 @@ impl Module {
 
 impl Run {
     fn start(context: Pkcs11) -> Result<Self, KeyFault> {
-        let ours = match context.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
-            Ok(()) => true,
-            Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => false,
-            Err(error) => return Err(fault(error)),
-        };
-        Ok(Self { context, epoch: Epoch::default(), is_owned: ours })
+        let is_owned =
+            match context.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
+                Ok(()) => true,
+                Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => false,
+                Err(error) => return Err(fault(error)),
+            };
+        Ok(Self { context, epoch: Epoch::default(), is_owned })
     }
 }
 

@@ -19,10 +19,10 @@ pub(super) fn obsolete(status: &Status) -> Option<Finding> {
 /// it would only list the peers that it is waiting for.
 pub(super) fn restored(view: &View, own: &Status) -> Option<Finding> {
     let is_changing = view.statuses().any(|status| status.change.is_some());
-    let ours = own
-        .inventory
-        .as_ref()
-        .filter(|_| own.fence.is_some() && !is_changing && !own.chains.is_empty())?;
+    if own.fence.is_none() || is_changing || own.chains.is_empty() {
+        return None;
+    }
+    let ours = own.inventory.as_ref()?;
 
     // Compare only with cosigners that have finished state recovery and whose member list is at
     // least as new as the local one.

@@ -94,9 +94,13 @@ fn backlog(view: &View, chain: &str) -> Option<Finding> {
 }
 
 fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
+    if !status.state().is_active() {
+        return None;
+    }
+
     let check = &status.chain_check;
     let chain = &status.id;
-    let reason = check.unchecked.as_ref().filter(|_| status.state().is_active())?;
+    let reason = check.unchecked.as_ref()?;
     let is_required = status.settings.get("chain_check").is_some_and(|mode| mode == "\"required\"");
 
     // Until a node asks for a vote, its RPC may simply not have started.

@@ -74,13 +74,13 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
     };
 
     if !all.clone().filter(serves_chain).any(is_reachable) {
-        let has_none = |entry: &Status| {
-            entry.not_ready.iter().any(|entry| entry == NotReady::NoValidator.code())
+        let reaches_no_node = |status: &Status| {
+            status.not_ready.iter().any(|code| code == NotReady::NoValidator.code())
         };
         // The node may be configured on a cosigner that is not responding.
         let all_responded = own.members.len() <= view.statuses().count();
         let finding = match all.clone().find(serves_chain) {
-            _ if view.statuses().all(has_none) => None,
+            _ if view.statuses().all(reaches_no_node) => None,
             Some(validator) => Some(unreachable(String::new(), validator)),
             None if view.chain_statuses(chain).any(|(_, status)| status.is_staged()) => None,
             None if all_responded && all.count() > 0 => Some(Finding::warning(
@@ -265,7 +265,11 @@ fn watermark_ahead(view: &View, own: &ChainStatus) -> Vec<Finding> {
     let Some((height, ahead)) = members_ahead(view, &own.id) else { return Vec::new() };
 
     let finding = |(member, chain): (u16, &ChainStatus)| {
-        let mark = chain.watermark.filter(|_| ahead.contains(&member))?.height;
+        if !ahead.contains(&member) {
+            return None;
+        }
+
+        let mark = chain.watermark?.height;
         let text = format!(
             "chain {} is at height {height}, but cosigner {member} signs nothing up to its \
              watermark at height {mark}",

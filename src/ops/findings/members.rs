@@ -251,7 +251,7 @@ fn identity(own: &Status, status: &Status) -> Option<Finding> {
     let (ours, theirs) = own.peer_id.as_ref().zip(status.peer_id.as_ref())?;
     let mut pinned = own.validators.iter().filter(|node| node.address.starts_with("noise://"));
     let is_shared =
-        pinned.any(|own| status.validators.iter().any(|node| node.address == own.address));
+        pinned.any(|local| status.validators.iter().any(|node| node.address == local.address));
 
     let text = format!(
         "identity.json of cosigner {id} differs from the local one, but their noise:// node \

@@ -44,12 +44,12 @@ fn render_findings(view: &View) -> Vec<String> {
 fn assert_findings(change: impl FnOnce(&mut Vec<Status>), votes: Vec<Vote>, expected: &[&[&str]]) {
     let mut all = healthy();
     change(&mut all);
-    let told = render_findings(&view(all, votes));
-    assert_eq!(told.len(), expected.len(), "{told:#?}");
-    for (told, parts) in told.iter().zip(expected) {
+    let findings = render_findings(&view(all, votes));
+    assert_eq!(findings.len(), expected.len(), "{findings:#?}");
+    for (finding, parts) in findings.iter().zip(expected) {
         assert!(
-            told.starts_with(parts[0]) && parts.iter().all(|part| told.contains(part)),
-            "{parts:?}: {told}"
+            finding.starts_with(parts[0]) && parts.iter().all(|part| finding.contains(part)),
+            "{parts:?}: {finding}"
         );
     }
 }
@@ -101,7 +101,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
             "key_unavailable pin: chain d: wrong\n",
         ),
         (
-            |status| status.chains.iter_mut().for_each(|status| status.state_failed = true),
+            |status| status.chains.iter_mut().for_each(|chain| chain.state_failed = true),
             "state_failed\n",
         ),
         (
@@ -111,9 +111,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
         ),
         (|status| status.chains[0].ceiling = Some(1), "ceiling_reached\n"),
         (
-            |status| {
-                status.validators.iter_mut().for_each(|status| status.state = "dialling".into())
-            },
+            |status| status.validators.iter_mut().for_each(|node| node.state = "dialling".into()),
             "no_validator\n",
         ),
         (

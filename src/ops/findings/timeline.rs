@@ -100,10 +100,14 @@ impl Timeline {
 
             let is_already_logged = cannot_sign.is_some_and(|reason| *reason == finding.remedy);
             let is_urgent = finding.level == Level::Problem;
-            match (!is_already_logged && open.is_due(now, is_urgent), is_urgent) {
-                (true, true) => error!(finding = word, chain, member, "{finding}"),
-                (true, false) => warn!(finding = word, chain, member, "{finding}"),
-                (false, _) => {}
+            if is_already_logged || !open.is_due(now, is_urgent) {
+                continue;
+            }
+
+            if is_urgent {
+                error!(finding = word, chain, member, "{finding}");
+            } else {
+                warn!(finding = word, chain, member, "{finding}");
             }
         }
 
@@ -143,11 +147,8 @@ impl Timeline {
             return;
         };
 
-        if self
-            .quorum_shortfall
-            .get_or_insert(OpenFinding { since: now, missed: 0, logged: None })
-            .is_due(now, true)
-        {
+        let new = OpenFinding { since: now, missed: 0, logged: None };
+        if self.quorum_shortfall.get_or_insert(new).is_due(now, true) {
             error!("nothing can be signed: {reason}");
         }
     }

@@ -520,9 +520,9 @@ fn findings(sample: &Sample) -> Vec<Row> {
 fn missed_precommits(sample: &Sample) -> Vec<Row> {
     let to_row = |(chain, stats): (&ChainId, &ChainStats)| {
         let mut chains = sample.status.chains.iter();
-        let missed = if chains
-            .any(|status| status.id == chain.as_str() && status.compared_height.is_some())
-        {
+        let is_compared =
+            chains.any(|served| served.id == chain.as_str() && served.compared_height.is_some());
+        let missed = if is_compared {
             sample.compared.get(chain).and_then(|counts| counts.get(&InBlock::Absent)).copied()
         } else {
             stats.kinds.get("precommit").map(|kind| kind.missed)

@@ -239,8 +239,8 @@ impl Status {
         let mut cannot_sign = self.cannot_sign.clone();
         let mut lines = Vec::new();
 
-        for word in &self.not_ready {
-            let reason = NotReady::from_code(word);
+        for code in &self.not_ready {
+            let reason = NotReady::from_code(code);
             let chains = self
                 .chains
                 .iter()
@@ -258,17 +258,17 @@ impl Status {
                         Some(self.get_key.as_deref().unwrap_or(NO_KEY_REMEDY).to_owned())
                     }
                     Some(NotReady::ValidatorMismatch) => {
-                        chain.and_then(|status| status.misfit.clone())
+                        chain.and_then(|chain| chain.misfit.clone())
                     }
                     Some(NotReady::FormerShare | NotReady::CeilingReached) => {
-                        chain.and_then(|status| with_chain(status.unable.as_ref()?))
+                        chain.and_then(|chain| with_chain(chain.unable.as_ref()?))
                     }
                     Some(NotReady::KeyUnavailable) => {
-                        chain.and_then(|status| with_chain(&status.key_fault.as_ref()?.text))
+                        chain.and_then(|chain| with_chain(&chain.key_fault.as_ref()?.text))
                     }
                     _ => None,
                 };
-                lines.push(ReadinessLine { code: word, chain, explanation });
+                lines.push(ReadinessLine { code, chain, explanation });
             }
         }
 
@@ -330,9 +330,9 @@ impl ReadinessLine<'_> {
     /// The reason code, followed by the cause if a key cannot be used.
     pub(in crate::ops) fn heading(&self) -> String {
         let is_key_fault = self.code == NotReady::KeyUnavailable.code();
-        match self.chain.and_then(|chain| chain.key_fault.as_ref()).filter(|_| is_key_fault) {
-            Some(fault) => format!("{} {}", self.code, fault.cause),
-            None => self.code.to_owned(),
+        match self.chain.and_then(|chain| chain.key_fault.as_ref()) {
+            Some(fault) if is_key_fault => format!("{} {}", self.code, fault.cause),
+            _ => self.code.to_owned(),
         }
     }
 }

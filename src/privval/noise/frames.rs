@@ -59,7 +59,7 @@ impl Opener {
 }
 
 impl Seal for Sealer {
-    const MOST_BYTES: usize = CHUNK_BYTES;
+    const MAX_PLAINTEXT_BYTES: usize = CHUNK_BYTES;
 
     fn seal(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<(), FrameError> {
         for chunk in data.chunks(CHUNK_BYTES) {

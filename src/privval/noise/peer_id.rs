@@ -44,13 +44,13 @@ pub enum PeerIdError {
     #[error("it is a CID, but not for a libp2p key")]
     Codec,
     /// The ID is only a hash, from which the key cannot be recovered.
-    #[error("it is a hashed key (Qm…), as used for RSA, but {KINDS}")]
+    #[error("it is a hashed key (Qm…), as used for RSA, but {SUPPORTED_KEY_TYPES}")]
     Hashed,
     /// The multihash declares a length that does not match its content.
     #[error("it is truncated or too long")]
     Length,
     /// The key type is not supported.
-    #[error("its key is {}, but {KINDS}", kind(*.0))]
+    #[error("its key is {}, but {SUPPORTED_KEY_TYPES}", kind(*.0))]
     KeyType(u8),
     /// The key is not in libp2p's canonical encoding.
     #[error("its key is not in libp2p's encoding")]
@@ -60,7 +60,7 @@ pub enum PeerIdError {
     Key,
 }
 
-const KINDS: &str = "only Ed25519 (12D3KooW…) and secp256k1 (16Uiu2…) are supported";
+const SUPPORTED_KEY_TYPES: &str = "only Ed25519 (12D3KooW…) and secp256k1 (16Uiu2…) are supported";
 
 fn kind(number: u8) -> String {
     match number {

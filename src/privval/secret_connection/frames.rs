@@ -78,7 +78,7 @@ impl FrameCipher {
 
 impl Seal for FrameCipher {
     /// Large enough for every reply and most requests.
-    const MOST_BYTES: usize = 64 * 1024;
+    const MAX_PLAINTEXT_BYTES: usize = 64 * 1024;
 
     fn seal(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<(), FrameError> {
         out.reserve(data.len().div_ceil(CHUNK_BYTES).saturating_mul(FRAME_BYTES));

@@ -48,8 +48,8 @@ impl Node {
 
         // Before its first block a chain reports height 0, whatever its initial height is.
         if let (0, Ok((_, Some(initial)))) = (status.latest, &open) {
-            (status.earliest, status.latest) =
-                (initial.get(), initial.get().saturating_sub(1).max(0));
+            status.earliest = initial.get();
+            status.latest = initial.get().saturating_sub(1).max(0);
         }
 
         let open_vote = open.and_then(|(vote, _)| match vote {

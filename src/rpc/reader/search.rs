@@ -1,4 +1,11 @@
 //! Searches a chain for a vote that is later than the last sign state of a previous signer.
+//!
+//! Such a vote shows that the sign state is stale, or that the signer is still running. Each node
+//! is searched separately: first its commits, newest first, and then the open height, which is the
+//! one being decided.
+//!
+//! The search covers only recent blocks and verifies no signatures. A commit holds only the
+//! precommits of one round, so other votes at a committed height cannot be found.
 
 use std::pin::pin;
 

@@ -44,9 +44,9 @@ fn honest_payload(static_key: &[u8]) -> Payload {
 
 /// Returns the initiator's verdict on the second message that `make` builds from the first.
 fn check_response(make: impl FnOnce(&[u8]) -> Vec<u8>) -> Result<(), NoiseError> {
-    let (begun, first) = initiate().unwrap();
+    let (initiator, first) = initiate().unwrap();
     let second = make(&first);
-    begun.read_second_message(&second, node_identity().peer_id()).map(|_| ())
+    initiator.read_second_message(&second, node_identity().peer_id()).map(|_| ())
 }
 
 fn payload_error(change: impl FnOnce(&mut Payload)) -> NoiseError {

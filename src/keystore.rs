@@ -120,12 +120,8 @@ impl Keystore {
         let sealed = |cluster| SealedMembers::new(self.me(), cluster).encode();
         let batch =
             self.records.put(Batch::new(), IDENTITY_NAMESPACE, MEMBERS, &sealed(current))?;
-        self.records.commit(self.records.put(
-            batch,
-            IDENTITY_NAMESPACE,
-            NEXT_MEMBERS,
-            &sealed(next),
-        )?)
+        let batch = self.records.put(batch, IDENTITY_NAMESPACE, NEXT_MEMBERS, &sealed(next))?;
+        self.records.commit(batch)
     }
 
     /// Accepts only this list from now on.
@@ -216,12 +212,12 @@ impl Keystore {
         let members = records
             .get(IDENTITY_NAMESPACE, MEMBERS)?
             .ok_or_else(|| corruption_error(path, what, "missing"))?;
-        let decoded = |bytes: &[u8]| {
+        let decode = |bytes: &[u8]| {
             SealedMembers::decode(bytes).ok_or_else(|| corruption_error(path, what, "damaged"))
         };
         let next_members = records.get(IDENTITY_NAMESPACE, NEXT_MEMBERS)?;
-        let next_members = next_members.map(|next| decoded(&next)).transpose()?;
-        let members = decoded(&members)?;
+        let next_members = next_members.map(|next| decode(&next)).transpose()?;
+        let members = decode(&members)?;
         Ok(Self { path: path.to_owned(), members, next_members, records })
     }
 

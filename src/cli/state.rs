@@ -21,6 +21,7 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use crate::cli::Failure;
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
+use crate::cli::common::network;
 use crate::cli::common::state_path::check_chain;
 use crate::cli::common::values::{STAGED_HINT, is_valid_signature, now, parse_height};
 use crate::config::{ChainSettings, ConfigError, Overrides};
@@ -355,8 +356,8 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
     disk.init(chain, &key.id(), &record)?;
 
     // This is how a standalone signer gets a chain that was added to its settings by hand.
-    crate::cli::common::network::warn_of_limits(chain);
-    crate::cli::warn(&crate::cli::common::network::setting_warnings(&taken.settings.chains));
+    network::warn_of_limits(chain);
+    crate::cli::warn(&network::setting_warnings(&taken.settings.chains));
 
     let outcome = match args.height {
         Some(height) => format!("this cosigner will sign nothing at or below height {height}"),

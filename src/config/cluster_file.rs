@@ -48,7 +48,7 @@ struct RawKey {
     algorithm: Option<Parsed<Algorithm>>,
     public_key: Spanned<Parsed<PublicKeyText>>,
     threshold: Option<Spanned<u16>>,
-    #[serde(default = "first")]
+    #[serde(default = "first_generation")]
     generation: u32,
     #[serde(default)]
     verifying_shares: BTreeMap<Id, Parsed<PublicShare>>,
@@ -71,7 +71,7 @@ impl std::str::FromStr for PublicShare {
 }
 
 /// The default generation. A whole key has no shares, so it never has a later one.
-const fn first() -> u32 {
+const fn first_generation() -> u32 {
     1
 }
 

@@ -106,7 +106,8 @@ struct SettingsList<'f> {
 
 impl<'f> SettingsList<'f> {
     fn start_table(&mut self, name: &str, file_table: Option<&'f Value>) {
-        (self.table, self.file_table) = (name.to_owned(), file_table);
+        self.table = name.to_owned();
+        self.file_table = file_table;
     }
 
     /// Adds a setting to the current table, unless its value is `None`.

@@ -82,7 +82,7 @@ pub(super) struct Chain(pub(super) ChainId);
 
 /// An integer within an inclusive range.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Number<const LEAST: u64, const MOST: u64>(pub(super) u64);
+pub(super) struct Number<const MIN: u64, const MAX: u64>(pub(super) u64);
 
 /// A member ID, written as a number or as a table key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,30 +137,30 @@ fn unquoted_error<T: FromStr<Err: fmt::Display>, E: Error>(found: &str) -> E {
     }
 }
 
-impl<'de, const LEAST: u64, const MOST: u64> Deserialize<'de> for Number<LEAST, MOST> {
+impl<'de, const MIN: u64, const MAX: u64> Deserialize<'de> for Number<MIN, MAX> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Within<const LEAST: u64, const MOST: u64>;
+        struct Within<const MIN: u64, const MAX: u64>;
 
-        impl<const LEAST: u64, const MOST: u64> Visitor<'_> for Within<LEAST, MOST> {
-            type Value = Number<LEAST, MOST>;
+        impl<const MIN: u64, const MAX: u64> Visitor<'_> for Within<MIN, MAX> {
+            type Value = Number<MIN, MAX>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 // This is TOML's largest integer, so the upper limit is not worth mentioning.
-                if MOST == i64::MAX.unsigned_abs() {
-                    return write!(f, "a number, {LEAST} or more");
+                if MAX == i64::MAX.unsigned_abs() {
+                    return write!(f, "a number, {MIN} or more");
                 }
-                write!(f, "a number from {LEAST} to {MOST}")
+                write!(f, "a number from {MIN} to {MAX}")
             }
 
-            fn visit_i64<E: Error>(self, number: i64) -> Result<Number<LEAST, MOST>, E> {
+            fn visit_i64<E: Error>(self, number: i64) -> Result<Number<MIN, MAX>, E> {
                 match u64::try_from(number) {
-                    Ok(within) if (LEAST..=MOST).contains(&within) => Ok(Number(within)),
+                    Ok(within) if (MIN..=MAX).contains(&within) => Ok(Number(within)),
                     _ => Err(E::invalid_value(serde::de::Unexpected::Signed(number), &self)),
                 }
             }
         }
 
-        deserializer.deserialize_any(Within::<LEAST, MOST>)
+        deserializer.deserialize_any(Within::<MIN, MAX>)
     }
 }
 

@@ -37,7 +37,9 @@ fn tables(text: &str) -> Vec<Vec<&str>> {
         if name.is_some_and(|name| !name.trim_start().starts_with("chain.")) {
             tables.push(Vec::new());
         }
-        tables.last_mut().into_iter().for_each(|table| table.push(line));
+        if let Some(table) = tables.last_mut() {
+            table.push(line);
+        }
     }
     tables
 }

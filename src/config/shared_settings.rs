@@ -29,8 +29,8 @@ pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<Strin
     let rpc = settings
         .chains
         .iter()
-        .find(|entry| entry.id == *chain)
-        .and_then(|entry| entry.rpc.as_ref());
+        .find(|configured| configured.id == *chain)
+        .and_then(|configured| configured.rpc.as_ref());
     Ok(lines.chain(rpc.map(rpc_line)).collect())
 }
 
@@ -48,9 +48,13 @@ pub fn with_shared_settings(
     let additions: String =
         missing.filter_map(|name| Some(format!("{name} = {}\n", offered.get(*name)?))).collect();
 
+    if additions.is_empty() {
+        return Ok(None);
+    }
+
     let head = chain_head(chain);
-    let halves = text.find(&head).map(|at| text.split_at(at + head.len()));
-    let Some((before, after)) = halves.filter(|_| !additions.is_empty()) else { return Ok(None) };
+    let Some(head_start) = text.find(&head) else { return Ok(None) };
+    let (before, after) = text.split_at(head_start + head.len());
 
     let merged = joined(&[before, &additions, after]);
     Settings::parse(&merged, file, file.parent().unwrap_or(file))?;

@@ -425,7 +425,7 @@ mod tests {
     fn doctor_checks_version_readiness_and_peers_of_a_running_cosigner() {
         let levels = |status: &Status| {
             let findings = check_status(status, "1.0.0");
-            findings.iter().map(|it| (it.check, it.level)).collect::<Vec<_>>()
+            findings.iter().map(|finding| (finding.check, finding.level)).collect::<Vec<_>>()
         };
         let healthy = [(VERSION, Level::Ok), (READY, Level::Ok), (MEMBERS, Level::Ok)];
         assert_eq!(levels(&status("1.0.0", &[], true)), healthy);

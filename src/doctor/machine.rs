@@ -19,7 +19,7 @@ const CORE_DUMPS: &str = "core_dumps";
 
 const TIMEDATECTL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The resolution of the HTTP `Date` header.
-const SECOND: Duration = Duration::from_secs(1);
+const DATE_RESOLUTION: Duration = Duration::from_secs(1);
 
 /// Checks the clock, swap and core dumps. `pid` is the running cosigner's process, if there is one.
 pub fn check_machine(pid: Option<u32>) -> Vec<Finding> {
@@ -38,8 +38,8 @@ pub fn lock_holder(file: &Path) -> Option<u32> {
     // Line format: 1: FLOCK ADVISORY WRITE <pid> <major:minor:inode> …
     locks.lines().find_map(|line| {
         let mut words = line.split_whitespace().skip(4);
-        let process = words.next()?;
-        (words.next() == Some(&file_id)).then(|| process.parse().ok())?
+        let pid = words.next()?;
+        (words.next() == Some(&file_id)).then(|| pid.parse().ok())?
     })
 }
 
@@ -84,9 +84,9 @@ pub(super) fn clock_offset(
     responded_at: SystemTime,
 ) -> Option<String> {
     let ahead = remote_time.duration_since(responded_at).unwrap_or_default();
-    let behind = requested_at.duration_since(remote_time + SECOND).unwrap_or_default();
+    let behind = requested_at.duration_since(remote_time + DATE_RESOLUTION).unwrap_or_default();
     let (offset, side) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
-    (offset >= SECOND).then(|| format!("{} s {side}", offset.as_secs()))
+    (offset >= DATE_RESOLUTION).then(|| format!("{} s {side}", offset.as_secs()))
 }
 
 pub(super) fn clock_differs(owner: &str, offset: &str) -> Finding {
@@ -156,8 +156,8 @@ fn is_encrypted(device: &Path) -> bool {
 }
 
 /// Whether the process's cgroup, or one of its ancestors, disables swap.
-fn never_swaps(root: &Path, process: u32) -> bool {
-    let groups = fs::read_to_string(root.join(format!("proc/{process}/cgroup")));
+fn never_swaps(root: &Path, pid: u32) -> bool {
+    let groups = fs::read_to_string(root.join(format!("proc/{pid}/cgroup")));
     let groups = groups.unwrap_or_default();
     let Some(group) = groups.lines().find_map(|line| line.strip_prefix("0::/")) else {
         return false;

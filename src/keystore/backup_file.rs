@@ -25,7 +25,9 @@ const VERSION: &[u8] = b"1\n";
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
-const SUM_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 32;
+/// An entry's kind and its two length prefixes.
+const ENTRY_OVERHEAD_BYTES: usize = 1 + 4 + 4;
 
 /// A home directory with a hundred chains needs less than a tenth of this.
 pub const MAX_BACKUP_BYTES: usize = 8 << 20;
@@ -80,8 +82,8 @@ pub fn seal_backup(entries: &[BackupEntry], passphrase: &str) -> Result<Vec<u8>,
         .map_err(|_| BackupFileError::TooLarge)?;
 
     file.extend_from_slice(&content);
-    let sum = Sha256::digest(&file);
-    file.extend_from_slice(&sum);
+    let checksum = Sha256::digest(&file);
+    file.extend_from_slice(&checksum);
     if file.len() > MAX_BACKUP_BYTES { Err(BackupFileError::TooLarge) } else { Ok(file) }
 }
 
@@ -96,8 +98,9 @@ pub struct SealedBackup<'f> {
 impl<'f> SealedBackup<'f> {
     pub fn parse(file: &'f [u8]) -> Result<Self, BackupFileError> {
         let rest = file.strip_prefix(MAGIC).ok_or(BackupFileError::NotABackup)?;
-        let (body, sum) = file.split_last_chunk::<SUM_BYTES>().ok_or(BackupFileError::Damaged)?;
-        if Sha256::digest(body).as_slice() != sum {
+        let (body, checksum) =
+            file.split_last_chunk::<CHECKSUM_BYTES>().ok_or(BackupFileError::Damaged)?;
+        if Sha256::digest(body).as_slice() != checksum {
             return Err(BackupFileError::Damaged);
         }
 
@@ -125,7 +128,9 @@ impl<'f> SealedBackup<'f> {
 
 fn encode(entries: &[BackupEntry]) -> Result<Zeroizing<Vec<u8>>, BackupFileError> {
     // Preallocate: reallocation would leave unwiped copies of the secrets.
-    let sizes = entries.iter().flat_map(|entry| [9, entry.name.len(), entry.value.len()]);
+    let sizes = entries
+        .iter()
+        .flat_map(|entry| [ENTRY_OVERHEAD_BYTES, entry.name.len(), entry.value.len()]);
     let mut content = Zeroizing::new(Vec::with_capacity(sizes.chain([TAG_BYTES]).sum()));
 
     for entry in entries {

@@ -18,7 +18,7 @@
 //! |---|---|
 //! | format | 1 |
 //! | nonce | 12 |
-//! | value, encrypted, and its tag | the value's and 16 |
+//! | value, encrypted, and its tag | the value's length + 16 |
 
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
 use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};

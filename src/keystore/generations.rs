@@ -80,7 +80,7 @@ impl Keystore {
             value.extend(member.get().to_be_bytes());
             value.extend(share);
         }
-        self.records.put(batch, GENERATIONS, &name(chain, setup), &value)
+        self.records.put(batch, GENERATIONS, &generation_name(chain, setup), &value)
     }
 
     /// The stored generations of the key that `cluster` lists for the chain, or of any key if it
@@ -114,10 +114,12 @@ impl Keystore {
     pub fn unsettled(&self, chain: &ChainId) -> Result<Option<BTreeSet<MemberId>>, KeystoreError> {
         let stored = self.records.get(UNSETTLED, chain.as_str().as_bytes())?;
         let members = |bytes: Zeroizing<Vec<u8>>| {
-            let (numbers, rest) = bytes.as_chunks();
-            let members =
-                numbers.iter().map(|number| MemberId::new(u16::from_be_bytes(*number).into()).ok());
-            members.collect::<Option<_>>().filter(|_| rest.is_empty())
+            let (ids, rest) = bytes.as_chunks();
+            if !rest.is_empty() {
+                return None;
+            }
+            let members = ids.iter().map(|id| MemberId::new(u16::from_be_bytes(*id).into()).ok());
+            members.collect::<Option<_>>()
         };
 
         let damaged =
@@ -134,9 +136,9 @@ impl Keystore {
         self.records.commit(match members {
             None => Batch::new().delete(UNSETTLED, name),
             Some(members) => {
-                let numbers: Vec<u8> =
+                let ids: Vec<u8> =
                     members.iter().flat_map(|member| member.get().to_be_bytes()).collect();
-                self.records.put(Batch::new(), UNSETTLED, name, &numbers)?
+                self.records.put(Batch::new(), UNSETTLED, name, &ids)?
             }
         })
     }
@@ -157,10 +159,10 @@ impl Keystore {
 
     /// Removes this cosigner's shares of the chain's key, once only other members hold the key.
     pub fn forget_all(&self, chain: &ChainId) -> Result<(), KeystoreError> {
-        let name_of_chain = chain.as_str().as_bytes();
-        let mut batch = Batch::new().delete(SHARES, name_of_chain).delete(UNSETTLED, name_of_chain);
+        let name = chain.as_str().as_bytes();
+        let mut batch = Batch::new().delete(SHARES, name).delete(UNSETTLED, name);
         for held in self.all_generations(chain)? {
-            batch = batch.delete(GENERATIONS, &name(chain, held.setup));
+            batch = batch.delete(GENERATIONS, &generation_name(chain, held.setup));
         }
         self.records.commit(batch)
     }
@@ -172,7 +174,7 @@ impl Keystore {
         chain: &ChainId,
     ) -> Result<Option<HeldShare>, KeystoreError> {
         let Some(setup) = cluster.key_hash(chain) else { return Ok(None) };
-        let Some(value) = self.records.get(GENERATIONS, &name(chain, setup))? else {
+        let Some(value) = self.records.get(GENERATIONS, &generation_name(chain, setup))? else {
             return Ok(None);
         };
         let sealed = value.get(..record::share_record_len(&value)).unwrap_or(&value);
@@ -188,7 +190,7 @@ impl Keystore {
             let is_superseded =
                 (held.key.generation, held.setup) <= (current.generation, current.key_hash);
             if is_superseded || held.key.public_key != current.public_key {
-                batch = batch.delete(GENERATIONS, &name(chain, held.setup));
+                batch = batch.delete(GENERATIONS, &generation_name(chain, held.setup));
             }
         }
 
@@ -205,7 +207,7 @@ impl std::fmt::Debug for HeldGeneration {
 }
 
 /// The zero byte is an unambiguous separator, because no chain ID contains one.
-fn name(chain: &ChainId, setup: SetupHash) -> Vec<u8> {
+fn generation_name(chain: &ChainId, setup: SetupHash) -> Vec<u8> {
     [chain.as_str().as_bytes(), &[0], &setup.0].concat()
 }
 
@@ -218,7 +220,10 @@ fn decode(chain: &ChainId, value: &[u8]) -> Option<HeldGeneration> {
     let mut verifying_shares = BTreeMap::new();
     for entry in public.chunks(2 + share.public().len()) {
         let mut rest = Reader(entry);
-        let member = rest.member().filter(|_| rest.0.len() == share.public().len())?;
+        let member = rest.member()?;
+        if rest.0.len() != share.public().len() {
+            return None;
+        }
         verifying_shares.insert(member, rest.0.to_vec());
     }
 

@@ -21,7 +21,8 @@ const BLS_FORMAT: u8 = 2;
 /// The length of the share record at the start of `record`: format, t, n, generation, hash, public
 /// key and share.
 pub(super) fn share_record_len(record: &[u8]) -> usize {
-    1 + 2 + 2 + 4 + 32 + if record.first() == Some(&BLS_FORMAT) { 96 } else { 32 } + 32
+    let public_key_len = if record.first() == Some(&BLS_FORMAT) { 96 } else { 32 };
+    1 + 2 + 2 + 4 + 32 + public_key_len + 32
 }
 
 /// The sealed members and this cosigner's ID. The fingerprints allow an error to name what has

@@ -42,10 +42,8 @@ impl Records {
         path: &Path,
         secret: Option<(&[u8], SecretKind)>,
     ) -> Result<Self, KeystoreError> {
-        Self::create_with(
-            path,
-            secret.map(|pair| RecordCipher::create(pair.0, pair.1)).transpose()?,
-        )
+        let encryption = secret.map(|(secret, kind)| RecordCipher::create(secret, kind));
+        Self::create_with(path, encryption.transpose()?)
     }
 
     /// Creates an empty database with an existing cipher and its head.

@@ -81,9 +81,9 @@ impl Keystore {
         // Remove what an interrupted rewrite has left.
         remove_spare(path)?;
 
-        let beside = spare_path(path);
+        let spare = spare_path(path);
         let all = self.records.everything()?;
-        let records = create(&beside)?;
+        let records = create(&spare)?;
         let mut batch = Batch::new();
         for record in &all {
             batch = records.put(batch, &record.namespace, &record.name, &record.value)?;
@@ -91,12 +91,12 @@ impl Keystore {
         records.commit(batch)?;
         drop(records);
 
-        let written = read(&StoredKeys::open(&beside)?)?;
+        let written = read(&StoredKeys::open(&spare)?)?;
         if written.records.everything()? != all {
             return Err(KeystoreError::Invalid(format!(
                 "{} failed verification after it was written. {} was not changed. Check the disk \
                  for errors",
-                beside.display(),
+                spare.display(),
                 self.path.display()
             )));
         }
@@ -120,16 +120,16 @@ pub(super) fn exchange(path: &Path) -> Result<(), KeystoreError> {
 /// Removes the spare database, if there is one. It is overwritten first, because most file systems
 /// leave the content of removed files on the disk.
 pub fn remove_spare(path: &Path) -> Result<(), KeystoreError> {
-    let former = spare_path(path);
-    if !former.try_exists().map_err(io_error("access", &former))? {
+    let spare = spare_path(path);
+    if !spare.try_exists().map_err(io_error("access", &spare))? {
         return Ok(());
     }
 
     // Make the exchange durable first, so that a power cut cannot turn the overwritten database
     // back into `keys/`.
     sync_directory_of(path).map_err(io_error("sync the directory of", path))?;
-    overwrite_all(&former).map_err(io_error("overwrite", &former))?;
-    fs::remove_dir_all(&former).map_err(io_error("remove", &former))?;
+    overwrite_all(&spare).map_err(io_error("overwrite", &spare))?;
+    fs::remove_dir_all(&spare).map_err(io_error("remove", &spare))?;
     sync_directory_of(path).map_err(io_error("sync the directory of", path))
 }
 
@@ -181,10 +181,10 @@ mod tests {
     }
 
     /// Whether any file below the directory contains these bytes.
-    fn holds(directory: &Path, bytes: &[u8]) -> bool {
+    fn any_file_contains(directory: &Path, bytes: &[u8]) -> bool {
         fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).any(|path| {
             if path.is_dir() {
-                return holds(&path, bytes);
+                return any_file_contains(&path, bytes);
             }
             fs::read(path).unwrap().windows(bytes.len()).any(|window| window == bytes)
         })
@@ -193,7 +193,10 @@ mod tests {
     #[test]
     fn encrypted_keystore_needs_its_secret_and_leaves_no_plaintext() {
         let (home, path) = keys();
-        assert!(holds(home.path(), b"the identity") && holds(home.path(), &*share(2).to_bytes()));
+        assert!(
+            any_file_contains(home.path(), b"the identity")
+                && any_file_contains(home.path(), &*share(2).to_bytes())
+        );
 
         let mut before = None;
         for (secret, kind) in [
@@ -202,8 +205,8 @@ mod tests {
             (&[8; 64], SecretKind::Random),
         ] {
             read(&path, before).unwrap().rewrite(Some((secret, kind))).unwrap();
-            assert!(!holds(home.path(), b"the identity"));
-            assert!(!holds(home.path(), &*share(2).to_bytes()));
+            assert!(!any_file_contains(home.path(), b"the identity"));
+            assert!(!any_file_contains(home.path(), &*share(2).to_bytes()));
             assert_intact(&path, Some(secret));
             let refused = read(&path, Some(before.unwrap_or(&[9; 32]))).unwrap_err();
             assert!(matches!(refused, KeystoreError::WrongSecret(_)), "{refused}");
@@ -224,7 +227,7 @@ mod tests {
         let keystore = read(&path, Some(RANDOM)).unwrap();
         keystore.add(&cluster(), &chain(), &share(2)).unwrap();
         drop(keystore);
-        assert!(!holds(home.path(), &*share(2).to_bytes()));
+        assert!(!any_file_contains(home.path(), &*share(2).to_bytes()));
         assert_intact(&path, Some(RANDOM));
     }
 
@@ -250,10 +253,10 @@ mod tests {
 
             // The record of the previous generation is named by the hash of its setup.
             let previous = cluster().key_hash(&chain()).unwrap().0;
-            assert!(holds(home.path(), &previous), "its place, at least");
+            assert!(any_file_contains(home.path(), &previous), "its place, at least");
 
             keystore.purge().unwrap();
-            assert!(!holds(home.path(), &previous));
+            assert!(!any_file_contains(home.path(), &previous));
             assert_eq!(open().keys(&reshared(), [&chain()]).unwrap()[&chain()].generation, 2);
             assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
         }

@@ -31,7 +31,7 @@ const VERSION: &[u8] = b"1\n";
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
-const SUM_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 32;
 /// The memory cost of Argon2id: 64 MiB.
 const MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
@@ -121,8 +121,8 @@ pub fn seal_share(
         .map_err(|_| ShareFileError::TooLong)?;
 
     file.extend_from_slice(&sealed);
-    let sum = Sha256::digest(&file);
-    file.extend_from_slice(&sum);
+    let checksum = Sha256::digest(&file);
+    file.extend_from_slice(&checksum);
     if file.len() > MAX_SHARE_FILE_BYTES { Err(ShareFileError::TooLong) } else { Ok(file) }
 }
 
@@ -195,8 +195,9 @@ fn parse(file: &[u8]) -> Result<Parts<'_>, ShareFileError> {
     // Check the version first, because another version may have a different checksum.
     rest.strip_prefix(VERSION).ok_or(ShareFileError::Version)?;
 
-    let (body, sum) = file.split_last_chunk::<SUM_BYTES>().ok_or(ShareFileError::Damaged)?;
-    if Sha256::digest(body).as_slice() != sum {
+    let (body, checksum) =
+        file.split_last_chunk::<CHECKSUM_BYTES>().ok_or(ShareFileError::Damaged)?;
+    if Sha256::digest(body).as_slice() != checksum {
         return Err(ShareFileError::Damaged);
     }
     split_body(body).ok_or(ShareFileError::Damaged)
@@ -213,9 +214,9 @@ fn split_body(body: &[u8]) -> Option<Parts<'_>> {
     let salt = rest.take()?;
     let nonce = rest.take()?;
 
-    let open = body.get(..body.len().checked_sub(rest.0.len())?)?;
+    let header = body.get(..body.len().checked_sub(rest.0.len())?)?;
     let head = ShareHead { member, members, serial, chain };
-    (rest.0.len() > TAG_BYTES).then_some(Parts { head, salt, nonce, header: open, sealed: rest.0 })
+    (rest.0.len() > TAG_BYTES).then_some(Parts { head, salt, nonce, header, sealed: rest.0 })
 }
 
 pub(super) fn cipher(passphrase: &str, salt: &[u8]) -> Result<ChaCha20Poly1305, ShareFileError> {
@@ -302,9 +303,9 @@ mod tests {
     }
 
     fn with_new_checksum(mut file: Vec<u8>) -> Vec<u8> {
-        file.truncate(file.len() - SUM_BYTES);
-        let sum = Sha256::digest(&file);
-        file.extend_from_slice(&sum);
+        file.truncate(file.len() - CHECKSUM_BYTES);
+        let checksum = Sha256::digest(&file);
+        file.extend_from_slice(&checksum);
         file
     }
 

@@ -190,7 +190,7 @@ pub(in crate::cli) fn chosen_key(
     named: Option<&ChainId>,
 ) -> Result<(ChainId, PublicKey), Failure> {
     let keys = consensus_keys(home)?;
-    let only = keys.keys().next().filter(|_| keys.len() == 1);
+    let only = if keys.len() == 1 { keys.keys().next() } else { None };
     let chain = named.or(only).ok_or_else(|| ambiguous_chain(keys.keys()))?;
     check_unambiguous_chain(home, named, chain, |_| true)?;
     let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
@@ -265,14 +265,14 @@ fn approve(
 
     keep_watching(home, &chain, rpc_to_watch)?;
     let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
-    let ControlReply::Beginning(beginning) = ask_with_hint(home, &request, NO_REPLY_ADVICE)? else {
+    let ControlReply::Beginning(progress) = ask_with_hint(home, &request, NO_REPLY_ADVICE)? else {
         return print("the key is already active on this cosigner\n").map(|()| Vec::new());
     };
-    if beginning.is_late() {
-        return report_late_state(beginning).map(|()| Vec::new());
+    if progress.is_late() {
+        return report_late_state(progress).map(|()| Vec::new());
     }
 
-    let ActivationProgress { chain, by, needed, unheard, .. } = beginning;
+    let ActivationProgress { chain, by, needed, unheard, .. } = progress;
     print(&match usize::from(needed).saturating_sub(by.len()) {
         0 => format!(
             "approved. The key of chain {chain} is being activated. Start the node if it is not \
@@ -318,8 +318,8 @@ fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
 
 /// Reports a state that was submitted after the key had been activated from an earlier one. Fails
 /// as long as a peer may still have the earlier watermark.
-fn report_late_state(beginning: ActivationProgress) -> Result<(), Failure> {
-    let ActivationProgress { chain, last, unheard, mut below, .. } = beginning;
+fn report_late_state(progress: ActivationProgress) -> Result<(), Failure> {
+    let ActivationProgress { chain, last, unheard, mut below, .. } = progress;
     print(&format!(
         "chain {chain} was already activated from an earlier state. This cosigner no longer signs \
          anything before {}\n",
@@ -356,9 +356,9 @@ pub(in crate::cli) fn withdraw(home: &Home) -> Result<Withdrawal, Failure> {
 }
 
 /// Returns a line that says whether the old signer of a chain may be started again.
-pub(in crate::cli) fn describe_abort(chain: &ChainId, way: &AbortCheck) -> String {
-    let AbortCheck { begun, approving, unheard, signed } = way;
-    if way.is_safe() {
+pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> String {
+    let AbortCheck { begun, approving, unheard, signed } = check;
+    if check.is_safe() {
         return format!(
             "chain {chain} is staged on every cosigner, with no pending approval: its old signer \
              may be started again\n"

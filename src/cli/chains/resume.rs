@@ -58,7 +58,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
     let before = request(home, &chain, None)?;
     let Some(suspended_at) =
-        before.holders.iter().filter_map(|(_, holder_report)| (*holder_report)?.suspended_at).max()
+        before.holders.iter().filter_map(|(_, report)| (*report)?.suspended_at).max()
     else {
         return resume_paused(home, &chain, &key, args);
     };
@@ -143,8 +143,10 @@ fn holders_where(
 fn active_quorum_height(reports: &KeyReports) -> Option<i64> {
     let active =
         reports.holders.iter().filter_map(|(_, report)| report.filter(|report| report.is_active));
-    let are_enough = active.clone().count() >= reports.threshold.into();
-    active.filter_map(|report| report.height).max().filter(|_| are_enough)
+    if active.clone().count() < usize::from(reports.threshold) {
+        return None;
+    }
+    active.filter_map(|report| report.height).max()
 }
 
 /// Checks `--height` against the chain. If the configured RPC does not respond, this only warns,
@@ -176,20 +178,20 @@ async fn check_height(rpc: &ChainRpc, height: Height) -> Result<i64, Failure> {
 fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure> {
     let lists = [
         (
-            holders_where(after, |holder| holder.is_none()),
+            holders_where(after, |report| report.is_none()),
             "no answer from",
             "run this command again when all cosigners are running and serving the chain",
         ),
         (
-            holders_where(after, |holder| {
-                holder.is_some_and(|holder| holder.suspended_at.is_some())
+            holders_where(after, |report| {
+                report.is_some_and(|report| report.suspended_at.is_some())
             }),
             "still suspended on",
             "the height is further ahead than `height_jump` allows",
         ),
         (
-            holders_where(after, |holder| {
-                holder.is_some_and(|holder| !holder.is_active && holder.suspended_at.is_none())
+            holders_where(after, |report| {
+                report.is_some_and(|report| !report.is_active && report.suspended_at.is_none())
             }),
             "not active yet on",
             "a cosigner activates automatically once the threshold number of cosigners are active. \
@@ -200,7 +202,7 @@ fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), 
         note(format_args!("WARNING: {problem} {}: {remedy}", name_members(members)));
     }
 
-    let active = holders_where(after, |report| report.is_some_and(|holder| holder.is_active)).len();
+    let active = holders_where(after, |report| report.is_some_and(|report| report.is_active)).len();
     if active < after.threshold.into() {
         return Err(Failure::failed(format!(
             "chain {chain} is active on too few cosigners ({active} active, {} needed)",

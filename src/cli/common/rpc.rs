@@ -23,8 +23,7 @@ const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A key counts as unused when this many new blocks in a row lack its vote.
 const QUIET_BLOCKS: i64 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The most commits that are read between two polls.
-const MAX_STEP_BLOCKS: usize = 100;
+const MAX_COMMITS_PER_POLL: usize = 100;
 /// How long to wait for each new block.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -128,7 +127,7 @@ async fn quiet_height(mut node: Node, started_at: SystemTime) -> Result<i64, Rpc
     // The block that is being decided may have been signed before this command started.
     let mut searched = node.status.latest;
     let mut quiet_since = node.status.latest;
-    let mut last_block = Instant::now();
+    let mut last_block_at = Instant::now();
 
     loop {
         check_following(&node)?;
@@ -142,7 +141,7 @@ async fn quiet_height(mut node: Node, started_at: SystemTime) -> Result<i64, Rpc
         let commits: Vec<_> = node
             .reader
             .commits(searched.saturating_add(1)..latest)
-            .take(MAX_STEP_BLOCKS)
+            .take(MAX_COMMITS_PER_POLL)
             .collect()
             .await;
         for (height, commit) in commits {
@@ -152,7 +151,8 @@ async fn quiet_height(mut node: Node, started_at: SystemTime) -> Result<i64, Rpc
                 ));
                 quiet_since = quiet_since.max(height);
             }
-            (searched, last_block) = (height, Instant::now());
+            searched = height;
+            last_block_at = Instant::now();
         }
 
         if searched.saturating_sub(quiet_since) >= QUIET_BLOCKS && searched >= latest - 1 {
@@ -170,7 +170,7 @@ async fn quiet_height(mut node: Node, started_at: SystemTime) -> Result<i64, Rpc
             }
         }
 
-        if last_block.elapsed() > BLOCK_TIMEOUT {
+        if last_block_at.elapsed() > BLOCK_TIMEOUT {
             return Err(RpcError::Failed(NO_NEW_BLOCKS_MESSAGE.to_owned()));
         }
         sleep(POLL_INTERVAL).await;

@@ -209,8 +209,8 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
         let key = match (&opened.key, &opened.settings.key) {
             (LoadedKey::Share(share), _) => share.threshold.to_string(),
             (LoadedKey::Whole { approvals, .. }, KeySource::Whole(source)) => {
-                let reached = describe_health(faults, &KeyOwner::Chain(chain.clone()));
-                let key = format!("whole key ({}) {reached}", source.name());
+                let health = describe_health(faults, &KeyOwner::Chain(chain.clone()));
+                let key = format!("whole key ({}) {health}", source.name());
                 match (approvals.t(), approvals.n()) {
                     (_, 1) => key,
                     (t, n) => format!("{key}, {t} of {n} must agree"),
@@ -235,7 +235,9 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
     }
 
     summary_of_unserved(loaded, &mut text);
-    if let Some(identity) = loaded.noise_identity.as_ref().filter(|_| settings.uses_noise()) {
+    if let Some(identity) = loaded.noise_identity.as_ref()
+        && settings.uses_noise()
+    {
         let _ = writeln!(text, "noise:// peer ID {}", identity.peer_id());
     }
     if let Some(service) = &loaded.service {
@@ -279,11 +281,9 @@ fn summary_of_service(service: &LoadedService, faults: &KeyFaults, text: &mut St
     let _ = writeln!(text, "service on {}, {tls}", service.listen);
     for key in &service.keys {
         let ServiceKeyInfo { id, algorithm, backend, callers } = &key.facts;
-        let reached = describe_health(faults, &KeyOwner::Service(id.clone()));
-        let _ = writeln!(
-            text,
-            "service key {id}: {algorithm} ({backend}) {reached}, callers {callers}"
-        );
+        let health = describe_health(faults, &KeyOwner::Service(id.clone()));
+        let _ =
+            writeln!(text, "service key {id}: {algorithm} ({backend}) {health}, callers {callers}");
     }
 }
 
@@ -305,6 +305,6 @@ fn describe_watermark(loaded: &LoadedWatermark) -> String {
         Some(KeyState::ActiveUpTo(ceiling)) => format!(", ceiling {ceiling}"),
         Some(inactive) => format!(", {inactive}"),
     };
-    let words = crate::cli::state::describe_hrs(record.and_then(Record::hrs));
-    format!("{words}{damage}{limit}")
+    let watermark = crate::cli::state::describe_hrs(record.and_then(Record::hrs));
+    format!("{watermark}{damage}{limit}")
 }

@@ -20,7 +20,7 @@ Examples:
   cosigner explain --missed                             heights without a precommit")]
 pub(in crate::cli) struct Args {
     /// Explain this height, or one round of it
-    #[arg(value_name = "HEIGHT[/ROUND]", value_parser = place, required_unless_present = "missed")]
+    #[arg(value_name = "HEIGHT[/ROUND]", value_parser = parse_height_round, required_unless_present = "missed")]
     place: Option<HeightRound>,
     /// List the heights with a missing precommit
     ///
@@ -79,7 +79,7 @@ fn report(running: &StatusClient, args: &Args, chain: Option<&str>) -> Result<St
 }
 
 /// Parses `HEIGHT` or `HEIGHT/ROUND` for clap.
-fn place(text: &str) -> Result<HeightRound, String> {
+fn parse_height_round(text: &str) -> Result<HeightRound, String> {
     let (height, round) = match text.split_once('/') {
         Some((height, round)) => (height, Some(round)),
         None => (text, None),
@@ -236,7 +236,7 @@ fn format_micros_as_ms(micros: u32) -> String {
 
 /// Formats Unix milliseconds as `HH:MM:SS.mmm`, in UTC.
 fn time_of_day(unix_millis: u64) -> String {
-    let part = |unit: u64, many: u64| unix_millis / unit % many;
+    let part = |unit: u64, modulus: u64| unix_millis / unit % modulus;
     format!(
         "{:02}:{:02}:{:02}.{:03}",
         part(3_600_000, 24),
@@ -252,10 +252,10 @@ mod tests {
 
     #[test]
     fn a_height_may_have_a_round() {
-        assert_eq!(place("7"), Ok(HeightRound(7, None)));
-        assert_eq!(place("7/2"), Ok(HeightRound(7, Some(2))));
+        assert_eq!(parse_height_round("7"), Ok(HeightRound(7, None)));
+        assert_eq!(parse_height_round("7/2"), Ok(HeightRound(7, Some(2))));
         for wrong in ["", "0", "-1", "7/", "7/x", "7/-1", "latest"] {
-            assert!(place(wrong).unwrap_err().contains("21903455/1"), "{wrong}");
+            assert!(parse_height_round(wrong).unwrap_err().contains("21903455/1"), "{wrong}");
         }
     }
 

@@ -3,6 +3,7 @@
 //! The members adopt the key once each has received it from its own operator (`custody`). They then
 //! restart with it, one at a time.
 
+use crate::cli::keys::add_chain::{check_unused, would_be_invalid};
 use crate::cli::membership::reshare::run_share_request;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, note};
@@ -69,15 +70,15 @@ impl<'h> RunningMember<'h> {
                  stopped. Fix the problem, then run the same command again"
         };
 
-        let made =
+        let created =
             run_share_request(self.home, &ControlRequest::AdoptShard(shard), after_failure)?.pop();
-        if made.is_some() && is_staged {
+        if created.is_some() && is_staged {
             note(format_args!(
                 "the key is staged. When you are ready for the cutover, stop the old signer \
                  permanently and run `cosigner begin`"
             ));
         }
-        Ok(made)
+        Ok(created)
     }
 
     /// Whether an earlier run may have activated the key by providing its state.
@@ -92,17 +93,15 @@ impl<'h> RunningMember<'h> {
         let text = self.home.settings_text()?;
         let settings = self.home.settings_in(&text, &Overrides::default())?;
         let serves = |listed: &ChainId| settings.chains.iter().any(|served| served.id == *listed);
-        crate::cli::keys::add_chain::check_unused(
-            self.home.root(),
-            &self.known.cluster,
-            serves,
-            chain,
-            key.public_key,
-        )?;
+        check_unused(self.home.root(), &self.known.cluster, serves, chain, key.public_key)?;
 
-        let Some(tables) = key.tables.filter(|_| !serves(chain)) else { return Ok(()) };
+        let Some(tables) = key.tables else { return Ok(()) };
+        if serves(chain) {
+            return Ok(());
+        }
+
         let next = self.home.settings_in(&with_tables(&text, tables), &Overrides::default());
-        next.map(drop).map_err(|error| crate::cli::keys::add_chain::would_be_invalid(chain, &error))
+        next.map(drop).map_err(|error| would_be_invalid(chain, &error))
     }
 
     /// Refuses a state that the cluster's existing watermark for this key does not cover. Adding a
@@ -121,35 +120,30 @@ impl<'h> RunningMember<'h> {
 
         let recorded = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
         let given = key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
-        match (given == SigningHistory::ToldLater, recorded.is_staged()) {
-            (true, true) => return Ok(()),
-            (false, false)
-                if given <= SigningHistory::from_record(&recorded)
-                    && recorded.state().is_active() =>
-            {
-                return Ok(());
-            }
-            (false, false) => {}
-            (is_state_later, _) => {
-                let advice = match is_state_later {
-                    true if !recorded.state().is_active() => {
-                        "the key was handed over. To take it back, stop the other signer \
-                         permanently and pass its final state to `cosigner begin`"
-                    }
-                    true => {
-                        "the key is active, so no other signer may use it. Run `cosigner state \
-                         show` to see its watermark"
-                    }
-                    false => {
-                        "the key is staged. To activate it, pass the old signer's final state \
-                        to `cosigner begin`"
-                    }
-                };
-                return Err(Failure::refused(format!(
-                    "this cluster already has the key of chain {chain}, and {advice}. Nothing was \
-                     changed"
-                )));
-            }
+        let is_state_later = given == SigningHistory::ToldLater;
+        if is_state_later && recorded.is_staged() {
+            return Ok(());
+        }
+
+        if is_state_later || recorded.is_staged() {
+            let advice = if recorded.is_staged() {
+                "the key is staged. To activate it, pass the old signer's final state to \
+                 `cosigner begin`"
+            } else if recorded.state().is_active() {
+                "the key is active, so no other signer may use it. Run `cosigner state show` to \
+                 see its watermark"
+            } else {
+                "the key was handed over. To take it back, stop the other signer permanently and \
+                 pass its final state to `cosigner begin`"
+            };
+            return Err(Failure::refused(format!(
+                "this cluster already has the key of chain {chain}, and {advice}. Nothing was \
+                 changed"
+            )));
+        }
+
+        if given <= SigningHistory::from_record(&recorded) && recorded.state().is_active() {
+            return Ok(());
         }
 
         Err(Failure::refused(format!(

@@ -107,8 +107,8 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), F
     drop(stored);
 
     let secret = read_new_secret(source)?;
-    let is_typed = args.passphrase || *source == KeysSecret::Prompt;
-    let kind = if is_typed { SecretKind::Passphrase } else { SecretKind::Random };
+    let is_passphrase = args.passphrase || *source == KeysSecret::Prompt;
+    let kind = if is_passphrase { SecretKind::Passphrase } else { SecretKind::Random };
     keystore.rewrite(Some((&secret, kind)))?;
 
     crate::cli::print(

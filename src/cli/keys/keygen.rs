@@ -59,12 +59,12 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let is_bls = args.algorithm == Algorithm::Bls12381;
     let request = ControlRequest::NewKey { chain, threshold, is_bls, rpc: args.rpc.urls()? };
-    let made = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
+    let created = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
 
     let mut text = String::new();
-    for made in made {
-        let key = public_key_of(&made)?;
-        text.push_str(&describe_shares(&made));
+    for shares in created {
+        let key = public_key_of(&shares)?;
+        text.push_str(&describe_shares(&shares));
         text.push_str(&describe(&key, &default_prefix(&args.chain_id)));
         text.push_str(&network::required_setting_lines(&args.chain_id));
         // Writing to a String does not fail.
@@ -75,7 +75,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
              {next}Then register the validator on the chain. Use this public key for `tx staking \
              create-validator`:\n\
              {key}\n",
-            next = next_steps(&made.chain),
+            next = next_steps(&shares.chain),
             key = key.sdk_json().unwrap_or_default(),
             number = list_verification_code(&home.cluster()?)?,
         );

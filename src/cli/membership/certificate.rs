@@ -174,8 +174,10 @@ fn show(home: &Home, known: &KnownMembers, args: &ShowArgs) -> Result<String, Fa
         if let Some(next) = next {
             let _ = writeln!(text, "  next, not used yet: {next}");
         }
-        for previous in certificates.previous.iter().filter(|_| args.former) {
-            let _ = writeln!(text, "  former, refused now: {previous}");
+        if args.former {
+            for previous in &certificates.previous {
+                let _ = writeln!(text, "  former, refused now: {previous}");
+            }
         }
     }
 
@@ -236,12 +238,17 @@ fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<S
     let path = home.certificate_key();
     use_next_certificate(home).map_err(Failure::could_not("write", &path))?;
 
-    let outcome = match home.lock().map(drop).map_err(|_| reload(home, Reload::Asked)) {
-        Ok(()) => format!("This cosigner will use {pin} from its next start"),
-        Err(Ok(_)) => format!("This cosigner is now using {pin}"),
-        Err(Err(Failure { message, .. })) => {
-            crate::cli::note(format_args!("{}", crate::cli::replace_control_chars(&message)));
-            format!("This cosigner will use {pin} once it has restarted")
+    // The lock only shows whether the cosigner is running, and is released at once.
+    let is_stopped = home.lock().is_ok();
+    let outcome = if is_stopped {
+        format!("This cosigner will use {pin} from its next start")
+    } else {
+        match reload(home, Reload::Asked) {
+            Ok(_) => format!("This cosigner is now using {pin}"),
+            Err(Failure { message, .. }) => {
+                crate::cli::note(format_args!("{}", crate::cli::replace_control_chars(&message)));
+                format!("This cosigner will use {pin} once it has restarted")
+            }
         }
     };
 

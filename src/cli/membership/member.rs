@@ -116,8 +116,8 @@ fn new(home: &Home, address: &HostPort) -> Result<(), Failure> {
         None => create_pending_identity(home)?,
     };
 
-    let line = JoinRequest { address: address.clone(), certificate: identity.pin() };
-    crate::cli::print(&format!("{line}\n"))?;
+    let request = JoinRequest { address: address.clone(), certificate: identity.pin() };
+    crate::cli::print(&format!("{request}\n"))?;
     crate::cli::note(format_args!(
         "Send this join request to all other operators. When you have theirs, run `cosigner member \
          list` with all join requests, including your own."
@@ -139,11 +139,11 @@ pub(in crate::cli) fn create_pending_identity(home: &Home) -> Result<Identity, F
 }
 
 fn list(home: &Home, given: &[String]) -> Result<(), Failure> {
-    let lines =
+    let requests =
         if given.is_empty() { Vec::new() } else { parse_join_requests(&read_arguments(given)?)? };
     let text = match home.cluster_toml().symlink_metadata() {
-        Ok(_) => show_existing_list(home, lines)?,
-        Err(_) => create_list(home, lines)?,
+        Ok(_) => show_existing_list(home, requests)?,
+        Err(_) => create_list(home, requests)?,
     };
     crate::cli::print(&text)
 }
@@ -168,9 +168,9 @@ pub(in crate::cli) fn read_arguments(given: &[String]) -> Result<String, Failure
 }
 
 /// Creates the member list and the rest of the home directory.
-fn create_list(home: &Home, mut lines: Vec<JoinRequest>) -> Result<String, Failure> {
+fn create_list(home: &Home, mut requests: Vec<JoinRequest>) -> Result<String, Failure> {
     let root = home.root().display();
-    if lines.is_empty() {
+    if requests.is_empty() {
         return Err(Failure::usage(format!(
             "{root}: this home directory has no member list yet. To create one, pass the join \
              requests that `cosigner member new` printed on all cosigners"
@@ -183,16 +183,18 @@ fn create_list(home: &Home, mut lines: Vec<JoinRequest>) -> Result<String, Failu
         )));
     };
     check_home_unused(home)?;
-    check_join_requests(&lines, identity.pin())?;
+    check_join_requests(&requests, identity.pin())?;
 
     // Sort the join requests, so that every cosigner assigns the same member IDs.
-    lines.sort_by_key(JoinRequest::sort_key);
-    let addresses: Vec<HostPort> = lines.iter().map(|line| line.address.clone()).collect();
+    requests.sort_by_key(JoinRequest::sort_key);
+    let addresses: Vec<HostPort> = requests.iter().map(|request| request.address.clone()).collect();
     let mut warnings = Vec::new();
     let cosigners = cosigners(&addresses, "both go offline if it fails", &mut warnings)?;
     crate::cli::warn(&warnings);
-    let members =
-        cosigners.iter().zip(&lines).map(|(cosigner, line)| cosigner.listed(line.certificate));
+    let members = cosigners
+        .iter()
+        .zip(&requests)
+        .map(|(cosigner, request)| cosigner.listed(request.certificate));
     let list = Cluster::new(1, members.collect(), Vec::new()).map_err(Failure::usage)?;
 
     let me = list.member_by_pin(identity.pin());
@@ -213,23 +215,23 @@ fn create_list(home: &Home, mut lines: Vec<JoinRequest>) -> Result<String, Failu
 }
 
 /// Refuses join requests that cannot form a cluster that includes this cosigner.
-fn check_join_requests(lines: &[JoinRequest], own: CertificatePin) -> Result<(), Failure> {
-    let n = u16::try_from(lines.len()).unwrap_or(u16::MAX);
+fn check_join_requests(requests: &[JoinRequest], own: CertificatePin) -> Result<(), Failure> {
+    let n = u16::try_from(requests.len()).unwrap_or(u16::MAX);
     if n == 1 {
         return Err(Failure::usage("got only one join request. Pass one for every cosigner"));
     }
     Threshold::majority(n).map_err(Failure::usage)?;
 
-    if !lines.iter().any(|line| line.certificate == own) {
+    if !requests.iter().any(|request| request.certificate == own) {
         return Err(Failure::usage(format!(
             "this cosigner's join request ({own}) is missing. Add it to the arguments. `cosigner \
              member new --address HOST:PORT` prints it again"
         )));
     }
 
-    let is_loopback = |line: &&JoinRequest| line.address.loopback().is_some();
-    match lines.iter().find(is_loopback) {
-        Some(loopback) if !lines.iter().all(|line| is_loopback(&line)) => {
+    let is_loopback = |request: &&JoinRequest| request.address.loopback().is_some();
+    match requests.iter().find(is_loopback) {
+        Some(loopback) if !requests.iter().all(|request| is_loopback(&request)) => {
             Err(Failure::usage(format!(
                 "{} is a loopback address, which the other cosigners cannot reach. On that cosigner, \
              run `cosigner member new` again with a different --address, and send the new join \
@@ -242,12 +244,12 @@ fn check_join_requests(lines: &[JoinRequest], own: CertificatePin) -> Result<(),
 }
 
 /// Describes the existing member list. If join requests are given, they must match it.
-fn show_existing_list(home: &Home, mut lines: Vec<JoinRequest>) -> Result<String, Failure> {
+fn show_existing_list(home: &Home, mut requests: Vec<JoinRequest>) -> Result<String, Failure> {
     let list = home.cluster()?;
-    lines.sort_by_key(JoinRequest::sort_key);
+    requests.sort_by_key(JoinRequest::sort_key);
     let mut listed = join_requests_of(&list);
     listed.sort_by_key(JoinRequest::sort_key);
-    if !lines.is_empty() && lines != listed {
+    if !requests.is_empty() && requests != listed {
         return Err(Failure::refused(format!(
             "{}: this home directory already has a member list, and these join requests do not \
              match it. Run `cosigner member list` without arguments to see it. To set up another \
@@ -269,10 +271,10 @@ pub(in crate::cli) fn remove_pending_identity(home: &Home) -> Result<(), Failure
 
 fn join_requests_of(list: &Cluster) -> Vec<JoinRequest> {
     // The addresses in a member list are always valid, so no member is skipped.
-    let line = |member: &Member| {
+    let request = |member: &Member| {
         Some(JoinRequest { address: member.address.parse().ok()?, certificate: member.certificate })
     };
-    list.members().values().filter_map(line).collect()
+    list.members().values().filter_map(request).collect()
 }
 
 /// Describes the members, the keys and the verification code of a member list.

@@ -129,16 +129,16 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let chain = args.chain_id.clone();
     let (replaced, replacements): (Vec<_>, Vec<_>) = args.replace.iter().cloned().unzip();
     let without = args.remove.iter().chain(&replaced).copied().collect();
-    let with = args.add.iter().chain(&replacements).map(|named| named.resolve(home));
+    let with = args.add.iter().chain(&replacements).map(|member_ref| member_ref.resolve(home));
     let with = with.collect::<Result<_, Failure>>()?;
 
     let request = ControlRequest::RenewShares { chain, threshold: args.threshold, with, without };
-    let made = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
-    if made.is_empty() {
+    let created = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
+    if created.is_empty() {
         return crate::cli::print("No shares have changed.\n");
     }
 
-    let shown: String = made.iter().map(describe_shares).collect();
+    let shown: String = created.iter().map(describe_shares).collect();
     crate::cli::print(&format!(
         "{shown}Now run `cosigner backup` on each cosigner, and delete the old backups.\n"
     ))
@@ -155,15 +155,15 @@ pub(in crate::cli) fn run_share_request(
     let no_reply = |error| no_reply(home, &error, &hint);
     let mut call = ControlCall::send(home, request).map_err(no_reply)?;
 
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     loop {
         match call.next(STEP_TIMEOUT).map_err(no_reply)? {
             Some(ControlReply::Step { what }) => {
                 crate::cli::note(format_args!("{}", crate::cli::replace_control_chars(&what)))
             }
-            Some(ControlReply::Shares(shares)) => made.push(shares),
+            Some(ControlReply::Shares(shares)) => created.push(shares),
             Some(ControlReply::Finished) => {
-                if !made.is_empty()
+                if !created.is_empty()
                     && let Err(Failure { message, .. }) = reload(home, Reload::ForShares)
                 {
                     crate::cli::note(format_args!(
@@ -171,7 +171,7 @@ pub(in crate::cli) fn run_share_request(
                         crate::cli::replace_control_chars(&message)
                     ));
                 }
-                return Ok(made);
+                return Ok(created);
             }
             Some(ControlReply::Failed { why }) => {
                 return Err(Failure::failed(format!("{why}. {after_failure}")));
@@ -187,14 +187,15 @@ pub(in crate::cli) fn run_share_request(
 }
 
 /// Describes a key and its new shares for the operator.
-pub(in crate::cli) fn describe_shares(made: &CreatedShares) -> String {
-    let CreatedShares { chain, public_key, threshold, members, generation } = made;
+pub(in crate::cli) fn describe_shares(created: &CreatedShares) -> String {
+    let CreatedShares { chain, public_key, threshold, members, generation } = created;
     format!(
         "chain       {chain}\npublic key  {public_key}\nshares      {threshold}-of-{members}, generation {generation}\n"
     )
 }
 
-pub(in crate::cli) fn public_key_of(made: &CreatedShares) -> Result<PublicKey, Failure> {
-    let key = BASE64.decode(&made.public_key).ok().and_then(|bytes| PublicKey::splittable(&bytes));
+pub(in crate::cli) fn public_key_of(created: &CreatedShares) -> Result<PublicKey, Failure> {
+    let key =
+        BASE64.decode(&created.public_key).ok().and_then(|bytes| PublicKey::splittable(&bytes));
     key.ok_or_else(|| Failure::failed("the running cosigner did not report a valid public key"))
 }

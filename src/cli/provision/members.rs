@@ -44,7 +44,9 @@ pub(in crate::cli) fn cosigners(
         // The threshold check has already refused more cosigners than there are member IDs.
         let Ok(id) = MemberId::new(number) else { break };
         let shared = cosigners.iter().find(|other| same_machine(&other.address, address));
-        if let Some(other) = shared.filter(|_| address.loopback().is_none()) {
+        if let Some(other) = shared
+            && address.loopback().is_none()
+        {
             warnings.push(format!(
                 "cosigners {} and {id} are on the same machine ({}): {consequence}",
                 other.id,

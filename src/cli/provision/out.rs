@@ -22,14 +22,14 @@ pub(in crate::cli) struct StagedOutput {
 
 impl StagedOutput {
     pub(in crate::cli) fn create(directory: &Path) -> Result<Self, Failure> {
-        let new = !directory.exists();
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        made.map_err(Failure::could_not("create", directory))?;
+        let is_new = !directory.exists();
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        created.map_err(Failure::could_not("create", directory))?;
 
         let suffix = hex::encode(random::<8>()?);
         let unfinished = directory.join(format!(".unfinished-{suffix}"));
         let out =
-            Self { directory: directory.to_owned(), is_new: new, unfinished, finished: Vec::new() };
+            Self { directory: directory.to_owned(), is_new, unfinished, finished: Vec::new() };
         make_directory(&out.unfinished)?;
         Ok(out)
     }
@@ -48,12 +48,13 @@ impl StagedOutput {
         fs::remove_dir(&self.unfinished).map_err(Failure::could_not("remove", &self.unfinished))?;
         sync(&self.directory).map_err(Failure::could_not("sync", &self.directory))?;
         if self.is_new {
-            let named = sync_directory_of(&self.directory);
-            named.map_err(Failure::could_not("sync", &self.directory))?;
+            let synced = sync_directory_of(&self.directory);
+            synced.map_err(Failure::could_not("sync", &self.directory))?;
         }
 
         // Everything succeeded, so leave nothing for `drop` to remove.
-        (self.is_new, self.finished) = (false, Vec::new());
+        self.is_new = false;
+        self.finished.clear();
         Ok(())
     }
 }

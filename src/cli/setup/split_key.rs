@@ -3,9 +3,6 @@
 //!
 //! All input is checked and every signing set is tested before anything is written. New files get
 //! their final names only at the end, and are removed after a failure.
-//!
-//! Everything is checked and every signing set tried out before a byte is written; what is written
-//! gets its names at the end, or is removed again.
 
 mod members;
 mod report;

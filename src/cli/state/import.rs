@@ -1,4 +1,7 @@
 //! `state import`: raises or creates the watermark from another signer's state files.
+//!
+//! An import never lowers the watermark (I2), but it can activate a key that was staged or handed
+//! over. The files cannot show that their signer has stopped, so the operator must ensure that.
 
 use std::fmt::Write as _;
 use std::io::{self, Read as _};
@@ -135,10 +138,10 @@ pub(in crate::cli) fn read_state_file(
     let shown = path.display();
     // Do not open /dev/stdin by path. A process of another user may read an inherited pipe, but may
     // not reopen it.
-    let from_input = || {
+    let read_stdin = || {
         io::read_to_string(io::stdin().take(MAX_STATE_FILE_BYTES as u64 + 1)).map(Zeroizing::new)
     };
-    let json = if path == Path::new("-") { from_input() } else { read_text(path) };
+    let json = if path == Path::new("-") { read_stdin() } else { read_text(path) };
     let json = json.map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
     if json.len() > MAX_STATE_FILE_BYTES {
         return Err(Failure::usage(format!(

@@ -1,4 +1,7 @@
 //! `state raise`: raises a watermark to a height, or repairs a damaged one.
+//!
+//! The command does not query the chain. It checks the height only against what this disk records,
+//! so the operator must choose one that the chain has not reached.
 
 use std::io::{self, IsTerminal as _};
 
@@ -161,18 +164,14 @@ fn read_previous(
     let refused = |source: FileError| watermark_failure(home, chain, source);
     let fault = match peek(&dir, chain, key) {
         Ok(Stored { record, .. }) => {
-            let words = describe_hrs(record.hrs());
-            return Ok(PreviousWatermark {
-                description: words,
-                is_damaged: false,
-                record: Some(record),
-            });
+            let description = describe_hrs(record.hrs());
+            return Ok(PreviousWatermark { description, is_damaged: false, record: Some(record) });
         }
         Err(error) if is_repairable(&error.fault) => error.fault,
         Err(error) => return Err(refused(error)),
     };
 
-    let words = match fault {
+    let description = match fault {
         Fault::OneSlotDamaged { hrs: Some(readable), .. } if height <= readable.height => {
             return Err(Failure::refused(format!(
                 "chain {chain}: the watermark is damaged. Its readable part, {readable}, is older \
@@ -191,7 +190,7 @@ fn read_previous(
         Opened::Damaged { best, .. } => best,
         Opened::Whole(_) => None,
     };
-    Ok(PreviousWatermark { description: words, is_damaged: true, record })
+    Ok(PreviousWatermark { description, is_damaged: true, record })
 }
 
 /// Whether [`WatermarkFile::repair`] can repair this fault.

@@ -37,7 +37,9 @@ pub(in crate::config) fn render(key: &KeySource, show: ShowPin) -> Zeroizing<Str
                     let optional = [&kms.region, &kms.profile, &kms.endpoint];
                     for (name, value) in ["region", "profile", "endpoint"].into_iter().zip(optional)
                     {
-                        value.iter().for_each(|value| put(name, quoted(value)));
+                        if let Some(value) = value {
+                            put(name, quoted(value));
+                        }
                     }
                 }
             }
@@ -60,8 +62,12 @@ fn pkcs11(token: &Pkcs11Source, show: ShowPin, put: &mut impl FnMut(&str, String
         Token::Slot(slot) => put("slot", slot.to_string()),
     }
 
-    token.key_label.iter().for_each(|label| put("key_label", quoted(label)));
-    token.key_id.iter().for_each(|id| put("key_id", quoted(hex::encode(id))));
+    if let Some(label) = &token.key_label {
+        put("key_label", quoted(label));
+    }
+    if let Some(id) = &token.key_id {
+        put("key_id", quoted(hex::encode(id)));
+    }
 
     match &token.pin {
         Pin::Inline(_) if show == ShowPin::Hidden => put("pin", quoted("(hidden)")),

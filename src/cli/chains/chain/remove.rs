@@ -38,12 +38,12 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         return print(&remove_on_all(home, &chain)?);
     }
 
-    let unheard = before.unreachable();
-    if !unheard.is_empty() {
+    let unreachable = before.unreachable();
+    if !unreachable.is_empty() {
         return Err(Failure::failed(format!(
             "{} not responding for chain {chain}, and all cosigners must be online. Nothing was \
              changed. To remove the chain manually on each cosigner, {MANUAL_REMOVAL}",
-            members_and_verb(&unheard, "is", "are")
+            members_and_verb(&unreachable, "is", "are")
         )));
     }
 

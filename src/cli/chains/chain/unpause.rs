@@ -119,9 +119,10 @@ pub(super) fn check_unused(
     rpc: Option<&ChainRpc>,
 ) -> Result<(), Failure> {
     let (holders, _) = reports(home, chain)?;
-    let Some(ceiling) = lowest_ceiling(&holders).filter(|_| !is_signing(&holders)) else {
+    let Some(ceiling) = lowest_ceiling(&holders) else { return Ok(()) };
+    if is_signing(&holders) {
         return Ok(());
-    };
+    }
 
     // Up to the ceiling, the votes are the cosigners' own.
     let floor =
@@ -151,12 +152,12 @@ pub(super) fn conclude(
         )));
     }
 
-    let unheard = holders.unreachable();
-    if !unheard.is_empty() {
+    let unreachable = holders.unreachable();
+    if !unreachable.is_empty() {
         note(format_args!(
             "WARNING: no response from {}. A leftover ceiling can stop signing for this chain, so \
              run this command again when all cosigners are online",
-            name_members(&unheard)
+            name_members(&unreachable)
         ));
     }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::lists::{check_unused, takes_over};
+use super::lists::{adopts_list, check_unused};
 use crate::cli::common::values::now;
 use crate::cli::state::{TAKEN_BACK_WARNING, open_disk};
 use crate::cli::{Failure, note};
@@ -37,7 +37,7 @@ pub(in crate::cli) struct LockedHome {
     pub(in crate::cli) list_text: String,
     /// Zeroized because it may contain a PIN.
     settings_text: Zeroizing<String>,
-    taken: LockedState,
+    locked_state: LockedState,
     pub(in crate::cli) keystore: Keystore,
 }
 
@@ -86,14 +86,14 @@ impl LockedHome {
     /// Locks a home directory and reads it as `start` would.
     pub(in crate::cli) fn lock(path: &Path) -> Result<Self, Failure> {
         let home = Home::new(path);
-        let taken = lock_state(&home).map_err(|error| match error {
+        let locked_state = lock_state(&home).map_err(|error| match error {
             // Exit with code 3 even if a standalone signer cannot open its key, because a chain is
             // never added to such a home directory.
             LoadError::Key { .. } => Failure::refused(error),
             other => other.into(),
         })?;
 
-        let Some(node) = &taken.settings.node else {
+        let Some(node) = &locked_state.settings.node else {
             return Err(standalone_failure(&home));
         };
         let me = node.id;
@@ -106,12 +106,12 @@ impl LockedHome {
 
         // Check that the members match the ones that the keystore is sealed to, and that every
         // served chain with a split key has its share.
-        let split = taken.settings.chains.iter().map(|chain| &chain.id).filter(|chain| {
+        let split = locked_state.settings.chains.iter().map(|chain| &chain.id).filter(|chain| {
             list.keys().get(chain).is_some_and(|listed| listed.threshold.is_some())
         });
         keystore.keys(&list, split)?;
 
-        Ok(Self { home, me, list, list_text, settings_text, taken, keystore })
+        Ok(Self { home, me, list, list_text, settings_text, locked_state, keystore })
     }
 
     /// Locks the home directories that `--join` names. Refuses duplicates.
@@ -127,7 +127,7 @@ impl LockedHome {
             }
         }
 
-        let take = |path: &PathBuf| {
+        let lock_one = |path: &PathBuf| {
             let file = Home::new(path).cosigner_toml();
             // Other errors, such as an unreadable directory, are reported by `Self::lock`.
             if matches!(file.try_exists(), Ok(false)) {
@@ -139,7 +139,7 @@ impl LockedHome {
             }
             Self::lock(path)
         };
-        paths.iter().map(take).collect()
+        paths.iter().map(lock_one).collect()
     }
 
     pub(in crate::cli) fn root(&self) -> &Path {
@@ -161,14 +161,14 @@ impl LockedHome {
     }
 
     pub(in crate::cli) fn serves(&self, chain: &ChainId) -> bool {
-        self.taken.settings.chains.iter().any(|known| known.id == *chain)
+        self.locked_state.settings.chains.iter().any(|known| known.id == *chain)
     }
 
     /// Runs every check and returns the planned writes. Writes nothing.
     pub(in crate::cli) fn plan(&self, addition: Addition<'_>) -> Result<Change<'_>, Failure> {
         let Addition { chain, list, list_text, settings, share, floor } = addition;
-        let takes_over = takes_over(self, list, chain)?;
-        let effective_list = if takes_over { list } else { &self.list };
+        let adopts_list = adopts_list(self, list, chain)?;
+        let effective_list = if adopts_list { list } else { &self.list };
         let settings = self.with_settings(chain, settings, effective_list)?;
         let Some(listed) = effective_list.keys().get(chain) else {
             return Err(self.other_cluster());
@@ -225,7 +225,7 @@ impl LockedHome {
             min_generation_for_first_share(&self.list, listed),
         )?;
 
-        let list = takes_over.then(|| list_text.to_owned());
+        let list = adopts_list.then(|| list_text.to_owned());
         Ok(Change { home: self, chain: chain.clone(), key, watermark, share, list, settings })
     }
 
@@ -341,7 +341,7 @@ impl Change<'_> {
     /// Writes the watermark, then the share. A cosigner ignores both until the chain is in its
     /// settings.
     pub(super) fn write_watermark_and_share(&self) -> Result<(), Failure> {
-        let LockedHome { home, taken, keystore, .. } = self.home;
+        let LockedHome { home, locked_state, keystore, .. } = self.home;
         let dir = home.watermarks();
         let chain = &self.chain;
         let key = &self.key;
@@ -349,11 +349,11 @@ impl Change<'_> {
         match &self.watermark {
             Some(WatermarkWrite::Create(record)) => {
                 // The next start asks the peers, which may know of a ceiling or another signer.
-                open_disk(home, taken)?.create(chain, key, record)?;
+                open_disk(home, locked_state)?.create(chain, key, record)?;
             }
             Some(WatermarkWrite::Change(next)) => {
                 let was_inactive = !peek(&dir, chain, key)?.record.state().is_active();
-                open_disk(home, taken)?.commit(chain, key, next)?;
+                open_disk(home, locked_state)?.commit(chain, key, next)?;
                 if was_inactive && next.record().state().is_active() {
                     note(format_args!("{}: {TAKEN_BACK_WARNING}", home.root().display()));
                 }
@@ -392,7 +392,8 @@ impl Change<'_> {
 }
 
 fn standalone_failure(home: &Home) -> Failure {
-    let (home, settings) = (home.root().display(), home.cosigner_toml());
+    let settings = home.cosigner_toml();
+    let home = home.root().display();
     Failure::usage(format!(
         "{home} belongs to a standalone signer, not to a cluster. To add a chain, stop the signer \
          and add a [[chain]] table with the key and a [[validator]] table to {}. Then run:\n  \

@@ -27,9 +27,9 @@ pub(in crate::cli) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluste
 
     let listed = list.keys().get(&key.chain);
     let previous =
-        listed.filter(|entry| key.threshold.is_some() && entry.public_key == key.public_key);
+        listed.filter(|listed| key.threshold.is_some() && listed.public_key == key.public_key);
     let generation =
-        previous.map_or(0, |entry| entry.generation.saturating_add(1)).max(key.generation);
+        previous.map_or(0, |listed| listed.generation.saturating_add(1)).max(key.generation);
     list.with_key(ClusterKey { generation, ..key }).map_err(Failure::refused)
 }
 
@@ -165,7 +165,7 @@ fn lists_differ(newer: &LockedHome, other: &LockedHome) -> Failure {
 
 /// Returns whether a home directory should adopt the list `next`. Returns `false` if its own list
 /// is at least as new and already has the key.
-pub(super) fn takes_over(
+pub(super) fn adopts_list(
     home: &LockedHome,
     next: &Cluster,
     chain: &ChainId,

@@ -75,8 +75,8 @@ pub(in crate::cli) struct Args {
 
 fn chain_height(text: &str) -> Result<(Option<ChainId>, Height), String> {
     match text.rsplit_once('=') {
-        Some((chain, at)) => {
-            Ok((Some(chain_id(chain).map_err(|error| error.to_string())?), parse_height(at)?))
+        Some((chain, height)) => {
+            Ok((Some(chain_id(chain).map_err(|error| error.to_string())?), parse_height(height)?))
         }
         None => Ok((None, parse_height(text)?)),
     }
@@ -114,9 +114,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     write_home(home, &manifest.record, &entries, &watermarks)?;
 
     let settings = home.settings(&Overrides::default())?;
-    external_requirements(home, &settings)
-        .iter()
-        .for_each(|item| note(format_args!("The settings also need {item}")));
+    for requirement in external_requirements(home, &settings) {
+        note(format_args!("The settings also need {requirement}"));
+    }
 
     let next_step = match &settings.node {
         Some(node) => next_step_of_member(home, node, &manifest.record.inventory),
@@ -141,9 +141,11 @@ fn read(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
 
     let manifest = entries.iter().find(|entry| entry.kind == EntryKind::Manifest);
     let manifest = manifest.and_then(|entry| serde_json::from_slice(&entry.value).ok());
-    match manifest.filter(|_| files(&entries).all(|(name, _)| is_restorable(name))) {
-        Some(manifest) => Ok((manifest, entries)),
-        None => Err(invalid(&BackupFileError::Damaged)),
+    match manifest {
+        Some(manifest) if files(&entries).all(|(name, _)| is_restorable(name)) => {
+            Ok((manifest, entries))
+        }
+        _ => Err(invalid(&BackupFileError::Damaged)),
     }
 }
 
@@ -159,7 +161,7 @@ fn first_watermarks(
     args: &Args,
 ) -> Result<Vec<(ChainId, KeyId, Record)>, Failure> {
     let names = || keys.keys().map(ChainId::as_str).collect::<Vec<_>>().join(", ");
-    let only = keys.keys().next().filter(|_| keys.len() == 1);
+    let only = if keys.len() == 1 { keys.keys().next() } else { None };
 
     let mut heights = BTreeMap::new();
     for (chain, height) in &args.state_heights {
@@ -235,12 +237,11 @@ fn write_home(
 }
 
 fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
-    let line = |(chain, _, record): &(ChainId, KeyId, Record)| match record
-        .hrs()
-        .filter(|_| !record.is_staged())
-    {
-        Some(hrs) => format!("chain {chain}: heights above {} will be signed\n", hrs.height),
-        None => format!(
+    let line = |(chain, _, record): &(ChainId, KeyId, Record)| match record.hrs() {
+        Some(hrs) if !record.is_staged() => {
+            format!("chain {chain}: heights above {} will be signed\n", hrs.height)
+        }
+        _ => format!(
             "chain {chain}: staged; activate it with `cosigner begin --chain-id {chain} --from-chain`\n"
         ),
     };

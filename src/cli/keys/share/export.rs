@@ -53,18 +53,18 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 
     // Check the share and the output path first, so that a refusal does not hand the chain over.
-    let (taken, out) = prepare(home, args, chain)?;
-    taken.list.keys().get(chain).map_or(Ok(()), horcrux::check_compatible)?;
-    let held = taken.keystore.keys(&taken.list, [chain])?;
+    let (locked, out) = prepare(home, args, chain)?;
+    locked.list.keys().get(chain).map_or(Ok(()), horcrux::check_compatible)?;
+    let held = locked.keystore.keys(&locked.list, [chain])?;
     let held = held.get(chain).ok_or_else(|| no_share(chain, ""))?;
-    let me = taken.me;
+    let me = locked.me;
     let record = peek(&home.watermarks(), chain, &held.public_key.id())?.record;
-    drop(taken);
+    drop(locked);
 
     // Horcrux signs with this share next, so record the handover before the shard is written.
-    let taken = lock_state(home)?;
-    if let Some(key) = taken.keys.get(chain) {
-        let disk = open_current(home, &taken, chain, args.disk_is_never_restored)?;
+    let locked = lock_state(home)?;
+    if let Some(key) = locked.keys.get(chain) {
+        let disk = open_current(home, &locked, chain, args.disk_is_never_restored)?;
         hand_over(home, disk, chain, key)?;
     }
 
@@ -82,14 +82,14 @@ fn no_share(chain: &ChainId, detail: &str) -> Failure {
 /// Locks the home directory and checks that it has a share for the chain. Also returns the output
 /// path, which must not exist.
 fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(LockedHome, PathBuf), Failure> {
-    let taken = LockedHome::lock(home.root())?;
-    let listed = taken.list.keys().get(chain);
+    let locked = LockedHome::lock(home.root())?;
+    let listed = locked.list.keys().get(chain);
     let listed =
         listed.ok_or_else(|| no_share(chain, ": cluster.toml does not list this chain"))?;
     if listed.threshold.is_none() {
         return Err(no_share(chain, ": it uses a whole key. See cosigner.toml for its location"));
     }
-    if !taken.keystore.has_share(chain)? {
+    if !locked.keystore.has_share(chain)? {
         return Err(no_share(chain, ""));
     }
 
@@ -97,32 +97,32 @@ fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(LockedHome, Pat
     if out.symlink_metadata().is_ok() {
         return Err(already_exists_failure(&out));
     }
-    Ok((taken, out))
+    Ok((locked, out))
 }
 
 fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
-    let (taken, out) = prepare(home, args, chain)?;
+    let (locked, out) = prepare(home, args, chain)?;
     let no_share = |detail| no_share(chain, detail);
-    let settings = chain_tables(&taken, chain).ok_or_else(|| {
+    let settings = chain_tables(&locked, chain).ok_or_else(|| {
         no_share(
             ": cosigner.toml has no [[chain]] table for it. Restore that table first, because it \
              is exported with the share",
         )
     })?;
-    let held = taken.keystore.keys(&taken.list, [chain])?;
+    let held = locked.keystore.keys(&locked.list, [chain])?;
     let held = held.get(chain).ok_or_else(|| no_share(""))?;
 
     let passphrase = args.passphrase.read_new()?;
     let head = ShareHead {
-        member: taken.me,
-        members: taken.list.members_hash(),
-        serial: taken.list.serial(),
+        member: locked.me,
+        members: locked.list.members_hash(),
+        serial: locked.list.serial(),
         chain: chain.clone(),
     };
     let content = ShareContent {
         share: held.share.to_bytes(),
         floor: Vec::new(),
-        list: taken.list_text.clone(),
+        list: locked.list_text.clone(),
         settings,
     };
     let file = seal_share(&head, &content, &passphrase)
@@ -135,10 +135,10 @@ fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Fai
          cosigner share import {} --state-height H\n\
          H is a height that the chain has not reached. Only one machine may ever run as \
          cosigner {}.\n",
-        taken.me,
+        locked.me,
         out.display(),
         out.display(),
-        taken.me
+        locked.me
     ))
 }
 

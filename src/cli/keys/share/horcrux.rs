@@ -92,16 +92,16 @@ impl Import<'_> {
             .map(|urls| NewChain { rpc: Some(urls), ..NewChain::split(chain) }.render());
         let tables = tables.as_ref().map(|tables| tables.as_str());
         let new = NewChainKey { chain, public_key: &public_key, first: first.as_ref(), tables };
-        let Some(made) = running.submit(&new, shard)? else {
+        let Some(created) = running.submit(&new, shard)? else {
             return crate::cli::print(IMPORT_PENDING);
         };
 
         crate::cli::print(&format!(
             "{}{}{}Then destroy the Horcrux shards and their backups. A threshold of them can \
              still reconstruct the key.\n",
-            describe_shares(&made),
+            describe_shares(&created),
             describe(&public_key, &default_prefix(chain)) + &network::required_setting_lines(chain),
-            next_steps(&made.chain)
+            next_steps(&created.chain)
         ))
     }
 

@@ -126,7 +126,7 @@ fn open(
     let (head, mut content) = open_share(&file, &passphrase).map_err(refused)?;
     check(&head)?;
 
-    let contradicts = |problem| {
+    let inconsistent = |problem| {
         Failure::refused(format!(
             "{}: {problem}. The file was written by another program or by a newer release of \
              `cosigner`",
@@ -135,14 +135,14 @@ fn open(
     };
     let list = parse_cluster(&content.list, &args.file)?;
     if list.members_hash() != head.members || list.serial() != head.serial {
-        return Err(contradicts("its member list does not match its header"));
+        return Err(inconsistent("its member list does not match its header"));
     }
     let key = list.keys().get(&head.chain).cloned();
-    let key = key.ok_or_else(|| contradicts("its member list does not include its chain"))?;
+    let key = key.ok_or_else(|| inconsistent("its member list does not include its chain"))?;
     let share = KeyShare::from_bytes(key.public_key.algorithm(), &content.share)
-        .map_err(|_| contradicts("its share is invalid"))?;
+        .map_err(|_| inconsistent("its share is invalid"))?;
     let first = parse_watermark(&head, &key.public_key.id(), &content.floor)
-        .ok_or_else(|| contradicts("its watermark does not match its chain and key"))?;
+        .ok_or_else(|| inconsistent("its watermark does not match its chain and key"))?;
 
     if let (Some(given), Some(in_file)) =
         (given.and_then(Record::hrs), first.as_ref().and_then(Record::hrs))
@@ -213,21 +213,21 @@ fn import_while_running(
     let new =
         NewChainKey { chain, public_key, first: Some(&first), tables: Some(&content.settings) };
     crate::cli::print(&match running.submit(&new, shard)? {
-        Some(made) => format!(
+        Some(created) => format!(
             "{}Now delete all copies of the share files, and run `cosigner backup` on each \
              cosigner.\n",
-            describe_shares(&made)
+            describe_shares(&created)
         ),
         None => IMPORT_PENDING.to_owned(),
     })
 }
 
 fn import_while_stopped(home: &Home, args: &Args, given: Option<Record>) -> Result<(), Failure> {
-    let taken = LockedHome::lock(home.root())?;
+    let locked = LockedHome::lock(home.root())?;
     let check = |head: &ShareHead| {
-        check_member(&taken.list, taken.me, head, &args.file)?;
-        if taken.serves(&head.chain) {
-            Err(already_added(taken.root(), &head.chain))
+        check_member(&locked.list, locked.me, head, &args.file)?;
+        if locked.serves(&head.chain) {
+            Err(already_added(locked.root(), &head.chain))
         } else {
             Ok(())
         }
@@ -244,7 +244,7 @@ fn import_while_stopped(home: &Home, args: &Args, given: Option<Record>) -> Resu
     }
 
     let floor = given.map(Floor::Given).or(first.map(Floor::Initial)).unwrap_or(Floor::Unknown);
-    let change = taken.plan(Addition {
+    let change = locked.plan(Addition {
         chain: &head.chain,
         list: &list,
         list_text: &content.list,

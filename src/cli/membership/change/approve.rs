@@ -122,9 +122,9 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
         _ => "this cosigner has no pending approval",
     };
 
-    let line = |(chain, way)| {
+    let line = |(chain, check)| {
         if concerned.contains(chain) {
-            begin::describe_abort(chain, way)
+            begin::describe_abort(chain, check)
         } else {
             format!("chain {chain} is active here: no other signer may use its key\n")
         }
@@ -132,7 +132,7 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
     let lines: String = [actions].into_iter().chain(ways_back.iter().map(line)).collect();
 
     let cannot_abort =
-        ways_back.iter().any(|(chain, way)| concerned.contains(chain) && !way.is_safe());
+        ways_back.iter().any(|(chain, check)| concerned.contains(chain) && !check.is_safe());
     if cannot_abort {
         Err(Failure::refused(format!("{summary}\n{}", lines.trim_end())))
     } else {
@@ -252,7 +252,11 @@ fn describe_change(change: &Change, list: &Cluster) -> String {
         );
     }
 
-    for (chain, t) in change.thresholds.iter().filter(|_| !change.is_rotation()) {
+    if change.is_rotation() {
+        return text;
+    }
+
+    for (chain, t) in &change.thresholds {
         let Some(key) = list.keys().get(chain) else { continue };
         let Some(current) = key.threshold else { continue };
 

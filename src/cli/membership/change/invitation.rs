@@ -114,8 +114,10 @@ pub(super) fn text_or_file(argument: &str) -> Result<Invitation, String> {
 
 fn decode(bytes: &[u8]) -> Option<Invitation> {
     let (bytes, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-    let (name, mut rest) =
-        bytes.split_first_chunk().filter(|_| Sha256::digest(bytes).starts_with(checksum))?;
+    if !Sha256::digest(bytes).starts_with(checksum) {
+        return None;
+    }
+    let (name, mut rest) = bytes.split_first_chunk()?;
 
     let mut members = BTreeMap::new();
     let mut addresses = BTreeMap::new();

@@ -77,13 +77,13 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
 
     let identity =
         read_pending_identity(home)?.map_or_else(|| create_pending_identity(home), Ok)?;
-    let line = JoinRequest { address: address.clone(), certificate: identity.pin() };
+    let request = JoinRequest { address: address.clone(), certificate: identity.pin() };
     let code = invitation
         .roster
-        .verification_code(&address.to_string(), line.certificate)
+        .verification_code(&address.to_string(), request.certificate)
         .map_err(Failure::failed)?;
 
-    print(&format!("line    {line}\nnumber  {code}\n"))?;
+    print(&format!("line    {request}\nnumber  {code}\n"))?;
     note(format_args!(
         "`line` is the join request, and `number` is the verification code.\n\
          On one existing cosigner, pass the join request to `cosigner propose --add`, or to \
@@ -92,7 +92,7 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
          Waiting for all cosigners to approve…"
     ));
 
-    let (admission, welcomes) = wait_for_members(invitation, &line, &identity)?;
+    let (admission, welcomes) = wait_for_members(invitation, &request, &identity)?;
 
     let write = |path: &Path, text: &str| {
         replace_private(path, text.as_bytes()).map_err(Failure::could_not("write", path))
@@ -134,10 +134,10 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
 /// of those members.
 fn wait_for_members(
     invitation: &Invitation,
-    line: &JoinRequest,
+    request: &JoinRequest,
     identity: &Identity,
 ) -> Result<(Admission, BTreeMap<MemberId, Welcome>), Failure> {
-    let (list, me) = list_to_dial(invitation, line)?;
+    let (list, me) = list_to_dial(invitation, request)?;
     let mut announced = BTreeSet::new();
     let mut polls_after_majority = 0;
     let mut last_progress = Instant::now();
@@ -147,7 +147,7 @@ fn wait_for_members(
         if last_progress.elapsed() > PROGRESS_INTERVAL {
             let reasons: String = replies
                 .iter()
-                .filter_map(|(member, reply)| Some(why_waiting(*member, reply.as_ref().err()?)))
+                .filter_map(|(member, reply)| Some(waiting_reason(*member, reply.as_ref().err()?)))
                 .collect();
             note(format_args!(
                 "Waiting for approvals. The cosigners reject connections from this machine until \
@@ -164,7 +164,7 @@ fn wait_for_members(
             announced = answered;
         }
 
-        if let Some((admission, agreeing)) = majority_admission(invitation, line, welcomes) {
+        if let Some((admission, agreeing)) = majority_admission(invitation, request, welcomes) {
             let is_complete = invitation
                 .addresses
                 .keys()
@@ -180,7 +180,7 @@ fn wait_for_members(
 }
 
 /// A member that has not approved this machine rejects its certificate with a TLS alert.
-fn why_waiting(member: MemberId, error: &str) -> String {
+fn waiting_reason(member: MemberId, error: &str) -> String {
     if error.contains("fatal alert") {
         return format!("\n  cosigner {member} is running, but has not accepted this machine yet");
     }
@@ -193,10 +193,10 @@ fn why_waiting(member: MemberId, error: &str) -> String {
 /// by its certificate.
 fn list_to_dial(
     invitation: &Invitation,
-    line: &JoinRequest,
+    request: &JoinRequest,
 ) -> Result<(Cluster, MemberId), Failure> {
     let Invitation { roster, addresses } = invitation;
-    let address = line.address.to_string();
+    let address = request.address.to_string();
     let all = roster.members.iter().zip(addresses.values());
     let member = |((id, certificate), member_address): ((&MemberId, &CertificatePin), &String)| {
         Member { id: *id, address: member_address.clone(), certificate: *certificate }
@@ -209,7 +209,7 @@ fn list_to_dial(
     let mut ids = (1..).map_while(|id| MemberId::new(id).ok());
     let me = ids.find(|id| members.iter().all(|listed| listed.id != *id));
     let me = me.ok_or_else(|| Failure::usage("a cluster can have at most 15 cosigners"))?;
-    members.push(Member { id: me, address, certificate: line.certificate });
+    members.push(Member { id: me, address, certificate: request.certificate });
     Ok((Cluster::changed(roster.name, 1, members, Vec::new()).map_err(Failure::usage)?, me))
 }
 
@@ -217,15 +217,15 @@ fn list_to_dial(
 /// malicious member must not be able to supply a list with its own machines.
 fn majority_admission(
     invitation: &Invitation,
-    line: &JoinRequest,
+    request: &JoinRequest,
     welcomes: BTreeMap<MemberId, Welcome>,
 ) -> Option<(Admission, BTreeMap<MemberId, Welcome>)> {
     let mut groups: Vec<(Admission, BTreeMap<MemberId, Welcome>)> = Vec::new();
     for (member, welcome) in welcomes {
-        let Some(told) = parse_welcome(invitation, line, &welcome) else { continue };
-        match groups.iter_mut().find(|(known, _)| *known == told) {
+        let Some(admission) = parse_welcome(invitation, request, &welcome) else { continue };
+        match groups.iter_mut().find(|(known, _)| *known == admission) {
             Some((_, agreeing)) => drop(agreeing.insert(member, welcome)),
-            None => groups.push((told, BTreeMap::from([(member, welcome)]))),
+            None => groups.push((admission, BTreeMap::from([(member, welcome)]))),
         }
     }
 
@@ -236,11 +236,12 @@ fn majority_admission(
 /// addresses, so the invitation's addresses are used.
 fn parse_welcome(
     invitation: &Invitation,
-    line: &JoinRequest,
+    request: &JoinRequest,
     welcome: &Welcome,
 ) -> Option<Admission> {
     let Welcome { change, list, certificates, .. } = welcome;
-    let me = change.machines.iter().find(|machine| machine.certificate == line.certificate)?.member;
+    let me =
+        change.machines.iter().find(|machine| machine.certificate == request.certificate)?.member;
     let new = change.machines.iter().map(|machine| (machine.member, machine.address.clone()));
     let addresses = invitation.addresses.clone().into_iter().chain(new).collect();
     let list = parse_cluster(list, Path::new("cluster.toml")).ok()?.moved(&addresses).ok()?;
@@ -304,7 +305,7 @@ mod tests {
             Invitation { roster: Roster { name: three.members_hash(), members }, addresses };
 
         let Member { id, address, certificate } = member(4);
-        let line = JoinRequest { address: address.parse().unwrap(), certificate };
+        let request = JoinRequest { address: address.parse().unwrap(), certificate };
         let machines = vec![Machine { member: id, role: Role::Joins, address, certificate }];
         let change =
             Change::new(&three, invitation.roster.clone(), machines, BTreeSet::new(), None)
@@ -321,7 +322,7 @@ mod tests {
             };
             let welcomes =
                 (1..).map(|index| member(index).id).zip(sizes.iter().map(welcome)).collect();
-            majority_admission(&invitation, &line, welcomes)
+            majority_admission(&invitation, &request, welcomes)
                 .map(|(admission, _)| admission.list.members().len())
         };
 

@@ -46,7 +46,7 @@ pub(in crate::cli) struct Args {
     remove: Vec<MemberId>,
     /// Replace a lost cosigner, given its member ID and the new machine's join request; may be
     /// repeated
-    #[arg(long, value_name = "ID=LINE", value_parser = replacement, group = "what")]
+    #[arg(long, value_name = "ID=LINE", value_parser = parse_replacement, group = "what")]
     replace: Vec<(MemberId, String)>,
     /// Set the threshold, which must be more than half of the cosigners [default: unchanged, or the
     /// smallest majority after adding or removing cosigners]
@@ -59,10 +59,10 @@ pub(in crate::cli) struct Args {
     answers: Answers,
 }
 
-fn replacement(text: &str) -> Result<(MemberId, String), String> {
-    let (lost, line) =
+fn parse_replacement(text: &str) -> Result<(MemberId, String), String> {
+    let (lost, request) =
         text.split_once('=').ok_or("expected ID=LINE, as in '3=10.0.0.13:2222 sha256:…'")?;
-    Ok((member(lost)?, line.to_owned()))
+    Ok((member(lost)?, request.to_owned()))
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
@@ -86,11 +86,13 @@ fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
     let list = list_for(home, !args.add.is_empty()).map_err(Failure::usage)?;
 
     let mut machines = joining_machines(&args.add, &list, &known)?;
-    for (lost, line) in &args.replace {
-        let lines = parse_join_requests(&read_arguments(std::slice::from_ref(line))?)?;
-        machines.extend(lines.iter().map(|line| machine(*lost, Role::Replaces, line)));
+    for (lost, request) in &args.replace {
+        let requests = parse_join_requests(&read_arguments(std::slice::from_ref(request))?)?;
+        machines.extend(requests.iter().map(|request| machine(*lost, Role::Replaces, request)));
     }
-    if let Some(own) = known.cluster.members().get(&known.me).filter(|_| args.certificate) {
+    if args.certificate
+        && let Some(own) = known.cluster.members().get(&known.me)
+    {
         let address = own.address.clone();
         let certificate = next_or_new(home)?.pin();
         machines.push(Machine { member: known.me, role: Role::Renews, address, certificate });
@@ -111,7 +113,7 @@ fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
     note(format_args!("You are proposing this change:"));
     approve(home, &known, change, &args.answers)?;
     match own_code {
-        Some(number) => print(&format!("number  {}\n", number.map_err(Failure::failed)?)),
+        Some(code) => print(&format!("number  {}\n", code.map_err(Failure::failed)?)),
         None => Ok(()),
     }
 }
@@ -127,19 +129,20 @@ fn joining_machines(
         return Ok(Vec::new());
     }
 
-    let mut lines = parse_join_requests(&read_arguments(given)?)?;
-    lines.sort_by_key(JoinRequest::sort_key);
-    if let Some((line, member)) =
-        lines.iter().find_map(|request| Some((request, list.member_by_pin(request.certificate)?)))
+    let mut requests = parse_join_requests(&read_arguments(given)?)?;
+    requests.sort_by_key(JoinRequest::sort_key);
+    if let Some((request, member)) = requests
+        .iter()
+        .find_map(|request| Some((request, list.member_by_pin(request.certificate)?)))
     {
         return Err(Failure::usage(format!(
             "{} is already cosigner {member}. If its addition is still pending, run `cosigner \
              approve`. If it has no share, run `cosigner reshare --add {member}` on every cosigner",
-            line.address
+            request.address
         )));
     }
 
-    let new = lines.iter().map(|request| NewMember {
+    let new = requests.iter().map(|request| NewMember {
         address: request.address.to_string(),
         certificate: request.certificate,
     });
@@ -147,12 +150,16 @@ fn joining_machines(
         .apply(list, &known.certificates, known.me)
         .map_err(Failure::usage)?;
 
-    let numbered = |line: &JoinRequest| {
-        Some(machine(extended_list.as_ref()?.member_by_pin(line.certificate)?, Role::Joins, line))
+    let numbered = |request: &JoinRequest| {
+        Some(machine(
+            extended_list.as_ref()?.member_by_pin(request.certificate)?,
+            Role::Joins,
+            request,
+        ))
     };
-    Ok(lines.iter().filter_map(numbered).collect())
+    Ok(requests.iter().filter_map(numbered).collect())
 }
 
-fn machine(member: MemberId, role: Role, line: &JoinRequest) -> Machine {
-    Machine { member, role, address: line.address.to_string(), certificate: line.certificate }
+fn machine(member: MemberId, role: Role, request: &JoinRequest) -> Machine {
+    Machine { member, role, address: request.address.to_string(), certificate: request.certificate }
 }

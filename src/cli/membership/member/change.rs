@@ -76,12 +76,13 @@ pub(in crate::cli) struct RemoveArgs {
 }
 
 pub(super) fn add(home: &Home, args: &AddArgs) -> Result<(), Failure> {
-    let mut lines = parse_join_requests(&read_arguments(&args.lines)?)?;
+    let mut requests = parse_join_requests(&read_arguments(&args.lines)?)?;
     // Sort the join requests, so that every cosigner assigns the same member IDs.
-    lines.sort_by_key(JoinRequest::sort_key);
-    let joining = lines
-        .iter()
-        .map(|line| NewMember { address: line.address.to_string(), certificate: line.certificate });
+    requests.sort_by_key(JoinRequest::sort_key);
+    let joining = requests.iter().map(|request| NewMember {
+        address: request.address.to_string(),
+        certificate: request.certificate,
+    });
 
     let steps = next_steps(&[
         "Run the same command on the next existing cosigner.".to_owned(),

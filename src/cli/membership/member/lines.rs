@@ -41,7 +41,7 @@ pub(in crate::cli) fn parse_join_requests(text: &str) -> Result<Vec<JoinRequest>
     let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
     let mut words = without_prose(&words).peekable();
 
-    let mut lines: Vec<JoinRequest> = Vec::new();
+    let mut requests: Vec<JoinRequest> = Vec::new();
     while let Some(word) = words.next() {
         let address: HostPort =
             without_link(word).parse().map_err(|_| invalid_address_failure(word))?;
@@ -62,14 +62,14 @@ pub(in crate::cli) fn parse_join_requests(text: &str) -> Result<Vec<JoinRequest>
             .parse()
             .map_err(|error: ValueError| Failure::usage(format!("{address}: {error}")))?;
 
-        if let Some(other) = lines.iter().find(|other| other.address == address) {
+        if let Some(other) = requests.iter().find(|other| other.address == address) {
             return Err(Failure::usage(format!(
                 "two join requests have the address {}. Each cosigner needs one join request and \
                  its own address",
                 other.address
             )));
         }
-        if let Some(other) = lines.iter().find(|other| other.certificate == certificate) {
+        if let Some(other) = requests.iter().find(|other| other.certificate == certificate) {
             return Err(Failure::usage(format!(
                 "the join requests for {} and {address} have the same certificate, so they come \
                  from the same cosigner. Leave out the older request",
@@ -77,10 +77,14 @@ pub(in crate::cli) fn parse_join_requests(text: &str) -> Result<Vec<JoinRequest>
             )));
         }
 
-        lines.push(JoinRequest { address, certificate });
+        requests.push(JoinRequest { address, certificate });
     }
 
-    if lines.is_empty() { Err(Failure::usage("no join request was found")) } else { Ok(lines) }
+    if requests.is_empty() {
+        Err(Failure::usage("no join request was found"))
+    } else {
+        Ok(requests)
+    }
 }
 
 /// Drops the words around the join requests, such as the output of `join` or the text of an email.
@@ -197,14 +201,15 @@ mod tests {
 
     #[test]
     fn join_requests_are_sorted_by_address() {
-        let line = |address: &str| JoinRequest {
+        let request = |address: &str| JoinRequest {
             address: address.parse().unwrap(),
             certificate: CertificatePin([1; 32]),
         };
         let sorted = ["9.0.0.1:2", "10.0.0.9:1", "10.0.0.9:2", "10.0.0.10:1", "[fd00::1]:1", "a:1"];
-        let mut lines: Vec<JoinRequest> = sorted.iter().rev().copied().map(line).collect();
-        lines.sort_by_key(JoinRequest::sort_key);
-        let addresses: Vec<String> = lines.iter().map(|line| line.address.to_string()).collect();
+        let mut requests: Vec<JoinRequest> = sorted.iter().rev().copied().map(request).collect();
+        requests.sort_by_key(JoinRequest::sort_key);
+        let addresses: Vec<String> =
+            requests.iter().map(|request| request.address.to_string()).collect();
         assert_eq!(addresses, sorted);
     }
 }

@@ -106,11 +106,11 @@ pub(in crate::cli) fn listed_cosigner(
     let addresses: Vec<HostPort> = addresses.collect::<Result<_, _>>().map_err(Failure::usage)?;
 
     // Discard the warnings about shared machines, which were shown when the cosigners were set up.
-    let places = cosigners(&addresses, "", &mut Vec::new())?;
-    let place = places.into_iter().zip(cluster.members().keys()).find(|(_, id)| **id == member);
-    let (place, _) = place.ok_or_else(|| {
+    let planned = cosigners(&addresses, "", &mut Vec::new())?;
+    let cosigner = planned.into_iter().zip(cluster.members().keys()).find(|(_, id)| **id == member);
+    let (cosigner, _) = cosigner.ok_or_else(|| {
         let known = name_members(cluster.members().keys());
         Failure::usage(format!("cluster.toml has no cosigner {member}, only {known}"))
     })?;
-    Ok(Cosigner { id: member, ..place })
+    Ok(Cosigner { id: member, ..cosigner })
 }

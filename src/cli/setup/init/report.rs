@@ -56,14 +56,14 @@ pub(super) fn cluster(
 
     let steps = if is_trial(new) {
         // With a relative path, each home directory needs its own copy of the key file.
-        let reach = match source {
+        let key_access = match source {
             Source::File(file) if file.path.is_relative() => {
                 format!("\n{}", wrapped("", &key_access_step(source)))
             }
             _ => String::new(),
         };
         let warning = "Never let any other signer use this key.";
-        reach + &trial_steps(new, signer, "access to the key", warning)
+        key_access + &trial_steps(new, signer, "access to the key", warning)
     } else {
         let first = new.out.join("cosigner-1");
         let out = new.out.display();

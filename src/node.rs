@@ -10,8 +10,9 @@
 //! computations. Nothing here decides what is signed.
 //!
 //! The parts are layered, and each uses only those before it: `runtime` (threads), `control` (the
-//! protocol of commands), `chain_check`, `lifecycle`, `shares`, `key_state`, `membership`, `status`,
-//! `server`, and `start`, which puts them together. `tests/project/layers.rs` checks the order.
+//! protocol of commands), `chain_check`, `lifecycle`, `shares`, `key_state`, `membership`,
+//! `status`, `server`, and `start`, which puts them together. `tests/project/layers.rs` checks the
+//! order.
 
 mod chain_check;
 mod chains;

@@ -1,5 +1,5 @@
-//! Decides when a staged key is activated. This module does no I/O: `node::begin_keeper` queries
-//! the peers and notifies the engine.
+//! Decides when a staged key is activated. This module does no I/O: `node::key_state::activation`
+//! queries the peers and notifies the engine.
 //!
 //! A cosigner activates the key with the old signer's state that its own operator has approved. It
 //! does so once a threshold of cosigners have approved the same state or are already signing. The
@@ -215,8 +215,10 @@ impl BeginReplies {
     /// The last signature that any of the peers knows of, which dates from before the key returned
     /// to the cluster. `None` if a peer is signing, because the signature may then be a new one.
     fn last_known(&self) -> Option<Hrs> {
-        let is_from_before = self.0.values().all(|reply| reply.signs.is_none());
-        self.0.values().filter_map(|reply| reply.last_known).max().filter(|_| is_from_before)
+        if self.0.values().any(|reply| reply.signs.is_some()) {
+            return None;
+        }
+        self.0.values().filter_map(|reply| reply.last_known).max()
     }
 
     fn approved(&self) -> impl Iterator<Item = (MemberId, &LastSigned)> {

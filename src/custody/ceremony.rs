@@ -216,7 +216,7 @@ impl<C: Curve> Dealings for CurveDealings<C> {
     }
 }
 
-/// Decodes the dealers' verifying shares. [`PlanIn::of_key`] checks that they combine to the key,
+/// Decodes the dealers' verifying shares. [`PlanIn::from_key`] checks that they combine to the key,
 /// so they need not match the local member list. A cosigner with an earlier generation, or without
 /// a share, can therefore get a new share like any other.
 fn decode_verifying_shares<C: Curve>(

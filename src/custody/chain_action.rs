@@ -1,5 +1,6 @@
 //! The rules for pausing, resuming, exporting and removing a chain: who must approve, and when
-//! another signer may start. This module does no I/O: `node::chain_actions` queries the peers.
+//! another signer may start. This module does no I/O: `node::key_state::chain_actions` queries the
+//! peers.
 //!
 //! A cosigner executes a proposal once it has itself heard from a threshold of holders that their
 //! operators approve it. That many holders could already stop the chain or sign without it.

@@ -131,16 +131,16 @@ impl Change {
         let mut change = Self { before, machines, leaving, thresholds: BTreeMap::new() };
         change.check_members()?;
 
-        let grown = change.with_joining(list)?;
+        let extended_list = change.with_joining(list)?;
         let request = change.request_with_threshold(threshold);
-        for (chain, present) in split_keys(list) {
+        for (chain, current) in split_keys(list) {
             let is_kept = |member: &&MemberId| !change.is_new(**member);
-            if present.members.iter().filter(is_kept).count() < present.threshold.t().into() {
+            if current.members.iter().filter(is_kept).count() < current.threshold.t().into() {
                 return Err(ChangeError::TooFewStay(chain.clone()));
             }
             change
                 .thresholds
-                .insert(chain.clone(), present.wanted(&grown, &request)?.threshold.t());
+                .insert(chain.clone(), current.wanted(&extended_list, &request)?.threshold.t());
         }
 
         Ok(change)
@@ -154,12 +154,12 @@ impl Change {
         self.check_members()?;
         self.leader(list).ok_or(ChangeError::NobodyStays)?;
 
-        let grown = self.with_joining(list)?;
-        for (chain, present) in split_keys(list) {
-            let wanted = present.wanted(&grown, &self.reshare_request(chain))?;
-            let leaving = present.members.difference(&wanted.members).copied().collect();
-            if !present.can_reach(&wanted, &BTreeSet::new())
-                && !present.can_reach(&wanted, &leaving)
+        let extended_list = self.with_joining(list)?;
+        for (chain, current) in split_keys(list) {
+            let wanted = current.wanted(&extended_list, &self.reshare_request(chain))?;
+            let leaving = current.members.difference(&wanted.members).copied().collect();
+            if !current.can_reach(&wanted, &BTreeSet::new())
+                && !current.can_reach(&wanted, &leaving)
             {
                 return Err(CustodyError::NoSafePath.into());
             }
@@ -175,11 +175,12 @@ impl Change {
             self.before.members.get(member) == Some(certificate)
                 || self.machine(*member).is_some_and(|machine| machine.certificate == *certificate)
         };
-        let is_there = |member| now.members.contains_key(member) || self.leaving.contains(member);
+        let is_listed_or_leaving =
+            |member| now.members.contains_key(member) || self.leaving.contains(member);
 
         now.name == self.before.name
             && now.members.iter().all(is_known)
-            && self.before.members.keys().all(is_there)
+            && self.before.members.keys().all(is_listed_or_leaving)
             && split_keys(list).map(|(chain, _)| chain).eq(self.thresholds.keys())
     }
 
@@ -268,10 +269,12 @@ impl Change {
     /// intermediate step. The `offline` members leave first.
     pub fn approvers(&self, list: &Cluster, offline: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
         let mut all = self.staying();
-        let Ok(grown) = self.with_joining(list) else { return all };
-        for (chain, present) in split_keys(list) {
-            let Ok(wanted) = present.wanted(&grown, &self.reshare_request(chain)) else { continue };
-            all.extend(present.steps_to(&wanted, offline).skip(1).flat_map(|step| step.members));
+        let Ok(extended_list) = self.with_joining(list) else { return all };
+        for (chain, current) in split_keys(list) {
+            let Ok(wanted) = current.wanted(&extended_list, &self.reshare_request(chain)) else {
+                continue;
+            };
+            all.extend(current.steps_to(&wanted, offline).skip(1).flat_map(|step| step.members));
         }
         all
     }
@@ -291,8 +294,8 @@ impl Change {
 
     /// Whether every key has reached its target holders and threshold.
     pub fn has_its_holders(&self, list: &Cluster) -> bool {
-        let is_reached = |(chain, present): (&ChainId, Holders)| {
-            present.wanted(list, &self.reshare_request(chain)).is_ok_and(|wanted| wanted == present)
+        let is_reached = |(chain, current): (&ChainId, Holders)| {
+            current.wanted(list, &self.reshare_request(chain)).is_ok_and(|wanted| wanted == current)
         };
         split_keys(list).all(is_reached)
     }

@@ -29,8 +29,8 @@ pub enum CustodyError {
     #[error("{0}")]
     Vault(String),
     /// These cosigners refused or did not answer, for the given reasons.
-    #[error("{}", .0.iter().map(|(member, why)| format!(
-        "cosigner {member} {why}")).collect::<Vec<_>>().join("; "))]
+    #[error("{}", .0.iter().map(|(member, reason)| format!(
+        "cosigner {member} {reason}")).collect::<Vec<_>>().join("; "))]
     Members(Vec<(MemberId, String)>),
     #[error(
         "another cosigner has started creating shares of the same key. Run the command again, on \

@@ -69,8 +69,8 @@ impl Holders {
         // All members approve each use of a whole key, so signing would always wait for members
         // that have no share.
         let mut keys = list.keys().values();
-        let changes = request.changes_holders();
-        if let Some(whole) = keys.find(|key| changes && key.threshold.is_none()) {
+        let changes_holders = request.changes_holders();
+        if let Some(whole) = keys.find(|key| changes_holders && key.threshold.is_none()) {
             return Err(ClusterError::WholeKey(whole.chain.clone()).into());
         }
 
@@ -79,11 +79,11 @@ impl Holders {
             members.filter(|member| !request.remove.contains(member)).collect();
         let n = u16::try_from(members.len()).unwrap_or(u16::MAX);
 
-        let is_bare = self.threshold.t() == majority(self.threshold.n());
+        let is_bare_majority = self.threshold.t() == majority(self.threshold.n());
         let t = match request.threshold {
             Some(t) => t,
-            None if !changes => self.threshold.t(),
-            None if is_bare => majority(n),
+            None if !changes_holders => self.threshold.t(),
+            None if is_bare_majority => majority(n),
             None => return Err(CustodyError::AmbiguousThreshold { now: self.threshold, n }),
         };
         Ok(Self::new(members, t)?)

@@ -173,16 +173,13 @@ const MAX_VERSION_LAG: u32 = 10_000;
 
 impl<P: Peers, V: Vault> Member<P, V> {
     pub fn new(me: MemberId, peers: P, vault: V) -> Self {
-        let shards = BTreeMap::new();
-        let agreed = BTreeMap::new();
-        let run = Mutex::new(None);
         Self {
             me,
             peers,
             vault,
-            ceremony: run,
-            shards: Mutex::new(shards),
-            approvals: Mutex::new(agreed),
+            ceremony: Mutex::new(None),
+            shards: Mutex::default(),
+            approvals: Mutex::default(),
         }
     }
 
@@ -312,18 +309,18 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let local = self.local_state(chain).await?;
         let mut request = request.clone();
 
-        let before = lock(&self.approvals).get(chain).map(|agreed| agreed.request.clone());
-        let changes = request.changes_holders();
+        let before = lock(&self.approvals).get(chain).map(|approval| approval.request.clone());
+        let changes_holders = request.changes_holders();
         let is_same = |earlier: &ReshareRequest| {
-            changes && earlier.add == request.add && earlier.remove == request.remove
+            changes_holders && earlier.add == request.add && earlier.remove == request.remove
         };
         if let Some(before) = before.filter(is_same) {
             request.threshold = request.threshold.or(before.threshold);
         }
 
-        let present = local.cluster.keys().get(chain).and_then(Holders::from_key);
-        if let Some(present) = present.filter(|_| changes) {
-            request.threshold = Some(present.wanted(&local.cluster, &request)?.threshold.t());
+        let current = local.cluster.keys().get(chain).and_then(Holders::from_key);
+        if changes_holders && let Some(current) = current {
+            request.threshold = Some(current.wanted(&local.cluster, &request)?.threshold.t());
         }
 
         let call = Call::Look { chain: chain.clone() };
@@ -346,20 +343,20 @@ impl<P: Peers, V: Vault> Member<P, V> {
     ) -> Result<(), CustodyError> {
         let proposed = Holders::from_proposal(proposal)?;
         let listed = local.cluster.keys().get(chain);
-        let Some(present) = listed.and_then(Holders::from_key) else {
+        let Some(current) = listed.and_then(Holders::from_key) else {
             return local.check_covers_all_signers(&proposed);
         };
 
         let ApprovedReshare { request: approved, .. } =
             lock(&self.approvals).get(chain).cloned().unwrap_or_default();
-        let wanted = present.wanted(&local.cluster, &approved)?;
-        if !proposed.may_follow(&present, &wanted) {
+        let wanted = current.wanted(&local.cluster, &approved)?;
+        if !proposed.may_follow(&current, &wanted) {
             return Err(CustodyError::NotApproved);
         }
 
         let has_earlier = local.held.keys().any(|held| Some(*held) < local.in_force);
         let is_ready = local.is_proven && local.is_settled && !has_earlier;
-        if proposed != present && !is_ready {
+        if proposed != current && !is_ready {
             return Err(CustodyError::Unsettled(vec![self.me]));
         }
         Ok(())
@@ -398,16 +395,16 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// cosigner that has no share yet also merges the current holders' watermarks.
     async fn check_settled(&self, chain: &ChainId, holders: &Holders) -> Result<(), CustodyError> {
         let local = self.local_state(chain).await?;
-        let Some(present) = local.cluster.keys().get(chain).and_then(Holders::from_key) else {
+        let Some(current) = local.cluster.keys().get(chain).and_then(Holders::from_key) else {
             return Ok(());
         };
 
-        let is_change = present.members != holders.members;
-        if !is_change && holders.threshold.t() >= present.threshold.t() {
+        let is_change = current.members != holders.members;
+        if !is_change && holders.threshold.t() >= current.threshold.t() {
             if holders.members.contains(&self.me) && local.held.is_empty() {
                 // This machine replaces a lost one. The chain may have been handed over since the
                 // machine started.
-                return self.merge_watermarks(chain, &present.members, local.lowest).await;
+                return self.merge_watermarks(chain, &current.members, local.lowest).await;
             }
             return Ok(());
         }
@@ -422,11 +419,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::Unsettled(unsettled));
         }
 
-        if !is_change || present.members.contains(&self.me) {
+        if !is_change || current.members.contains(&self.me) {
             return Ok(());
         }
         let lowest = local.in_force.map_or(0, |generation| generation.number);
-        self.merge_watermarks(chain, &present.members, lowest).await
+        self.merge_watermarks(chain, &current.members, lowest).await
     }
 
     /// Merges the watermarks of these cosigners. All of them must answer.
@@ -510,14 +507,14 @@ impl<P: Peers, V: Vault> Member<P, V> {
         lock(&self.ceremony).take();
 
         // Drop the operator's approval once it is fulfilled.
-        let mut agreed = lock(&self.approvals);
-        let is_fulfilled = |target: &ApprovedReshare| {
-            next.wanted(&local.cluster, &target.request).is_ok_and(|target| target == next)
+        let mut approvals = lock(&self.approvals);
+        let is_fulfilled = |approval: &ApprovedReshare| {
+            next.wanted(&local.cluster, &approval.request).is_ok_and(|target| target == next)
         };
-        if agreed.get(chain).is_some_and(is_fulfilled) {
-            agreed.remove(chain);
+        if approvals.get(chain).is_some_and(is_fulfilled) {
+            approvals.remove(chain);
         }
-        drop(agreed);
+        drop(approvals);
 
         lock(&self.shards).remove(chain);
         result.map_err(CustodyError::Vault)
@@ -536,17 +533,17 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let Some(listed) = local.cluster.keys().get(chain) else {
             return local.check_covers_all_signers(next);
         };
-        let present =
+        let current =
             Holders::from_key(listed).ok_or_else(|| CustodyError::HasKey(chain.clone()))?;
 
         let lost = self.lost_members(chain);
-        let staying = present.members.intersection(&next.members);
+        let staying = current.members.intersection(&next.members);
         let staying = staying.filter(|member| !lost.contains(member)).count();
-        if listed.public_key != key.public_key || staying < present.threshold.t().into() {
+        if listed.public_key != key.public_key || staying < current.threshold.t().into() {
             return Err(CustodyError::NotApproved);
         }
 
-        if present.members == next.members { Ok(()) } else { self.check_proven(local) }
+        if current.members == next.members { Ok(()) } else { self.check_proven(local) }
     }
 
     /// Wipes earlier generations, but only once all holders have activated `generation`.
@@ -608,7 +605,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// The members that are permanently lost: the local operator has approved their removal, and
     /// they did not answer at that time.
     fn lost_members(&self, chain: &ChainId) -> BTreeSet<MemberId> {
-        lock(&self.approvals).get(chain).map(|agreed| agreed.lost.clone()).unwrap_or_default()
+        lock(&self.approvals).get(chain).map(|approval| approval.lost.clone()).unwrap_or_default()
     }
 
     /// Checks that the state of every other holder satisfies `condition`. Lost members need not

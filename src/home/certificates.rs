@@ -156,7 +156,7 @@ pub fn render_certificates(cluster: &Cluster, certificates: &Certificates) -> St
     );
 
     let first = Certificates::from_cluster(cluster);
-    let is_renewed = |(member, now): &(MemberId, &MemberCertificates)| {
+    let is_rotated = |(member, now): &(MemberId, &MemberCertificates)| {
         first.get(*member).is_some_and(|first| first != *now)
     };
     let quoted = |pins: &[CertificatePin]| {
@@ -164,7 +164,7 @@ pub fn render_certificates(cluster: &Cluster, certificates: &Certificates) -> St
         quoted.join(", ")
     };
 
-    for (member, known) in certificates.iter().filter(is_renewed) {
+    for (member, known) in certificates.iter().filter(is_rotated) {
         // Writing to a String does not fail.
         let _ = writeln!(text, "\n[[member]]\nid = {member}\ncertificate = \"{}\"", known.current);
         if let Some(next) = known.next {

@@ -207,23 +207,25 @@ impl Home {
     /// Other users may read but not write the home itself and `certificates.toml`, which controls
     /// who may connect. [`HomeError::Refused`] names the `chmod` to run.
     pub fn check_permissions(&self, is_member: bool) -> Result<(), HomeError> {
-        let mut loose = Vec::new();
-        collect_exposed(&self.cosigner_toml(), &mut loose)?;
+        let mut exposed_paths = Vec::new();
+        collect_exposed(&self.cosigner_toml(), &mut exposed_paths)?;
         if is_member {
-            collect_exposed(&self.keys(), &mut loose)?;
+            collect_exposed(&self.keys(), &mut exposed_paths)?;
         }
-        collect_exposed(&self.state(), &mut loose)?;
+        collect_exposed(&self.state(), &mut exposed_paths)?;
 
         for (path, directory) in [(self.root().to_owned(), true), (self.certificates_toml(), false)]
         {
             match writable_at(&path) {
-                Ok(mode) => loose.extend(mode.map(|mode| ExposedPath { path, mode, directory })),
+                Ok(mode) => {
+                    exposed_paths.extend(mode.map(|mode| ExposedPath { path, mode, directory }))
+                }
                 Err(source) if source.kind() == io::ErrorKind::NotFound => {}
                 Err(source) => return Err(HomeError::Io { path, source }),
             }
         }
 
-        if loose.is_empty() { Ok(()) } else { Err(exposed_paths_error(&loose)) }
+        if exposed_paths.is_empty() { Ok(()) } else { Err(exposed_paths_error(&exposed_paths)) }
     }
 
     /// Locks the home for this process, until the returned lock is dropped.
@@ -293,8 +295,8 @@ fn read(file: &Path) -> Result<Zeroizing<String>, ConfigError> {
     read_text(file).map_err(|source| ConfigError::from_io(file, source))
 }
 
-/// Adds `path` and everything below it to `loose`, where other users have any access.
-fn collect_exposed(path: &Path, loose: &mut Vec<ExposedPath>) -> Result<(), HomeError> {
+/// Adds `path` and everything below it to `exposed_paths`, where other users have any access.
+fn collect_exposed(path: &Path, exposed_paths: &mut Vec<ExposedPath>) -> Result<(), HomeError> {
     let failed = |source: io::Error| {
         let path = path.to_owned();
         if source.kind() == io::ErrorKind::NotFound {
@@ -306,14 +308,14 @@ fn collect_exposed(path: &Path, loose: &mut Vec<ExposedPath>) -> Result<(), Home
 
     let directory = fs::metadata(path).map_err(failed)?.is_dir();
     if let Some(mode) = exposed_at(path).map_err(failed)? {
-        loose.push(ExposedPath { path: path.to_owned(), mode, directory });
+        exposed_paths.push(ExposedPath { path: path.to_owned(), mode, directory });
     }
     if !directory {
         return Ok(());
     }
 
     for entry in fs::read_dir(path).map_err(failed)? {
-        match collect_exposed(&entry.map_err(failed)?.path(), loose) {
+        match collect_exposed(&entry.map_err(failed)?.path(), exposed_paths) {
             // A database may remove its own old files during the scan.
             Err(HomeError::Missing { .. }) => {}
             other => other?,
@@ -322,14 +324,14 @@ fn collect_exposed(path: &Path, loose: &mut Vec<ExposedPath>) -> Result<(), Home
     Ok(())
 }
 
-fn exposed_paths_error(loose: &[ExposedPath]) -> HomeError {
-    let descriptions: Vec<String> = loose
+fn exposed_paths_error(exposed_paths: &[ExposedPath]) -> HomeError {
+    let descriptions: Vec<String> = exposed_paths
         .iter()
         .map(|exposed| format!("{} (mode {:04o})", exposed.path.display(), exposed.mode))
         .collect();
 
     let chmod = |directory: bool, mode: &str| {
-        let paths: Vec<String> = loose
+        let paths: Vec<String> = exposed_paths
             .iter()
             .filter(|exposed| exposed.directory == directory)
             .map(|exposed| shell_quote(&exposed.path.display().to_string()))

@@ -47,11 +47,12 @@ pub fn known_shares(
     chain: &ChainId,
 ) -> Result<KnownShares, KeystoreError> {
     let unsettled = keystore.unsettled(chain)?;
-    let named = |entry: HeldGeneration| {
-        (Generation { number: entry.key.generation, setup: entry.setup }, entry.key)
+    let by_generation = |stored: HeldGeneration| {
+        (Generation { number: stored.key.generation, setup: stored.setup }, stored.key)
     };
-    let all = keystore.generations(cluster, chain)?;
-    let mut held: BTreeMap<Generation, ClusterKey> = all.into_iter().map(named).collect();
+    let generations = keystore.generations(cluster, chain)?;
+    let mut held: BTreeMap<Generation, ClusterKey> =
+        generations.into_iter().map(by_generation).collect();
 
     let listed = cluster.keys().get(chain);
     let listed = listed.filter(|key| key.verifying_shares.contains_key(&keystore.me()));

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use rustix::process::Signal as Number;
+use rustix::process::Signal as RawSignal;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -52,17 +52,17 @@ struct StopSignals {
 impl Signals {
     pub(in crate::node) fn new() -> io::Result<Self> {
         let others = [
-            ("SIGUSR1", Number::USR1),
-            ("SIGUSR2", Number::USR2),
-            ("SIGALRM", Number::ALARM),
-            ("SIGVTALRM", Number::VTALARM),
-            ("SIGPROF", Number::PROF),
-            ("SIGIO", Number::IO),
-            ("SIGPWR", Number::POWER),
-            ("SIGXCPU", Number::XCPU),
-            ("SIGXFSZ", Number::XFSZ),
+            ("SIGUSR1", RawSignal::USR1),
+            ("SIGUSR2", RawSignal::USR2),
+            ("SIGALRM", RawSignal::ALARM),
+            ("SIGVTALRM", RawSignal::VTALARM),
+            ("SIGPROF", RawSignal::PROF),
+            ("SIGIO", RawSignal::IO),
+            ("SIGPWR", RawSignal::POWER),
+            ("SIGXCPU", RawSignal::XCPU),
+            ("SIGXFSZ", RawSignal::XFSZ),
         ];
-        let kind = |number: Number| SignalKind::from_raw(number.as_raw());
+        let kind = |number: RawSignal| SignalKind::from_raw(number.as_raw());
         let others = others.into_iter().map(|(name, number)| Ok((name, signal(kind(number))?)));
 
         let terminate = signal(SignalKind::terminate())?;
@@ -92,7 +92,7 @@ impl Signals {
             next = reloader.until_due(source) => return Ok(Some(next)),
             never = reload_on_hangup(&mut self.hangup, reloader) => match never {},
             never = ignore_signals(&mut self.ignored) => match never {},
-            why = engine => return Err(match why {
+            ended = engine => return Err(match ended {
                 Ok(Some(StopReason::Superseded { own, begun })) => NodeError::Superseded { own, begun },
                 Ok(Some(StopReason::NotStarted)) => NodeError::NotStarted,
                 _ => NodeError::Ended("the signing engine"),

@@ -51,7 +51,7 @@ use crate::node::status::backups::watch_backup;
 use crate::node::status::explainer::{Explainer, HistoryResponder, StatusRequests};
 use crate::node::status::observer::Observer;
 use crate::node::status::source::{Observed, StatusSource};
-use crate::node::{lifecycle::systemd, listen, status::responder as present};
+use crate::node::{lifecycle::systemd, listen, status::responder};
 use crate::ops::{self, RequestStats, VERSION};
 use crate::peer::{RaftChannels, Setup};
 use crate::privval::noise;
@@ -158,14 +158,14 @@ impl RunningCosigner {
         let control = Control::new();
 
         let history = History::new(chains.keys(), wall(), &read_histories(&home));
-        let (memory, questions) = HistoryResponder::new(history.clone(), Handle::current());
+        let (memory, requests) = HistoryResponder::new(history.clone(), Handle::current());
         let mut startup = match membership.zip(settings.node.as_ref()) {
             Some((membership, node)) => {
                 StartupState::for_member(&home, node, membership, &chains, &raft, &memory)?
             }
             None => StartupState::for_standalone(start_standalone(&home, &chains)?, &raft)?,
         };
-        let kept_history = HistorySaver::start(&history, &home);
+        let history_saver = HistorySaver::start(&history, &home);
 
         // Start the threads that block: watermark writers, whole keys, incarnations.
         let me = startup.options.me;
@@ -233,7 +233,7 @@ impl RunningCosigner {
             node.spawn_raft(raft_parts, state_current, raft_slot, commands, raft_generations);
         let service = RunningService::start(service, service_listener)?;
         let (control_socket, mut drain_calls, handler) =
-            node.serve_operators(&home, ops, &raft, service.as_ref(), keepers, questions)?;
+            node.serve_operators(&home, ops, &raft, service.as_ref(), keepers, requests)?;
 
         node.log_started();
         origin.started();
@@ -243,7 +243,7 @@ impl RunningCosigner {
         // a crash.
         let stopped = node.hand_over_and_finish(&raft, service, &outcome).await;
         join_signing_thread(signing, stopped);
-        kept_history.finish().await;
+        history_saver.finish().await;
 
         if let Ok(Some(next)) = &outcome
             && !signals.is_stop_requested(&mut drain_calls).await
@@ -321,7 +321,7 @@ impl RunningCosigner {
         raft: &watch::Receiver<Option<Raft>>,
         service: Option<&RunningService>,
         keepers: Keepers,
-        questions: StatusRequests,
+        requests: StatusRequests,
     ) -> Result<(Option<ControlSocket>, DrainCalls, ControlHandler), NodeError> {
         let observed = watch::Sender::new(Observed::default());
         let source = StatusSource {
@@ -347,7 +347,7 @@ impl RunningCosigner {
         let control_socket = ControlSocket::open(home, handler.clone());
 
         tokio::spawn(systemd::report(source.clone()));
-        tokio::spawn(present::answer(questions, source.clone()));
+        tokio::spawn(responder::answer(requests, source.clone()));
         if let Some((listener, hosts)) = port {
             let listener = TcpListener::from_std(listener).map_err(NodeError::System)?;
             tokio::spawn(ops::serve(listener, hosts, source, stopped(self.stop.subscribe())));
@@ -413,7 +413,8 @@ fn deferred_work(
     facts: &BTreeMap<ChainId, KeyFacts>,
 ) -> DeferredWork {
     let keys = facts.iter().map(|(chain, facts)| (chain.clone(), facts.public_key.id()));
-    let (keys, replica): (BTreeMap<ChainId, KeyId>, _) = (keys.collect(), replica(raft.clone()));
+    let keys: BTreeMap<ChainId, KeyId> = keys.collect();
+    let replica = replica(raft.clone());
     let newest: NewestSignatureFn =
         Box::new(move |chain| replica(chain, keys.get(chain)?, None)?.hrs().ok());
     DeferredWork::new(commands, RequestStats::new(facts.keys(), &Denial::REASONS), history, newest)

@@ -34,7 +34,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         shard: Shard,
         progress: ProgressFn<'_>,
     ) -> Result<Adoption, CustodyError> {
-        let (chain, kept, brought) = shard.open(self.me)?;
+        let (chain, kept, extras) = shard.open(self.me)?;
         let public_key = kept.public.public_key.clone();
         let is_whole = kept.share.is_none();
         let past = kept.public.past();
@@ -49,8 +49,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::HasKey(chain));
         }
 
-        if let Some(brought) = brought {
-            self.vault.keep(&chain, public_key.clone(), brought);
+        if let Some(extras) = extras {
+            self.vault.keep(&chain, public_key.clone(), extras);
         }
         if listed.is_none() || is_whole {
             lock(&self.shards).insert(chain.clone(), kept);
@@ -59,19 +59,19 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return self.adopt_whole(&chain, progress).await;
         }
 
-        let view = match self.cluster_view(&chain, &BTreeSet::new()).await {
+        let view_result = match self.cluster_view(&chain, &BTreeSet::new()).await {
             // These cosigners are reported below, together with those that have no shard.
             Err(CustodyError::Members(missing)) if listed.is_none() => Err(missing),
             view => Ok(view?),
         };
-        if let Ok(all) = &view
-            && all.holdings.values().any(|holding| holding.in_force.is_some())
+        if let Ok(view) = &view_result
+            && view.holdings.values().any(|holding| holding.in_force.is_some())
         {
-            let latest = all.latest().ok_or(CustodyError::ImportedWhileStopped)?;
-            if !all.local.held.get(&latest).is_some_and(is_same_key) {
+            let latest = view.latest().ok_or(CustodyError::ImportedWhileStopped)?;
+            if !view.local.held.get(&latest).is_some_and(is_same_key) {
                 return Err(CustodyError::HasKey(chain));
             }
-            return self.finish_import(all, latest, past, progress).await.map(Adoption::Done);
+            return self.finish_import(view, latest, past, progress).await.map(Adoption::Done);
         }
 
         let (shards, missing) = self.shards_of_all(&chain, &local.cluster.signers()).await?;
@@ -79,9 +79,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Ok(Adoption::Waiting(missing));
         }
 
-        let all: ClusterView = view.map_err(CustodyError::Members)?;
+        let view: ClusterView = view_result.map_err(CustodyError::Members)?;
         // Every cosigner repeats this check.
-        let members = all.local.cluster.signers();
+        let members = view.local.cluster.signers();
         let (key, _) = check_shards(&chain, &members, &shards)?;
         let t = key.threshold.map_or(0, Threshold::t);
         let holders = Holders::new(members, t)?;
@@ -89,7 +89,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         let dealers = shards.iter().map(|(&member, shard)| (member, shard.verifying_share.clone()));
         let dealers = Some(dealers.take(t.into()).collect());
-        let proposal = self.proposal(&chain, &holders, &all)?;
+        let proposal = self.proposal(&chain, &holders, &view)?;
         let proposal = Proposal { dealers, shards: Some(shards), ..proposal };
 
         let generation = self.run_ceremony(proposal, progress).await?;
@@ -100,20 +100,20 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// path never raises a watermark that is in use.
     async fn finish_import(
         &self,
-        all: &ClusterView,
+        view: &ClusterView,
         latest: Generation,
         past: Option<SigningHistory>,
         progress: ProgressFn<'_>,
     ) -> Result<ClusterKey, CustodyError> {
-        let key = all.local.held.get(&latest).ok_or(CustodyError::LeaderHasNoShare)?;
+        let key = view.local.held.get(&latest).ok_or(CustodyError::LeaderHasNoShare)?;
         let chain = key.chain.clone();
         let is_covered = async |past: SigningHistory| {
-            self.check_proven(&all.local)?;
+            self.check_proven(&view.local)?;
             let own = self.vault.record(key).await.map_err(CustodyError::Vault)?;
             Ok::<_, CustodyError>(own.is_some_and(|own| SigningHistory::from_record(&own) >= past))
         };
 
-        if all.is_finished(latest) {
+        if view.is_finished(latest) {
             if past == Some(SigningHistory::ToldLater)
                 && !is_covered(SigningHistory::ToldLater).await?
             {

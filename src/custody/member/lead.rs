@@ -45,7 +45,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         // A generation that no cosigner has activated may have a different threshold. It is
         // ignored, and wiped at the end.
         let is_used = all.holdings.values().any(|holding| holding.in_force.is_some());
-        let started = all.latest().filter(|_| is_used);
+        let started = if is_used { all.latest() } else { None };
         if is_used && started.is_none_or(|started| all.is_finished(started)) {
             return Err(CustodyError::HasKey(chain.clone()));
         }
@@ -124,13 +124,13 @@ impl<P: Peers, V: Vault> Member<P, V> {
             }
 
             // Replace lost or stale shares first, before any cosigner joins or leaves.
-            let next = match all.is_held(listed, newest) {
-                true => current.next(&wanted, &offline).ok_or(CustodyError::NoSafePath)?,
-                false if is_repaired => return Err(CustodyError::Unfinished),
-                false => {
-                    is_repaired = true;
-                    current.clone()
-                }
+            let next = if all.is_held(listed, newest) {
+                current.next(&wanted, &offline).ok_or(CustodyError::NoSafePath)?
+            } else if is_repaired {
+                return Err(CustodyError::Unfinished);
+            } else {
+                is_repaired = true;
+                current.clone()
             };
             if !next.members.contains(&self.me) {
                 return Err(CustodyError::LeaderHasNoShare);
@@ -266,7 +266,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let (serving, new): (Vec<_>, Vec<_>) = all.partition(|(_, holding)| holding.serves);
         let source =
             serving.iter().map(|(member, _)| **member).min_by_key(|member| *member != self.me);
-        let Some(source) = source.filter(|_| !new.is_empty()) else { return };
+        let Some(source) = source else { return };
+        if new.is_empty() {
+            return;
+        }
 
         let chain = key.chain.clone();
         let reply = self.ask(source, Call::TellSettings { chain: chain.clone() }).await;
@@ -333,11 +336,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let number =
             |state: &Holding| state.held.last().map_or(0, |held| held.number).max(state.lowest);
         let own = self.holding(chain).await?;
-        let is_far = |state: &Holding| {
+        let is_implausible = |state: &Holding| {
             number(state) > number(&own).saturating_add(MAX_VERSION_LAG)
                 || state.serial > own.serial.saturating_add(MAX_VERSION_LAG.into())
         };
-        if let Some((&member, _)) = holdings.iter().find(|(_, holding)| is_far(holding)) {
+        if let Some((&member, _)) = holdings.iter().find(|(_, holding)| is_implausible(holding)) {
             let reason = CustodyError::Implausible.to_string();
             return Err(CustodyError::Members(vec![(member, reason)]));
         }
@@ -393,7 +396,9 @@ impl ClusterView {
             let is_used =
                 self.holdings.values().any(|holding| holding.in_force == Some(**generation));
             let holds = |holder| {
-                self.holdings.get(holder).map_or(is_used, |holder| holder.held.contains(generation))
+                self.holdings
+                    .get(holder)
+                    .map_or(is_used, |holding| holding.held.contains(generation))
             };
             key.verifying_shares.keys().all(holds)
         };
@@ -404,7 +409,7 @@ impl ClusterView {
     /// A cosigner that has just joined signs only after a restart.
     fn check_serving(&self, current: &Holders, next: &Holders) -> Result<(), CustodyError> {
         let serves =
-            |holder: &&MemberId| self.holdings.get(holder).is_some_and(|holder| holder.serves);
+            |holder: &&MemberId| self.holdings.get(holder).is_some_and(|holding| holding.serves);
         let can_sign = |holders: &Holders| {
             holders.members.iter().filter(serves).count() >= holders.threshold.t().into()
         };
@@ -432,8 +437,9 @@ impl ClusterView {
             |member: &MemberId| key.is_some_and(|key| key.verifying_shares.contains_key(member));
         let has_only = |(member, holding): (&MemberId, &Holding)| {
             let first = holding.held.first();
-            let is_right = if is_holder(member) { first == Some(&latest) } else { first.is_none() };
-            holding.in_force == Some(latest) && is_right && holding.is_settled
+            let has_no_earlier =
+                if is_holder(member) { first == Some(&latest) } else { first.is_none() };
+            holding.in_force == Some(latest) && has_no_earlier && holding.is_settled
         };
 
         serials.len() == 1 && self.holdings.iter().all(has_only)
@@ -470,8 +476,9 @@ fn choose_dealers(
 }
 
 /// Returns the reply that all cosigners gave, or fails if they differ.
-fn unanimous_reply(replies: impl Iterator<Item = CallReply>) -> Result<CallReply, CustodyError> {
-    let mut replies = replies;
+fn unanimous_reply(
+    mut replies: impl Iterator<Item = CallReply>,
+) -> Result<CallReply, CustodyError> {
     let first = replies.next().ok_or(CustodyError::DifferentDealings)?;
     if replies.all(|reply| reply == first) {
         Ok(first)

@@ -39,10 +39,10 @@ impl WatchedChain {
             only_checks: !is_caller,
             signed: statuses
                 .clone()
-                .filter_map(|status| Some(status.last_signed.as_ref()?.height))
+                .filter_map(|chain| Some(chain.last_signed.as_ref()?.height))
                 .max(),
             last_turn: statuses
-                .filter_map(|status| Some(status.rpc.as_ref()?.turn))
+                .filter_map(|chain| Some(chain.rpc.as_ref()?.turn))
                 .max()
                 .unwrap_or(0),
         };

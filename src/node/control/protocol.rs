@@ -19,6 +19,7 @@ use crate::types::{CertificatePin, ChainId, MemberId};
 pub(in crate::node) const MAX_REQUEST_BYTES: usize = 4096;
 /// How long the cosigner may take for a request. A change of leader takes a second or two.
 pub(in crate::node) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ControlRequest {

@@ -158,7 +158,7 @@ impl BeginKeeper {
                     let all_are_signing = self.ask_holders(chain, own).await.are_all_signing();
                     if all_are_signing || since.elapsed() >= FOLLOW_TIMEOUT {
                         info!(%chain, "the key is active: connecting to the chain's nodes");
-                        self.not_dialled.send_modify(|all| drop(all.take(chain)));
+                        self.not_dialled.send_modify(|waiting| drop(waiting.take(chain)));
                     }
                 }
             }
@@ -226,7 +226,11 @@ impl BeginKeeper {
 
         // Once a threshold of peers are signing, later votes are theirs.
         let watch = self.watches.lock().await.get(chain).cloned();
-        let Some(watch) = watch.filter(|_| !replies.has_begun(needed)) else { return true };
+        let Some(watch) = watch else { return true };
+        if replies.has_begun(needed) {
+            return true;
+        }
+
         let mut watch = watch.lock().await;
         if !is_agreed && !watch.is_due() {
             return false;
@@ -363,14 +367,14 @@ impl BeginKeeper {
 
         let last = approved
             .approve(&chain, last, own.record.as_ref(), &replies)
-            .map_err(|later| format!("{given} is not approved: {later}"))?;
+            .map_err(|error| format!("{given} is not approved: {error}"))?;
         info!(%chain, last = %last.hrs, "approved the old signer's state");
         self.has_approval.notify_one();
 
-        let mut beginning = self.activation_progress(chain, last, &own, &replies);
-        beginning.by.push(self.me);
-        beginning.by.sort_unstable();
-        Ok(ControlReply::Beginning(beginning))
+        let mut progress = self.activation_progress(chain, last, &own, &replies);
+        progress.by.push(self.me);
+        progress.by.sort_unstable();
+        Ok(ControlReply::Beginning(progress))
     }
 
     /// Handles a state that arrives after the key was activated here, and raises the watermark if
@@ -408,10 +412,10 @@ impl BeginKeeper {
                 "raised the watermark: the key had been activated below a state of its old signer");
         }
 
-        let beginning =
+        let progress =
             ActivationProgress { is_raised, ..self.activation_progress(chain, last, own, replies) };
-        Ok(if beginning.is_late() {
-            ControlReply::Beginning(beginning)
+        Ok(if progress.is_late() {
+            ControlReply::Beginning(progress)
         } else {
             ControlReply::Changed { changed: false }
         })
@@ -481,14 +485,15 @@ impl BeginKeeper {
         let changed = approved.withdraw(has_begun);
         drop(approved);
 
-        let way_back =
-            async |chain: &ChainId| (chain.clone(), self.way_back(chain, chains.get(chain)).await);
-        let ways_back = join_all(self.keys.keys().map(way_back)).await.into_iter().collect();
+        let check_abort = async |chain: &ChainId| {
+            (chain.clone(), self.check_abort(chain, chains.get(chain)).await)
+        };
+        let ways_back = join_all(self.keys.keys().map(check_abort)).await.into_iter().collect();
         ControlReply::Withdrawn(Withdrawal { changed, concerned, ways_back })
     }
 
     /// Asks the holders whether the chain's old signer may resume.
-    async fn way_back(&self, chain: &ChainId, own: Option<&ChainSnapshot>) -> AbortCheck {
+    async fn check_abort(&self, chain: &ChainId, own: Option<&ChainSnapshot>) -> AbortCheck {
         let mut replies = match own.filter(|own| is_inactive(own)) {
             Some(own) => self.ask_holders(chain, own).await,
             None => BeginReplies(BTreeMap::new()),

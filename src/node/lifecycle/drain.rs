@@ -47,6 +47,10 @@ pub(in crate::node) fn restart_obstacle<'c>(
     chains: impl Iterator<Item = (&'c ChainId, &'c KeyFacts)>,
     snapshot: &Snapshot,
 ) -> Option<String> {
+    if snapshot.recovery.is_some() {
+        return None;
+    }
+
     let is_needed = |(chain, key): &(&ChainId, &KeyFacts)| {
         let threshold = key.threshold(chain, snapshot);
         let is_unable = snapshot.chains.get(*chain).is_some_and(|own| own.unable.is_some());
@@ -54,8 +58,7 @@ pub(in crate::node) fn restart_obstacle<'c>(
         threshold.t() < threshold.n() && !is_unable && able_with_self >= usize::from(threshold.t())
     };
 
-    let needed = chains.filter(|_| snapshot.recovery.is_none());
-    needed.filter(is_needed).find_map(|(chain, key)| chain_obstacle(chain, key, snapshot))
+    chains.filter(is_needed).find_map(|(chain, key)| chain_obstacle(chain, key, snapshot))
 }
 
 /// Returns the peers that can take part in a signature for the chain.

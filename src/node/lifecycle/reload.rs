@@ -58,7 +58,7 @@ enum State {
 /// Handles reload requests.
 #[derive(Clone)]
 pub(in crate::node) struct Reloader {
-    in_use: Arc<ActiveConfig>,
+    active_config: Arc<ActiveConfig>,
     state: watch::Sender<State>,
     /// `None` for a standalone signer.
     members: Option<ReloadPeers>,
@@ -72,9 +72,9 @@ impl Reloader {
     pub(in crate::node) fn new(origin: &Origin, members: Option<ReloadPeers>) -> Self {
         let state =
             origin.refusal().map_or(State::Applied, |reason| State::Refused(reason.to_owned()));
-        let in_use = Arc::new(ActiveConfig::from_origin(origin));
+        let active_config = Arc::new(ActiveConfig::from_origin(origin));
         Self {
-            in_use,
+            active_config,
             state: watch::Sender::new(state),
             members,
             wants_turn: Arc::default(),
@@ -90,10 +90,12 @@ impl Reloader {
     /// removal of this chain.
     pub(in crate::node) async fn has_unrequested_edits(&self, removed: &ChainId) -> bool {
         let is_requested = matches!(*self.state.borrow(), State::Pending { .. });
-        let in_use = Arc::clone(&self.in_use);
+        let active_config = Arc::clone(&self.active_config);
         let removed = removed.clone();
         !is_requested
-            && spawn_blocking(move || in_use.is_edited_except(&removed)).await.unwrap_or(true)
+            && spawn_blocking(move || active_config.is_edited_except(&removed))
+                .await
+                .unwrap_or(true)
     }
 
     pub(in crate::node) fn pending(&self) -> Option<PendingAction> {
@@ -114,8 +116,8 @@ impl Reloader {
     /// as soon as the peers can do without it.
     pub(in crate::node) async fn request(&self, reload: Reload) -> ControlReply {
         if reload == Reload::ForShares {
-            let in_use = Arc::clone(&self.in_use);
-            if !spawn_blocking(move || in_use.has_new_share()).await.unwrap_or(false) {
+            let active_config = Arc::clone(&self.active_config);
+            if !spawn_blocking(move || active_config.has_new_share()).await.unwrap_or(false) {
                 return ControlReply::Changed { changed: false };
             }
             // A peer must not be able to make this cosigner retry a failed reload over and over.
@@ -188,10 +190,10 @@ impl Reloader {
     }
 
     async fn changes(&self) -> Result<Option<Changes>, String> {
-        let in_use = Arc::clone(&self.in_use);
+        let active_config = Arc::clone(&self.active_config);
         let list = self.members.as_ref().map(ReloadPeers::list);
         let failing_keys = self.failing_keys.borrow().clone();
-        let changes = spawn_blocking(move || in_use.changes(list.as_deref(), &failing_keys));
+        let changes = spawn_blocking(move || active_config.changes(list.as_deref(), &failing_keys));
         changes.await.map_err(|error| error.to_string())?
     }
 }
@@ -209,7 +211,8 @@ impl State {
             return false;
         }
         info!("reload is {reason}");
-        (*what, *is_waiting) = (reason, true);
+        *what = reason;
+        *is_waiting = true;
         true
     }
 }

@@ -158,7 +158,8 @@ fn joining(change: &Change) -> Option<MemberChange> {
         address: machine.address.clone(),
         certificate: machine.certificate,
     });
-    Some(joining.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(MemberChange::Add)
+    let joining: Vec<NewMember> = joining.collect();
+    if joining.is_empty() { None } else { Some(MemberChange::Add(joining)) }
 }
 
 /// Restores the stored approval after a process restart, or at the first start. After a reboot or a
@@ -218,8 +219,8 @@ impl ChangeKeeper {
             .into_iter()
             .filter_map(|(member, progress)| Some((member, progress.approved?)));
 
-        let (mut valid, mut invalid): (Vec<(Change, Vec<MemberId>)>, _) =
-            (Vec::new(), BTreeMap::new());
+        let mut valid: Vec<(Change, Vec<MemberId>)> = Vec::new();
+        let mut invalid = BTreeMap::new();
         for (member, change) in own.into_iter().chain(others) {
             match (valid.iter_mut().find(|(known, _)| *known == change), self.check(&change).await)
             {

@@ -67,8 +67,8 @@ impl KeyThread {
         &mut self,
         approved: Approved,
     ) -> Option<Result<Signatures, KeyFault>> {
-        if let Some(key) =
-            self.inline_key.as_mut().filter(|_| approved.max_message_len() <= MAX_INLINE_BYTES)
+        if let Some(key) = self.inline_key.as_mut()
+            && approved.max_message_len() <= MAX_INLINE_BYTES
         {
             return Some(key.sign(Permit::Approved(approved)));
         }

@@ -89,7 +89,7 @@ pub(in crate::node) async fn report_leader_changes(
     let mut failed = false;
     loop {
         let current = leadership.borrow_and_update().clone();
-        if let (Some(reason), false) = (&current.failed, failed) {
+        if !failed && let Some(reason) = &current.failed {
             failed = true;
             error!(why = reason, "raft has stopped: signing goes on, restart this cosigner");
         }

@@ -60,9 +60,9 @@ pub(in crate::node) fn spawn_signing(
     let runtime = Builder::new_current_thread().enable_all().build().map_err(NodeError::System)?;
 
     let spawned = std::thread::Builder::new().name("signing".to_owned()).spawn(move || {
-        let ending = runtime.block_on(run_engine(parts));
+        let stop_reason = runtime.block_on(run_engine(parts));
         // The receiver is gone if the cosigner is already stopping.
-        let _ = sender.send(ending);
+        let _ = sender.send(stop_reason);
     });
     Ok((spawned.map_err(NodeError::System)?, ended))
 }
@@ -99,7 +99,7 @@ async fn run_engine(
     services.shutdown().await;
 
     match result {
-        Ok(ending) => ending,
+        Ok(stop_reason) => stop_reason,
         Err(error) => {
             error!(why = %error, "the signing engine has panicked");
             None

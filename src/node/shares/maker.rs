@@ -331,11 +331,11 @@ impl Vault for HomeVault {
         self.wait_until_written(chain, lowest).await.map(drop)
     }
 
-    fn keep(&self, chain: &ChainId, public_key: Bytes, brought: ImportExtras) {
+    fn keep(&self, chain: &ChainId, public_key: Bytes, extras: ImportExtras) {
         self.imported
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(chain.clone(), (public_key, brought));
+            .insert(chain.clone(), (public_key, extras));
     }
 
     async fn list_whole(
@@ -402,9 +402,9 @@ impl HomeVault {
 
     /// What the operator has supplied with this key, if it is being imported.
     fn imported(&self, key: &ClusterKey) -> Option<ImportExtras> {
-        let all = self.imported.lock().unwrap_or_else(PoisonError::into_inner);
-        let (public_key, brought) = all.get(&key.chain)?;
-        (public_key.0 == key.public_key.as_bytes()).then(|| brought.clone())
+        let imports = self.imported.lock().unwrap_or_else(PoisonError::into_inner);
+        let (public_key, extras) = imports.get(&key.chain)?;
+        (public_key.0 == key.public_key.as_bytes()).then(|| extras.clone())
     }
 
     /// The watermark record that a new key starts with.
@@ -597,7 +597,7 @@ fn generations_input(
     chain: &ChainId,
 ) -> Option<Result<Input, String>> {
     let ChainShares { listed, held, generations, unsettled } = match shares.chain_shares(chain) {
-        Ok(present) => present?,
+        Ok(chain_shares) => chain_shares?,
         Err(reason) => return Some(Err(reason)),
     };
 

@@ -304,7 +304,7 @@ impl KeyShares<'_> {
         if has_share {
             self.keystore.keys(&next, [chain]).map_err(text)?;
         }
-        if let Some(previous_holders) = previous_holders.filter(|_| has_share) {
+        if has_share && let Some(previous_holders) = previous_holders {
             self.keystore.set_unsettled(chain, Some(&previous_holders)).map_err(text)?;
         }
 

@@ -159,7 +159,7 @@ impl StartupState {
 
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
         let members = MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup));
-        let parts = ChangeContext {
+        let context = ChangeContext {
             home: home.clone(),
             me,
             others,
@@ -169,11 +169,11 @@ impl StartupState {
             reloader: reloader.clone(),
             control: control.clone(),
         };
-        let changes = ChangeKeeper::start(parts, &self.options.start);
+        let changes = ChangeKeeper::start(context, &self.options.start);
 
-        let answerer = CallDispatcher { maker, reloader, changes, begins, checker, actions };
-        member.share_calls.set_dispatcher(answerer.clone());
-        let CallDispatcher { maker, reloader, changes, begins, checker, actions } = answerer;
+        let dispatcher = CallDispatcher { maker, reloader, changes, begins, checker, actions };
+        member.share_calls.set_dispatcher(dispatcher.clone());
+        let CallDispatcher { maker, reloader, changes, begins, checker, actions } = dispatcher;
 
         let certificates = Some(certificates);
         let members = Some(members);

@@ -140,8 +140,10 @@ pub fn ask_statuses(
 ) -> Result<Vec<Result<Status, Option<Refusal>>>, String> {
     let channels =
         command_channels(&known.cluster, known.me, identity, known.certificates.clone())?;
-    let ask = async |member: MemberId| match Explainer::present_of(&channels, member, None).await {
-        Ok(present) => parse_status(member, &present.status).map_err(|_| None),
+    let ask = async |member: MemberId| match Explainer::fetch_live_report(&channels, member, None)
+        .await
+    {
+        Ok(report) => parse_status(member, &report.status).map_err(|_| None),
         Err(_) => Err(channels.refusal(member).await),
     };
 

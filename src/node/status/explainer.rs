@@ -31,24 +31,24 @@ pub(in crate::node) struct HistoryResponder {
     history: History,
     read_permits: Arc<Semaphore>,
     background: Handle,
-    present: mpsc::Sender<(bool, oneshot::Sender<Vec<u8>>)>,
+    status_requests: mpsc::Sender<(bool, oneshot::Sender<Vec<u8>>)>,
 }
 
 impl HistoryResponder {
     /// Also returns the queue of status requests, which the caller must serve.
     pub(in crate::node) fn new(history: History, background: Handle) -> (Self, StatusRequests) {
-        let (present, questions) = mpsc::channel(1);
+        let (status_requests, queue) = mpsc::channel(1);
         let read_permits = Arc::new(Semaphore::new(MAX_READERS));
-        (Self { history, read_permits, background, present }, questions)
+        (Self { history, read_permits, background, status_requests }, queue)
     }
 
-    /// Returns the current status as an encoded [`Present`]. Empty during startup and shutdown.
-    pub(in crate::node) async fn present(&self, only_recent: bool) -> Vec<u8> {
-        let (reply, present) = oneshot::channel();
-        if self.present.send((only_recent, reply)).await.is_err() {
+    /// Returns the current status as an encoded [`LiveReport`]. Empty during startup and shutdown.
+    pub(in crate::node) async fn live_report(&self, only_recent: bool) -> Vec<u8> {
+        let (reply, report) = oneshot::channel();
+        if self.status_requests.send((only_recent, reply)).await.is_err() {
             return Vec::new();
         }
-        present.await.unwrap_or_default()
+        report.await.unwrap_or_default()
     }
 
     pub(in crate::node) const fn history(&self) -> &History {
@@ -124,7 +124,7 @@ impl Explainer {
     }
 
     /// Fetches a peer's current status. Given its `earlier` answer, asks only for recent votes.
-    pub(in crate::node) async fn present_of(
+    pub(in crate::node) async fn fetch_live_report(
         channels: &RaftChannels,
         to: MemberId,
         earlier: Option<LiveReport>,
@@ -139,12 +139,12 @@ impl Explainer {
         let answer = channels.remembered(to, question.encode_to_vec(), PEER_TIMEOUT).await?;
 
         // Events are nested one level deeper here than in a history answer.
-        let present = Some(answer).filter(|answer| count_fields(answer, 4) <= MAX_FIELDS);
-        let present = present.and_then(|answer| LiveReport::decode(answer.as_slice()).ok());
+        let report = Some(answer).filter(|answer| count_fields(answer, 4) <= MAX_FIELDS);
+        let report = report.and_then(|answer| LiveReport::decode(answer.as_slice()).ok());
         let reason = "its answer is too long or malformed".to_owned();
-        let mut present = present.ok_or(RaftCallError::Refused { to, reason })?;
-        present.complete(earlier.unwrap_or_default());
-        Ok(present)
+        let mut report = report.ok_or(RaftCallError::Refused { to, reason })?;
+        report.complete(earlier.unwrap_or_default());
+        Ok(report)
     }
 
     async fn ask_others(
@@ -181,5 +181,6 @@ fn unreachable(reason: &dyn std::fmt::Display) -> HistoryResponse {
 }
 
 /// The peers' status requests, each with a flag for whether only recent votes are wanted. The
-/// answer is a [`Present`], which the receiver encodes so that the signing thread does not have to.
+/// answer is a [`LiveReport`], which the receiver encodes so that the signing thread does not have
+/// to.
 pub(in crate::node) type StatusRequests = mpsc::Receiver<(bool, oneshot::Sender<Vec<u8>>)>;

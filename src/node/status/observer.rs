@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::history::LiveReport;
 use crate::node::status::explainer::Explainer;
 use crate::node::status::peer_status::parse_status;
-use crate::node::status::responder::{RECENT_VOTES_WINDOW, strips};
+use crate::node::status::responder::{RECENT_VOTES_WINDOW, combine_recent_votes};
 use crate::node::status::source::{Observed, StatusSource};
 use crate::peer::RaftCallError;
 use crate::protocol::Misbehaviour;
@@ -36,8 +36,7 @@ pub(in crate::node) struct Observer {
 
 impl Observer {
     pub(in crate::node) fn new(source: StatusSource, observed: watch::Sender<Observed>) -> Self {
-        let (answers, faults) = Default::default();
-        Self { source, observed, answers, faults }
+        Self { source, observed, answers: BTreeMap::new(), faults: BTreeMap::new() }
     }
 
     /// Polls until the signing engine has stopped.
@@ -71,9 +70,9 @@ impl Observer {
             .iter()
             .flat_map(|channels| channels.others().into_iter().map(move |id| (channels, id)));
         let calls = others.map(|(channels, member)| {
-            let earlier = earlier.remove(&member).map(|(_, present)| present);
+            let earlier = earlier.remove(&member).map(|(_, report)| report);
             async move {
-                let answer = Explainer::present_of(channels, member, earlier).await;
+                let answer = Explainer::fetch_live_report(channels, member, earlier).await;
                 let refusal = match &answer {
                     Err(RaftCallError::OtherList { .. }) => Some(Refusal::OtherList),
                     Err(RaftCallError::Unreachable { .. } | RaftCallError::Deadline { .. }) => {
@@ -108,7 +107,7 @@ impl Observer {
             };
             (
                 answers.iter().map(status).collect(),
-                Arc::new(strips(me, &history, &answers)),
+                Arc::new(combine_recent_votes(me, &history, &answers)),
                 answers,
             )
         });
@@ -119,7 +118,9 @@ impl Observer {
             .filter_map(|(id, answer)| Some((id, (asked_at, answer.ok()?))))
             .collect();
         self.observed.send_modify(|observed| {
-            (observed.others, observed.votes, observed.refusals) = (others, votes, refusals)
+            observed.others = others;
+            observed.votes = votes;
+            observed.refusals = refusals;
         });
     }
 

@@ -22,11 +22,12 @@ pub(in crate::node) const RECENT_VOTES_WINDOW: Duration = Duration::from_secs(10
 const MAX_ANSWER_AGE: Duration = Duration::from_millis(500);
 /// Shorter than the time that a peer waits for the answer.
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(800);
+
 /// Answers the peers' status requests until the channel closes.
-pub(in crate::node) async fn answer(mut questions: StatusRequests, source: StatusSource) {
+pub(in crate::node) async fn answer(mut requests: StatusRequests, source: StatusSource) {
     let mut last: Option<(Instant, LiveReport)> = None;
-    while let Some((only_recent, reply)) = questions.recv().await {
-        let (at, present) = match last.take().filter(|(at, _)| at.elapsed() < MAX_ANSWER_AGE) {
+    while let Some((only_recent, reply)) = requests.recv().await {
+        let (at, report) = match last.take().filter(|(at, _)| at.elapsed() < MAX_ANSWER_AGE) {
             Some(last) => last,
             None => {
                 let engine = timeout(ENGINE_TIMEOUT, source.engine_status()).await.ok().flatten();
@@ -41,21 +42,18 @@ pub(in crate::node) async fn answer(mut questions: StatusRequests, source: Statu
         };
 
         let from = UnixMillis(wall().0.saturating_sub(RECENT_VOTES_WINDOW.as_secs() * 1000));
-        let answer = if only_recent {
-            present.recent(from).encode_to_vec()
-        } else {
-            present.encode_to_vec()
-        };
+        let answer =
+            if only_recent { report.recent(from).encode_to_vec() } else { report.encode_to_vec() };
 
         // The peer may have stopped waiting.
         let _ = reply.send(answer);
-        last = Some((at, present));
+        last = Some((at, report));
     }
 }
 
 /// Combines the newest votes of each chain from this cosigner and its peers, whose answers are
 /// untrusted. Also merges what the peers know about blocks into `history`.
-pub(in crate::node) fn strips(
+pub(in crate::node) fn combine_recent_votes(
     me: MemberId,
     history: &History,
     others: &BTreeMap<MemberId, Result<LiveReport, String>>,
@@ -68,9 +66,9 @@ pub(in crate::node) fn strips(
         let mut members = vec![MemberHistory { member: me.get(), part: remembered(own) }];
         for (member, answer) in others {
             let part = match answer {
-                Ok(present) => {
+                Ok(report) => {
                     let reported =
-                        present.chains.iter().find(|newest| newest.chain == chain.as_str());
+                        report.chains.iter().find(|newest| newest.chain == chain.as_str());
                     let reported = reported.cloned().unwrap_or_default();
                     history.update_blocks(&chain, |blocks| blocks.merge(&reported.blocks));
                     remembered(reported)
@@ -96,6 +94,6 @@ mod tests {
         assert!(parse_status(two, "").is_err() && parse_status(two, "{}").is_err());
         let history = History::new([&ChainId::new("c").unwrap()], UnixMillis(1), &[]);
         let answers = [(two, Ok(LiveReport::default())), (three, Err("no".into()))];
-        assert_eq!(strips(one, &history, &answers.into())["c"], []);
+        assert_eq!(combine_recent_votes(one, &history, &answers.into())["c"], []);
     }
 }

@@ -299,7 +299,7 @@ impl StatusSource {
             record,
             nonces_ready,
             key_fault,
-            mismatch: misfit,
+            mismatch,
             unable,
             stopped,
             holders,
@@ -331,7 +331,7 @@ impl StatusSource {
             chain_check: facts.watched.status(),
             suspended_height: record
                 .as_ref()
-                .and_then(|stored| stored.suspended_at())
+                .and_then(|record| record.suspended_at())
                 .map(Height::get),
             compared_height: blocks.flatten().filter(|_| is_compared).map(|heights| heights.to),
             id: chain.to_string(),
@@ -356,7 +356,7 @@ impl StatusSource {
             last_denied,
             last_failed,
             unable,
-            misfit,
+            misfit: mismatch,
             counts,
             raw: engine.request_stats.raw_counts(chain),
             raw_refusal: engine.request_stats.raw_refusal(chain),

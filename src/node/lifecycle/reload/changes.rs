@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use super::keys::check_keys;
-use super::origin::{Origin, SettingsText, check_program};
+use super::origin::{Origin, SettingsText, check_binary};
 use crate::config::{KeysSecret, Overrides, Settings, without_chain};
 use crate::home::{Home, check_without_lock, read_keys_secret};
 use crate::node::listen;
@@ -104,7 +104,7 @@ impl ActiveConfig {
             return Ok(None);
         }
 
-        check_program()?;
+        check_binary()?;
         check_secrets(&next)?;
         check_ports(&current, &next)?;
         check_keys(home, &current, (&next, &next_text), failing_keys)?;

@@ -27,7 +27,7 @@ const HANDOFF_FILE_NAME: &str = "cosigner-settings";
 
 /// The running binary, even if an upgrade has replaced its file. A reload thus never changes the
 /// release.
-const PROGRAM: &str = "/proc/self/exe";
+const BINARY_PATH: &str = "/proc/self/exe";
 
 /// Holds the name that `ps` shows. Re-executing would change it to `exe`.
 const PROCESS_NAME_PATH: &str = "/proc/thread-self/comm";
@@ -53,9 +53,9 @@ pub struct Origin {
 impl Origin {
     /// Takes the settings that the previous process has passed on, or else reads `cosigner.toml`.
     pub fn read(home: &Home, overrides: Overrides) -> Result<Self, ConfigError> {
-        let handed_on = read_handoff().unwrap_or_default();
+        let handoff = read_handoff().unwrap_or_default();
         let mut parts =
-            handed_on.splitn(4, '\0').map(|part| Some(part).filter(|text| !text.is_empty()));
+            handoff.splitn(4, '\0').map(|part| Some(part).filter(|text| !text.is_empty()));
         let [name, text, previous, refusal] = std::array::from_fn(|_| parts.next().flatten());
 
         if let Some(name) = name {
@@ -130,7 +130,7 @@ fn reexec(text: &str, previous: &str, refusal: &str) -> io::Error {
 
     write_exit_message("", LOG_FLUSH_TIMEOUT);
     let mut arguments = std::env::args_os();
-    Command::new(PROGRAM)
+    Command::new(BINARY_PATH)
         .arg0(arguments.next().unwrap_or_default())
         .args(arguments)
         .stdin(input)
@@ -139,17 +139,18 @@ fn reexec(text: &str, previous: &str, refusal: &str) -> io::Error {
 
 /// A `cosigner start` as a child process, which gets these settings in place of the file's.
 pub(super) fn child_with_settings(home: &Home, text: &str) -> io::Result<Command> {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(BINARY_PATH);
     command.args(["start", "--home"]).arg(home.root()).stdin(write_handoff(["", text, "", ""])?);
     Ok(command)
 }
 
 /// Fails if the process cannot re-execute itself, as in a container without `/proc`.
-pub(super) fn check_program() -> Result<(), String> {
-    let found = fs::metadata(PROGRAM).map(drop);
+pub(super) fn check_binary() -> Result<(), String> {
+    let found = fs::metadata(BINARY_PATH).map(drop);
     found.map_err(|error| {
         format!(
-            "{PROGRAM}: {error}. This cosigner cannot restart itself to reload. Restart it manually"
+            "{BINARY_PATH}: {error}. This cosigner cannot restart itself to reload. Restart it \
+             manually"
         )
     })
 }

@@ -188,7 +188,7 @@ impl ChangeKeeper {
     async fn accept_machines(&self, change: &Change) -> Result<(), String> {
         let known = self.certificates();
         let is_new = change.machines.iter().any(|machine| known.get(machine.member).is_none());
-        if let Some(joining) = joining(change).filter(|_| is_new) {
+        if is_new && let Some(joining) = joining(change) {
             reply_to_result(self.context.members.change(joining).await)?;
         }
 
@@ -302,8 +302,8 @@ impl ChangeKeeper {
             }
             Err(error) => {
                 warn!(why = %error, "approved change: could not create the new shares");
-                (attempts.failures, attempts.last_failure) =
-                    (attempts.failures.saturating_add(1), error.to_string());
+                attempts.failures = attempts.failures.saturating_add(1);
+                attempts.last_failure = error.to_string();
                 tokio::time::sleep(RETRY_DELAY.saturating_mul(attempts.failures)).await;
             }
         }
@@ -385,11 +385,11 @@ fn add_validators(home: &Home, validators: &Validators) -> Result<bool, String> 
 
     let current = home.settings_text().map_err(error_text)?;
     let settings = home.settings_in(&current, &Overrides::default()).map_err(error_text)?;
-    let lacks_one = |chain: &ChainId| {
+    let has_no_node = |chain: &ChainId| {
         settings.chains.iter().any(|configured| configured.id == *chain)
             && settings.validators.iter().all(|node| node.chain != *chain)
     };
-    let new = validators.iter().filter(|(chain, _)| lacks_one(chain));
+    let new = validators.iter().filter(|(chain, _)| has_no_node(chain));
     let tables: String = new.map(|(chain, address)| validator_table(chain, address)).collect();
     if tables.is_empty() {
         return Ok(false);

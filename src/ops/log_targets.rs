@@ -1,63 +1,162 @@
 //! Keeps log filters working that name a module by the path that it had in an earlier release.
+//!
+//! A directive for a previous path is repeated for each module that now has some of its log lines.
+//! Filters match by prefix, not by line, so the directive also covers those modules' other lines.
 
-/// Each module that logs and has moved: its previous path, and its current one.
-const MOVED_MODULES: &[(&str, &str)] = &[
-    ("cosigner::cli::start", "cosigner::cli::run::start"),
-    ("cosigner::node::background", "cosigner::node::runtime::raft_tasks"),
-    ("cosigner::node::begin_keeper", "cosigner::node::key_state::activation"),
-    ("cosigner::node::certificate_keeper", "cosigner::node::membership::certificates"),
-    ("cosigner::node::chain_actions", "cosigner::node::key_state::chain_actions"),
-    ("cosigner::node::change_keeper", "cosigner::node::membership::changes"),
-    ("cosigner::node::control_socket", "cosigner::node::server::control_socket"),
-    ("cosigner::node::drain", "cosigner::node::lifecycle::drain"),
-    ("cosigner::node::engine_thread", "cosigner::node::runtime::engine_thread"),
-    ("cosigner::node::incarnation_keeper", "cosigner::node::runtime::incarnation_keeper"),
-    ("cosigner::node::kept_history", "cosigner::node::runtime::history_saver"),
-    ("cosigner::node::key_threads", "cosigner::node::runtime::key_threads"),
-    ("cosigner::node::member_keeper", "cosigner::node::membership::members"),
-    ("cosigner::node::reload", "cosigner::node::lifecycle::reload"),
-    ("cosigner::node::share_maker", "cosigner::node::shares::maker"),
-    ("cosigner::node::signing_thread", "cosigner::node::server::signing_thread"),
-    ("cosigner::node::systemd", "cosigner::node::lifecycle::systemd"),
-    ("cosigner::node::writers", "cosigner::node::runtime::writers"),
+const CRATE_PREFIX: &str = "cosigner::";
+
+/// Each previous path whose log lines have moved, and the modules that now have them. The table is
+/// sorted, so that a directive for a submodule overrides one for its parent.
+const MOVED_MODULES: &[(&str, &[&str])] = &[
+    ("cli::start", &["cli::run::start"]),
+    ("home", &["rollback::places"]),
+    ("home::boot_record_places", &["rollback::places"]),
+    ("node", &["rollback"]),
+    ("node::background", &["node::runtime::raft_tasks"]),
+    ("node::begin_keeper", &["node::key_state::activation"]),
+    ("node::boot_record_writer", &["rollback::boot_record_writer"]),
+    ("node::certificate_keeper", &["node::membership::certificates"]),
+    ("node::chain_actions", &["node::key_state::chain_actions"]),
+    ("node::chain_actions::removal", &["node::key_state::chain_actions::removal"]),
+    ("node::change_keeper", &["node::membership::changes"]),
+    ("node::change_keeper::calls", &["node::membership::changes::calls"]),
+    ("node::change_keeper::steps", &["node::membership::changes::steps"]),
+    ("node::control_socket", &["node::server::control_socket"]),
+    ("node::drain", &["node::lifecycle::drain"]),
+    ("node::engine_thread", &["node::runtime::engine_thread"]),
+    ("node::incarnation_keeper", &["node::runtime::incarnation_keeper"]),
+    ("node::kept_history", &["node::runtime::history_saver"]),
+    ("node::key_threads", &["node::runtime::key_threads"]),
+    ("node::life_keeper", &["node::runtime::incarnation_keeper"]),
+    ("node::lone_disk", &["rollback::standalone", "rollback::standalone_start"]),
+    ("node::lost_writes", &["rollback::standalone"]),
+    ("node::member_keeper", &["node::membership::members"]),
+    ("node::plane_thread", &["node::runtime::engine_thread"]),
+    ("node::reload", &["node::lifecycle::reload"]),
+    ("node::reload::origin", &["node::lifecycle::reload::origin"]),
+    ("node::service", &["node::runtime::tasks"]),
+    ("node::share_maker", &["node::shares::maker"]),
+    ("node::signing_thread", &["node::server::signing_thread", "node::runtime::tasks"]),
+    ("node::standing", &["rollback::inventory", "rollback::member", "rollback::member_start"]),
+    ("node::start", &["node::signals", "rollback::places"]),
+    ("node::startup_check", &["rollback::inventory", "rollback::member", "rollback::member_start"]),
+    ("node::systemd", &["node::lifecycle::systemd"]),
+    ("node::watermark_files", &["rollback::inventory", "rollback::watermarks"]),
+    ("node::witnessing", &["rollback::boot_record_writer"]),
+    ("node::writers", &["node::runtime::writers"]),
+    ("peer::journal", &["peer::connection_log"]),
+    ("peer::serve", &["peer::accept"]),
+    ("raft::succession", &["raft::handle::leader_transfer"]),
+    ("service::accept", &["peer::accept"]),
+    ("signing::coordinator::grants", &["signing::coordinator::approvals"]),
+    ("signing::engine::hindrance", &["ops::findings::timeline"]),
+    ("signing::plane", &["signing::engine", "signing::recovery", "signing::whole_keys"]),
+    ("signing::plane::faults", &["signing::engine::faults"]),
+    ("signing::plane::fence", &["signing::recovery"]),
+    ("signing::plane::fence::ask", &["signing::recovery"]),
+    ("signing::plane::keys", &["signing::whole_keys"]),
+    ("signing::plane::members", &["signing::engine"]),
+    ("signing::plane::raw", &["signing::whole_keys"]),
+    ("validator::journal", &["validator::connection_log"]),
 ];
 
-/// Rewrites the previous paths in filter directives, such as `info,cosigner::node::reload=debug`.
+/// Adds the current paths to a filter such as `info,cosigner::node::reload=debug`.
 pub(super) fn with_current_paths(directives: &str) -> String {
-    directives.split(',').map(with_current_path).collect::<Vec<_>>().join(",")
+    let mut filter = Vec::new();
+    for &(previous, modules) in MOVED_MODULES {
+        if let Some(level) = level_for(directives, previous) {
+            filter.extend(modules.iter().map(|module| format!("{CRATE_PREFIX}{module}={level}")));
+        }
+    }
+
+    // The last directive for a target wins, so the operator's own override the added ones.
+    filter.push(directives.to_owned());
+    filter.join(",")
 }
 
-fn with_current_path(directive: &str) -> String {
-    let moved = MOVED_MODULES.iter().find_map(|(previous, current)| {
-        let rest = directive.strip_prefix(previous).filter(|rest| rest.starts_with([':', '=']))?;
-        Some(format!("{current}{rest}"))
-    });
-    moved.unwrap_or_else(|| directive.to_owned())
+/// The level of the last directive that names exactly this module. `config::LogLevel` refuses a
+/// module without a level.
+fn level_for<'d>(directives: &'d str, module: &str) -> Option<&'d str> {
+    directives.rsplit(',').find_map(|directive| {
+        directive.strip_prefix(CRATE_PREFIX)?.strip_prefix(module)?.strip_prefix('=')
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
+    use tracing_subscriber::EnvFilter;
+
     use super::*;
+    use crate::config::LogLevel;
+
+    /// Asserts that `expected` is among the directives that `EnvFilter` keeps, one for each target.
+    #[track_caller]
+    fn assert_effective(given: &str, expected: &str) {
+        let filter = EnvFilter::builder().parse(with_current_paths(given)).unwrap().to_string();
+        assert!(filter.split(',').any(|directive| directive == expected), "{filter}");
+    }
 
     #[test]
     fn previous_paths_are_rewritten_and_all_others_are_kept() {
         let given = "info,cosigner::node::reload::origin=off,cosigner::node::drain=debug";
-        let current = "info,cosigner::node::lifecycle::reload::origin=off,\
-                       cosigner::node::lifecycle::drain=debug";
+        let added = "cosigner::node::lifecycle::drain=debug,\
+                     cosigner::node::lifecycle::reload::origin=off";
 
-        assert_eq!(with_current_paths(given), current);
-        for kept in [current, "warn", "cosigner::node=debug", "cosigner::node::drainage=off"] {
+        assert_eq!(with_current_paths(given), format!("{added},{given}"));
+        for kept in [added, "warn", "cosigner::raft=debug", "cosigner::node::drainage=off"] {
             assert_eq!(with_current_paths(kept), kept);
         }
     }
 
     #[test]
+    fn a_split_module_covers_all_its_parts() {
+        let given = "cosigner::node::watermark_files=off";
+        assert_effective(given, "cosigner::rollback::inventory=off");
+        assert_effective(given, "cosigner::rollback::watermarks=off");
+    }
+
+    #[test]
+    fn a_parent_also_covers_the_modules_that_moved_out_of_it() {
+        let given = "warn,cosigner::node=debug";
+        assert_effective(given, "cosigner::node=debug");
+        assert_effective(given, "cosigner::rollback=debug");
+    }
+
+    #[test]
+    fn a_current_path_overrides_a_previous_one() {
+        assert_effective("cosigner::rollback=info,cosigner::node=off", "cosigner::rollback=info");
+    }
+
+    #[test]
+    fn the_last_directive_for_a_previous_path_wins() {
+        assert_effective("cosigner::node=off,cosigner::node=info", "cosigner::rollback=info");
+    }
+
+    #[test]
+    fn a_previous_submodule_overrides_its_parent() {
+        assert!(MOVED_MODULES.is_sorted());
+
+        let given = "cosigner::signing::plane::keys=debug,cosigner::signing::plane=off";
+        assert_effective(given, "cosigner::signing::whole_keys=debug");
+        assert_effective(given, "cosigner::signing::recovery=off");
+    }
+
+    #[test]
+    fn a_module_without_a_level_is_not_a_valid_filter() {
+        for filter in ["cosigner::node::drain", "info,cosigner::node::drain"] {
+            assert!(filter.parse::<LogLevel>().is_err(), "{filter}");
+        }
+    }
+
+    #[test]
     fn every_moved_module_exists_at_its_current_path() {
-        for (_, current) in MOVED_MODULES {
-            let file = current.replacen("cosigner", "src", 1).replace("::", "/") + ".rs";
-            assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(&file).exists(), "{file}");
+        for &(_, modules) in MOVED_MODULES {
+            for module in modules {
+                let file = format!("src/{}.rs", module.replace("::", "/"));
+                assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(&file).exists(), "{file}");
+            }
         }
     }
 }

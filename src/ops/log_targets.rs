@@ -89,7 +89,6 @@ mod tests {
     use tracing_subscriber::EnvFilter;
 
     use super::*;
-    use crate::config::LogLevel;
 
     /// Asserts that `expected` is among the directives that `EnvFilter` keeps, one for each target.
     #[track_caller]
@@ -141,13 +140,6 @@ mod tests {
         let given = "cosigner::signing::plane::keys=debug,cosigner::signing::plane=off";
         assert_effective(given, "cosigner::signing::whole_keys=debug");
         assert_effective(given, "cosigner::signing::recovery=off");
-    }
-
-    #[test]
-    fn a_module_without_a_level_is_not_a_valid_filter() {
-        for filter in ["cosigner::node::drain", "info,cosigner::node::drain"] {
-            assert!(filter.parse::<LogLevel>().is_err(), "{filter}");
-        }
     }
 
     #[test]

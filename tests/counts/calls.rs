@@ -128,7 +128,7 @@ impl Counts {
     ///
     /// Noise almost always adds calls: heartbeats, pings, or a second signing set because `strace`
     /// has slowed a cosigner down. Only rarely does one call handle two simultaneous events.
-    pub fn usual(votes: &[Vec<Call>], members: &[usize]) -> Self {
+    pub fn typical(votes: &[Vec<Call>], members: &[usize]) -> Self {
         let quartile = |kind: Kind| {
             let is_counted = |call: &&Call| members.contains(&call.member) && call.kind() == kind;
             let mut per_vote: Vec<usize> =
@@ -183,8 +183,8 @@ fn only_system_calls_between_request_and_reply_are_counted() {
     assert_eq!(votes.len(), 1);
 
     let counts = |syncs, reads, writes, waits, wakes| Counts { syncs, reads, writes, waits, wakes };
-    assert_eq!(Counts::usual(&votes, &[1]), counts(0, 1, 2, 1, 0));
-    assert_eq!(Counts::usual(&votes, &[2]), counts(1, 0, 0, 0, 1));
+    assert_eq!(Counts::typical(&votes, &[1]), counts(0, 1, 2, 1, 0));
+    assert_eq!(Counts::typical(&votes, &[2]), counts(1, 0, 0, 0, 1));
     let table = table(&votes);
     assert!(table.contains("     2       1  signing          writev(22<TCP"), "{table}");
     assert!(table.contains("[...], 1 ) = 423\n"), "{table}");

@@ -47,7 +47,7 @@ struct EngineHost {
 
 /// A 2-of-3 cluster whose clock stands still.
 pub struct Engines {
-    nodes: BTreeMap<MemberId, EngineHost>,
+    hosts: BTreeMap<MemberId, EngineHost>,
     /// Messages in flight, with their sender and the sender's link.
     wire: VecDeque<(MemberId, LinkId, Message)>,
     /// Messages sent since the last request.
@@ -91,17 +91,17 @@ impl Engines {
         let members: BTreeSet<MemberId> = dealt.shares.keys().copied().collect();
         let directory = tempfile::tempdir().unwrap();
         let now = Instant::now();
-        let mut nodes = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
         for &me in &members {
             let share = dealt.shares.remove(&me).unwrap();
             let key = ChainKey::new(me, &listed, SetupHash([1; 32]), share).unwrap();
             let home = directory.path().join(me.to_string());
-            nodes.insert(me, EngineHost::new(me, &members, key, &home, now));
+            hosts.insert(me, EngineHost::new(me, &members, key, &home, now));
         }
 
         let wire = VecDeque::new();
         let sent = Vec::new();
-        let mut engines = Self { nodes, wire, sent, verdict: None, now, _directory: directory };
+        let mut engines = Self { hosts, wire, sent, verdict: None, now, _directory: directory };
 
         for &at in &members {
             for &peer in members.iter().filter(|peer| **peer != at) {
@@ -122,8 +122,8 @@ impl Engines {
         self.settle();
         self.sent.clear();
         self.verdict = None;
-        for node in self.nodes.values_mut() {
-            node.allocations = 0;
+        for host in self.hosts.values_mut() {
+            host.allocations = 0;
         }
 
         let fields = NodeRequest::new(Kind::Prevote, height, [9; 32]).fields;
@@ -131,8 +131,8 @@ impl Engines {
         while self.verdict.is_none() && self.deliver() {}
         assert!(matches!(self.verdict, Some(Verdict::Signed(_))), "{:?}", self.verdict);
 
-        let total: u64 = self.nodes.values().map(|node| node.allocations).sum();
-        let leader = self.nodes[&id(LEADER)].allocations;
+        let total: u64 = self.hosts.values().map(|host| host.allocations).sum();
+        let leader = self.hosts[&id(LEADER)].allocations;
         VoteCost { messages: self.sent.clone(), leader, others: total - leader }
     }
 
@@ -140,7 +140,7 @@ impl Engines {
     /// commitments.
     fn settle(&mut self) {
         let now = self.now;
-        let members = self.nodes.keys().copied().collect::<Vec<_>>();
+        let members = self.hosts.keys().copied().collect::<Vec<_>>();
         let mut is_busy = true;
         while is_busy {
             while self.deliver() {}
@@ -164,20 +164,20 @@ impl Engines {
         self.run(at, |engine| engine.handle(input, now, WALL_CLOCK));
         // Shares are computed while the watermark is being written.
         while self.run(at, |engine| engine.work(now)) {}
-        while let Some(receipt) = self.nodes.get_mut(&at).unwrap().written.pop_front() {
+        while let Some(receipt) = self.hosts.get_mut(&at).unwrap().written.pop_front() {
             self.input(at, Input::Written { chain: chain(), receipt });
         }
     }
 
     /// Runs `action` on an engine, counts its allocations, and carries out its effects.
     fn run<T>(&mut self, at: MemberId, action: impl FnOnce(&mut Engine<SysRng>) -> T) -> T {
-        let node = self.nodes.get_mut(&at).unwrap();
+        let host = self.hosts.get_mut(&at).unwrap();
         let mut outcome = None;
         let counted = measure(|| {
-            let result = action(&mut node.engine);
-            outcome = Some((result, node.engine.take_effects()));
+            let result = action(&mut host.engine);
+            outcome = Some((result, host.engine.take_effects()));
         });
-        node.allocations += counted.count_total;
+        host.allocations += counted.count_total;
 
         let (result, effects) = outcome.unwrap();
         for effect in effects {
@@ -189,7 +189,7 @@ impl Engines {
                     self.wire.push_back((at, link, message));
                 }
                 Effect::Write { transition, .. } => {
-                    node.written.push_back(node.file.commit(&transition).unwrap());
+                    host.written.push_back(host.file.commit(&transition).unwrap());
                 }
                 Effect::Reply(reply) => self.verdict = Some(reply.verdict),
                 // The other effects are for Raft, which is not simulated.

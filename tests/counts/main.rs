@@ -57,7 +57,7 @@ const VOTES: i64 = 20;
 /// Asserts exact counts of syncs, reads and writes. Waits and wake-ups are only upper bounds,
 /// because they depend on whether the disk or a peer is faster.
 fn assert_costs(trace: &TracedVotes, role: &str, members: &[usize], cost: Counts) {
-    let found = trace.usual(members);
+    let found = trace.typical(members);
     let exact = |counts: Counts| (counts.syncs, counts.reads, counts.writes);
     assert!(
         exact(found) == exact(cost) && found.waits <= cost.waits && found.wakes <= cost.wakes,
@@ -81,7 +81,7 @@ fn vote_at_a_follower_costs_one_more_round_trip_and_no_extra_write() {
     assert_costs(&trace, "the leader", &[trace.leader], FORWARDED_LEADER_COST);
     assert_costs(&trace, "both followers", &trace.followers(), BOTH_FOLLOWERS_COST);
 
-    let found = trace.usual(&[trace.holder]);
+    let found = trace.typical(&[trace.holder]);
     let max = MAX_FORWARDER_COST;
     assert!(
         found.waits <= max.waits && found.wakes <= max.wakes,
@@ -95,7 +95,7 @@ fn vote_at_a_follower_costs_one_more_round_trip_and_no_extra_write() {
 #[test]
 #[ignore = "needs strace and the release binary; step: traced-counts"]
 fn standalone_vote_costs_one_write_and_wakes_only_the_disk_thread() {
-    let Some(trace) = TracedVotes::record(EntryPoint::Alone) else { return };
+    let Some(trace) = TracedVotes::record(EntryPoint::Standalone) else { return };
     assert_costs(&trace, "the node", &[trace.holder], STANDALONE_COST);
 }
 

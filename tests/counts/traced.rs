@@ -48,7 +48,7 @@ pub enum EntryPoint {
     /// A follower, which forwards the requests.
     Follower,
     /// A standalone signer with a key file.
-    Alone,
+    Standalone,
 }
 
 /// The system calls of a series of votes.
@@ -70,7 +70,7 @@ impl TracedVotes {
 
         let mut shape = match at {
             EntryPoint::Leader | EntryPoint::Follower => ClusterSpec::new(2, MEMBERS),
-            EntryPoint::Alone => ClusterSpec::file(1),
+            EntryPoint::Standalone => ClusterSpec::file(1),
         };
         let mut nodes: Vec<MockNode> = (0..shape.members).map(|_| MockNode::listen()).collect();
         for (index, node) in nodes.iter().enumerate() {
@@ -79,10 +79,11 @@ impl TracedVotes {
         let mut cluster = Cluster::new(shape);
         cluster.start_all();
 
-        let current_leader = || if at == EntryPoint::Alone { 1 } else { cluster.wait_leader() };
+        let current_leader =
+            || if at == EntryPoint::Standalone { 1 } else { cluster.wait_leader() };
         let leader = current_leader();
         let holder = match at {
-            EntryPoint::Leader | EntryPoint::Alone => leader,
+            EntryPoint::Leader | EntryPoint::Standalone => leader,
             EntryPoint::Follower => leader % MEMBERS + 1,
         };
         let node = &mut nodes[holder - 1];
@@ -114,8 +115,8 @@ impl TracedVotes {
     }
 
     /// The typical cost of a vote for these members.
-    pub fn usual(&self, members: &[usize]) -> Counts {
-        Counts::usual(&self.votes, members)
+    pub fn typical(&self, members: &[usize]) -> Counts {
+        Counts::typical(&self.votes, members)
     }
 
     /// The calls of one vote, as a table.

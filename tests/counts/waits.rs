@@ -99,16 +99,16 @@ fn threads_wait_only_for_documented_resources() {
     let table = table();
     let mut seen = BTreeSet::new();
     for call in &calls {
-        let Some(thing) = blocking_resource(call) else { continue };
+        let Some(resource) = blocking_resource(call) else { continue };
         let row = table.iter().find(|(thread, _)| call.thread().starts_with(thread.as_str()));
-        let is_named = row.is_some_and(|(_, resources)| resources.contains(&thing));
+        let is_named = row.is_some_and(|(_, resources)| resources.contains(&resource));
         assert!(
             is_named,
             "{} waits for what the page does not name: {}",
             call.thread(),
             call.text()
         );
-        seen.insert(format!("{} waits for {thing}", call.thread()));
+        seen.insert(format!("{} waits for {resource}", call.thread()));
     }
 
     println!("{seen:#?}");

@@ -365,9 +365,8 @@ fn modules_used(code: &str) -> BTreeSet<String> {
     };
 
     let mut used = BTreeSet::new();
-    for (_, rest) in
-        code.match_indices("crate::").map(|(index, found)| (index, &code[index + found.len()..]))
-    {
+    for (position, prefix) in code.match_indices("crate::") {
+        let rest = &code[position + prefix.len()..];
         let Some(group) = rest.strip_prefix('{') else {
             used.insert(name(rest));
             continue;

@@ -55,7 +55,7 @@ fn methods_keep_their_0_1_0_names() {
     }
 }
 
-/// The names of 0a6145b that have been replaced since.
+/// Items that were renamed after a release still work under their deprecated names.
 #[test]
 #[allow(deprecated)]
 fn renamed_items_keep_their_released_names() {

@@ -1,6 +1,6 @@
 //! Migration from an old signer: the key is staged until the operators activate it.
 //!
-//! This runs the real `custody::ApprovedStates` inside a model of `node::begin_keeper`.
+//! This runs the real `custody::ApprovedStates` inside a model of `node::key_state::activation`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ impl World {
 
         // Removing holders can lower the threshold to 2.
         let lowest_threshold =
-            if self.has_fault(FaultKind::Holders) { 2 } else { self.plan.shape.t() };
+            if self.has_fault(FaultKind::Holders) { 2 } else { self.plan.key_setup.t() };
         for _ in 1..lowest_threshold {
             let member = self.random_member();
             self.old_signer.careless.insert(member);
@@ -145,7 +145,7 @@ impl World {
         if abort_check.is_safe() {
             (self.old_signer.last_height, self.old_signer.is_aborting) = (None, false);
             self.oracle.old_signer_up_to = Some(i64::MAX);
-            self.stats.moves_broken_off += 1;
+            self.stats.aborted_migrations += 1;
         }
     }
 
@@ -187,31 +187,31 @@ impl World {
             self.input(pid, Input::Raise(chain().clone(), last));
         }
         let is_first = !std::mem::replace(&mut self.old_signer.is_key_activated, true);
-        self.stats.begun_keys += u64::from(is_first && self.has_fault(FaultKind::OldSigner));
+        self.stats.activated_keys += u64::from(is_first && self.has_fault(FaultKind::OldSigner));
     }
 }
 
 /// Mirrors `BeginKeeper::run`. The replies are collected at different times, and may be out of date
 /// when they are used.
-pub async fn begin_keeper(pid: Pid, me: MemberId, outside: WorldHandle) {
+pub async fn begin_keeper(pid: Pid, me: MemberId, handle: WorldHandle) {
     loop {
         let poll = move |world: &mut World| (world.current_chain(pid), world.rng.below(100 * MS));
-        let (own, delay) = outside.with(poll).await;
+        let (own, delay) = handle.with(poll).await;
         let Some(own) = own else {
-            outside.sleep(100 * MS).await;
+            handle.sleep(100 * MS).await;
             continue;
         };
         if !is_staged(&own) {
-            return outside.with(move |world| world.note_activated(pid)).await;
+            return handle.with(move |world| world.note_activated(pid)).await;
         }
 
         let mut replies = BeginReplies(BTreeMap::new());
         for member in own.holders.iter().copied().filter(|member| *member != me) {
-            let reply = outside.with(move |world| world.begin_reply(pid, member)).await;
+            let reply = handle.with(move |world| world.begin_reply(pid, member)).await;
             replies.0.extend(reply.map(|reply| (member, reply)));
         }
 
-        outside.sleep(delay).await;
-        outside.with(move |world| world.begin_or_follow(pid, &own, &replies)).await;
+        handle.sleep(delay).await;
+        handle.with(move |world| world.begin_or_follow(pid, &own, &replies)).await;
     }
 }

@@ -43,14 +43,15 @@ impl World {
             let process = &self.processes[&pid];
             // Peers believe a malicious member's last messages until it restarts and sends new
             // ones.
-            let is_malicious = self.plan.cheat.is_some_and(|(member, _)| member == process.member);
+            let is_malicious =
+                self.plan.malicious.is_some_and(|(member, _)| member == process.member);
             let has_failed = process.writer.failed || process.keeper.failed;
             if self.seats[seat].is_clone || has_failed || is_malicious {
                 self.kill(pid, false);
             }
         }
 
-        if self.plan.rates.jumble > 0 {
+        if self.plan.rates.reorder > 0 {
             // Reordering may have left a peer with an outdated last message, which a real stream
             // cannot do.
             (0..self.conns.len()).for_each(|conn| self.close(conn, false));
@@ -108,29 +109,29 @@ impl World {
             None => self.done = true,
             Some(seat) => {
                 let since = self.now;
-                let begun = self.now;
-                self.after(1, Event::FreshVote { seat, since, begun });
+                let first_asked_at = self.now;
+                self.after(1, Event::FreshVote { seat, since, first_asked_at });
             }
         }
     }
 
     /// Asks one member to sign at a new height. Like a node, it retries until it gets a signature.
-    pub fn request_fresh_vote(&mut self, seat: usize, since: Micros, begun: Micros) {
+    pub fn request_fresh_vote(&mut self, seat: usize, since: Micros, first_asked_at: Micros) {
         let since = since.max(self.validators.last_start);
         if self.now > since + LIVENESS_TIMEOUT {
             let member = self.seats[seat].member;
-            let promise = format!(
+            let property = format!(
                 "a fresh vote is signed at member {member} within 2 s after the faults (asked from {} ms on)",
-                begun / 1000
+                first_asked_at / 1000
             );
-            return self.report_violation(promise, None);
+            return self.report_violation(property, None);
         }
 
         let Some(pid) = self.serving(seat) else {
-            return self.after(50 * MS, Event::FreshVote { seat, since, begun });
+            return self.after(50 * MS, Event::FreshVote { seat, since, first_asked_at });
         };
         let fields = self.fresh_fields();
-        self.ask(pid, fields, None, Purpose::FreshVote { seat, since, begun });
+        self.ask(pid, fields, None, Purpose::FreshVote { seat, since, first_asked_at });
     }
 
     /// The highest height that any cosigner has agreed to sign, or that any node has reached.

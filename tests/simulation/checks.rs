@@ -18,13 +18,13 @@ use super::world::{Pid, World};
 
 impl World {
     fn report_if_violated(&mut self, result: Result<(), String>, hrs: &str) {
-        if let Err(promise) = result {
-            self.report_violation(promise, Some(hrs.to_owned()));
+        if let Err(property) = result {
+            self.report_violation(property, Some(hrs.to_owned()));
         }
     }
 
     /// Checks a share or approval that a cosigner released, to a peer or to its own aggregate.
-    pub fn check_release(&mut self, pid: Pid, gave: &Release) {
+    pub fn check_release(&mut self, pid: Pid, release: &Release) {
         self.stats.given += 1;
         let Some(process) = self.processes.get(&pid) else { return };
         let member = process.member;
@@ -33,19 +33,19 @@ impl World {
         }
 
         self.trace.log(self.now, pid, || {
-            let Release { hrs, message: what, content, session, set, .. } = gave;
-            format!("{what} of {hrs} {} in {} {set}", &content[..8], &session[..])
+            let Release { hrs, message, content, session, set, .. } = release;
+            format!("{message} of {hrs} {} in {} {set}", &content[..8], &session[..])
         });
 
-        let place = (gave.session.as_str(), gave.set);
+        let place = (release.session.as_str(), release.set);
         let is_bls = self.initial_key.key.is_split_bls();
         if is_bls {
-            self.oracle.released.insert((pid, gave.session.clone(), 0));
+            self.oracle.released.insert((pid, release.session.clone(), 0));
         }
-        if gave.kind == "raw" && is_bls {
+        if release.kind == "raw" && is_bls {
             return;
         }
-        if gave.kind == "raw" {
+        if release.kind == "raw" {
             let result = self.oracle.record_share((pid, member), "raw", None, place);
             return self.report_if_violated(result, "raw");
         }
@@ -55,29 +55,27 @@ impl World {
         let has_boot_record = process.keeper.has_boot_record();
         let machine = self.seats[process.seat].machine;
         let durable = durable.map(|hrs| hrs.to_string());
-        if durable.as_ref().is_none_or(|durable| is_above(&gave.hrs, durable)) {
-            let promise =
+        if durable.as_ref().is_none_or(|durable| is_above(&release.hrs, durable)) {
+            let property =
                 format!("a share leaves after its write (I3); on the disk is {durable:?}");
-            self.report_violation(promise, Some(gave.hrs.clone()));
+            self.report_violation(property, Some(release.hrs.clone()));
         }
 
         let path = boot_record_path(&self.machines[machine].boot_records, &owner(member));
         if has_boot_record && boot_record_seq(&path) < seq {
-            let promise = "a share leaves after its write was witnessed (I8)";
-            self.report_violation(promise, Some(gave.hrs.clone()));
+            let property = "a share leaves after its write was witnessed (I8)";
+            self.report_violation(property, Some(release.hrs.clone()));
         }
 
-        let result = match gave.message == "gave a grant" {
-            true => self.oracle.record_approval(member, &gave.hrs, &gave.content, &gave.session),
-            false if is_bls => {
-                self.oracle.record_bls_share(member, &gave.hrs, &gave.content, &gave.session)
-            }
-            false => {
-                let content = Some(gave.content.as_str());
-                self.oracle.record_share((pid, member), &gave.hrs, content, place)
-            }
+        let result = if release.message == "gave a grant" {
+            self.oracle.record_approval(member, &release.hrs, &release.content, &release.session)
+        } else if is_bls {
+            self.oracle.record_bls_share(member, &release.hrs, &release.content, &release.session)
+        } else {
+            let content = Some(release.content.as_str());
+            self.oracle.record_share((pid, member), &release.hrs, content, place)
         };
-        self.report_if_violated(result, &gave.hrs);
+        self.report_if_violated(result, &release.hrs);
     }
 
     /// Checks a message that an honest member is sending.
@@ -127,8 +125,8 @@ impl World {
                 let Some(hrs) = report.fields.as_ref().map(Fields::hrs) else { return };
                 let before = self.oracle.reported.insert(pid, hrs);
                 if before.is_some_and(|before| before > hrs) {
-                    let promise = "a watermark never goes down (I2), as a process reports it";
-                    self.report_violation(promise, Some(hrs.to_string()));
+                    let property = "a watermark never goes down (I2), as a process reports it";
+                    self.report_violation(property, Some(hrs.to_string()));
                 }
             }
             // A cosigner that does not serve the chain only passes on what its peers have reported.
@@ -140,17 +138,17 @@ impl World {
                     self.oracle.durable_when_asked.get(&(pid, answer.asked)).copied().flatten();
 
                 if reported < known {
-                    let promise = "a fence is answered with all that was given before it (I8)";
-                    self.report_violation(promise, known.map(|hrs| hrs.to_string()));
+                    let property = "a fence is answered with all that was given before it (I8)";
+                    self.report_violation(property, known.map(|hrs| hrs.to_string()));
                 }
 
                 for hrs in marks.map(watermark::Mark::hrs).collect::<Vec<_>>() {
                     let stopped =
                         self.processes.get(&pid).is_some_and(|process| process.writer.failed);
                     if durable < Some(hrs) && !stopped {
-                        let promise =
+                        let property =
                             "a fence is answered when all that is promised is on the disk (I8)";
-                        self.report_violation(promise, Some(hrs.to_string()));
+                        self.report_violation(property, Some(hrs.to_string()));
                     }
                 }
             }
@@ -170,8 +168,8 @@ impl World {
                 self.oracle.damaged.remove(&home);
                 if before.is_some_and(|before| before.0 > now.0 || before.1 > now.1) {
                     let hrs = now.1.map(|hrs| hrs.to_string());
-                    let promise = format!("the watermark of member {member} never goes down (I2)");
-                    self.report_violation(promise, hrs);
+                    let property = format!("the watermark of member {member} never goes down (I2)");
+                    self.report_violation(property, hrs);
                 }
             }
             Err(_) if self.oracle.damaged.contains(&home) => {}
@@ -200,8 +198,9 @@ impl World {
         self.stats.key_uses += 1;
 
         if !self.oracle.is_approved(member, &content) {
-            let promise = "a whole key is used when a majority has approved it in one session (I7)";
-            self.report_violation(promise, Some(hrs.clone()));
+            let property =
+                "a whole key is used when a majority has approved it in one session (I7)";
+            self.report_violation(property, Some(hrs.clone()));
         }
 
         let result = self
@@ -239,8 +238,8 @@ impl World {
         };
 
         if !verifies {
-            let promise = "an extension is signed with its vote, and verifies (I5)";
-            self.report_violation(promise, Some(fields.hrs().to_string()));
+            let property = "an extension is signed with its vote, and verifies (I5)";
+            self.report_violation(property, Some(fields.hrs().to_string()));
         }
     }
 }

@@ -70,12 +70,14 @@ impl World {
             return;
         }
 
-        let HandOver { ceiling, removes_chain: takes_out, .. } = self.hand_over;
+        let HandOver { ceiling, removes_chain, .. } = self.hand_over;
         let lacks_limit = |member: &MemberId| {
             let home = &self.homes[self.seats[self.own_seat(*member)].home];
             match peek(&home.dir, chain(), &self.initial_key.key.id) {
                 Ok(stored) if ceiling.is_some() => stored.record.configured_ceiling() != ceiling,
-                Ok(stored) if takes_out => home.keys.is_served || stored.record.state().is_active(),
+                Ok(stored) if removes_chain => {
+                    home.keys.is_served || stored.record.state().is_active()
+                }
                 Ok(stored) => stored.record.state() != KeyState::HandedOver,
                 // A member that never had a share has no watermark until it receives one.
                 Err(_) => home.keys.is_served,
@@ -92,7 +94,7 @@ impl World {
 
         let is_set = match ceiling {
             Some(_) => self.change_watermark(member, watermark::Event::SetCeiling(ceiling)),
-            None if takes_out => self.remove_chain(member),
+            None if removes_chain => self.remove_chain(member),
             None => self.change_watermark(member, watermark::Event::HandOver),
         };
         self.trace
@@ -116,7 +118,7 @@ impl World {
         let is_removed = self.change_watermark(member, watermark::Event::LeaveOut);
         let home = self.seats[self.own_seat(member)].home;
         self.homes[home].keys.is_served &= !is_removed;
-        self.stats.taken_out += u64::from(is_removed);
+        self.stats.removed_chains += u64::from(is_removed);
         is_removed
     }
 

@@ -18,7 +18,7 @@ pub enum WriteOutcome {
     /// The write fails, and nothing reaches the disk.
     Lost,
     /// The data reaches the disk, but the process dies or the disk reports an error.
-    Untold,
+    Unacknowledged,
     /// The write fails, and only the sectors in this bit mask reach the disk.
     Torn(u8),
 }
@@ -28,8 +28,8 @@ pub enum WriteOutcome {
 pub struct FaultInjector(Rc<Cell<WriteOutcome>>);
 
 impl FaultInjector {
-    pub fn set_next(&self, fate: WriteOutcome) {
-        self.0.set(fate);
+    pub fn set_next(&self, outcome: WriteOutcome) {
+        self.0.set(outcome);
     }
 }
 
@@ -44,11 +44,11 @@ pub struct SimulatedDisk {
 impl SimulatedDisk {
     pub fn new(
         real: FileDisk,
-        fates: FaultInjector,
+        injector: FaultInjector,
         boot_record: PathBuf,
         wrong_order: Rc<Cell<bool>>,
     ) -> Self {
-        Self { real, injector: fates, boot_record, wrong_order }
+        Self { real, injector, boot_record, wrong_order }
     }
 
     /// Checks that the disk is written before the boot record (I8). A slot's sequence number is in
@@ -84,7 +84,7 @@ impl SlotDisk for SimulatedDisk {
         match self.injector.0.take() {
             WriteOutcome::Whole => return self.real.write_slot(index, slot),
             WriteOutcome::Lost => {}
-            WriteOutcome::Untold => self.real.write_slot(index, slot)?,
+            WriteOutcome::Unacknowledged => self.real.write_slot(index, slot)?,
             WriteOutcome::Torn(sectors) => {
                 let content = self.real.read()?;
                 let mut mixed: [u8; SLOT_BYTES] =

@@ -16,7 +16,8 @@ use super::writer::WriterCommand;
 
 impl World {
     pub fn input(&mut self, pid: Pid, input: Input) {
-        let (now, Some(process)) = (self.instant(), self.processes.get(&pid)) else { return };
+        let Some(process) = self.processes.get(&pid) else { return };
+        let now = self.instant();
         let wall = self.wall(process.seat);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         process.engine.handle(input, now, wall);
@@ -131,7 +132,7 @@ impl World {
     // ---- Watermark writer thread ----
 
     pub fn begin_write(&mut self, pid: Pid) {
-        let calm = self.faults_ended;
+        let faults_ended = self.faults_ended;
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if process.writer.busy {
             return;
@@ -144,7 +145,7 @@ impl World {
         }
 
         let latency = match self.rng.below(1000) {
-            _ if calm => self.rng.between(50, 1000),
+            _ if faults_ended => self.rng.between(50, 1000),
             draw if draw < self.plan.rates.slow_write / 8 => self.rng.between(1000, 5000) * MS,
             draw if draw < self.plan.rates.slow_write => self.rng.between(5, 400) * MS,
             _ => self.rng.between(50, 3000),
@@ -159,10 +160,10 @@ impl World {
         }
 
         let fails = !self.faults_ended && self.rng.chance(self.plan.rates.failed_write);
-        let fate = if fails {
+        let outcome = if fails {
             self.rng.pick(&[
                 WriteOutcome::Lost,
-                WriteOutcome::Untold,
+                WriteOutcome::Unacknowledged,
                 WriteOutcome::Torn(0b0101_0101),
             ])
         } else {
@@ -177,7 +178,7 @@ impl World {
 
         let home = self.seats[process.seat].home;
         process.writer.wrong_order.set(false);
-        let written = process.writer.write(&self.homes[home], fate);
+        let written = process.writer.write(&self.homes[home], outcome);
         let wrong_order = process.writer.wrong_order.get() && process.keeper.has_boot_record();
 
         self.stats.writes += 1;
@@ -259,7 +260,7 @@ impl World {
         self.trace.log(self.now, pid, || {
             format!("{} {description}", if failed { "could not keep" } else { "has kept" })
         });
-        self.stats.fences += u64::from(state_current);
+        self.stats.recoveries += u64::from(state_current);
 
         self.begin_write(pid);
         self.input(pid, input);

@@ -6,7 +6,7 @@ macro_rules! figures {
     ($($name:ident: $what:literal,)*) => {
         /// The counters of one schedule, or the totals of many.
         #[derive(Clone, Debug, Default)]
-        pub struct Figures {
+        pub struct Stats {
             $(pub $name: u64,)*
             /// The longest time to sign a fresh vote after the faults, in microseconds.
             pub slowest_fresh: u64,
@@ -14,7 +14,7 @@ macro_rules! figures {
             pub slowest_seed: u64,
         }
 
-        impl Figures {
+        impl Stats {
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
                 if other.slowest_fresh > self.slowest_fresh {
@@ -23,7 +23,7 @@ macro_rules! figures {
             }
         }
 
-        impl fmt::Display for Figures {
+        impl fmt::Display for Stats {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 $(writeln!(f, "{:<44}{:>14}", $what, self.$name)?;)*
                 let slowest = self.slowest_fresh as f64 / 1e6;
@@ -36,7 +36,7 @@ macro_rules! figures {
 
 figures! {
     schedules: "schedules",
-    with_cheat: "of them with a member that cheats",
+    with_malicious: "of them with a member that cheats",
     events: "events",
     messages: "messages delivered",
     requests: "requests",
@@ -54,8 +54,8 @@ figures! {
     key_uses: "uses of whole keys",
     places: "heights, rounds and steps signed",
     starts: "starts",
-    witnessed: "of them proven by the witness",
-    fences: "fences finished",
+    proven_starts: "of them proven by the witness",
+    recoveries: "fences finished",
     superseded: "processes superseded",
     crashes: "crashes",
     power_cuts: "power cuts",
@@ -70,10 +70,10 @@ figures! {
     rejoined: "states made anew",
     trusted: "disks trusted",
     handed_over_keys: "keys handed over to another signer",
-    taken_out: "chains taken out of a member's settings",
-    begun_keys: "keys that began after their old signer",
-    moves_broken_off: "old signers that were started again",
-    shares_renewed: "changes of shares finished",
+    removed_chains: "chains taken out of a member's settings",
+    activated_keys: "keys that began after their old signer",
+    aborted_migrations: "old signers that were started again",
+    reshares: "changes of shares finished",
     holders_changed: "of them with other holders",
     leaders: "changes of leader",
     handed_over: "leaders that gave leadership up",

@@ -31,7 +31,7 @@ struct CapturedEvents {
 }
 
 thread_local! {
-    static HEARD: RefCell<CapturedEvents> = RefCell::default();
+    static CAPTURED: RefCell<CapturedEvents> = RefCell::default();
 }
 
 struct CaptureSubscriber;
@@ -42,19 +42,20 @@ pub fn start_capture(with_log: bool) {
     ONCE.call_once(|| {
         tracing::subscriber::set_global_default(CaptureSubscriber).unwrap();
     });
-    HEARD.with_borrow_mut(|captured| {
+    CAPTURED.with_borrow_mut(|captured| {
         *captured = CapturedEvents { releases: Vec::new(), log: with_log.then(Vec::new) };
     });
 }
 
 /// Returns the releases since the last call.
 pub fn take_releases() -> Vec<Release> {
-    HEARD.with_borrow_mut(|captured| std::mem::take(&mut captured.releases))
+    CAPTURED.with_borrow_mut(|captured| std::mem::take(&mut captured.releases))
 }
 
 /// Returns the log lines since the last call.
 pub fn take_log() -> Vec<String> {
-    HEARD.with_borrow_mut(|captured| captured.log.as_mut().map(std::mem::take).unwrap_or_default())
+    CAPTURED
+        .with_borrow_mut(|captured| captured.log.as_mut().map(std::mem::take).unwrap_or_default())
 }
 
 fn is_release(metadata: &Metadata<'_>) -> bool {
@@ -74,20 +75,20 @@ impl Subscriber for CaptureSubscriber {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        is_release(metadata) || HEARD.with_borrow(|captured| captured.log.is_some())
+        is_release(metadata) || CAPTURED.with_borrow(|captured| captured.log.is_some())
     }
 
     fn event(&self, event: &Event<'_>) {
         if is_release(event.metadata()) {
             let mut release = Release::default();
             event.record(&mut release);
-            HEARD.with_borrow_mut(|captured| captured.releases.push(release));
+            CAPTURED.with_borrow_mut(|captured| captured.releases.push(release));
             return;
         }
 
         let mut line = Line(String::new());
         event.record(&mut line);
-        HEARD.with_borrow_mut(|captured| {
+        CAPTURED.with_borrow_mut(|captured| {
             if let Some(log) = &mut captured.log {
                 log.push(line.0);
             }

@@ -69,7 +69,7 @@ impl StoredIncarnations {
     }
 
     /// Mirrors `IncarnationStore::mark_superseded`.
-    pub fn give_up(&mut self) {
+    pub fn mark_superseded(&mut self) {
         self.tag = None;
         self.seq += 1;
     }
@@ -129,13 +129,13 @@ impl Home {
     pub fn new(
         dir: PathBuf,
         member: MemberId,
-        dealt: &InitialKey,
+        initial_key: &InitialKey,
         initial_record: &Record,
         own: Incarnation,
     ) -> Self {
         fs::create_dir(&dir).unwrap();
-        let keys = KeyShares::new(member, dealt);
-        let key = dealt.key.id;
+        let keys = KeyShares::new(member, initial_key);
+        let key = initial_key.key.id;
         if keys.is_served {
             WatermarkFile::create(&dir, chain(), &key, initial_record).unwrap();
         }
@@ -245,7 +245,7 @@ impl Home {
     }
 
     /// Mirrors `Watermarks::leave_out`, for a start that does not serve the chain.
-    pub fn hand_over(&self) {
+    pub fn leave_out(&self) {
         if let Some(stored) = self.watermark().filter(|stored| stored.record.state().is_active()) {
             self.apply(|_| Event::LeaveOut, stored.record.at()).unwrap();
         }

@@ -1,4 +1,4 @@
-//! A model of the thread that stores incarnations (`node::incarnation_keeper` and
+//! A model of the thread that stores incarnations (`node::runtime::incarnation_keeper` and
 //! `rollback::boot_record_writer`). It writes the disk, then the boot record, and then replies.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! A model of `keys/` and the member list, as `home::key_shares` changes them. The member list
+//! A model of `keys/` and the member list, as `node::shares::storage` changes them. The member list
 //! determines which shares are active, and is written last.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,12 +29,12 @@ pub struct KeyShares {
 
 impl KeyShares {
     /// The initial state. A member that is not a holder gets only the member list.
-    pub fn new(me: MemberId, dealt: &InitialKey) -> Self {
-        let cluster = dealt.cluster.clone();
+    pub fn new(me: MemberId, initial_key: &InitialKey) -> Self {
+        let cluster = initial_key.cluster.clone();
         let listed = cluster.keys().get(chain()).cloned();
-        let share = dealt.shares.get(&me).copied();
+        let share = initial_key.shares.get(&me).copied();
         let held = generation_of(&cluster).zip(listed.zip(share)).into_iter().collect();
-        let is_served = dealt.is_whole() || share.is_some();
+        let is_served = initial_key.is_whole() || share.is_some();
         Self { me, cluster, held, unsettled: None, is_served }
     }
 
@@ -124,7 +124,8 @@ impl KeyShares {
         !self.held.is_empty()
     }
 
-    /// What peers learn about the key while the chain is unserved. Mirrors `node::unserved_key`.
+    /// What peers learn about the key while the chain is unserved. Mirrors
+    /// `node::shares::unserved_key`.
     pub fn unserved(&self) -> Option<UnservedKey> {
         let listed = self.cluster.keys().get(chain())?;
         let all = self.held.values().map(|(key, _)| key).chain([listed]).map(holders);
@@ -165,7 +166,7 @@ impl KeyShares {
     }
 
     /// The input that passes the shares to the engine, or `None` if this member is not a holder.
-    /// Mirrors `share_maker::generations_input`.
+    /// Mirrors `node::shares::maker::generations_input`.
     pub fn engine_input(&self) -> Option<Input> {
         let present = self.active_generation().filter(|_| self.is_holder())?;
         let key = |(generation, (listed, share)): (&Generation, &(ClusterKey, [u8; 32]))| {

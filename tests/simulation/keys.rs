@@ -56,23 +56,23 @@ pub fn dialect() -> Dialect {
 
 /// The key of a schedule.
 pub fn initial_key(plan: &Plan) -> InitialKey {
-    let kind = (plan.shape, plan.others, plan.is_bls());
+    let kind = (plan.key_setup, plan.others, plan.is_bls());
     KEYS.lock().unwrap().entry(kind).or_insert_with(|| generate_key(kind)).clone()
 }
 
-fn generate_key((shape, others, is_bls): CacheKey) -> InitialKey {
+fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
     let listed = |id: u64| {
         let id = MemberId::new(id).unwrap();
         Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }
     };
     let members = |n: u16| (1..=u64::from(n)).map(listed).collect::<Vec<Member>>();
-    let mut cluster = Cluster::new(1, members(shape.n()), Vec::new()).unwrap();
+    let mut cluster = Cluster::new(1, members(key_setup.n()), Vec::new()).unwrap();
 
-    let KeySetup::Shares(t, n) = shape else {
+    let KeySetup::Shares(t, n) = key_setup else {
         let info = WholeKeyInfo {
             chain: chain().clone(),
             public_key: PublicKey::ed25519(WHOLE_KEY.verifying_key().to_bytes()),
-            approvals: Threshold::majority(shape.n()).unwrap(),
+            approvals: Threshold::majority(key_setup.n()).unwrap(),
             setup: SetupHash([1; 32]),
             members: cluster.members().keys().copied().collect(),
             message_limit: Some(4096),

@@ -38,7 +38,7 @@ pub struct Adversary {
 impl Adversary {
     pub fn new(plan: &Plan, rng: &mut Rng) -> Self {
         Self {
-            malicious: plan.cheat,
+            malicious: plan.malicious,
             per_mille: rng.between(20, 500),
             commitments: BTreeMap::new(),
             incarnations: BTreeMap::new(),
@@ -422,14 +422,12 @@ impl World {
             let hedge = HedgeSecret::random(&mut self.rng).unwrap();
             let (_, commitment) = commit(&hedge, &mut self.rng).unwrap();
             signers.insert(me, Signer { incarnation: own, commitment: commitment.raw() });
-            let key = &self.initial_key.key;
-            let id = key.id;
-            let setup = key.setup;
+
             let request = ShareRequest {
                 session: SessionId(self.rng.bytes()),
                 chain: chain().clone(),
-                key: id,
-                setup,
+                key: self.initial_key.key.id,
+                setup: self.initial_key.key.setup,
                 fields: self.forged_fields(height, step, block),
                 sets: vec![SigningSet { id: 0, part: Part::Vote, signers }],
                 extension: None,

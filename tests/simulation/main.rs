@@ -43,8 +43,8 @@ use std::env;
 
 use crate::run::ScheduleResult;
 
-/// The number of schedules if `COSIGNER_SIM_RUNS` is unset. The checks on every change run ten
-/// times as many, and `scripts/simulate` runs any number.
+/// The number of schedules if `COSIGNER_SIM_RUNS` is unset. `scripts/test` and `scripts/simulate`
+/// set it.
 const DEFAULT_RUNS: u64 = 1_000;
 
 fn env_number(name: &str) -> Option<u64> {
@@ -54,11 +54,10 @@ fn env_number(name: &str) -> Option<u64> {
 #[test]
 fn no_schedule_breaks_a_promise() {
     if let Some(seed) = env_number("COSIGNER_SIM_SEED") {
-        let ScheduleResult { trace: story, violation: broken, stats: figures, .. } =
-            run::run_traced(seed);
-        println!("{}\n{figures}", story.full_text());
-        if let Some(promise) = broken {
-            panic!("seed {seed} breaks: {promise}");
+        let ScheduleResult { trace, violation, stats, .. } = run::run_traced(seed);
+        println!("{}\n{stats}", trace.full_text());
+        if let Some(property) = violation {
+            panic!("seed {seed} breaks: {property}");
         }
         return;
     }

@@ -44,14 +44,14 @@ impl World {
     }
 
     fn network_latency(&mut self) -> Micros {
-        let jitter = self.rng.below(self.plan.trip);
+        let jitter = self.rng.below(self.plan.base_latency);
         if self.faults_ended {
-            return (self.plan.trip + jitter).min(5 * MS);
+            return (self.plan.base_latency + jitter).min(5 * MS);
         }
-        if self.rng.chance(self.plan.rates.dawdle) {
+        if self.rng.chance(self.plan.rates.slow_message) {
             self.rng.between(20, 400) * MS
         } else {
-            self.plan.trip + jitter
+            self.plan.base_latency + jitter
         }
     }
 
@@ -225,11 +225,11 @@ impl World {
         }
 
         let mut delay = self.network_latency();
-        let jumble = if self.faults_ended { 0 } else { self.plan.rates.jumble };
-        if jumble > 0 {
-            self.duplicate_and_replay(conn, side, &message, jumble);
+        let reorder = if self.faults_ended { 0 } else { self.plan.rates.reorder };
+        if reorder > 0 {
+            self.duplicate_and_replay(conn, side, &message, reorder);
         }
-        if jumble == 0 || !self.rng.chance(jumble) {
+        if reorder == 0 || !self.rng.chance(reorder) {
             // A stream is ordered.
             let end = &mut self.conns[conn].ends[side];
             end.last_arrival = end.last_arrival.max(self.now + delay) + 1;

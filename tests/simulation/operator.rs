@@ -91,13 +91,13 @@ impl World {
         self.operator.request = Some(request.clone());
         self.operator.busy = Some(pid);
 
-        let outside = self.tasks.outside.clone();
+        let handle = self.tasks.handle.clone();
         self.spawn(pid, async move {
             let result = match maker.approve_reshare(chain(), &request).await {
                 Ok(_) => maker.reshare(chain(), &request, &|_| {}).await,
                 Err(error) => Err(error),
             };
-            outside.with(move |world| world.finish_reshare(pid, &result)).await;
+            handle.with(move |world| world.finish_reshare(pid, &result)).await;
         });
     }
 
@@ -107,7 +107,7 @@ impl World {
             Ok(key) => {
                 let number = key.generation;
                 self.trace.log(self.now, pid, || format!("`reshare` is done: generation {number}"));
-                self.stats.shares_renewed += 1;
+                self.stats.reshares += 1;
                 let request = self.operator.request.take();
                 self.stats.holders_changed +=
                     u64::from(request.is_some_and(|request| request.changes_holders()));
@@ -133,8 +133,9 @@ impl World {
                 }
             }
             CustodyError::AmbiguousThreshold { n, .. } => {
-                let request = self.operator.request.as_mut();
-                let _ = request.map(|request| request.threshold = Some(n / 2 + 1));
+                if let Some(request) = &mut self.operator.request {
+                    request.threshold = Some(n / 2 + 1);
+                }
                 self.operator.untried.clear();
             }
             CustodyError::NoSafePath => {

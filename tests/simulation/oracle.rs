@@ -77,10 +77,10 @@ impl Oracle {
     pub fn new(plan: &Plan) -> Self {
         Self {
             lawless: plan
-                .cheat
-                .filter(|malicious| malicious.1 == ByzantineMode::Lawless)
+                .malicious
+                .filter(|(_, mode)| *mode == ByzantineMode::Lawless)
                 .map(|(member, _)| member),
-            threshold: plan.shape.t().into(),
+            threshold: plan.key_setup.t().into(),
             requested_sets: BTreeMap::new(),
             packages: BTreeMap::new(),
             released: BTreeSet::new(),
@@ -153,9 +153,9 @@ impl Oracle {
         fields: Option<&Fields>,
     ) {
         let known = self.requested_sets.entry((pid, hex::encode(session), set.id)).or_default();
-        let ordered = RequestedSet { set: set.clone(), fields: fields.cloned() };
-        if !known.contains(&ordered) {
-            known.push(ordered);
+        let requested = RequestedSet { set: set.clone(), fields: fields.cloned() };
+        if !known.contains(&requested) {
+            known.push(requested);
         }
     }
 
@@ -177,23 +177,23 @@ impl Oracle {
         let matches_content = |requested: &&RequestedSet| {
             requested.fields.as_ref().map(content_hash).as_deref() == content
         };
-        let Some(ordered) = known.iter().find(matches_content) else {
+        let Some(requested) = known.iter().find(matches_content) else {
             return Err("a share is given only for what was ordered".to_owned());
         };
 
-        self.spend_nonce((pid, member), ordered, (session, set))?;
-        let (Some(fields), Some(content)) = (&ordered.fields, content) else { return Ok(()) };
+        self.spend_nonce((pid, member), requested, (session, set))?;
+        let (Some(fields), Some(content)) = (&requested.fields, content) else { return Ok(()) };
         self.check_one_content_per_member(member, hrs, content)?;
 
         let commitments =
-            ordered.set.signers.iter().map(|(&id, signer)| (id, signer.commitment)).collect();
+            requested.set.signers.iter().map(|(&id, signer)| (id, signer.commitment)).collect();
         let package: Package = (commitments, sign_bytes(chain(), fields));
         let lawless = self.lawless;
         let contributors = self.packages.entry(package).or_default();
         contributors.insert(member);
 
         let missing = |id: &&MemberId| !contributors.contains(id) && lawless != Some(**id);
-        if ordered.set.signers.keys().find(missing).is_none() {
+        if requested.set.signers.keys().find(missing).is_none() {
             self.check_no_other_signer(hrs)?;
             Self::insert_unique(
                 &mut self.completed,
@@ -210,10 +210,10 @@ impl Oracle {
     fn spend_nonce(
         &mut self,
         (pid, member): (Pid, MemberId),
-        ordered: &RequestedSet,
+        requested: &RequestedSet,
         (session, set): (&str, u32),
     ) -> Result<(), String> {
-        let Some(own) = ordered.set.signers.get(&member) else {
+        let Some(own) = requested.set.signers.get(&member) else {
             return Err("a share is given only in a set that names its member".to_owned());
         };
 
@@ -242,7 +242,7 @@ impl Oracle {
             .cloned()
             .unwrap_or_default();
         match known.first() {
-            Some(ordered) => self.spend_nonce(signer, ordered, (session, set)),
+            Some(requested) => self.spend_nonce(signer, requested, (session, set)),
             None => Err("a share of an extension is given only for what was ordered".to_owned()),
         }
     }
@@ -337,11 +337,11 @@ impl Oracle {
         seen: &mut Contents,
         hrs: &str,
         content: &str,
-        promise: &str,
+        property: &str,
     ) -> Result<(), String> {
         let contents = seen.entry(hrs.to_owned()).or_default();
         contents.insert(content.to_owned());
-        if contents.len() > 1 { Err(promise.to_owned()) } else { Ok(()) }
+        if contents.len() > 1 { Err(property.to_owned()) } else { Ok(()) }
     }
 
     /// The number of distinct heights, rounds and steps that were signed.

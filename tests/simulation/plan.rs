@@ -44,7 +44,7 @@ impl KeySetup {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ByzantineMode {
     /// The member obeys its watermark, but its messages are corrupted. Used unless 2t > n + 1.
-    Spoils,
+    Corrupting,
     /// The member also counts as signing anything, and sends arbitrary requests and messages.
     Lawless,
 }
@@ -55,9 +55,9 @@ pub struct Rates {
     /// A message is lost, and its link breaks.
     pub lose: u64,
     /// A message is reordered, duplicated or replayed much later, which a real stream never does.
-    pub jumble: u64,
+    pub reorder: u64,
     /// A message takes 20 to 400 ms.
-    pub dawdle: u64,
+    pub slow_message: u64,
     /// A watermark write takes 5 to 400 ms, or seconds.
     pub slow_write: u64,
     /// A write fails, and leaves all, part or none of its data on disk.
@@ -79,21 +79,21 @@ pub struct Rates {
 }
 
 impl Rates {
-    fn draw(shape: KeySetup, rng: &mut Rng) -> Self {
-        let mut rate = |per_mille: u64, most: u64| {
-            if rng.chance(per_mille) { rng.between(1, most) } else { 0 }
+    fn draw(key_setup: KeySetup, rng: &mut Rng) -> Self {
+        let mut rate = |per_mille: u64, max: u64| {
+            if rng.chance(per_mille) { rng.between(1, max) } else { 0 }
         };
 
         Self {
             lose: rate(300, 20),
-            jumble: rate(200, 60),
-            dawdle: rate(300, 60),
+            reorder: rate(200, 60),
+            slow_message: rate(300, 60),
             slow_write: rate(300, 200),
             failed_write: rate(150, 30),
             full_store: rate(100, 200),
             die_at_effect: rate(300, 10),
             die_at_start: rate(200, 300),
-            bad_key: if shape.is_whole() { rate(300, 300) } else { 0 },
+            bad_key: if key_setup.is_whole() { rate(300, 300) } else { 0 },
             conflict: rate(750, 700),
             extension: rate(300, 500),
             raw: rate(100, 100),
@@ -106,19 +106,19 @@ impl Rates {
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub seed: u64,
-    pub shape: KeySetup,
+    pub key_setup: KeySetup,
     /// The number of additional members that start without a share.
     pub others: u16,
     pub rates: Rates,
     /// The kinds of cluster-wide fault that are injected at random intervals.
-    pub troubles: Vec<FaultKind>,
-    pub trouble_every: Micros,
-    pub cheat: Option<(MemberId, ByzantineMode)>,
+    pub faults: Vec<FaultKind>,
+    pub fault_interval: Micros,
+    pub malicious: Option<(MemberId, ByzantineMode)>,
     pub validators: usize,
     /// The mean delay between a response to a node and its next request.
     pub pace: Micros,
     /// The base one-way network latency.
-    pub trip: Micros,
+    pub base_latency: Micros,
     /// The time at which fault injection ends.
     pub active: Micros,
     /// The clock offset of each member, in milliseconds.
@@ -173,7 +173,7 @@ pub enum FaultKind {
 impl Plan {
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let shape = rng.pick(&[
+        let key_setup = rng.pick(&[
             KeySetup::Shares(2, 3),
             KeySetup::Shares(2, 3),
             KeySetup::Shares(2, 3),
@@ -190,58 +190,58 @@ impl Plan {
             KeySetup::Whole(1),
         ]);
         // 4-of-6 is rare because it costs three times as much to compute.
-        let shape = if rng.chance(15) { KeySetup::Shares(4, 6) } else { shape };
+        let key_setup = if rng.chance(15) { KeySetup::Shares(4, 6) } else { key_setup };
 
-        if shape.n() > 1 && seed % 20 == 11 {
-            return Self::with_old_signer(seed, shape, rng);
+        if key_setup.n() > 1 && seed % 20 == 11 {
+            return Self::with_old_signer(seed, key_setup, rng);
         }
-        if !shape.is_whole() && seed % 20 == 13 {
-            return Self::with_one_left_out(seed, shape, rng);
-        }
-
-        let cheat = Self::draw_malicious_member(shape, &mut rng);
-        if !shape.is_whole() && cheat.is_none() && rng.chance(500) {
-            return Self::with_other_holders(seed, shape, rng);
-        }
-        if shape.n() > 1 && cheat.is_none() && rng.chance(60) {
-            return Self::with_hand_over(seed, shape, rng);
+        if !key_setup.is_whole() && seed % 20 == 13 {
+            return Self::with_one_left_out(seed, key_setup, rng);
         }
 
-        let rates = Rates::draw(shape, &mut rng);
-        let troubles = FaultKind::draw(shape, cheat, &mut rng);
-        let turns = troubles.contains(&FaultKind::Turn);
-        let skews = (0..shape.n())
+        let malicious = Self::draw_malicious_member(key_setup, &mut rng);
+        if !key_setup.is_whole() && malicious.is_none() && rng.chance(500) {
+            return Self::with_other_holders(seed, key_setup, rng);
+        }
+        if key_setup.n() > 1 && malicious.is_none() && rng.chance(60) {
+            return Self::with_hand_over(seed, key_setup, rng);
+        }
+
+        let rates = Rates::draw(key_setup, &mut rng);
+        let faults = FaultKind::draw(key_setup, malicious, &mut rng);
+        let turns = faults.contains(&FaultKind::Turn);
+        let skews = (0..key_setup.n())
             .map(|_| if rng.chance(100) { rng.below(20_000_000) } else { 10_000_000 })
             .collect();
 
         Self {
             seed,
-            shape,
+            key_setup,
             others: 0,
             rates,
-            troubles: troubles.into_iter().collect(),
-            trouble_every: rng.between(20, 400) * MS,
-            cheat,
+            faults: faults.into_iter().collect(),
+            fault_interval: rng.between(20, 400) * MS,
+            malicious,
             validators: usize::try_from(rng.between(1, 3)).unwrap(),
             pace: rng.between(20, 150) * MS,
-            trip: rng.pick(&[50, 200, 1000, 5000, 20_000]),
+            base_latency: rng.pick(&[50, 200, 1000, 5000, 20_000]),
             active: rng.between(600, if turns { 3000 } else { 2000 }) * MS,
             skews,
         }
     }
 
     /// A cluster whose holders change. A reshare takes many steps, so the fault rates are lower.
-    fn with_other_holders(seed: u64, shape: KeySetup, mut rng: Rng) -> Self {
+    fn with_other_holders(seed: u64, key_setup: KeySetup, mut rng: Rng) -> Self {
         // Prefer the smallest cluster, in which one holder makes the most difference.
-        let shape = if rng.chance(500) { KeySetup::Shares(2, 3) } else { shape };
+        let key_setup = if rng.chance(500) { KeySetup::Shares(2, 3) } else { key_setup };
         let others = 1 + u16::from(rng.chance(300));
-        let mut rate = |per_mille: u64, most: u64| {
-            if rng.chance(per_mille) { rng.between(1, most) } else { 0 }
+        let mut rate = |per_mille: u64, max: u64| {
+            if rng.chance(per_mille) { rng.between(1, max) } else { 0 }
         };
 
         let rates = Rates {
             lose: rate(200, 2),
-            dawdle: rate(200, 10),
+            slow_message: rate(200, 10),
             slow_write: rate(200, 50),
             die_at_effect: rate(200, 2),
             die_at_start: rate(100, 100),
@@ -265,88 +265,93 @@ impl Plan {
             (FaultKind::LoseMachine, 200),
             (FaultKind::HandOver, 150),
         ];
-        let troubles = all.into_iter().filter(|(_, per_mille)| rng.chance(*per_mille));
-        let troubles = troubles.map(|(trouble, _)| trouble).chain([FaultKind::Holders]).collect();
+        let faults = all.into_iter().filter(|(_, per_mille)| rng.chance(*per_mille));
+        let faults = faults.map(|(fault, _)| fault).chain([FaultKind::Holders]).collect();
 
         Self {
             seed,
-            shape,
+            key_setup,
             others,
             rates,
-            troubles,
-            trouble_every: rng.between(150, 1000) * MS,
-            cheat: None,
+            faults,
+            fault_interval: rng.between(150, 1000) * MS,
+            malicious: None,
             validators: usize::try_from(rng.between(2, 3)).unwrap(),
             pace: rng.between(20, 150) * MS,
-            trip: rng.pick(&[50, 200, 1000]),
+            base_latency: rng.pick(&[50, 200, 1000]),
             active: rng.between(2000, 8000) * MS,
-            skews: vec![10_000_000; usize::from(shape.n() + others)],
+            skews: vec![10_000_000; usize::from(key_setup.n() + others)],
         }
     }
 
     /// A cluster that hands its key over to another signer.
-    fn with_hand_over(seed: u64, shape: KeySetup, rng: Rng) -> Self {
-        let mut plan = Self::with_same_holders(seed, shape, rng);
-        plan.troubles.push(FaultKind::HandOver);
+    fn with_hand_over(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
+        let mut plan = Self::with_same_holders(seed, key_setup, rng);
+        plan.faults.push(FaultKind::HandOver);
         plan
     }
 
     /// A cluster in which one member removes the chain from its settings, and machines lose power.
-    fn with_one_left_out(seed: u64, shape: KeySetup, rng: Rng) -> Self {
-        let troubles = vec![FaultKind::LeaveOut, FaultKind::PowerCut, FaultKind::PowerCutOfAll];
-        Self { troubles, ..Self::with_same_holders(seed, shape, rng) }
+    fn with_one_left_out(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
+        let faults = vec![FaultKind::LeaveOut, FaultKind::PowerCut, FaultKind::PowerCutOfAll];
+        Self { faults, ..Self::with_same_holders(seed, key_setup, rng) }
     }
 
     /// A cluster that takes a key over from an old signer. If the key is split, its holders also
     /// change in half of these schedules.
-    fn with_old_signer(seed: u64, shape: KeySetup, mut rng: Rng) -> Self {
-        let mut plan = if !shape.is_whole() && rng.chance(500) {
-            Self::with_other_holders(seed, shape, rng)
+    fn with_old_signer(seed: u64, key_setup: KeySetup, mut rng: Rng) -> Self {
+        let mut plan = if !key_setup.is_whole() && rng.chance(500) {
+            Self::with_other_holders(seed, key_setup, rng)
         } else {
-            Self::with_same_holders(seed, shape, rng)
+            Self::with_same_holders(seed, key_setup, rng)
         };
 
-        plan.troubles.retain(|fault| *fault != FaultKind::HandOver);
-        plan.troubles.push(FaultKind::OldSigner);
+        plan.faults.retain(|fault| *fault != FaultKind::HandOver);
+        plan.faults.push(FaultKind::OldSigner);
         plan
     }
 
     /// A cluster that runs long enough for several disks to be rolled back.
-    fn with_same_holders(seed: u64, shape: KeySetup, rng: Rng) -> Self {
-        let mut plan = Self::with_other_holders(seed, shape, rng);
-        plan.troubles.retain(|fault| ![FaultKind::Holders, FaultKind::LoseMachine].contains(fault));
-        let skews = vec![10_000_000; shape.n().into()];
-        Self { shape, others: 0, skews, active: plan.active + 3 * SECOND, ..plan }
+    fn with_same_holders(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
+        let mut plan = Self::with_other_holders(seed, key_setup, rng);
+        plan.faults.retain(|fault| ![FaultKind::Holders, FaultKind::LoseMachine].contains(fault));
+        let skews = vec![10_000_000; key_setup.n().into()];
+        Self { key_setup, others: 0, skews, active: plan.active + 3 * SECOND, ..plan }
     }
 
-    fn draw_malicious_member(shape: KeySetup, rng: &mut Rng) -> Option<(MemberId, ByzantineMode)> {
+    fn draw_malicious_member(
+        key_setup: KeySetup,
+        rng: &mut Rng,
+    ) -> Option<(MemberId, ByzantineMode)> {
         // A whole key has no defence against a malicious member, which either has the key or can
         // claim that its use was approved.
-        let KeySetup::Shares(t, n) = shape else { return None };
+        let KeySetup::Shares(t, n) = key_setup else { return None };
         if !rng.chance(300) {
             return None;
         }
 
         let member = MemberId::new(rng.between(1, n.into())).unwrap();
-        let cheat = if 2 * t > n + 1 { ByzantineMode::Lawless } else { ByzantineMode::Spoils };
-        Some((member, cheat))
+        let mode = if 2 * t > n + 1 { ByzantineMode::Lawless } else { ByzantineMode::Corrupting };
+        Some((member, mode))
     }
 
     /// Whether the key is BLS12-381. Rare, because a pairing costs as much as twenty FROST
     /// signatures.
     pub fn is_bls(&self) -> bool {
-        !self.shape.is_whole() && self.seed % 25 == 7
+        !self.key_setup.is_whole() && self.seed % 25 == 7
     }
 
     pub fn members(&self) -> BTreeSet<MemberId> {
-        (1..=u64::from(self.shape.n() + self.others)).map(|id| MemberId::new(id).unwrap()).collect()
+        (1..=u64::from(self.key_setup.n() + self.others))
+            .map(|id| MemberId::new(id).unwrap())
+            .collect()
     }
 }
 
 impl FaultKind {
     fn draw(
-        shape: KeySetup,
-        cheat: Option<(MemberId, ByzantineMode)>,
+        key_setup: KeySetup,
+        malicious: Option<(MemberId, ByzantineMode)>,
         rng: &mut Rng,
     ) -> BTreeSet<Self> {
         let all = [
@@ -355,35 +360,35 @@ impl FaultKind {
             (FaultKind::PowerCutOfAll, 80),
             (FaultKind::Partition, 250),
             (FaultKind::OneWay, 200),
-            (FaultKind::Turn, if shape.n() > 1 { 300 } else { 0 }),
+            (FaultKind::Turn, if key_setup.n() > 1 { 300 } else { 0 }),
             (FaultKind::Leader, 500),
             (FaultKind::TwoLeaders, 300),
             (FaultKind::RollBack, 450),
             (FaultKind::Clone, 250),
             (FaultKind::Damage, 150),
             (FaultKind::Cut, 200),
-            (FaultKind::Reshare, if shape.is_whole() { 0 } else { 400 }),
+            (FaultKind::Reshare, if key_setup.is_whole() { 0 } else { 400 }),
         ];
-        let mut troubles: BTreeSet<FaultKind> = all
+        let mut faults: BTreeSet<FaultKind> = all
             .into_iter()
             .filter(|&(_, per_mille)| rng.chance(per_mille))
-            .map(|(trouble, _)| trouble)
+            .map(|(fault, _)| fault)
             .collect();
 
         // Stay within the fault model: a disk fault cannot be combined with a malicious member, and
         // a standalone signer has no peers to recover from.
         let disk_faults = [FaultKind::RollBack, FaultKind::Clone, FaultKind::Damage];
-        if cheat.is_some() || shape.n() == 1 {
-            troubles.retain(|trouble| !disk_faults.contains(trouble));
+        if malicious.is_some() || key_setup.n() == 1 {
+            faults.retain(|fault| !disk_faults.contains(fault));
         }
 
-        if troubles.contains(&FaultKind::RollBack) || troubles.contains(&FaultKind::Clone) {
-            troubles.insert(FaultKind::Copy);
+        if faults.contains(&FaultKind::RollBack) || faults.contains(&FaultKind::Clone) {
+            faults.insert(FaultKind::Copy);
         }
-        if matches!(cheat, Some((_, ByzantineMode::Lawless))) {
-            troubles.insert(FaultKind::Lies);
+        if matches!(malicious, Some((_, ByzantineMode::Lawless))) {
+            faults.insert(FaultKind::Lies);
         }
 
-        troubles
+        faults
     }
 }

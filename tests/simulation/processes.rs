@@ -35,7 +35,7 @@ impl World {
         let mut rng = self.rng.fork();
         let pid = self.next_pid();
         let startup = Startup {
-            dealt: &self.initial_key,
+            initial_key: &self.initial_key,
             home: &mut self.homes[home],
             boot_records: &self.machines[machine].boot_records,
             rng: &mut rng,
@@ -65,9 +65,9 @@ impl World {
         self.check_disk(home);
     }
 
-    fn register_process(&mut self, pid: Pid, seat: usize, begun: StartedProcess) {
+    fn register_process(&mut self, pid: Pid, seat: usize, started: StartedProcess) {
         let StartedProcess { engine, writer, keeper, replica, is_state_current, serves, shares } =
-            begun;
+            started;
         let member = self.seats[seat].member;
         self.trace.log(self.now, pid, || {
             let how = if is_state_current { "proven by its witness" } else { "with a fence" };
@@ -80,19 +80,19 @@ impl World {
         let unseen = std::mem::take(&mut self.homes[self.seats[seat].home].unseen_writes);
         match self.oracle.expected_current(seat) {
             Some(true) if !is_state_current && unseen < MANY_UNSEEN_WRITES => {
-                let promise = format!("member {member} is restarted in one boot and asks nobody");
-                self.report_violation(promise, None);
+                let property = format!("member {member} is restarted in one boot and asks nobody");
+                self.report_violation(property, None);
             }
             Some(false) if is_state_current => {
-                let promise = format!("the disk of member {member} went back, and it asks (I8)");
-                self.report_violation(promise, None);
+                let property = format!("the disk of member {member} went back, and it asks (I8)");
+                self.report_violation(property, None);
             }
             _ => {}
         }
         self.expect_state_current(seat, None);
 
         self.stats.starts += 1;
-        self.stats.witnessed += u64::from(is_state_current);
+        self.stats.proven_starts += u64::from(is_state_current);
 
         let process = Process {
             pid,
@@ -103,7 +103,7 @@ impl World {
             keeper,
             replica,
             serves,
-            maker: share_maker(member, pid, serves, &self.tasks.outside),
+            maker: share_maker(member, pid, serves, &self.tasks.handle),
             approved: ApprovedStates::default(),
             timer_at: 0,
             key_uses: VecDeque::new(),
@@ -131,7 +131,7 @@ impl World {
         self.set_timer(pid);
         self.dial_all(pid);
         if serves {
-            self.spawn(pid, begin_keeper(pid, member, self.tasks.outside.clone()));
+            self.spawn(pid, begin_keeper(pid, member, self.tasks.handle.clone()));
         }
 
         let leader = self.validators.leader;
@@ -159,15 +159,19 @@ impl World {
 
         if process.writer.busy {
             let torn = WriteOutcome::Torn(u8::try_from(self.rng.below(256)).unwrap());
-            let fate = if is_power_cut {
-                self.rng.pick(&[WriteOutcome::Lost, WriteOutcome::Untold, torn])
+            let outcome = if is_power_cut {
+                self.rng.pick(&[WriteOutcome::Lost, WriteOutcome::Unacknowledged, torn])
             } else {
-                self.rng.pick(&[WriteOutcome::Lost, WriteOutcome::Untold, WriteOutcome::Whole])
+                self.rng.pick(&[
+                    WriteOutcome::Lost,
+                    WriteOutcome::Unacknowledged,
+                    WriteOutcome::Whole,
+                ])
             };
-            self.stats.torn += u64::from(fate == torn && is_power_cut);
-            self.trace.log(self.now, pid, || format!("leaves a write that is {fate:?}"));
+            self.stats.torn += u64::from(outcome == torn && is_power_cut);
+            self.trace.log(self.now, pid, || format!("leaves a write that is {outcome:?}"));
             // The process is dead, so it never sees the result.
-            let _ = process.writer.write(&self.homes[home], fate);
+            let _ = process.writer.write(&self.homes[home], outcome);
         }
 
         if is_persisting {
@@ -184,7 +188,7 @@ impl World {
             && !is_persisting
             && !is_power_cut
             && seats_on_machine == 1
-            && self.plan.shape.n() > 1;
+            && self.plan.key_setup.n() > 1;
         self.expect_state_current(seat, expected.then_some(true));
         self.clean_up_after_exit(pid, seat, is_power_cut);
         if is_power_cut {
@@ -206,8 +210,8 @@ impl World {
         if self.faults_ended {
             self.validators.requeue_fresh_votes(pid);
             let again = std::mem::take(&mut self.validators.unanswered);
-            for (seat, since, begun) in again {
-                self.after(50 * MS, Event::FreshVote { seat, since, begun });
+            for (seat, since, first_asked_at) in again {
+                self.after(50 * MS, Event::FreshVote { seat, since, first_asked_at });
             }
         }
 
@@ -252,7 +256,7 @@ impl World {
             let writer = &mut process.writer;
             keeper.execute_next(&mut self.homes[home], writer, &mut self.rng, None);
         }
-        self.homes[home].incarnations.give_up();
+        self.homes[home].incarnations.mark_superseded();
         while !process.writer.failed && process.writer.advance_to_write().unwrap_or(false) {
             let _ = process.writer.write(&self.homes[home], WriteOutcome::Whole);
         }

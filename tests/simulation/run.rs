@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
-use super::figures::Figures;
+use super::figures::Stats;
 use super::gave;
 use super::plan::Plan;
 use super::story::Trace;
@@ -22,7 +22,7 @@ pub struct ScheduleResult {
     pub trace: Trace,
     pub violation: Option<String>,
     pub hrs: Option<String>,
-    pub stats: Figures,
+    pub stats: Stats,
 }
 
 /// Creates a directory in tmpfs, which boot records require and which makes writes cheap.
@@ -35,40 +35,40 @@ pub fn run_traced(seed: u64) -> ScheduleResult {
     run_schedule(seed, tmpfs_dir().path(), Trace::enabled())
 }
 
-fn run_schedule(seed: u64, parent_dir: &Path, story: Trace) -> ScheduleResult {
-    gave::start_capture(story.is_enabled());
+fn run_schedule(seed: u64, parent_dir: &Path, trace: Trace) -> ScheduleResult {
+    gave::start_capture(trace.is_enabled());
     let root: PathBuf = parent_dir.join(seed.to_string());
     std::fs::create_dir(&root).unwrap();
 
-    let mut figures = Figures::default();
+    let mut stats = Stats::default();
     let result = catch_unwind(AssertUnwindSafe(|| {
         let plan = Plan::new(seed);
-        story.log(0, 0, || format!("{plan:?}"));
-        figures.with_cheat = u64::from(plan.cheat.is_some());
-        let mut world = World::new(plan, root.clone(), story.clone());
+        trace.log(0, 0, || format!("{plan:?}"));
+        stats.with_malicious = u64::from(plan.malicious.is_some());
+        let mut world = World::new(plan, root.clone(), trace.clone());
         let result = world.run();
         world.stats.slowest_seed = seed;
-        figures.add(&world.stats);
-        figures.places = world.oracle.signed_positions() as u64;
+        stats.add(&world.stats);
+        stats.places = world.oracle.signed_positions() as u64;
         result
     }));
 
     std::fs::remove_dir_all(&root).unwrap();
-    figures.schedules = 1;
+    stats.schedules = 1;
 
-    let broken = match result {
+    let violation = match result {
         Ok(Ok(())) => None,
-        Ok(Err(broken)) => Some(broken),
+        Ok(Err(violation)) => Some(violation),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-            let promise = format!("nothing panics: {}", text.unwrap_or_default());
-            Some(Violation { promise, hrs: None })
+            let property = format!("nothing panics: {}", text.unwrap_or_default());
+            Some(Violation { property, hrs: None })
         }
     };
 
-    let (broken, hrs) = broken.map(|violation| (violation.promise, violation.hrs)).unzip();
-    ScheduleResult { trace: story, violation: broken, hrs: hrs.flatten(), stats: figures }
+    let (violation, hrs) = violation.map(|violation| (violation.property, violation.hrs)).unzip();
+    ScheduleResult { trace, violation, hrs: hrs.flatten(), stats }
 }
 
 /// Runs `runs` schedules, starting at the seed `first`, and returns the table of counters. Panics
@@ -76,7 +76,7 @@ fn run_schedule(seed: u64, parent_dir: &Path, story: Trace) -> ScheduleResult {
 pub fn run_schedules(first: u64, runs: u64) -> String {
     let next = Arc::new(AtomicU64::new(0));
     let failed = Arc::new(Mutex::new(None::<u64>));
-    let totals = Arc::new(Mutex::new(Figures::default()));
+    let totals = Arc::new(Mutex::new(Stats::default()));
     let started = Instant::now();
     let cores = thread::available_parallelism().map_or(1, usize::from);
 
@@ -86,7 +86,7 @@ pub fn run_schedules(first: u64, runs: u64) -> String {
         let totals = Arc::clone(&totals);
         thread::spawn(move || {
             let parent_dir = tmpfs_dir();
-            let mut figures = Figures::default();
+            let mut stats = Stats::default();
             loop {
                 let index = next.fetch_add(1, Ordering::Relaxed);
                 if index > 0 && index.is_multiple_of(PROGRESS_INTERVAL) {
@@ -97,12 +97,12 @@ pub fn run_schedules(first: u64, runs: u64) -> String {
                     break;
                 }
                 let result = run_schedule(first + index, parent_dir.path(), Trace::default());
-                figures.add(&result.stats);
+                stats.add(&result.stats);
                 if result.violation.is_some() {
                     failed.lock().unwrap().get_or_insert(first + index);
                 }
             }
-            totals.lock().unwrap().add(&figures);
+            totals.lock().unwrap().add(&stats);
         })
     };
 
@@ -116,9 +116,9 @@ pub fn run_schedules(first: u64, runs: u64) -> String {
     }
 
     let elapsed = started.elapsed();
-    let figures = totals.lock().unwrap().clone();
-    let rate = figures.schedules as f64 / elapsed.as_secs_f64();
-    let mut text = format!("{figures}\n");
+    let stats = totals.lock().unwrap().clone();
+    let rate = stats.schedules as f64 / elapsed.as_secs_f64();
+    let mut text = format!("{stats}\n");
     let _ = writeln!(text, "{:<44}{:>14.0}", "seconds", elapsed.as_secs_f64());
     let _ = write!(text, "{:<44}{rate:>14.1}", "schedules a second");
     text
@@ -128,11 +128,11 @@ pub fn run_schedules(first: u64, runs: u64) -> String {
 fn failure_report(seed: u64) -> String {
     let result = run_traced(seed);
     let hrs = result.hrs.as_deref();
-    let promise =
+    let property =
         result.violation.unwrap_or_else(|| "the same seed does the same (it did not)".to_owned());
     let place = hrs.map(|hrs| format!(" at {hrs}")).unwrap_or_default();
     format!(
-        "\n{}\n\nseed {seed} breaks{place}: {promise}\n\
+        "\n{}\n\nseed {seed} breaks{place}: {property}\n\
          COSIGNER_SIM_SEED={seed} cargo test --test simulation no_schedule -- --nocapture tells all of it\n",
         result.trace.excerpt(hrs)
     )

@@ -1,5 +1,5 @@
 //! Resharing while the cluster is signing. This runs the real `custody` code, with calls over the
-//! simulated links and a vault that follows the steps of `node::share_maker`.
+//! simulated links and a vault that follows the steps of `node::shares::maker`.
 
 use std::sync::Arc;
 
@@ -17,33 +17,33 @@ use super::world::{Pid, World};
 
 pub type ShareMaker = Member<OtherMembers, HomeVault>;
 
-/// Mirrors `share_calls::PeerCaller`.
+/// Mirrors `peer_calls::PeerCaller`.
 pub struct OtherMembers {
     pid: Pid,
-    outside: WorldHandle,
+    handle: WorldHandle,
 }
 
-/// Mirrors `share_maker::HomeVault`.
+/// Mirrors `node::shares::maker::HomeVault`.
 pub struct HomeVault {
     pid: Pid,
     /// Whether this process signs for the chain.
     serves: bool,
-    outside: WorldHandle,
+    handle: WorldHandle,
 }
 
 /// How many times a vault checks whether the watermark has been written.
 const MAX_WRITE_POLLS: usize = 100;
 
-pub fn share_maker(me: MemberId, pid: Pid, serves: bool, outside: &WorldHandle) -> Arc<ShareMaker> {
-    let peers = OtherMembers { pid, outside: outside.clone() };
-    Arc::new(Member::new(me, peers, HomeVault { pid, serves, outside: outside.clone() }))
+pub fn share_maker(me: MemberId, pid: Pid, serves: bool, handle: &WorldHandle) -> Arc<ShareMaker> {
+    let peers = OtherMembers { pid, handle: handle.clone() };
+    Arc::new(Member::new(me, peers, HomeVault { pid, serves, handle: handle.clone() }))
 }
 
 impl Peers for OtherMembers {
     async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, String> {
         let pid = self.pid;
         let call = call.clone();
-        self.outside.ask(move |world, promise| world.call(pid, to, call, promise)).await
+        self.handle.ask(move |world, promise| world.call(pid, to, call, promise)).await
     }
 }
 
@@ -87,7 +87,7 @@ impl World {
         });
     }
 
-    /// Mirrors `share_calls::answer`.
+    /// Mirrors the handling of a reshare call in `node::server::peer_dispatch`.
     fn answer_call(
         &mut self,
         pid: Pid,
@@ -98,7 +98,7 @@ impl World {
         let Some(process) = self.processes.get(&pid) else { return };
         let is_superseded = self.is_superseded(pid, (from, caller));
         let maker = Arc::clone(&process.maker);
-        let outside = self.tasks.outside.clone();
+        let handle = self.tasks.handle.clone();
 
         self.spawn(pid, async move {
             let reply = if is_superseded {
@@ -109,7 +109,7 @@ impl World {
             let send = move |world: &mut World| {
                 world.send_out_of_band(conn, side, move |world| world.resolve(&promise, Ok(reply)));
             };
-            outside.with(send).await;
+            handle.with(send).await;
         });
     }
 }
@@ -173,7 +173,7 @@ impl Vault for HomeVault {
         let reported: Vec<Stored> =
             records.iter().filter_map(|stored| Stored::from_bytes(&stored.0)).collect();
         let own = self.with_home(|home| Ok(home.watermark())).await?;
-        let now = self.outside.with(|world| world.wall(0)).await;
+        let now = self.handle.with(|world| world.wall(0)).await;
 
         let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
         records.sort_by_key(|record| std::cmp::Reverse(record.hrs()));
@@ -208,12 +208,12 @@ fn is_too_far_ahead(reported: &Record, known: Option<&Record>, now: UnixMillis) 
 impl HomeVault {
     async fn status(&self) -> Snapshot {
         let pid = self.pid;
-        self.outside.with(move |world| world.processes[&pid].engine.snapshot()).await
+        self.handle.with(move |world| world.processes[&pid].engine.snapshot()).await
     }
 
     async fn send_to_engine(&self, input: Input) {
         let pid = self.pid;
-        self.outside.with(move |world| world.input(pid, input)).await;
+        self.handle.with(move |world| world.input(pid, input)).await;
     }
 
     /// Runs an action on the home, then checks the disk.
@@ -222,7 +222,7 @@ impl HomeVault {
         action: impl FnOnce(&mut Home) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
         let pid = self.pid;
-        self.outside
+        self.handle
             .with(move |world| {
                 let home = world.seats[world.processes[&pid].seat].home;
                 let result = action(&mut world.homes[home]);
@@ -243,7 +243,7 @@ impl HomeVault {
             let process = world.processes.get_mut(&pid).unwrap();
             process.keeper.count_change(&mut world.homes[home]);
         };
-        self.outside.with(count).await;
+        self.handle.with(count).await;
 
         let serves = self.serves;
         let changed = move |home: &mut Home| {
@@ -263,7 +263,7 @@ impl HomeVault {
 
         let log_keys =
             move |world: &mut World| world.trace.log(world.now, pid, || format!("has {keys}"));
-        self.outside.with(log_keys).await;
+        self.handle.with(log_keys).await;
         if let Some(input) = input {
             self.send_to_engine(input).await;
         }
@@ -286,7 +286,7 @@ impl HomeVault {
             if let Some(found) = self.with_home(read).await? {
                 return Ok(found);
             }
-            self.outside.sleep(5 * MS).await;
+            self.handle.sleep(5 * MS).await;
         }
         Err("has not written its watermark in time".to_owned())
     }

@@ -29,7 +29,7 @@ use super::writer::{FileState, Writer};
 
 /// The inputs of a process start.
 pub struct Startup<'a> {
-    pub dealt: &'a InitialKey,
+    pub initial_key: &'a InitialKey,
     pub home: &'a mut Home,
     /// The directory that stands in for the machine's tmpfs.
     pub boot_records: &'a Path,
@@ -84,11 +84,11 @@ impl Startup<'_> {
             self.maybe_die()?;
         }
 
-        let (writer, record, receipt) = self.open_writer(opened, key.is_some()).map_err(refused)?;
+        let (mut writer, record, receipt) =
+            self.open_writer(opened, key.is_some()).map_err(refused)?;
         self.maybe_die()?;
 
         let mut keeper = Keeper::new(boot_record, self.home.member);
-        let mut writer = writer;
         if is_state_current {
             if self.is_standalone() {
                 keeper.start_boot_record(self.home, &Tag::NONE, 0, &mut writer);
@@ -142,8 +142,8 @@ impl Startup<'_> {
     /// Returns the key if `cosigner.toml` lists the chain, and the input that passes any other
     /// generations of its shares to the engine.
     fn chain_key(&self) -> Result<(Option<Arc<ChainKey>>, Option<Input>), StartError> {
-        if self.dealt.is_whole() {
-            return Ok((Some(Arc::clone(&self.dealt.key)), None));
+        if self.initial_key.is_whole() {
+            return Ok((Some(Arc::clone(&self.initial_key.key)), None));
         }
         if !self.home.keys.is_served {
             return Ok((None, None));
@@ -156,7 +156,7 @@ impl Startup<'_> {
             return Err(StartError::NotAHolder);
         };
         let has_others = !others.is_empty() || unsettled.is_some();
-        Ok((Some(Arc::clone(key)), Some(shares).filter(|_| has_others)))
+        Ok((Some(Arc::clone(key)), has_others.then_some(shares)))
     }
 
     /// Mirrors `load::open_watermark`.
@@ -164,7 +164,7 @@ impl Startup<'_> {
         if !serves {
             return Ok(None);
         }
-        match WatermarkFile::open_for_recovery(&self.home.dir, chain(), &self.dealt.key.id) {
+        match WatermarkFile::open_for_recovery(&self.home.dir, chain(), &self.initial_key.key.id) {
             Err(error) if self.home.incarnations.lost && matches!(error.fault, Fault::Missing) => {
                 Ok(None)
             }
@@ -183,7 +183,7 @@ impl Startup<'_> {
 
     fn unconfigured(&self, serves: bool) -> Vec<UnconfiguredChain> {
         if !serves && self.home.keys.has_share() {
-            self.home.hand_over();
+            self.home.leave_out();
         }
 
         let found = self.home.watermark().filter(|_| !serves);
@@ -208,7 +208,7 @@ impl Startup<'_> {
         if self.is_standalone() {
             let seen = BootRecord::writes_in(self.boot_records).next().unwrap_or_default();
             let verdict = StateCurrent::alone(
-                [(chain(), &self.dealt.key.id)],
+                [(chain(), &self.initial_key.key.id)],
                 &seen,
                 &self.home.sequences(0),
             );
@@ -227,7 +227,7 @@ impl Startup<'_> {
             is_vouched_for: incarnations.trusted,
             ..DiskAtStart::default()
         };
-        Ok(disk.start(&self.holders(self.home.keys.is_served || self.dealt.is_whole())))
+        Ok(disk.start(&self.holders(self.home.keys.is_served || self.initial_key.is_whole())))
     }
 
     /// Mirrors `Watermarks::open`: an intact file is rewritten, and a damaged one waits for state
@@ -237,7 +237,7 @@ impl Startup<'_> {
         opened: Option<Opened>,
         serves: bool,
     ) -> Result<(Writer, Option<Record>, Option<Watermarked>), watermark::FileError> {
-        let fates = FaultInjector::default();
+        let injector = FaultInjector::default();
         let wrong_order = Rc::new(Cell::new(false));
 
         let (held, record, receipt) = match opened {
@@ -252,9 +252,9 @@ impl Startup<'_> {
                 let boot_record = boot_record_path(self.boot_records, &owner(self.home.member));
                 let real = FileDisk::open(&path)?;
                 let disk =
-                    SimulatedDisk::new(real, fates.clone(), boot_record, wrong_order.clone());
+                    SimulatedDisk::new(real, injector.clone(), boot_record, wrong_order.clone());
                 let (file, record, receipt) =
-                    WatermarkFile::open_on(disk, &path, chain(), &self.dealt.key.id)?;
+                    WatermarkFile::open_on(disk, &path, chain(), &self.initial_key.key.id)?;
                 (FileState::Intact(Box::new(file)), Some(record), Some(receipt))
             }
         };
@@ -262,7 +262,7 @@ impl Startup<'_> {
         // The write at startup is not noted in the boot record, so the order check does not apply.
         wrong_order.set(false);
         let boot_record = boot_record_path(self.boot_records, &owner(self.home.member));
-        let writer = Writer::new(held, fates, wrong_order, boot_record, self.dealt.key.id);
+        let writer = Writer::new(held, injector, wrong_order, boot_record, self.initial_key.key.id);
         Ok((writer, record, receipt))
     }
 }

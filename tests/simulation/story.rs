@@ -45,7 +45,8 @@ impl Trace {
         self.0.as_ref().map(|lines| lines.borrow().join("\n")).unwrap_or_default()
     }
 
-    /// The last events, preceded by all earlier starts, faults and events that mention `hrs`.
+    /// The last events, preceded by the plan and all earlier starts, faults and events that mention
+    /// `hrs`.
     pub fn excerpt(&self, hrs: Option<&str>) -> String {
         let Some(lines) = &self.0 else { return String::new() };
         let lines = lines.borrow();
@@ -54,6 +55,7 @@ impl Trace {
         let is_relevant = |line: &str| {
             let mentions_hrs = hrs.is_some_and(|hrs| line.contains(hrs));
             mentions_hrs
+                || line.contains("Plan {")
                 || line.contains("begins")
                 || line.contains("trouble")
                 || line.contains("goes back")
@@ -118,7 +120,7 @@ pub fn summarize(message: &Message) -> String {
             RecoveryBody::Given { incarnation, watermarks, .. } => {
                 let marks = watermarks
                     .iter()
-                    .map(|entry| entry.mark.as_ref().map(|entry| entry.hrs().to_string()));
+                    .map(|known| known.mark.as_ref().map(|mark| mark.hrs().to_string()));
                 format!("fence answered as {incarnation}: {:?}", marks.collect::<Vec<_>>())
             }
         },

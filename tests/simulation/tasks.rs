@@ -19,7 +19,7 @@ type Action = Box<dyn FnOnce(&mut World, TaskId) + Send>;
 pub struct Tasks {
     running: BTreeMap<TaskId, (Pid, Task)>,
     last_id: TaskId,
-    pub outside: WorldHandle,
+    pub handle: WorldHandle,
 }
 
 /// The handle through which a task accesses the world.
@@ -90,7 +90,7 @@ impl World {
             self.tasks.running.insert(id, (pid, task));
         }
 
-        let actions = std::mem::take(&mut *self.tasks.outside.0.lock().unwrap());
+        let actions = std::mem::take(&mut *self.tasks.handle.0.lock().unwrap());
         for action in actions {
             let delay = self.rng.between(10, if self.faults_ended { 100 } else { 2000 });
             let action = move |world: &mut Self| {

@@ -18,7 +18,7 @@ impl World {
             return;
         }
 
-        let fault = self.rng.pick(&self.plan.troubles);
+        let fault = self.rng.pick(&self.plan.faults);
         self.trace.log(self.now, 0, || format!("trouble: {fault:?}"));
         match fault {
             FaultKind::Kill => {
@@ -63,7 +63,7 @@ impl World {
             FaultKind::LeaveOut => self.remove_chain_from_last_member(),
         }
 
-        let next = self.rng.below(2 * self.plan.trouble_every);
+        let next = self.rng.below(2 * self.plan.fault_interval);
         self.after(next, Event::InjectFault);
     }
 
@@ -97,7 +97,7 @@ impl World {
 
         let mut machines: Vec<usize> = (0..self.machines.len()).collect();
         let mut quorum = Vec::new();
-        while quorum.len() < usize::from(self.plan.shape.t()) {
+        while quorum.len() < usize::from(self.plan.key_setup.t()) {
             let index = usize::try_from(self.rng.below(machines.len() as u64)).unwrap();
             quorum.push(machines.swap_remove(index));
         }
@@ -233,7 +233,7 @@ impl World {
         }
 
         let Some(member) = self.pick_fault_target() else { return };
-        let copies = self.copies.iter().filter(|(of, _)| *of == member);
+        let copies = self.copies.iter().filter(|(owner, _)| *owner == member);
         let copies: Vec<_> = copies.map(|(_, copy)| copy.clone()).collect();
         if copies.is_empty() || (self.has_stale_share() && self.rng.chance(900)) {
             return;
@@ -294,7 +294,7 @@ impl World {
         let own = self.own_seat(member);
         let dir = self.root.join(format!("clone-{clones}"));
         let mut home = self.homes[self.seats[own].home].cloned(dir);
-        let older = self.copies.iter().filter(|(of, _)| *of == member);
+        let older = self.copies.iter().filter(|(owner, _)| *owner == member);
         let older: Vec<_> = older.map(|(_, copy)| copy.clone()).collect();
         if !older.is_empty() && self.rng.chance(500) {
             home.restore(&self.rng.pick(&older));

@@ -25,7 +25,7 @@ pub enum Purpose {
     FreshVote {
         seat: usize,
         since: Micros,
-        begun: Micros,
+        first_asked_at: Micros,
     },
     /// Nothing waits for the response.
     Noise,
@@ -67,8 +67,8 @@ impl Validators {
     /// Moves a dead process's pending liveness checks to `unanswered`, to be retried.
     pub fn requeue_fresh_votes(&mut self, pid: Pid) {
         self.requests.retain(|_, request| match request.purpose {
-            Purpose::FreshVote { seat, since, begun } if request.pid == pid => {
-                self.unanswered.push((seat, since, begun));
+            Purpose::FreshVote { seat, since, first_asked_at } if request.pid == pid => {
+                self.unanswered.push((seat, since, first_asked_at));
                 false
             }
             _ => true,
@@ -77,7 +77,7 @@ impl Validators {
 
     pub fn new(plan: &Plan, rng: &mut Rng) -> Self {
         let validator = |_| Validator {
-            seat: usize::try_from(rng.below(plan.shape.n().into())).unwrap(),
+            seat: usize::try_from(rng.below(plan.key_setup.n().into())).unwrap(),
             height: 5,
             round: 0,
             step: 1,
@@ -85,7 +85,7 @@ impl Validators {
             last: None,
         };
         let all = (0..plan.validators).map(validator).collect();
-        let leader = MemberId::new(1 + plan.seed % u64::from(plan.shape.n())).ok();
+        let leader = MemberId::new(1 + plan.seed % u64::from(plan.key_setup.n())).ok();
         Self {
             all,
             requests: BTreeMap::new(),
@@ -233,11 +233,11 @@ impl World {
 
     /// Whether every member has a watermark and cannot lose it. Without one, it accepts any height.
     fn all_have_watermarks(&self) -> bool {
-        let troubles = [FaultKind::RollBack, FaultKind::Clone, FaultKind::Damage];
+        let faults = [FaultKind::RollBack, FaultKind::Clone, FaultKind::Damage];
         let has_record = |process: &Process| process.writer.durable().is_some();
         self.processes.len() == self.seats.len()
             && self.processes.values().all(has_record)
-            && !troubles.iter().any(|&trouble| self.has_fault(trouble))
+            && !faults.iter().any(|&fault| self.has_fault(fault))
     }
 
     pub fn ask(
@@ -313,7 +313,7 @@ impl World {
             Purpose::Validator { validator, turn } => {
                 self.advance_validator(validator, turn, &request.fields, &reply.verdict);
             }
-            Purpose::FreshVote { seat, since, begun } => match &reply.verdict {
+            Purpose::FreshVote { seat, since, first_asked_at } => match &reply.verdict {
                 Verdict::Signed(_) | Verdict::Repeated(_) => {
                     self.stats.slowest_fresh = self
                         .stats
@@ -324,7 +324,7 @@ impl World {
                 // A denial means that a request from before the end of the faults arrived first, so
                 // this vote was not fresh.
                 Verdict::Denied(_) | Verdict::NotNow(_) | Verdict::GivenUp(_) => {
-                    self.after(100 * MS, Event::FreshVote { seat, since, begun });
+                    self.after(100 * MS, Event::FreshVote { seat, since, first_asked_at });
                 }
             },
         }
@@ -348,9 +348,9 @@ impl World {
             Verdict::NotNow(_) => wait = 100 * MS,
             Verdict::GivenUp(_) => wait += 100 * MS,
             Verdict::Denied(_) | Verdict::Signed(_) | Verdict::Repeated(_) => {
-                let position = (fields.hrs().height.get(), fields.hrs().round.get());
-                if position.0 < own.height + 100 {
-                    (own.height, own.round) = (own.height.max(position.0), own.round);
+                let height = fields.hrs().height.get();
+                if height < own.height + 100 {
+                    own.height = own.height.max(height);
                 }
                 match (own.step, draw) {
                     (0 | 1, 50..) => own.step += 1,

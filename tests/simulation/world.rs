@@ -19,7 +19,7 @@ use cosigner::watermark::Record;
 
 use super::begin::OldSigner;
 use super::commands::HandOver;
-use super::figures::Figures;
+use super::figures::Stats;
 use super::home::{DiskCopy, Home};
 use super::keeper::Keeper;
 use super::keys::{InitialKey, initial_key};
@@ -158,19 +158,19 @@ pub enum Event {
         blocked: Vec<(usize, usize)>,
     },
     EndFaults,
-    /// The liveness check requests a fresh vote at a seat. `begun` is the time of the first
-    /// request, and the deadline counts from `since`.
+    /// The liveness check requests a fresh vote at a seat. `first_asked_at` is the time of the
+    /// first request, and the deadline counts from `since`.
     FreshVote {
         seat: usize,
         since: Micros,
-        begun: Micros,
+        first_asked_at: Micros,
     },
 }
 
 /// A violated safety or liveness property.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    pub promise: String,
+    pub property: String,
     /// The `height/round/step` of the violation, if it has one.
     pub hrs: Option<String>,
 }
@@ -207,7 +207,7 @@ pub struct World {
     /// Everything that the cluster has signed.
     pub own_votes: Vec<Fields>,
     pub trace: Trace,
-    pub stats: Figures,
+    pub stats: Stats,
     pub validators: Validators,
     pub adversary: Adversary,
     /// Whether fault injection has ended and the liveness check has started.
@@ -220,10 +220,10 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(plan: Plan, root: PathBuf, story: Trace) -> Self {
+    pub fn new(plan: Plan, root: PathBuf, trace: Trace) -> Self {
         let mut rng = Rng::new(plan.seed ^ 0x5eed);
-        let dealt = initial_key(&plan);
-        let initial_record = if plan.troubles.contains(&FaultKind::OldSigner) {
+        let initial_key = initial_key(&plan);
+        let initial_record = if plan.faults.contains(&FaultKind::OldSigner) {
             Record::staged(UnixMillis(1_700_000_000_000))
         } else {
             Record::never_signed(UnixMillis(1_700_000_000_000))
@@ -234,7 +234,7 @@ impl World {
         let mut seats = Vec::new();
         for (index, member) in plan.members().into_iter().enumerate() {
             let dir = root.join(format!("home-{member}"));
-            homes.push(Home::new(dir, member, &dealt, &initial_record, rng.incarnation(1)));
+            homes.push(Home::new(dir, member, &initial_key, &initial_record, rng.incarnation(1)));
             let boot_records = root.join(format!("run-{member}"));
             machines.push(Machine { boot_records, skew_ms: plan.skews[index] });
             seats.push(Seat {
@@ -251,7 +251,7 @@ impl World {
 
         let validators = Validators::new(&plan, &mut rng);
         let oracle = Oracle::new(&plan);
-        let lies = Adversary::new(&plan, &mut rng);
+        let adversary = Adversary::new(&plan, &mut rng);
 
         let mut world = Self {
             rng,
@@ -260,7 +260,7 @@ impl World {
             queue: BTreeMap::new(),
             counter: 0,
             root,
-            initial_key: dealt,
+            initial_key,
             tasks: Tasks::default(),
             own_votes: Vec::new(),
             operator: Operator::default(),
@@ -277,10 +277,10 @@ impl World {
             copies: Vec::new(),
             faulty: None,
             oracle,
-            trace: story,
-            stats: Figures::default(),
+            trace,
+            stats: Stats::default(),
             validators,
-            adversary: lies,
+            adversary,
             faults_ended: false,
             unchecked_seats: VecDeque::new(),
             done: false,
@@ -308,8 +308,8 @@ impl World {
             self.after(at, Event::ValidatorTurn { validator, turn: 0 });
         }
 
-        if !self.plan.troubles.is_empty() {
-            let at = self.rng.below(2 * self.plan.trouble_every);
+        if !self.plan.faults.is_empty() {
+            let at = self.rng.below(2 * self.plan.fault_interval);
             self.after(at, Event::InjectFault);
         }
 
@@ -344,8 +344,8 @@ impl World {
                 self.replay_all();
             }
 
-            if let Some(broken) = self.violation.take() {
-                return Err(broken);
+            if let Some(violation) = self.violation.take() {
+                return Err(violation);
             }
             if self.done {
                 return Ok(());
@@ -356,7 +356,7 @@ impl World {
             }
         }
 
-        Err(Violation { promise: "the schedule comes to its end".to_owned(), hrs: None })
+        Err(Violation { property: "the schedule comes to its end".to_owned(), hrs: None })
     }
 
     fn handle_event(&mut self, event: Event) {
@@ -392,7 +392,9 @@ impl World {
             Event::Operate => self.operate(),
             Event::Heal { blocked } => self.heal(&blocked),
             Event::EndFaults => self.end_faults(),
-            Event::FreshVote { seat, since, begun } => self.request_fresh_vote(seat, since, begun),
+            Event::FreshVote { seat, since, first_asked_at } => {
+                self.request_fresh_vote(seat, since, first_asked_at)
+            }
         }
     }
 
@@ -412,12 +414,12 @@ impl World {
     }
 
     /// Records a violation. Only the first one is kept.
-    pub fn report_violation(&mut self, promise: impl Into<String>, hrs: Option<String>) {
-        self.violation.get_or_insert(Violation { promise: promise.into(), hrs });
+    pub fn report_violation(&mut self, property: impl Into<String>, hrs: Option<String>) {
+        self.violation.get_or_insert(Violation { property: property.into(), hrs });
     }
 
-    pub fn has_fault(&self, trouble: FaultKind) -> bool {
-        self.plan.troubles.contains(&trouble)
+    pub fn has_fault(&self, fault: FaultKind) -> bool {
+        self.plan.faults.contains(&fault)
     }
 
     /// Schedules the engine's timer if its deadline has changed.

@@ -1,5 +1,5 @@
-//! A model of the watermark writer thread (`node::writers`). Writes run in order, one at a time,
-//! and cannot be cancelled.
+//! A model of the watermark writer thread (`node::runtime::writers`). Writes run in order, one at a
+//! time, and cannot be cancelled.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -46,23 +46,14 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(
-        held: FileState,
-        fates: FaultInjector,
+        state: FileState,
+        injector: FaultInjector,
         wrong_order: Rc<Cell<bool>>,
         boot_record: PathBuf,
         key: KeyId,
     ) -> Self {
         let queue = VecDeque::new();
-        Self {
-            state: held,
-            queue,
-            busy: false,
-            failed: false,
-            injector: fates,
-            wrong_order,
-            boot_record,
-            key,
-        }
+        Self { state, queue, busy: false, failed: false, injector, wrong_order, boot_record, key }
     }
 
     /// The watermark that is known to be on disk.
@@ -117,8 +108,8 @@ impl Writer {
                 self.state = FileState::Intact(file);
                 written
             }
-            held @ (FileState::Damaged(_) | FileState::Absent) => {
-                match held {
+            state @ (FileState::Damaged(_) | FileState::Absent) => {
+                match state {
                     FileState::Damaged(repair) => drop(repair.commit(next, 0)?),
                     _ => WatermarkFile::create(&home.dir, chain(), &self.key, next.record())?,
                 }

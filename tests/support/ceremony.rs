@@ -6,7 +6,6 @@
 // A panic in a helper fails the test, as intended.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use super::wait::TIMEOUT;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
@@ -22,6 +21,7 @@ use tempfile::TempDir;
 
 use super::cluster;
 use super::secret;
+use super::wait::TIMEOUT;
 
 pub(crate) const CHAIN: &str = "test-chain-1";
 pub(crate) const ADDRESS: &str = "56475AA75463474C0285DF5DBF2BCAB73DA65135";

@@ -1,6 +1,5 @@
 //! A cluster of real `cosigner` processes on loopback, set up with `split-key` or `init`.
 
-use super::wait::TIMEOUT;
 use std::env;
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
@@ -16,6 +15,7 @@ use tempfile::TempDir;
 
 use super::process::{Process, tail};
 use super::shape::{configure, make_homes};
+use super::wait::TIMEOUT;
 use super::{http, key, ports, wait};
 
 pub use super::shape::{Backend, ClusterSpec, Mode};
@@ -125,31 +125,31 @@ impl Cluster {
     }
 
     /// Creates the homes with `split-key` or `init`, and gives each cosigner its own ports.
-    pub fn new(shape: ClusterSpec) -> Self {
-        let directory = if shape.in_memory { TMPFS_DIR.into() } else { env::temp_dir() };
+    pub fn new(spec: ClusterSpec) -> Self {
+        let directory = if spec.in_memory { TMPFS_DIR.into() } else { env::temp_dir() };
         let directory =
             tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(directory).unwrap();
-        let key_file = shape.key_file.clone().unwrap_or_else(|| {
+        let key_file = spec.key_file.clone().unwrap_or_else(|| {
             let path = directory.path().join("priv_validator_key.json");
-            key::write_throwaway_of(shape.algorithm, &path);
+            key::write_throwaway_of(spec.algorithm, &path);
             path
         });
         let memory =
             tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(TMPFS_DIR).unwrap();
 
         let out = directory.path().join("shares");
-        make_homes(&shape, &key_file, &out);
+        make_homes(&spec, &key_file, &out);
 
-        let members = (1..=shape.members)
+        let members = (1..=spec.members)
             .map(|id| {
                 let home = out.join(format!("cosigner-{id}"));
                 let ops = SocketAddr::from(([127, 0, 0, 1], ports::free()));
-                configure(&home, ops, &shape, id);
+                configure(&home, ops, &spec, id);
                 let memory = memory.path().join(id.to_string());
                 DirBuilder::new().mode(0o700).create(&memory).unwrap();
-                if shape.is_cluster() {
+                if spec.is_cluster() {
                     set_boot_record_dir(&home, &memory);
-                    if shape.trusted {
+                    if spec.trusted {
                         trust_disk(&home);
                     }
                 }
@@ -158,13 +158,13 @@ impl Cluster {
             })
             .collect();
 
-        let (quorum, public_key, environment) = match shape.mode {
+        let (quorum, public_key, environment) = match spec.mode {
             Mode::Threshold(threshold) => (threshold, key::public_of(&key_file), Vec::new()),
             Mode::File | Mode::WithoutKey => {
-                (shape.members / 2 + 1, key::public_of(&key_file), Vec::new())
+                (spec.members / 2 + 1, key::public_of(&key_file), Vec::new())
             }
             Mode::Backend(backend) => {
-                (shape.members / 2 + 1, backend.public_key, backend.environment)
+                (spec.members / 2 + 1, backend.public_key, backend.environment)
             }
         };
         Self {
@@ -172,7 +172,7 @@ impl Cluster {
             public_key,
             quorum,
             environment,
-            log_level: shape.log_level,
+            log_level: spec.log_level,
             directory: Some(directory),
             memory,
         }

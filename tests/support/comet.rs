@@ -1,6 +1,5 @@
 //! A real CometBFT node with one validator, on loopback.
 
-use super::wait::TIMEOUT;
 use std::env;
 use std::fs;
 use std::net::SocketAddr;
@@ -16,6 +15,7 @@ use tempfile::TempDir;
 
 use super::cluster::CHAIN;
 use super::process::{Process, tail};
+use super::wait::TIMEOUT;
 use super::{http, key, ports, wait};
 
 /// The signer that a node uses.

@@ -24,7 +24,7 @@ const HEAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// reordering.
 pub struct DelayProxy {
     address: SocketAddr,
-    line: Arc<ProxyState>,
+    state: Arc<ProxyState>,
 }
 
 /// The settings that a proxy shares with its threads.
@@ -41,29 +41,29 @@ impl DelayProxy {
     pub fn towards(to: SocketAddr, round_trip: Duration) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
         let address = listener.local_addr().unwrap();
-        let line = Arc::new(ProxyState {
+        let state = Arc::new(ProxyState {
             to,
             one_way_micros: AtomicU64::new(0),
             is_cut: AtomicBool::new(false),
             loses_large: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
         });
-        let delay = Self { address, line: Arc::clone(&line) };
-        delay.set_round_trip(round_trip);
+        let proxy = Self { address, state: Arc::clone(&state) };
+        proxy.set_round_trip(round_trip);
 
         thread::spawn(move || {
             for client in listener.incoming() {
-                if line.has_ended.load(Ordering::Relaxed) {
+                if state.has_ended.load(Ordering::Relaxed) {
                     return;
                 }
-                let line = Arc::clone(&line);
+                let state = Arc::clone(&state);
                 // Ignore clients that gave up before they were accepted.
                 if let Ok(client) = client {
-                    thread::spawn(move || line.connect(client));
+                    thread::spawn(move || state.connect(client));
                 }
             }
         });
-        delay
+        proxy
     }
 
     /// The address to dial instead of the target.
@@ -74,30 +74,30 @@ impl DelayProxy {
     /// Changes the latency, also for open connections.
     pub fn set_round_trip(&self, round_trip: Duration) {
         let one_way = u64::try_from(round_trip.as_micros() / 2).unwrap();
-        self.line.one_way_micros.store(one_way, Ordering::Relaxed);
+        self.state.one_way_micros.store(one_way, Ordering::Relaxed);
     }
 
     /// Stops forwarding. Connections stay open, and new ones are still accepted.
     pub fn cut(&self) {
-        self.line.is_cut.store(true, Ordering::Relaxed);
+        self.state.is_cut.store(true, Ordering::Relaxed);
     }
 
     /// Simulates an MTU black hole. A large packet is lost on every retransmission, so everything
     /// after it on the same connection is lost too.
     pub fn lose_large(&self, loses: bool) {
-        self.line.loses_large.store(loses, Ordering::Relaxed);
+        self.state.loses_large.store(loses, Ordering::Relaxed);
     }
 
     /// Undoes [`cut`](Self::cut). Data that was sent meanwhile now arrives, as after TCP
     /// retransmission.
     pub fn heal(&self) {
-        self.line.is_cut.store(false, Ordering::Relaxed);
+        self.state.is_cut.store(false, Ordering::Relaxed);
     }
 }
 
 impl Drop for DelayProxy {
     fn drop(&mut self) {
-        self.line.has_ended.store(true, Ordering::Relaxed);
+        self.state.has_ended.store(true, Ordering::Relaxed);
         // Wake the accepting thread.
         let _ = TcpStream::connect(self.address);
     }
@@ -122,13 +122,13 @@ impl ProxyState {
     /// due.
     fn forward(self: &Arc<Self>, mut from: TcpStream, mut to: TcpStream) {
         let (chunks, queue) = mpsc::channel::<(Instant, Vec<u8>)>();
-        let line = Arc::clone(self);
+        let state = Arc::clone(self);
         thread::spawn(move || {
             let mut buffer = vec![0; MAX_CHUNK_BYTES];
             loop {
                 // An empty chunk signals the end of the stream, whether it broke or was closed.
                 let read = from.read(&mut buffer).unwrap_or(0);
-                let one_way = Duration::from_micros(line.one_way_micros.load(Ordering::Relaxed));
+                let one_way = Duration::from_micros(state.one_way_micros.load(Ordering::Relaxed));
                 let chunk = (Instant::now() + one_way, buffer[..read].to_vec());
                 if chunks.send(chunk).is_err() || read == 0 {
                     return;
@@ -136,14 +136,14 @@ impl ProxyState {
             }
         });
 
-        let line = Arc::clone(self);
+        let state = Arc::clone(self);
         thread::spawn(move || {
             let mut is_stuck = false;
             for (due, chunk) in queue {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
-                line.wait_healed();
+                state.wait_healed();
                 is_stuck |=
-                    chunk.len() > TUNNEL_MTU_BYTES && line.loses_large.load(Ordering::Relaxed);
+                    chunk.len() > TUNNEL_MTU_BYTES && state.loses_large.load(Ordering::Relaxed);
                 if is_stuck {
                     continue;
                 }
@@ -167,20 +167,20 @@ impl ProxyState {
 /// A proxy from each cosigner of a cluster to each of its peers.
 pub struct Mesh {
     /// Keyed by (dialling member, dialled member).
-    lines: BTreeMap<(usize, usize), DelayProxy>,
+    proxies: BTreeMap<(usize, usize), DelayProxy>,
 }
 
 impl Mesh {
     /// Makes the cosigners dial each other through proxies, from their next start.
     pub fn between(cluster: &Cluster, round_trip: Duration) -> Self {
-        let mut lines = BTreeMap::new();
+        let mut proxies = BTreeMap::new();
         for id in cluster.ids() {
             let mut addresses = toml::Table::new();
             for (other, address) in member_addresses(cluster) {
                 if other != id {
-                    let line = DelayProxy::towards(address, round_trip);
-                    addresses.insert(other.to_string(), line.address().to_string().into());
-                    lines.insert((id, other), line);
+                    let proxy = DelayProxy::towards(address, round_trip);
+                    addresses.insert(other.to_string(), proxy.address().to_string().into());
+                    proxies.insert((id, other), proxy);
                 }
             }
 
@@ -191,32 +191,33 @@ impl Mesh {
             // Writing in place preserves the file's permissions.
             fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
         }
-        Self { lines }
+        Self { proxies }
     }
 
     /// Sets the round-trip time between a cosigner and all its peers.
     pub fn move_away(&self, member: usize, round_trip: Duration) {
-        self.lines_of(member).for_each(|line| line.set_round_trip(round_trip));
+        self.proxies_of(member).for_each(|proxy| proxy.set_round_trip(round_trip));
     }
 
     /// Partitions a cosigner from all its peers.
     pub fn cut_off(&self, member: usize) {
-        self.lines_of(member).for_each(DelayProxy::cut);
+        self.proxies_of(member).for_each(DelayProxy::cut);
     }
 
     /// Undoes [`cut_off`](Self::cut_off).
     pub fn heal(&self, member: usize) {
-        self.lines_of(member).for_each(DelayProxy::heal);
+        self.proxies_of(member).for_each(DelayProxy::heal);
     }
 
     /// Sets whether large packets between a cosigner and its peers are lost.
     pub fn lose_large(&self, member: usize, loses: bool) {
-        self.lines_of(member).for_each(|line| line.lose_large(loses));
+        self.proxies_of(member).for_each(|proxy| proxy.lose_large(loses));
     }
 
-    fn lines_of(&self, member: usize) -> impl Iterator<Item = &DelayProxy> {
-        let lines = self.lines.iter().filter(move |(ends, _)| ends.0 == member || ends.1 == member);
-        lines.map(|(_, line)| line)
+    fn proxies_of(&self, member: usize) -> impl Iterator<Item = &DelayProxy> {
+        let proxies =
+            self.proxies.iter().filter(move |(ends, _)| ends.0 == member || ends.1 == member);
+        proxies.map(|(_, proxy)| proxy)
     }
 }
 

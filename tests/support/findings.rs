@@ -40,8 +40,8 @@ pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
             .stdout,
     )
     .unwrap();
-    let is_problem = |entry: &Value| {
-        entry["level"] != "ok" && (entry["check"] == "ready" || entry["check"] == "members")
+    let is_problem = |finding: &Value| {
+        finding["level"] != "ok" && (finding["check"] == "ready" || finding["check"] == "members")
     };
     assert!(doctor["findings"].as_array().unwrap().iter().any(is_problem), "{doctor}");
     finding

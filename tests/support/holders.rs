@@ -1,10 +1,10 @@
 //! Adds and removes members while a cluster is signing, following the steps of docs/membership.md.
 
-use super::cli::run_ok;
-use super::wait::TIMEOUT;
 use std::fs;
 
+use super::cli::run_ok;
 use super::cluster::{Cluster, command};
+use super::wait::TIMEOUT;
 use super::{ports, wait};
 
 /// Runs `cosigner reload` on a running cosigner's home.

@@ -15,7 +15,7 @@ use super::{http, ports, wait};
 
 /// The emulator, which keeps its keys when it is stopped and started again.
 pub struct Ministack {
-    program: PathBuf,
+    binary: PathBuf,
     home: TempDir,
     port: u16,
     process: Option<Process>,
@@ -28,17 +28,17 @@ impl Ministack {
         let installed = Command::new(script).output().unwrap();
         let stderr = String::from_utf8_lossy(&installed.stderr);
         assert!(installed.status.success(), "scripts/kms-emulator: {stderr}");
-        let program = PathBuf::from(String::from_utf8(installed.stdout).unwrap().trim());
+        let binary = PathBuf::from(String::from_utf8(installed.stdout).unwrap().trim());
 
         let home = tempfile::tempdir().unwrap();
-        let mut ministack = Self { program, home, port: ports::free(), process: None };
+        let mut ministack = Self { binary, home, port: ports::free(), process: None };
         ministack.start_again();
         ministack
     }
 
     /// Starts the emulator with its previous port and keys.
     pub fn start_again(&mut self) {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         command
             .current_dir(self.home.path())
             .env("BIND_HOST", "127.0.0.1")

@@ -28,9 +28,9 @@ pub struct Rig {
 
 impl Rig {
     /// Creates a stopped cluster without the `rpc` setting. The chain has one block.
-    pub fn without_rpc(shape: ClusterSpec) -> Self {
+    pub fn without_rpc(spec: ClusterSpec) -> Self {
         let mut asker = MockNode::listen();
-        let cluster = Cluster::new(shape.validator_of_all(&asker.address()));
+        let cluster = Cluster::new(spec.validator_of_all(&asker.address()));
         asker.verify_with(cluster.public_key());
 
         let file = fs::read(cluster.directory().join("priv_validator_key.json")).unwrap();
@@ -44,8 +44,8 @@ impl Rig {
     }
 
     /// Creates a stopped cluster in which all cosigners have the `rpc` setting.
-    pub fn new(shape: ClusterSpec) -> Self {
-        let rig = Self::without_rpc(shape);
+    pub fn new(spec: ClusterSpec) -> Self {
+        let rig = Self::without_rpc(spec);
         rig.cluster.ids().into_iter().for_each(|id| set_rpc(&rig.cluster, id, &rig.url));
         rig
     }

@@ -228,17 +228,17 @@ impl ClusterSpec {
 }
 
 /// Creates the homes `out/cosigner-1` … as an operator would.
-pub(super) fn make_homes(shape: &ClusterSpec, key_file: &Path, out: &Path) {
-    let mut command = command_of(&shape.made_by);
-    match &shape.mode {
+pub(super) fn make_homes(spec: &ClusterSpec, key_file: &Path, out: &Path) {
+    let mut command = command_of(&spec.made_by);
+    match &spec.mode {
         Mode::Threshold(threshold) => {
             command.arg("split-key").arg("--key-file").arg(key_file);
             command.args(["--threshold", &threshold.to_string()]);
         }
         Mode::File => {
             command.args(["init", "--backend", "file", "--path"]).arg(key_file);
-            if shape.algorithm != Algorithm::Ed25519 {
-                command.args(["--algorithm", shape.algorithm.name()]);
+            if spec.algorithm != Algorithm::Ed25519 {
+                command.args(["--algorithm", spec.algorithm.name()]);
             }
         }
         Mode::Backend(backend) => {
@@ -249,14 +249,14 @@ pub(super) fn make_homes(shape: &ClusterSpec, key_file: &Path, out: &Path) {
         }
     }
 
-    if !matches!(shape.mode, Mode::WithoutKey) {
-        command.args(["--chain-id", shape.chain]).args(&shape.begin);
+    if !matches!(spec.mode, Mode::WithoutKey) {
+        command.args(["--chain-id", spec.chain]).args(&spec.begin);
     }
-    if shape.members == 1 {
+    if spec.members == 1 {
         fs::create_dir(out).unwrap();
         command.arg("--home").arg(out.join("cosigner-1"));
     } else {
-        for _ in 0..shape.members {
+        for _ in 0..spec.members {
             command.args(["--cosigner", &format!("127.0.0.1:{}", ports::free())]);
         }
         command.arg("--out").arg(out);
@@ -273,7 +273,7 @@ pub(super) fn make_homes(shape: &ClusterSpec, key_file: &Path, out: &Path) {
 }
 
 /// Writes the `[ops]` address, the chain's settings and the node addresses into one home.
-pub(super) fn configure(home: &Path, ops: SocketAddr, shape: &ClusterSpec, id: usize) {
+pub(super) fn configure(home: &Path, ops: SocketAddr, spec: &ClusterSpec, id: usize) {
     let path = home.join("cosigner.toml");
     let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
     let ops = toml::toml! { listen = (ops.to_string()) };
@@ -282,36 +282,36 @@ pub(super) fn configure(home: &Path, ops: SocketAddr, shape: &ClusterSpec, id: u
     let chains = config.get_mut("chain").and_then(toml::Value::as_array_mut);
     for chain in chains.into_iter().flatten() {
         let chain = chain.as_table_mut().unwrap();
-        if let Some(give_up_after) = shape.give_up_after {
+        if let Some(give_up_after) = spec.give_up_after {
             chain.insert("give_up_after".into(), give_up_after.into());
         }
-        if let Some(&raw_bytes) = shape.raw_bytes.get(&id) {
+        if let Some(&raw_bytes) = spec.raw_bytes.get(&id) {
             chain.insert("raw_bytes".into(), raw_bytes.into());
         }
-        if shape.v2 {
+        if spec.v2 {
             chain.insert("privval_version".into(), "v2".into());
             chain.insert("non_rp_extensions".into(), true.into());
         }
-        if let Some(version) = shape.privval_version {
+        if let Some(version) = spec.privval_version {
             chain.insert("privval_version".into(), version.into());
         }
-        for (name, value) in &shape.chain_settings {
+        for (name, value) in &spec.chain_settings {
             chain.insert((*name).to_owned(), value.clone());
         }
-        if let Some(endpoint) = shape.endpoints.get(&id) {
+        if let Some(endpoint) = spec.endpoints.get(&id) {
             let key = chain["key"].as_table_mut().unwrap();
             key.insert("endpoint".into(), endpoint.clone().into());
         }
     }
 
-    let validators: Vec<toml::Value> = shape
+    let validators: Vec<toml::Value> = spec
         .validators
         .get(&id)
         .into_iter()
         .flatten()
         .map(|address| {
             let mut entry = toml::Table::new();
-            entry.insert("chain_id".into(), shape.chain.into());
+            entry.insert("chain_id".into(), spec.chain.into());
             entry.insert("address".into(), address.clone().into());
             entry.into()
         })

@@ -31,11 +31,14 @@ pub fn unproven(members: BTreeSet<MemberId>, is_lost: bool) -> Start {
 
 fn with_boot_record(members: BTreeSet<MemberId>, is_vouched_for: bool) -> Start {
     let boot_record = BootRecordContent::new(BOOT, TAG, BTreeMap::new());
-    let boot = Some(BOOT);
-    let here = Some(&boot_record);
-    let tag = Some(TAG);
-    DiskAtStart { boot, here, tag, is_vouched_for, ..DiskAtStart::default() }
-        .start(&holders(members))
+    let disk = DiskAtStart {
+        boot: Some(BOOT),
+        here: Some(&boot_record),
+        tag: Some(TAG),
+        is_vouched_for,
+        ..DiskAtStart::default()
+    };
+    disk.start(&holders(members))
 }
 
 fn holders(present: BTreeSet<MemberId>) -> Holders {

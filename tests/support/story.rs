@@ -1,10 +1,9 @@
 //! Kills cosigners under a real node, and checks the node's chain afterwards.
 
-use super::wait::TIMEOUT;
-
 use super::cluster::Cluster;
 use super::comet::Comet;
 use super::wait;
+use super::wait::TIMEOUT;
 
 /// What happened to the connection between the node and the cluster.
 #[derive(Default)]

@@ -134,10 +134,10 @@ impl Trace {
                     (arguments.rsplit_once(" = ").map_or(arguments, |(before, _)| before), false)
                 }
             };
-            let Some(act) = act(name, arguments.trim_end()) else { continue };
+            let Some(operation) = parse_operation(name, arguments.trim_end()) else { continue };
 
             let call = trace.operations.len();
-            trace.operations.push(act);
+            trace.operations.push(operation);
             trace.events.push(TraceEvent::Begin(call));
             if unfinished {
                 open_calls.insert(pid, call);
@@ -159,7 +159,7 @@ impl Trace {
 }
 
 /// Parses a call into a file operation, or returns `None` if it does not concern a file.
-fn act(name: &str, arguments: &str) -> Option<FileOperation> {
+fn parse_operation(name: &str, arguments: &str) -> Option<FileOperation> {
     let arguments = arguments.strip_suffix(')').unwrap_or(arguments);
     let parts: Vec<&str> = arguments.split(", ").collect();
     let strings: Vec<Vec<u8>> = arguments.split('"').skip(1).step_by(2).map(unescape).collect();
@@ -241,7 +241,7 @@ fn interleaved_system_calls_are_parsed_in_order() {
     let order: Vec<(bool, usize)> = trace
         .events
         .iter()
-        .map(|moment| match moment {
+        .map(|event| match event {
             TraceEvent::Begin(call) => (true, *call),
             TraceEvent::End(call, _) => (false, *call),
         })

@@ -1,12 +1,12 @@
 //! Requests a stream of votes while a test changes the cluster.
 
-use super::wait::TIMEOUT;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::cluster::{Cluster, ClusterSpec};
+use super::wait::TIMEOUT;
 
 /// The delay between two votes. It is short enough that votes fall into every step of a change.
 const VOTE_INTERVAL: Duration = Duration::from_millis(20);
@@ -40,9 +40,9 @@ pub fn vote_until(stopped: &AtomicBool, node: &mut MockNode) -> Vec<Vote> {
 }
 
 /// Starts a cluster whose cosigners all dial one node, and has it sign height 1.
-pub fn started(shape: ClusterSpec) -> (Cluster, MockNode) {
+pub fn started(spec: ClusterSpec) -> (Cluster, MockNode) {
     let mut node = MockNode::listen();
-    let mut cluster = Cluster::new(shape.validator_of_all(&node.address()));
+    let mut cluster = Cluster::new(spec.validator_of_all(&node.address()));
     node.verify_with(cluster.public_key());
     cluster.start_all();
     signs(&mut node, 1);

@@ -63,7 +63,7 @@ pub enum HandoverMethod {
 
 #[derive(Clone, Copy, Debug)]
 pub struct AnotherSigner {
-    pub way: HandoverMethod,
+    pub method: HandoverMethod,
     /// The successive lists of share holders.
     pub lists: &'static [List],
     /// How many state recoveries may happen, one at a time.

@@ -14,7 +14,7 @@ pub enum Suite {
 
 pub struct Cluster {
     pub name: &'static str,
-    pub part: Suite,
+    pub suite: Suite,
     /// The cluster is expected to get stuck, as `docs/restarts.md` documents.
     pub blocks: bool,
     pub protocol: Protocol,
@@ -83,16 +83,13 @@ pub fn clusters() -> Vec<Cluster> {
     let two = || cluster(3, 2);
     let three = || cluster(4, 3);
     let whole = || Protocol { approvals: true, ..cluster(3, 2) };
-    let check = |name, protocol| Cluster { name, part: Suite::Check, blocks: false, protocol };
-    let blocks = |name, protocol| Cluster { name, part: Suite::Check, blocks: true, protocol };
-    let deep = |name, protocol| Cluster { name, part: Suite::Deep, blocks: false, protocol };
+    let check = |name, protocol| Cluster { name, suite: Suite::Check, blocks: false, protocol };
+    let blocks = |name, protocol| Cluster { name, suite: Suite::Check, blocks: true, protocol };
+    let deep = |name, protocol| Cluster { name, suite: Suite::Deep, blocks: false, protocol };
     let once = |protocol| Protocol { answers_once: true, ..protocol };
     let one = |protocol| Protocol { contents: 1, ..protocol };
-    let away = |protocol: Protocol, member| Protocol { offline: Some(member), ..protocol };
-    let in_all = |deaths_in_all, protocol: Protocol| Protocol {
-        max_total_deaths: deaths_in_all,
-        ..protocol
-    };
+    let offline = |protocol: Protocol, member| Protocol { offline: Some(member), ..protocol };
+    let in_all = |max_total_deaths, protocol: Protocol| Protocol { max_total_deaths, ..protocol };
     let here = |protocol: Protocol| Protocol { same_machine: true, ..protocol };
     let heights = |protocol: Protocol| Protocol { heights: 2, ..protocol };
     let kills = |protocol: Protocol| protocol.each_dies_once().killed(&[]);
@@ -104,8 +101,8 @@ pub fn clusters() -> Vec<Cluster> {
         check("2-of-3, each killed", kills(two())),
         check("2-of-3, one rebooted", in_all(1, reboots(two()))),
         check("2-of-3, one rebooted twice", two().rebooted(&[(0, 2)])),
-        check("2-of-3, one away, one killed, one block", away(one(two().killed(&[(0, 1)])), 2)),
-        blocks("2-of-3, one away, one rebooted", away(one(two().rebooted(&[(0, 1)])), 2)),
+        check("2-of-3, one away, one killed, one block", offline(one(two().killed(&[(0, 1)])), 2)),
+        blocks("2-of-3, one away, one rebooted", offline(one(two().rebooted(&[(0, 1)])), 2)),
         check("2-of-3, rolled back after a kill", two().killed(&[(0, 1)]).rolled_back(0)),
         check("2-of-3, rolled back after a reboot", two().rebooted(&[(0, 1)]).rolled_back(0)),
         check("2-of-3, rolled back, killed twice", two().killed(&[(0, 2)]).rolled_back(0)),
@@ -152,7 +149,7 @@ pub fn clusters() -> Vec<Cluster> {
         check("3-of-4, each killed", kills(three())),
         check(
             "3-of-4, one away, one rebooted, one block",
-            away(one(three().rebooted(&[(0, 1)])), 3),
+            offline(one(three().rebooted(&[(0, 1)])), 3),
         ),
         check("3-of-4, rolled back after a kill", three().killed(&[(0, 1)]).rolled_back(0)),
         check("3-of-4, rolled back after a reboot", three().rebooted(&[(0, 1)]).rolled_back(0)),
@@ -213,14 +210,14 @@ pub fn clusters() -> Vec<Cluster> {
 pub fn two_rolled_back() -> Cluster {
     let protocol = cluster(3, 2).killed(&[(0, 1), (1, 1)]).rolled_back(0).rolled_back(1);
     let protocol = Protocol { in_any_order: true, ..protocol };
-    Cluster { name: "2-of-3, two rolled back", part: Suite::Check, blocks: false, protocol }
+    Cluster { name: "2-of-3, two rolled back", suite: Suite::Check, blocks: false, protocol }
 }
 
 /// A cluster with 2t = n, which the product refuses to create.
 pub fn half() -> Cluster {
     Cluster {
         name: "2-of-4, nothing fails",
-        part: Suite::Check,
+        suite: Suite::Check,
         blocks: false,
         protocol: cluster(4, 2),
     }

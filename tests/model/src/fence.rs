@@ -214,9 +214,9 @@ impl Protocol {
     fn counted(&self, process: &Process, answers: &[Answer]) -> Vec<RecoveryReport> {
         let given = |answer: &Answer| answer.body.ok();
         let counts = |answer: &&Answer| {
-            let lives =
+            let incarnations =
                 answers.iter().filter_map(given).map(|other| other.incarnations[answer.from]);
-            let highest = lives.chain([process.incarnations[answer.from]]).max();
+            let highest = incarnations.chain([process.incarnations[answer.from]]).max();
             self.is(Mutation::SupersededCounts) || highest <= given(answer).map(|given| given.own)
         };
         answers.iter().filter(counts).filter_map(given).collect()

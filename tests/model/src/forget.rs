@@ -131,7 +131,7 @@ impl Protocol {
             let machines: BTreeSet<usize> =
                 self.slots_of(member).map(|slot| self.machine(slot)).collect();
             let slots: Vec<Slot> = self.slots_of(member).collect();
-            let State { places, snapshots, boot_records: witnesses, .. } = state;
+            let State { places, snapshots, boot_records, .. } = state;
             let disks = places.iter_mut().enumerate().filter(|(slot, _)| slots.contains(slot));
             let disks = disks.filter_map(|(_, place)| place.disk.as_mut());
             let copies = self
@@ -145,17 +145,19 @@ impl Protocol {
             for disk in disks {
                 counted.push((&mut disk.mark_seq, &mut disk.incarnations_seq));
             }
-            let on_machines =
-                witnesses.iter_mut().enumerate().filter(|(machine, _)| machines.contains(machine));
+            let on_machines = boot_records
+                .iter_mut()
+                .enumerate()
+                .filter(|(machine, _)| machines.contains(machine));
             for record in on_machines.filter_map(|(_, record)| record.as_mut()) {
                 counted.push((&mut record.mark_seq, &mut record.incarnations_seq));
             }
 
-            let marks = counted.iter().map(|(mark, _)| **mark).min().unwrap_or(0);
-            let lives = counted.iter().map(|(_, lives)| **lives).min().unwrap_or(0);
-            for (mark, life) in counted {
-                *mark -= marks;
-                *life -= lives;
+            let min_mark_seq = counted.iter().map(|(seq, _)| **seq).min().unwrap_or(0);
+            let min_incarnations_seq = counted.iter().map(|(_, seq)| **seq).min().unwrap_or(0);
+            for (mark_seq, incarnations_seq) in counted {
+                *mark_seq -= min_mark_seq;
+                *incarnations_seq -= min_incarnations_seq;
             }
         }
     }
@@ -199,9 +201,12 @@ impl Protocol {
         let mut to = [0; MAX_MEMBERS];
         order.iter().enumerate().for_each(|(place, member)| to[*member] = place);
 
-        let lives = |lives: &Incarnations| {
-            let mut renamed: Incarnations = *lives;
-            order.iter().enumerate().for_each(|(place, member)| renamed[place] = lives[*member]);
+        let permute = |incarnations: &Incarnations| {
+            let mut renamed: Incarnations = *incarnations;
+            order
+                .iter()
+                .enumerate()
+                .for_each(|(place, member)| renamed[place] = incarnations[*member]);
             renamed
         };
         let session = |session: &Session| {
@@ -228,10 +233,10 @@ impl Protocol {
         let places = renamed.places.iter_mut();
         for place in places {
             if let Some(disk) = &mut place.disk {
-                disk.incarnations = lives(&disk.incarnations);
+                disk.incarnations = permute(&disk.incarnations);
             }
             if let Some(process) = &mut place.process {
-                process.incarnations = lives(&process.incarnations);
+                process.incarnations = permute(&process.incarnations);
                 process.withheld = process.withheld.iter().map(session).collect();
                 process.due = process
                     .due
@@ -244,14 +249,14 @@ impl Protocol {
             .snapshots
             .iter_mut()
             .flatten()
-            .for_each(|disk| disk.incarnations = lives(&disk.incarnations));
+            .for_each(|disk| disk.incarnations = permute(&disk.incarnations));
 
         renamed.asked = state.asked.iter().map(|(caller, asked)| (to[*caller], *asked)).collect();
         let answers = state.answers.iter().map(|answer| {
             let mut answer = *answer;
             (answer.to, answer.from) = (to[answer.to], to[answer.from]);
             if let Ok(report) = &mut answer.body {
-                report.incarnations = lives(&report.incarnations);
+                report.incarnations = permute(&report.incarnations);
             }
             answer
         });

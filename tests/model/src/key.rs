@@ -26,7 +26,7 @@ pub struct Key {
     flag: Flag,
 }
 
-/// The product's suspension flag, with the ordering and hash that a search needs.
+/// The product's `InactiveReason`, with the ordering and hash that a search needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Flag {
     None,
@@ -117,12 +117,12 @@ impl Key {
             mark => Record::floor(height(mark), NOW),
         };
 
-        let elsewhere = match self.flag {
+        let inactive_reason = match self.flag {
             Flag::None => None,
             Flag::LeftOut => Some(InactiveReason::LeftOut),
             Flag::HandedOver => Some(InactiveReason::HandedOver),
         };
-        record.with_ceiling(self.ceiling.map(height)).with_elsewhere(elsewhere)
+        record.with_ceiling(self.ceiling.map(height)).with_elsewhere(inactive_reason)
     }
 
     pub fn from_record(record: &Record) -> Self {

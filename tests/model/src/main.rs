@@ -139,7 +139,7 @@ fn main() -> ExitCode {
         }
     };
 
-    let Summary { passed: is_right, count } = match arguments.command.as_str() {
+    let Summary { passed, count } = match arguments.command.as_str() {
         "check" => {
             let clusters = check(&arguments, Suite::Check);
             clusters.and(run_small_models(&arguments, |options| {
@@ -182,24 +182,25 @@ fn main() -> ExitCode {
         list::is_complete("chain-check", ChainCheck::conditions()),
     ];
 
-    let succeeded = is_right && count > 0 && !are_listed.contains(&false);
+    let succeeded = passed && count > 0 && !are_listed.contains(&false);
     if succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Searches the clusters of one suite with every condition in place.
-fn check(arguments: &Arguments, part: Suite) -> Summary {
+fn check(arguments: &Arguments, suite: Suite) -> Summary {
     let limits = arguments.limits();
-    let chosen = |cluster: &Cluster| cluster.part == part && cluster.name.contains(&arguments.only);
+    let chosen =
+        |cluster: &Cluster| cluster.suite == suite && cluster.name.contains(&arguments.only);
 
     let started = Instant::now();
-    let mut is_right = true;
+    let mut passed = true;
     let mut states = 0;
     let mut count = 0;
 
     println!("{:<52} {:>9} {:>5} {:>7}  result", "cluster", "states", "depth", "seconds");
     for cluster in clusters().into_iter().filter(chosen) {
         let outcome = search(cluster.protocol, None, &limits);
-        let (result, is_as_expected) = judge(&outcome, cluster.blocks, part);
+        let (result, is_as_expected) = judge(&outcome, cluster.blocks, suite);
 
         println!(
             "{:<52} {:>9} {:>5} {:>7.1}  {result}",
@@ -209,13 +210,13 @@ fn check(arguments: &Arguments, part: Suite) -> Summary {
             outcome.print_trace();
         }
 
-        is_right &= is_as_expected;
+        passed &= is_as_expected;
         states += outcome.states;
         count += 1;
     }
 
     println!("{count} clusters, {states} states, {:.0} s", started.elapsed().as_secs_f64());
-    Summary { passed: is_right, count }
+    Summary { passed, count }
 }
 
 /// Searches the small models that `run` selects.
@@ -226,13 +227,13 @@ fn run_small_models(arguments: &Arguments, run: impl Fn(&Options)) -> Summary {
 }
 
 /// Describes the outcome of a search, and returns whether that outcome is the expected one.
-fn judge(outcome: &Outcome, blocks: bool, part: Suite) -> (String, bool) {
+fn judge(outcome: &Outcome, blocks: bool, suite: Suite) -> (String, bool) {
     match &outcome.found {
         Some(found) if blocks && found.property == NOT_STUCK => {
             ("waits for the one that is away".to_owned(), true)
         }
         Some(found) => (format!("BROKEN: {}", found.property), false),
-        None if !outcome.finished => ("holds as far as searched".to_owned(), part == Suite::Deep),
+        None if !outcome.finished => ("holds as far as searched".to_owned(), suite == Suite::Deep),
         None if !outcome.has_signed => ("NOTHING IS SIGNED".to_owned(), false),
         None if blocks => ("DOES NOT WAIT".to_owned(), false),
         None => ("holds, exhausted".to_owned(), true),
@@ -243,7 +244,7 @@ fn judge(outcome: &Outcome, blocks: bool, part: Suite) -> (String, bool) {
 fn mutations(arguments: &Arguments) -> Summary {
     let limits = arguments.limits();
     let started = Instant::now();
-    let mut is_right = true;
+    let mut passed = true;
     let mut count = 0;
 
     println!(
@@ -260,7 +261,7 @@ fn mutations(arguments: &Arguments) -> Summary {
         let mut all = clusters().into_iter().chain([clusters::half(), clusters::two_rolled_back()]);
         let Some(found) = all.find(|other| other.name == cluster) else {
             println!("{name:<20} there is no cluster {cluster:?}");
-            is_right = false;
+            passed = false;
             continue;
         };
 
@@ -285,9 +286,9 @@ fn mutations(arguments: &Arguments) -> Summary {
             outcome.print_trace();
         }
 
-        is_right &= is_as_expected;
+        passed &= is_as_expected;
     }
 
     println!("{count} conditions, {:.0} s", started.elapsed().as_secs_f64());
-    Summary { passed: is_right, count }
+    Summary { passed, count }
 }

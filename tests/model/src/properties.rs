@@ -31,10 +31,10 @@ impl Protocol {
                 model.holds(|| !state.has_signed_twice())
             }),
             Property::always(NO_WATERMARK_REGRESSION, |model: &Self, state: &State| {
-                model.holds(|| state.violation != Some(Violation::Fell))
+                model.holds(|| state.violation != Some(Violation::WatermarkRegressed))
             }),
             Property::always(ONE_CONTENT, |model: &Self, state: &State| {
-                model.holds(|| state.violation != Some(Violation::GaveTwice))
+                model.holds(|| state.violation != Some(Violation::ConflictingShares))
             }),
             Property::always(NOT_STUCK, |model: &Self, state: &State| {
                 model.holds(|| !model.is_stuck(state))
@@ -59,7 +59,7 @@ impl Protocol {
         });
 
         if has_regressed {
-            state.violation = Some(Violation::Fell);
+            state.violation = Some(Violation::WatermarkRegressed);
         }
     }
 

@@ -288,7 +288,7 @@ impl Protocol {
             let touched =
                 self.faults.iter().take(state.faults).any(|fault| fault.member() == member);
             if !touched && state.released.iter().any(other) {
-                state.violation = Some(Violation::GaveTwice);
+                state.violation = Some(Violation::ConflictingShares);
             }
 
             state.released.insert((member, height, content));

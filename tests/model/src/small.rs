@@ -86,18 +86,12 @@ pub struct Options<'o> {
 
 impl<'o> Options<'o> {
     /// Prints the heading.
-    pub fn new(only: &'o str, limits: Limits, tells: bool) -> Self {
+    pub fn new(only: &'o str, limits: Limits, prints_traces: bool) -> Self {
         println!(
             "{:<18} {:<48} {:>9} {:>5} {:>7}  result",
             "without", "case", "states", "steps", "seconds"
         );
-        Self {
-            only,
-            limits,
-            prints_traces: tells,
-            started: Instant::now(),
-            searched: Cell::default(),
-        }
+        Self { only, limits, prints_traces, started: Instant::now(), searched: Cell::default() }
     }
 
     /// Prints how many cases were searched.
@@ -139,7 +133,7 @@ impl<'o> Options<'o> {
         let found = discoveries.into_iter().next();
         let steps = found.as_ref().map_or_else(Vec::new, |(_, path)| path.clone().into_actions());
 
-        let (result, is_right) = match (&found, expected) {
+        let (result, passed) = match (&found, expected) {
             (None, _) if !is_finished => ("NOT EXHAUSTED", false),
             (None, Expected::Holds) => ("holds, exhausted", true),
             (None, Expected::Missed) => ("NOT MISSED", false),
@@ -152,11 +146,11 @@ impl<'o> Options<'o> {
         let seconds = started.elapsed().as_secs_f64();
         let count = steps.len();
         println!("{without:<18} {case:<48} {states:>9} {count:>5} {seconds:>7.1}  {result}");
-        if self.prints_traces || !is_right {
+        if self.prints_traces || !passed {
             let lines = steps.iter().enumerate();
             lines.for_each(|(number, step)| println!("  {:>3}. {step}", number + 1));
         }
 
-        self.searched.set(self.searched.get().and(Summary { passed: is_right, count: 1 }));
+        self.searched.set(self.searched.get().and(Summary { passed, count: 1 }));
     }
 }

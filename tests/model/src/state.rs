@@ -135,9 +135,9 @@ pub struct Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Violation {
     /// A watermark went down.
-    Fell,
+    WatermarkRegressed,
     /// A cosigner whose disk had no fault released shares for two contents at one height.
-    GaveTwice,
+    ConflictingShares,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -40,7 +40,7 @@ pub enum Files {
     /// Only the watermark.
     Mark,
     /// Only the recorded incarnations.
-    Lives,
+    Incarnations,
 }
 
 impl Step {
@@ -82,13 +82,13 @@ impl Model for Protocol {
         };
         let mut places: Vec<Place> = (0..self.members).map(place).collect();
         places.push(Place { disk: None, process: None, deaths: 0 });
-        let mut witnesses =
+        let mut boot_records =
             vec![Some(BootRecord { tag: 0, mark_seq: 0, incarnations_seq: 0 }); self.members];
-        witnesses.push(None);
+        boot_records.push(None);
 
         let mut state = State {
             places,
-            boot_records: witnesses,
+            boot_records,
             snapshots: vec![None; self.faults.len()],
             faults: 0,
             asked: BTreeSet::new(),
@@ -164,7 +164,7 @@ impl Protocol {
                 steps.push(Step::Fault(*fault, Files::All));
                 if matches!(fault, Fault::RollBack(_)) {
                     steps.extend(
-                        [Files::Mark, Files::Lives].map(|files| Step::Fault(*fault, files)),
+                        [Files::Mark, Files::Incarnations].map(|files| Step::Fault(*fault, files)),
                     );
                 }
             }
@@ -191,7 +191,7 @@ impl Protocol {
             steps.push(Step::Write(slot, WriteTarget::Mark));
         }
         if process.incarnations_write != Write::Done {
-            steps.push(Step::Write(slot, WriteTarget::Lives));
+            steps.push(Step::Write(slot, WriteTarget::Incarnations));
         }
 
         let others = state.asked.iter().filter(|(caller, _)| *caller != member);
@@ -314,10 +314,10 @@ impl Protocol {
 
 /// The disk that results when `files` are rolled back from `new` to `old`.
 fn roll_back(old: Option<Disk>, new: Option<Disk>, files: Files) -> Option<Disk> {
-    let (marks, lives) = match files {
+    let (marks, incarnations) = match files {
         Files::All => (old.clone()?, old?),
         Files::Mark => (old?, new?),
-        Files::Lives => (new?, old?),
+        Files::Incarnations => (new?, old?),
     };
-    Some(Disk { mark: marks.mark, mark_seq: marks.mark_seq, ..lives })
+    Some(Disk { mark: marks.mark, mark_seq: marks.mark_seq, ..incarnations })
 }

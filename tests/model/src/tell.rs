@@ -19,7 +19,7 @@ impl Step {
             Self::Write(slot, WriteTarget::Mark) => {
                 format!("{}: a write of its mark has returned", name(*slot))
             }
-            Self::Write(slot, WriteTarget::Lives) => {
+            Self::Write(slot, WriteTarget::Incarnations) => {
                 format!("{}: a write of its records of lives has returned", name(*slot))
             }
             Self::Answer(slot, caller, asked) => {
@@ -56,7 +56,7 @@ impl Step {
                 let what = match files {
                     Files::All => "disk",
                     Files::Mark => "mark",
-                    Files::Lives => "record of lives",
+                    Files::Incarnations => "record of lives",
                 };
                 format!("the {what} of {} goes back to the copy", member(names, *target))
             }

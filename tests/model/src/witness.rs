@@ -88,8 +88,9 @@ impl Protocol {
         if !self.holds_boot_record(state, slot) {
             return;
         }
-        let State { places, boot_records: witnesses, .. } = state;
-        if let (Some(disk), Some(record)) = (&places[slot].disk, &mut witnesses[self.machine(slot)])
+        let State { places, boot_records, .. } = state;
+        if let (Some(disk), Some(record)) =
+            (&places[slot].disk, &mut boot_records[self.machine(slot)])
         {
             (record.mark_seq, record.incarnations_seq) = (disk.mark_seq, disk.incarnations_seq);
         }
@@ -100,7 +101,7 @@ impl Protocol {
     pub fn advance_write(&self, state: &mut State, slot: Slot, target: WriteTarget) {
         let has_record = self.holds_boot_record(state, slot);
         let machine = self.machine(slot);
-        let State { places, boot_records: all, .. } = state;
+        let State { places, boot_records, .. } = state;
         let place = &mut places[slot];
         let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
         let write = *target.progress(process);
@@ -112,13 +113,13 @@ impl Protocol {
             write == Write::Begun
         };
 
-        let record = all[machine].as_mut().filter(|_| has_record);
+        let record = boot_records[machine].as_mut().filter(|_| has_record);
         match (target, on_disk) {
             (WriteTarget::Mark, true) => {
                 disk.mark = process.mark;
                 disk.mark_seq += 1;
             }
-            (WriteTarget::Lives, true) => {
+            (WriteTarget::Incarnations, true) => {
                 disk.incarnations = process.incarnations;
                 disk.incarnations_seq += 1;
             }
@@ -127,7 +128,7 @@ impl Protocol {
                     record.mark_seq = disk.mark_seq + u8::from(write == Write::Begun);
                 }
             }
-            (WriteTarget::Lives, false) => {
+            (WriteTarget::Incarnations, false) => {
                 if let Some(record) = record {
                     record.incarnations_seq =
                         disk.incarnations_seq + u8::from(write == Write::Begun);
@@ -144,14 +145,14 @@ impl Protocol {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WriteTarget {
     Mark,
-    Lives,
+    Incarnations,
 }
 
 impl WriteTarget {
     pub const fn progress(self, process: &mut Process) -> &mut Write {
         match self {
             Self::Mark => &mut process.mark_write,
-            Self::Lives => &mut process.incarnations_write,
+            Self::Incarnations => &mut process.incarnations_write,
         }
     }
 }

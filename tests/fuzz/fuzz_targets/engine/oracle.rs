@@ -40,18 +40,18 @@ impl Oracle {
     pub fn check_released_share(
         &mut self,
         member: MemberId,
-        gave: &ReleasedShare,
+        share: &ReleasedShare,
         durable: Option<Hrs>,
     ) {
-        if gave.kind == "raw" {
+        if share.kind == "raw" {
             return;
         }
 
         let hrs = durable.map(|hrs| parse_hrs(&hrs.to_string()));
-        assert!(Some(parse_hrs(&gave.hrs)) <= hrs, "{member} gives before its write: {gave:?}");
-        let known = self.given.entry((member, gave.hrs.clone()));
-        let known = known.or_insert_with(|| gave.content.clone());
-        assert_eq!(*known, gave.content, "{member} gives for two contents at {}", gave.hrs);
+        assert!(Some(parse_hrs(&share.hrs)) <= hrs, "{member} gives before its write: {share:?}");
+        let known = self.given.entry((member, share.hrs.clone()));
+        let known = known.or_insert_with(|| share.content.clone());
+        assert_eq!(*known, share.content, "{member} gives for two contents at {}", share.hrs);
     }
 
     /// Records the commitments that a share request from the malicious cosigner names.
@@ -62,8 +62,8 @@ impl Oracle {
             named.extend(signers.map(|signer| signer.commitment.0));
         };
         match message {
-            Message::ShareRequest(order) => note(&order.sets),
-            Message::RawShareRequest(order) => note(&order.sets),
+            Message::ShareRequest(request) => note(&request.sets),
+            Message::RawShareRequest(request) => note(&request.sets),
             _ => {}
         }
     }
@@ -161,7 +161,7 @@ pub struct ReleasedShare {
 }
 
 thread_local! {
-    static GAVE: RefCell<Vec<ReleasedShare>> = RefCell::default();
+    static RELEASED: RefCell<Vec<ReleasedShare>> = RefCell::default();
 }
 
 struct ShareSubscriber;
@@ -175,7 +175,7 @@ pub fn listen() {
 
 /// Returns the shares that were released since the last call.
 pub fn take_released_shares() -> Vec<ReleasedShare> {
-    GAVE.with_borrow_mut(std::mem::take)
+    RELEASED.with_borrow_mut(std::mem::take)
 }
 
 impl Subscriber for ShareSubscriber {
@@ -186,7 +186,7 @@ impl Subscriber for ShareSubscriber {
     fn event(&self, event: &Event<'_>) {
         let mut share = ReleasedShare::default();
         event.record(&mut share);
-        GAVE.with_borrow_mut(|all| all.push(share));
+        RELEASED.with_borrow_mut(|all| all.push(share));
     }
 
     fn new_span(&self, _: &Attributes<'_>) -> Id {

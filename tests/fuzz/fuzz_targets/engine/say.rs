@@ -1,7 +1,7 @@
 //! Builds the messages that the malicious cosigner sends.
 
 use cosigner::frost::RawCommitment;
-use cosigner::peer::{self};
+use cosigner::peer;
 use cosigner::protocol::{
     Declined, Message, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
 };
@@ -17,7 +17,7 @@ const MAX_FRESH_COMMITMENTS: usize = 16;
 #[derive(Default)]
 pub struct Attacker {
     /// The number of commitments generated so far.
-    made: u64,
+    commitments_made: u64,
     /// The number of the attacker's latest incarnation.
     own: u64,
 }
@@ -97,13 +97,13 @@ impl Attacker {
         let key_id = key(to).id;
         let setup = SetupHash([1; 32]);
         match message {
-            Message::ShareRequest(order) => {
-                (order.chain, order.key, order.setup) = (CHAIN.clone(), key_id, setup);
-                self.complete_sets(world, to, &mut order.sets);
+            Message::ShareRequest(request) => {
+                (request.chain, request.key, request.setup) = (CHAIN.clone(), key_id, setup);
+                self.complete_sets(world, to, &mut request.sets);
             }
-            Message::RawShareRequest(order) => {
-                (order.chain, order.key, order.setup) = (CHAIN.clone(), key_id, setup);
-                self.complete_sets(world, to, &mut order.sets);
+            Message::RawShareRequest(request) => {
+                (request.chain, request.key, request.setup) = (CHAIN.clone(), key_id, setup);
+                self.complete_sets(world, to, &mut request.sets);
             }
             Message::ApprovalRequest(ask) => {
                 (ask.chain, ask.key, ask.setup) = (CHAIN.clone(), key_id, setup);
@@ -167,8 +167,8 @@ impl Attacker {
 
     fn complete_session(&self, world: &World, to: MemberId, session: &mut SessionId) {
         let known = heard_from(world, to, |message| match message {
-            Message::ShareRequest(order) => Some(order.session),
-            Message::RawShareRequest(order) => Some(order.session),
+            Message::ShareRequest(request) => Some(request.session),
+            Message::RawShareRequest(request) => Some(request.session),
             _ => None,
         });
         if let Some(known) = pick(&known, session.0[0].into()) {
@@ -177,8 +177,8 @@ impl Attacker {
     }
 
     fn fresh(&mut self) -> RawCommitment {
-        self.made += 1;
-        commitment(self.made)
+        self.commitments_made += 1;
+        commitment(self.commitments_made)
     }
 }
 

@@ -62,6 +62,7 @@ pub struct World {
     cosigners: BTreeMap<MemberId, Cosigner>,
     /// Messages in transit between members 1 and 2, each with its recipient.
     wire: VecDeque<(MemberId, Message)>,
+    /// Whether the link between members 1 and 2 is holding its messages back.
     pub is_held: bool,
     /// The messages that the honest cosigners have sent to the attacker.
     pub heard: Vec<(MemberId, Message)>,
@@ -91,17 +92,17 @@ fn between(at: MemberId) -> LinkId {
 impl World {
     /// Creates a connected cluster that has exchanged some nonces and is led by member 1.
     pub fn new() -> Self {
-        let began = Instant::now();
+        let started = Instant::now();
         let replica = Arc::new(Mutex::new(None));
-        let seat = |me| (me, Cosigner::new(me, began, &replica));
+        let cosigner = |me| (me, Cosigner::new(me, started, &replica));
         let mut world = Self {
-            cosigners: honest().map(seat).into(),
+            cosigners: honest().map(cosigner).into(),
             wire: VecDeque::new(),
             is_held: false,
             heard: Vec::new(),
             oracle: Oracle::default(),
-            started: began,
-            now: began,
+            started,
+            now: started,
             links: 10,
             tickets: 0,
             asked: BTreeMap::new(),
@@ -187,10 +188,10 @@ impl World {
 
     /// Finishes one pending write. Returns false if there is none.
     pub fn finish_write(&mut self, at: MemberId) -> bool {
-        let seat = self.cosigners.get_mut(&at).unwrap();
-        let Some(next) = seat.writes.pop_front() else { return false };
+        let cosigner = self.cosigners.get_mut(&at).unwrap();
+        let Some(next) = cosigner.writes.pop_front() else { return false };
         // The file refuses a lower watermark, and a second content at the same step.
-        let receipt = seat.file.commit(&next).unwrap();
+        let receipt = cosigner.file.commit(&next).unwrap();
         self.input(at, Input::Written { chain: CHAIN.clone(), receipt });
         true
     }
@@ -215,7 +216,7 @@ impl World {
 
     /// The highest height that either cosigner has agreed to sign.
     pub fn highest(&self) -> i64 {
-        let records = self.cosigners.values().map(|seat| seat.file.record().hrs());
+        let records = self.cosigners.values().map(|cosigner| cosigner.file.record().hrs());
         records.flatten().map(|hrs| hrs.height.get()).max().unwrap()
     }
 
@@ -223,8 +224,9 @@ impl World {
     pub fn may_all_rise_to(&self, height: i64) -> bool {
         let height = Height::new(height).unwrap();
         let wall = self.wall();
-        let rises =
-            |seat: &Cosigner| seat.file.record().allows_rise_to(height, wall, JumpLimit::default());
+        let rises = |cosigner: &Cosigner| {
+            cosigner.file.record().allows_rise_to(height, wall, JumpLimit::default())
+        };
         self.cosigners.values().all(rises)
     }
 
@@ -243,7 +245,8 @@ impl World {
         let end = self.now + time;
         for _ in 0..MAX_STEPS {
             self.run();
-            let timers = self.cosigners.iter().map(|(&me, seat)| (seat.engine.next_timer(), me));
+            let timers =
+                self.cosigners.iter().map(|(&me, cosigner)| (cosigner.engine.next_timer(), me));
             let Some((at, me)) = timers.min().filter(|&(at, _)| at <= end) else {
                 self.now = end;
                 return;
@@ -261,16 +264,16 @@ impl World {
 
     fn step(&mut self) -> bool {
         for at in honest() {
-            let seat = self.cosigners.get_mut(&at).unwrap();
-            if let Some(task) = seat.tasks.pop_front() {
+            let cosigner = self.cosigners.get_mut(&at).unwrap();
+            if let Some(task) = cosigner.tasks.pop_front() {
                 self.input(at, Input::Computed(Box::new(task.run())));
                 return true;
             }
-            if let Some((member, incarnation)) = seat.incarnations.pop_front() {
+            if let Some((member, incarnation)) = cosigner.incarnations.pop_front() {
                 self.input(at, Input::IncarnationStored { member, incarnation });
                 return true;
             }
-            if !seat.is_slow && self.finish_write(at) {
+            if !cosigner.is_slow && self.finish_write(at) {
                 return true;
             }
         }
@@ -310,7 +313,7 @@ impl World {
     }
 
     fn apply_effect(&mut self, at: MemberId, effect: Effect) {
-        let seat = self.cosigners.get_mut(&at).unwrap();
+        let cosigner = self.cosigners.get_mut(&at).unwrap();
         match effect {
             Effect::Send { link, message } if link == between(at) => {
                 self.wire.push_back((other(at), message));
@@ -321,17 +324,18 @@ impl World {
                     self.heard.push((at, message));
                 }
             }
-            Effect::Write { transition, .. } => seat.writes.push_back(transition),
+            Effect::Write { transition, .. } => cosigner.writes.push_back(transition),
             Effect::StoreIncarnation(signed_incarnation) => {
                 assert_eq!(
                     signed_incarnation.member(),
                     id(ATTACKER),
                     "nobody else has begun again"
                 );
-                seat.incarnations
+                cosigner
+                    .incarnations
                     .push_back((signed_incarnation.member(), signed_incarnation.incarnation()));
             }
-            Effect::Compute(task) => seat.tasks.push_back(*task),
+            Effect::Compute(task) => cosigner.tasks.push_back(*task),
             Effect::Reply(reply) => {
                 let (asker, asked) = self.asked.remove(&reply.ticket).expect("one answer each");
                 assert_eq!(asker, at);
@@ -382,7 +386,7 @@ impl Cosigner {
         let (file, record, receipt) =
             WatermarkFile::open_on(disk, Path::new("memory"), &CHAIN, &key.id).unwrap();
 
-        let starting = InitialChainState {
+        let initial_state = InitialChainState {
             key: Arc::clone(key),
             record: Some(record),
             receipt: Some(receipt),
@@ -403,15 +407,20 @@ impl Cosigner {
             members: (1..=3).map(id).collect::<BTreeSet<_>>(),
             incarnations: BTreeMap::new(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
-            chains: vec![(starting, Some(Duration::from_secs(3)))],
+            chains: vec![(initial_state, Some(Duration::from_secs(3)))],
             session_base: me.get().into(),
             replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
 
         let engine = Engine::new(options, rng, now, UnixMillis(WALL));
-        let writes = VecDeque::new();
-        let tasks = VecDeque::new();
-        let incarnations = VecDeque::new();
-        Self { engine, file, writes, is_slow: false, tasks, incarnations, attacker_link: None }
+        Self {
+            engine,
+            file,
+            writes: VecDeque::new(),
+            is_slow: false,
+            tasks: VecDeque::new(),
+            incarnations: VecDeque::new(),
+            attacker_link: None,
+        }
     }
 }

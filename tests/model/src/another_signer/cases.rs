@@ -10,12 +10,12 @@ const fn list(members: &'static [usize], threshold: usize) -> List {
 }
 
 const fn ceiling(lists: &'static [List], recoveries: u8) -> AnotherSigner {
-    let way = HandoverMethod::Ceiling(1);
-    AnotherSigner { way, lists, recoveries, forgets: true, liar: None, without: None }
+    let method = HandoverMethod::Ceiling(1);
+    AnotherSigner { method, lists, recoveries, forgets: true, liar: None, without: None }
 }
 
 const fn exports(lists: &'static [List], recoveries: u8) -> AnotherSigner {
-    AnotherSigner { way: HandoverMethod::Exports, ..ceiling(lists, recoveries) }
+    AnotherSigner { method: HandoverMethod::Exports, ..ceiling(lists, recoveries) }
 }
 
 const fn one_lies(protocol: AnotherSigner) -> AnotherSigner {

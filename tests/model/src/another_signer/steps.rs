@@ -75,7 +75,7 @@ impl Model for AnotherSigner {
     fn init_states(&self) -> Vec<State> {
         let members =
             self.lists.iter().flat_map(|list| list.members).max().map_or(0, |last| last + 1);
-        let ceiling = match self.way {
+        let ceiling = match self.method {
             HandoverMethod::Ceiling(ceiling) => Some(key::height(ceiling)),
             HandoverMethod::Exports => None,
         };
@@ -106,7 +106,7 @@ impl Model for AnotherSigner {
             }
         }
 
-        if self.way == HandoverMethod::Exports && !state.is_back {
+        if self.method == HandoverMethod::Exports && !state.is_back {
             let may_export = |member: &Member| {
                 let is_proven = !is_asking(*member) || !self.keeps(Condition::ProvenExport);
                 is_proven && state.exported & 1 << member == 0
@@ -217,7 +217,7 @@ impl Model for AnotherSigner {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("both sign a height", |model: &Self, state: &State| {
-                let begins = match model.way {
+                let begins = match model.method {
                     HandoverMethod::Ceiling(ceiling) => ceiling,
                     HandoverMethod::Exports if state.is_back => state.highest,
                     HandoverMethod::Exports => MAX_HEIGHT,
@@ -232,7 +232,7 @@ impl Model for AnotherSigner {
                 above.all(|givers| ((givers | liar).count_ones() as usize) < threshold)
             }),
             Property::always("too few sign below the ceiling", |model: &Self, state: &State| {
-                let HandoverMethod::Ceiling(ceiling) = model.way else { return true };
+                let HandoverMethod::Ceiling(ceiling) = model.method else { return true };
                 let List { members, threshold } = model.lists[state.list];
                 let signs = |member: &&Member| {
                     Some(**member) != model.liar && state.disks[**member].permits(ceiling)

@@ -415,12 +415,11 @@ impl Limits {
 }
 
 impl State {
-    /// Replaces a cosigner's key after a fault. `is_over` means that it has already heard its
+    /// Replaces a cosigner's key after a fault. `is_proven` means that it has already heard its
     /// peers.
-    fn fault(&mut self, at: usize, own: Versioned, is_over: bool) {
+    fn fault(&mut self, at: usize, own: Versioned, is_proven: bool) {
         (self.faults, self.must_sign) = (self.faults + 1, false);
-        let is_proven = is_over;
-        let is_faulty = !is_over;
+        let is_faulty = !is_proven;
         self.members[at] = Member { own, is_proven, is_faulty, ..self.members[at] };
 
         // An operator who sees a fault during a handover starts again.

@@ -137,13 +137,13 @@ impl Handover {
 
     /// Whether a cosigner would release shares of a generation now.
     pub fn gives(&self, state: &State, member: Member, generation: Generation) -> bool {
-        let seat = &state.cosigners[member];
+        let cosigner = &state.cosigners[member];
         let is_used = generation == 0
-            || self.all(state, generation, |seat| seat.has_held)
+            || self.all(state, generation, |cosigner| cosigner.has_held)
             || !self.keeps(Condition::AllHold);
-        seat.disk.held.has(generation)
-            && !seat.has_stopped
-            && !seat.is_idle
+        cosigner.disk.held.has(generation)
+            && !cosigner.has_stopped
+            && !cosigner.is_idle
             && is_used
             && (member != 0 || state.is_proven)
     }
@@ -164,13 +164,14 @@ impl Handover {
 
         for generation in 0..self.lists.len() {
             let next = generation + 1;
-            let is_over = next == self.lists.len() || self.all(state, next, |seat| seat.has_held);
-            if is_over && self.all(state, generation, |seat| seat.has_settled) {
+            let is_over =
+                next == self.lists.len() || self.all(state, next, |cosigner| cosigner.has_held);
+            if is_over && self.all(state, generation, |cosigner| cosigner.has_settled) {
                 // No cosigner needs these watermarks any more.
                 state
                     .cosigners
                     .iter_mut()
-                    .for_each(|seat| seat.reported[generation] = Marks::default());
+                    .for_each(|cosigner| cosigner.reported[generation] = Marks::default());
             }
 
             let gives = |member: &Member| self.gives(state, *member, generation);
@@ -185,8 +186,9 @@ impl Handover {
         forget(state);
     }
 
-    fn report(&self, seat: &mut Cosigner, takes_part: bool, reports_mark: bool) {
-        let Cosigner { disk, reported, has_held, has_used, has_settled, has_stopped, .. } = seat;
+    fn report(&self, cosigner: &mut Cosigner, takes_part: bool, reports_mark: bool) {
+        let Cosigner { disk, reported, has_held, has_used, has_settled, has_stopped, .. } =
+            cosigner;
         if *has_stopped {
             return;
         }
@@ -214,14 +216,15 @@ impl Handover {
         let [first, others @ ..] = state.cosigners.as_slice() else { return false };
         let List { members, threshold } = self.lists[generation];
         let liars = usize::from(self.liar.is_some_and(|liar| members.contains(&liar)));
-        let count = |lives: u8| {
-            let gives = |seat: &&Cosigner| seat.given[generation][content] & lives != 0;
+        let count = |mask: u8| {
+            let gives = |cosigner: &&Cosigner| cosigner.given[generation][content] & mask != 0;
             others.iter().filter(gives).count() + liars
         };
 
         let own = first.given[generation][content];
-        let mut with_first = (0..7).filter(|life| own & 1 << life != 0);
-        count(ANY) >= threshold || with_first.any(|life| count(1 << life) + 1 >= threshold)
+        let mut with_first = (0..7).filter(|incarnation| own & 1 << incarnation != 0);
+        count(ANY) >= threshold
+            || with_first.any(|incarnation| count(1 << incarnation) + 1 >= threshold)
     }
 
     /// The watermarks with which a cosigner may store its share of a generation. Empty if it may
@@ -290,8 +293,8 @@ impl Handover {
     }
 
     /// A cosigner's answer to a state recovery.
-    pub fn answer(&self, seat: &Cosigner) -> Answer {
-        let Cosigner { disk, is_idle, .. } = seat;
+    pub fn answer(&self, cosigner: &Cosigner) -> Answer {
+        let Cosigner { disk, is_idle, .. } = cosigner;
         let nothing = Answer {
             mark: Mark::Nothing,
             known: Generations::default(),
@@ -315,8 +318,8 @@ impl Handover {
             known.has(generation) && self.lists[generation].bits() != self.signers(known)
         });
         let is_changing = is_left && disk.active > 0 || has_others || !disk.is_settled;
-        let over = if is_changing { disk.active } else { changes.unwrap_or(0) };
-        Answer { mark: disk.mark, known, is_changing, min_generation: over }
+        let min_generation = if is_changing { disk.active } else { changes.unwrap_or(0) };
+        Answer { mark: disk.mark, known, is_changing, min_generation }
     }
 
     /// The members of these generations, as a bit mask.
@@ -332,10 +335,10 @@ impl Handover {
         let lie = Answer { mark: Mark::Nothing, is_changing: false, min_generation: 0, ..own };
 
         let mut all: Vec<Vec<(Member, Answer)>> = vec![Vec::new()];
-        for (member, seat) in state.cosigners.iter().enumerate().skip(1) {
+        for (member, cosigner) in state.cosigners.iter().enumerate().skip(1) {
             let lies = [lie, Answer { min_generation: self.lists.len(), ..lie }];
             let is_liar = self.liar == Some(member);
-            let answers = lies.iter().filter(|_| is_liar).chain(&seat.answer);
+            let answers = lies.iter().filter(|_| is_liar).chain(&cosigner.answer);
             let with = |answer: &Answer| {
                 let answer = *answer;
                 all.iter().map(move |chosen| [chosen.as_slice(), &[(member, answer)]].concat())
@@ -380,31 +383,30 @@ impl Handover {
     fn adopt(&self, own: &Disk, answers: &[(Member, Answer)]) -> (Mark, Generation) {
         let mark = answers.iter().fold(own.mark, |mark, (_, answer)| mark.with(answer.mark));
 
-        let mut over: Vec<Generation> =
+        let mut reported: Vec<Generation> =
             answers.iter().map(|(_, answer)| answer.min_generation).collect();
-        over.sort_unstable_by(|one, other| other.cmp(one));
+        reported.sort_unstable_by(|one, other| other.cmp(one));
         let held = (0..self.lists.len()).filter(|generation| own.held.has(*generation));
         let required = held
             .map(|generation| self.lists[generation].required_limit_reports())
             .min()
             .unwrap_or(1);
-        let required = match () {
-            () if !self.keeps(Condition::FormerOver) => usize::MAX,
-            () if !self.keeps(Condition::NoMoreThanNeeded) => required + 1,
-            () if !self.keeps(Condition::OneMoreThanLie) => 1,
-            () => required,
+        let required = match self.without {
+            Some(Condition::FormerOver) => usize::MAX,
+            Some(Condition::NoMoreThanNeeded) => required + 1,
+            Some(Condition::OneMoreThanLie) => 1,
+            _ => required,
         };
-        (mark, over.get(required - 1).copied().unwrap_or(0))
+        (mark, reported.get(required - 1).copied().unwrap_or(0))
     }
 }
 
 /// Releases the cosigner's share for the content of its watermark, in every session that it
 /// accepts.
 fn give(state: &mut State, member: Member, generation: Generation) {
-    let State { cosigners: seats, incarnations: lives, signed, .. } = state;
-    let Cosigner {
-        disk: Disk { mark: Mark::Content(content), incarnation: life, .. }, given, ..
-    } = &mut seats[member]
+    let State { cosigners, incarnations, signed, .. } = state;
+    let Cosigner { disk: Disk { mark: Mark::Content(content), incarnation, .. }, given, .. } =
+        &mut cosigners[member]
     else {
         return;
     };
@@ -413,8 +415,8 @@ fn give(state: &mut State, member: Member, generation: Generation) {
         return;
     }
 
-    for (place, named) in lives.iter().enumerate() {
-        let is_accepted = if member == 0 { named == life } else { named >= life };
+    for (place, named) in incarnations.iter().enumerate() {
+        let is_accepted = if member == 0 { named == incarnation } else { named >= incarnation };
         if is_accepted {
             given[generation][content] |= 1 << place | ANY;
         }
@@ -423,9 +425,9 @@ fn give(state: &mut State, member: Member, generation: Generation) {
 
 /// Drops shares that can no longer make a difference, to reduce the number of states.
 fn forget(state: &mut State) {
-    let State { cosigners: seats, incarnations: lives, signed, .. } = state;
-    let Some((first, others)) = seats.split_first_mut() else { return };
-    let present = 1 << (lives.len() - 1);
+    let State { cosigners, incarnations, signed, .. } = state;
+    let Some((first, others)) = cosigners.split_first_mut() else { return };
+    let present = 1 << (incarnations.len() - 1);
 
     for generation in 0..GENERATIONS {
         for (content, is_signed) in signed.iter().enumerate() {

@@ -197,14 +197,14 @@ impl State {
     /// The cosigners in an order that does not depend on their IDs, optionally with the contents
     /// swapped.
     fn sorted(&self, is_swapped: bool) -> Vec<Cosigner> {
-        let mut seats = self.cosigners.clone();
+        let mut cosigners = self.cosigners.clone();
         if is_swapped {
-            seats.iter_mut().for_each(Cosigner::swap_contents);
+            cosigners.iter_mut().for_each(Cosigner::swap_contents);
         }
-        if let Some(others) = seats.get_mut(1..) {
+        if let Some(others) = cosigners.get_mut(1..) {
             others.sort_unstable();
         }
-        seats
+        cosigners
     }
 }
 

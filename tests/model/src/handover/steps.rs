@@ -49,7 +49,7 @@ impl Model for Handover {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let seat = |member: Member| {
+        let cosigner = |member: Member| {
             let is_first = self.lists[0].members.contains(&member);
             let held = if is_first { Generations::only(0) } else { Generations::default() };
             let is_in = |generation: &Generation| self.lists[*generation].members.contains(&member);
@@ -62,7 +62,7 @@ impl Model for Handover {
                 active: 0,
                 is_settled: true,
             };
-            let seat = Cosigner {
+            let cosigner = Cosigner {
                 listed,
                 disk,
                 given: Default::default(),
@@ -75,19 +75,23 @@ impl Model for Handover {
                 has_stopped: false,
             };
             if self.liar != Some(member) {
-                return seat;
+                return cosigner;
             }
 
             // The malicious cosigner has already reported everything that its peers wait for.
             let reported = [Marks::one(Mark::Nothing); GENERATIONS];
-            let has_held = listed;
-            let has_used = listed;
-            let has_settled = listed;
-            Cosigner { reported, has_held, has_used, has_settled, has_stopped: true, ..seat }
+            Cosigner {
+                reported,
+                has_held: listed,
+                has_used: listed,
+                has_settled: listed,
+                has_stopped: true,
+                ..cosigner
+            }
         };
 
         let mut state = State {
-            cosigners: (0..self.members()).map(seat).collect(),
+            cosigners: (0..self.members()).map(cosigner).collect(),
             is_proven: true,
             copy: None,
             is_rolled_back: false,
@@ -136,17 +140,17 @@ impl Model for Handover {
             }
             Step::Change(generation, mark) => {
                 for member in self.lists[generation].members {
-                    let seat = &mut state.cosigners[*member];
+                    let cosigner = &mut state.cosigners[*member];
                     let held = Generations::only(generation);
-                    let mark = if self.is_change(generation) { mark } else { seat.disk.mark };
-                    seat.disk = Disk { mark, held, active: generation, ..seat.disk };
+                    let mark = if self.is_change(generation) { mark } else { cosigner.disk.mark };
+                    cosigner.disk = Disk { mark, held, active: generation, ..cosigner.disk };
                 }
             }
             Step::Serve(member) => state.cosigners[member].is_idle = false,
             Step::Stop(member) => state.cosigners[member].has_stopped = true,
             Step::Copy => state.copy = Some(state.cosigners[0].disk),
-            Step::Reboot(life, is_back) => {
-                if is_back {
+            Step::Reboot(incarnation, rolls_back) => {
+                if rolls_back {
                     let copy = state.copy.take()?;
                     let disk = &mut state.cosigners[0].disk;
                     *disk = match self.rollback? {
@@ -155,25 +159,25 @@ impl Model for Handover {
                     };
                     state.is_rolled_back = true;
                 }
-                begin_incarnation(&mut state, life);
+                begin_incarnation(&mut state, incarnation);
             }
-            Step::BeginAgain(life) => begin_incarnation(&mut state, life),
+            Step::BeginAgain(incarnation) => begin_incarnation(&mut state, incarnation),
             Step::Answer(member, to) => {
                 let is_present = state.incarnations.last() == Some(&to);
                 let answer = self.answer(&state.cosigners[member]);
-                let seat = &mut state.cosigners[member];
-                seat.disk.incarnation = to;
+                let cosigner = &mut state.cosigners[member];
+                cosigner.disk.incarnation = to;
                 if is_present {
-                    seat.answer = Some(answer);
+                    cosigner.answer = Some(answer);
                 }
             }
-            Step::Prove(mark, over) => {
+            Step::Prove(mark, min_generation) => {
                 let disk = &mut state.cosigners[0].disk;
                 disk.mark = mark;
-                disk.held = disk.held.drop_before(over);
-                disk.active = disk.active.max(over.min(self.lists.len() - 1));
+                disk.held = disk.held.drop_before(min_generation);
+                disk.active = disk.active.max(min_generation.min(self.lists.len() - 1));
                 state.is_proven = true;
-                state.cosigners.iter_mut().for_each(|seat| seat.answer = None);
+                state.cosigners.iter_mut().for_each(|cosigner| cosigner.answer = None);
             }
         }
 
@@ -196,15 +200,15 @@ impl Model for Handover {
 
 impl Handover {
     fn all_steps(&self, state: &State, steps: &mut Vec<Step>) {
-        let is_asked = state.cosigners.iter().any(|seat| seat.disk.mark != Mark::Nothing);
-        let has_stopped = state.cosigners.iter().any(|seat| seat.has_stopped);
+        let is_asked = state.cosigners.iter().any(|cosigner| cosigner.disk.mark != Mark::Nothing);
+        let has_stopped = state.cosigners.iter().any(|cosigner| cosigner.has_stopped);
 
-        for (member, seat) in
-            state.cosigners.iter().enumerate().filter(|(_, seat)| !seat.has_stopped)
+        for (member, cosigner) in
+            state.cosigners.iter().enumerate().filter(|(_, cosigner)| !cosigner.has_stopped)
         {
             let gives =
                 (0..self.lists.len()).any(|generation| self.gives(state, member, generation));
-            if seat.disk.mark == Mark::Nothing && gives {
+            if cosigner.disk.mark == Mark::Nothing && gives {
                 // The two contents are symmetric until one of them has been requested.
                 steps.extend((0..=u8::from(is_asked)).map(|content| Step::Agree(member, content)));
             }
@@ -212,15 +216,17 @@ impl Handover {
             if !self.at_once {
                 self.reshare_steps(state, member, steps);
             }
-            if seat.is_idle && !seat.disk.held.is_empty() {
+            if cosigner.is_idle && !cosigner.disk.held.is_empty() {
                 steps.push(Step::Serve(member));
             }
 
             if member != 0 {
                 let may_answer = |asked: &&Incarnation| {
                     let is_present = !state.is_proven && state.incarnations.last() == Some(*asked);
-                    **asked > seat.disk.incarnation
-                        || (**asked == seat.disk.incarnation && is_present && seat.answer.is_none())
+                    **asked > cosigner.disk.incarnation
+                        || (**asked == cosigner.disk.incarnation
+                            && is_present
+                            && cosigner.answer.is_none())
                 };
                 let asked = state.incarnations.iter().skip(1).filter(may_answer);
                 steps.extend(asked.map(|asked| Step::Answer(member, *asked)));
@@ -251,14 +257,14 @@ impl Handover {
                 steps.extend(marks.map(|mark| Step::Take(member, generation, mark)));
             }
 
-            let all_hold = self.all(state, generation, |seat| seat.has_held)
+            let all_hold = self.all(state, generation, |cosigner| cosigner.has_held)
                 || !self.keeps(Condition::AllHold);
             if all_hold && may_change && disk.held.has(generation) && disk.active < generation {
                 steps.push(Step::Use(member, generation));
             }
 
             let uses = disk.held.has(generation) && disk.active == generation;
-            let all_use = self.all(state, generation, |seat| seat.has_used)
+            let all_use = self.all(state, generation, |cosigner| cosigner.has_used)
                 || (uses && !self.keeps(Condition::AllUse));
             let may_wipe = takes_part || disk.is_settled;
             let leaves = !is_listed && disk.active < generation;
@@ -284,31 +290,40 @@ impl Handover {
         }
 
         // IDs are random, so a new one may be below or above others with the same number.
-        let lives = |above: Incarnation| {
-            let is_new = |life: &Incarnation| !state.incarnations.contains(life);
+        let next_incarnations = |above: Incarnation| {
+            let is_new = |incarnation: &Incarnation| !state.incarnations.contains(incarnation);
             let all = [2, 1, 3].map(|id| Incarnation(above.0 + 1, id)).into_iter().filter(is_new);
-            let is_first = state.incarnations.iter().all(|life| life.0 != above.0 + 1);
+            let is_first =
+                state.incarnations.iter().all(|incarnation| incarnation.0 != above.0 + 1);
             all.take(if is_first { 1 } else { 2 }).collect::<Vec<Incarnation>>()
         };
 
         if may_reboot {
             if state.is_rolled_back || self.rollback.is_none() {
-                steps.extend(lives(own).into_iter().map(|life| Step::Reboot(life, false)));
+                steps.extend(
+                    next_incarnations(own)
+                        .into_iter()
+                        .map(|incarnation| Step::Reboot(incarnation, false)),
+                );
             }
             if let Some(copy) = state.copy {
                 let above = if self.rollback == Some(Files::All) { copy.incarnation } else { own };
-                steps.extend(lives(above).into_iter().map(|life| Step::Reboot(life, true)));
+                steps.extend(
+                    next_incarnations(above)
+                        .into_iter()
+                        .map(|incarnation| Step::Reboot(incarnation, true)),
+                );
             }
         }
 
-        let known = state.cosigners.iter().skip(1).map(|seat| seat.disk.incarnation).max();
+        let known = state.cosigners.iter().skip(1).map(|cosigner| cosigner.disk.incarnation).max();
         if let Some(known) = known.filter(|known| *known > own) {
-            steps.extend(lives(known).into_iter().map(Step::BeginAgain));
+            steps.extend(next_incarnations(known).into_iter().map(Step::BeginAgain));
         }
 
         if !state.is_proven {
             let proofs = self.proofs(state).into_iter();
-            steps.extend(proofs.map(|(mark, in_force)| Step::Prove(mark, in_force)));
+            steps.extend(proofs.map(|(mark, min_generation)| Step::Prove(mark, min_generation)));
         }
     }
 
@@ -323,10 +338,10 @@ impl Handover {
         // If all members must sign, losing one share loses the key.
         let all_sign = self.lists.iter().any(|list| list.threshold == list.members.len());
         let stays = |member: Member| self.lists.iter().all(|list| list.members.contains(&member));
-        let is_served = |(member, seat): (Member, &Cosigner)| {
+        let is_served = |(member, cosigner): (Member, &Cosigner)| {
             let may_wait = if member == 0 { state.is_rolled_back } else { self.liar.is_some() };
-            let is_asked = stays(member) && !seat.has_stopped && !may_wait;
-            !is_asked || is_usable(seat.disk.active)
+            let is_asked = stays(member) && !cosigner.has_stopped && !may_wait;
+            !is_asked || is_usable(cosigner.disk.active)
         };
 
         if !state.is_proven && self.liar.is_some() {
@@ -339,9 +354,9 @@ impl Handover {
 
         // The reports that a cosigner sent before it stopped may never have arrived.
         let mut silent = state.clone();
-        for seat in silent.cosigners.iter_mut().filter(|seat| seat.has_stopped) {
-            (seat.has_held, seat.has_used, seat.has_settled) = Default::default();
-            seat.reported = Default::default();
+        for cosigner in silent.cosigners.iter_mut().filter(|cosigner| cosigner.has_stopped) {
+            (cosigner.has_held, cosigner.has_used, cosigner.has_settled) = Default::default();
+            cosigner.reported = Default::default();
         }
 
         let mut steps = Vec::new();
@@ -352,11 +367,11 @@ impl Handover {
 }
 
 /// Starts a new, unproven incarnation of member 0.
-fn begin_incarnation(state: &mut State, life: Incarnation) {
-    state.cosigners[0].disk.incarnation = life;
+fn begin_incarnation(state: &mut State, incarnation: Incarnation) {
+    state.cosigners[0].disk.incarnation = incarnation;
     state.is_proven = false;
-    state.incarnations.push(life);
-    state.cosigners.iter_mut().for_each(|seat| seat.answer = None);
+    state.incarnations.push(incarnation);
+    state.cosigners.iter_mut().for_each(|cosigner| cosigner.answer = None);
 }
 
 impl fmt::Display for Step {
@@ -383,8 +398,8 @@ impl fmt::Display for Step {
             Self::Serve(member) => write!(f, "member {member} starts again, and serves the chain"),
             Self::Stop(member) => write!(f, "member {member} stops for ever"),
             Self::Copy => write!(f, "somebody copies the disk of member 0"),
-            Self::Reboot(Incarnation(number, id), is_back) => {
-                let back = if *is_back { ", and its disk goes back to the copy" } else { "" };
+            Self::Reboot(Incarnation(number, id), rolls_back) => {
+                let back = if *rolls_back { ", and its disk goes back to the copy" } else { "" };
                 write!(f, "member 0 reboots as life {number}/{id}{back}")
             }
             Self::BeginAgain(Incarnation(number, id)) => {
@@ -393,10 +408,10 @@ impl fmt::Display for Step {
             Self::Answer(member, Incarnation(number, id)) => {
                 write!(f, "member {member} answers life {number}/{id} of member 0")
             }
-            Self::Prove(mark, over) => {
+            Self::Prove(mark, min_generation) => {
                 write!(
                     f,
-                    "member 0 is proven: {mark}; shares from before generation {over} are over"
+                    "member 0 is proven: {mark}; shares from before generation {min_generation} are over"
                 )
             }
         }

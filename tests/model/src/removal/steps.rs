@@ -224,11 +224,14 @@ impl Removal {
             }
             Step::Restore { at, key, is_legacy } => {
                 state.restores += 1;
-                let serves = true;
-                let is_proven = false;
-                let is_restored = true;
-                members[at] =
-                    Member { key, serves, is_proven, is_legacy, is_restored, ..members[at] };
+                members[at] = Member {
+                    key,
+                    serves: true,
+                    is_proven: false,
+                    is_legacy,
+                    is_restored: true,
+                    ..members[at]
+                };
             }
             Step::Upgrade(at) => {
                 members[at].is_legacy = false;

@@ -1,5 +1,8 @@
-"""The order of the day. scripts/day runs this in the hub's namespace, and ends all processes afterwards.
-Arguments: WORK COMETBFT [STEP... | --changes], or --check and the last of these to check them alone."""
+"""Entry point. scripts/day runs it in the hub's namespace, and kills all processes afterwards.
+
+Arguments: WORK COMETBFT [STEP... | --changes]
+To validate the arguments only: --check [STEP... | --changes]
+"""
 
 import json
 import sys
@@ -12,8 +15,8 @@ from chains import Chain
 from machines import make_cluster
 from observer import observe
 from steps import STEPS, Day
-from tools import NO_ANSWER, wait_until
-from verdict import REMEMBERED, Blocks, report
+from tools import READ_ERRORS, wait_until
+from verdict import MISSED_VOTE_WINDOW, Blocks, report
 
 Phase = namedtuple("Phase", "name began ended")
 
@@ -22,25 +25,26 @@ def set_up(work, cometbft):
     day = Day(make_cluster(work, chains), chains)
     for machine in day.machines:
         machine.start()
-    wait_until("the members have met", lambda: any("state_fenced" in it.cosigner("status") for it in day.machines))
+    wait_until("state recovery is complete",
+               lambda: any("state_fenced" in machine.cosigner("status") for machine in day.machines))
     for chain in chains:
         chain.start("other")
         chain.start("ours")
     day.settle()
     for chain in chains:
-        chain.give_way()
+        chain.shift_voting_power()
     return day
 
-def evening(day):
-    """Goes on for as long as the last missed vote must be remembered."""
+def cool_down(day):
+    """Waits until the last missed vote has left the reporting window."""
     for chain in day.chains:
-        end = max(Blocks(chain).absent, default=-REMEMBERED) + REMEMBERED
-        wait_until(f"{chain.id} is at {end}", lambda: chain.top() < end, 3 * REMEMBERED)
+        end = max(Blocks(chain).absent, default=-MISSED_VOTE_WINDOW) + MISSED_VOTE_WINDOW
+        wait_until(f"{chain.id} is at {end}", lambda: chain.top() < end, 3 * MISSED_VOTE_WINDOW)
     time.sleep(3)
 
-def play(work, cometbft, names):
+def run_scenario(work, cometbft, names):
     day = set_up(work, cometbft)
-    plan = [("healthy", lambda _: time.sleep(20)), *((name, STEPS[name]) for name in names), ("evening", evening)]
+    plan = [("healthy", lambda _: time.sleep(20)), *((name, STEPS[name]) for name in names), ("cool-down", cool_down)]
     phases, readings, start = [], [], time.time()
     observe(day.machines, readings)
     for day.step, step in plan:
@@ -49,14 +53,14 @@ def play(work, cometbft, names):
         try:
             step(day)
             day.settle()
-        except NO_ANSWER as error:
-            day.complaints.append(f"{day.step}: the day ends here: {error}")
-            day.machines = [it for it in day.machines if it.process and it.process.poll() is None]
+        except READ_ERRORS as error:
+            day.failures.append(f"{day.step}: aborted: {error}")
+            day.machines = [machine for machine in day.machines if machine.process and machine.process.poll() is None]
             break
         finally:
             phases.append(Phase(day.step, began, time.time()))
-    readings = readings.copy()  # The observer goes on.
-    lines = (json.dumps({"second": round(it.began - start, 1), **it._asdict()}) for it in readings)
+    readings = readings.copy()  # The observer threads are still appending.
+    lines = (json.dumps({"second": round(reading.began - start, 1), **reading._asdict()}) for reading in readings)
     (work / "readings.jsonl").write_text("\n".join(lines))
     return report(day, phases, readings)
 
@@ -67,8 +71,8 @@ if sys.argv[1] == "--check":
     sys.exit(f"scripts/day: unknown argument {unknown[0]}; see --help" if unknown else 0)
 try:
     if sys.argv[3:] == ["--changes"]:
-        sys.exit(changes.play(Path(sys.argv[1]), sys.argv[2]))
-    sys.exit(play(Path(sys.argv[1]), sys.argv[2], sys.argv[3:] or list(STEPS)))
-except NO_ANSWER as error:
+        sys.exit(changes.run_scenario(Path(sys.argv[1]), sys.argv[2]))
+    sys.exit(run_scenario(Path(sys.argv[1]), sys.argv[2], sys.argv[3:] or list(STEPS)))
+except READ_ERRORS as error:
     print(f"scripts/day: {error}", file=sys.stderr)
     sys.exit(2)

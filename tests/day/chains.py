@@ -1,4 +1,4 @@
-"""A chain of two CometBFT nodes: ours, whose key the cluster has, and the other one, which can go on alone."""
+"""A chain of two CometBFT nodes. The cluster signs for "ours"; "other" can commit blocks alone."""
 
 import calendar
 import json
@@ -6,7 +6,7 @@ import re
 import time
 
 import slow_signer
-from tools import HUB, Stuck, get, run, spawn
+from tools import HUB, ScenarioError, get, run, spawn
 
 ABSENT = 1  # A `block_id_flag`.
 
@@ -51,28 +51,28 @@ class Chain:
     def start(self, node):
         self.nodes[node] = spawn(self.homes[node].with_name(f"{node}.log"), self.cometbft, "node", "--home", self.homes[node])
 
-    def give_way(self):
+    def shift_voting_power(self):
         """Gives the other node 95 % of the power. Both begin with half, so that no block is lost at the start."""
         key = json.loads(self.other_key.read_text())["pub_key"]["value"]
-        if self.ask("/broadcast_tx_sync?tx=0x" + f"val=ed25519!{key}!19".encode().hex())["code"]:
-            raise Stuck(f"{self.id} refuses to change the power")
+        if self.query("/broadcast_tx_sync?tx=0x" + f"val=ed25519!{key}!19".encode().hex())["code"]:
+            raise ScenarioError(f"{self.id} refuses to change the power")
 
-    def ask(self, path):
+    def query(self, path):
         return json.loads(get(self.rpc, path)[1])["result"]
 
     def top(self):
         """The highest height whose votes are final: the next block has them."""
-        return int(self.ask("/status")["sync_info"]["latest_block_height"]) - 1
+        return int(self.query("/status")["sync_info"]["latest_block_height"]) - 1
 
     def block(self, height):
-        """When a height was decided, and whether our precommit is absent. One for nil is not."""
-        votes = self.ask(f"/commit?height={height}")["signed_header"]["commit"]["signatures"]
+        """When a height was decided, and whether our precommit is absent. A nil vote counts as present."""
+        votes = self.query(f"/commit?height={height}")["signed_header"]["commit"]["signatures"]
         votes = {vote["validator_address"]: vote for vote in votes if vote["block_id_flag"] != ABSENT}
         stamp = next(vote["timestamp"] for address, vote in votes.items() if address != self.address)
         at = calendar.timegm(time.strptime(stamp[:19], "%Y-%m-%dT%H:%M:%S")) + float("0" + stamp[19:-1])
         return at, self.address not in votes
 
-    def lacks_us(self):
+    def missing_precommits(self):
         top = self.top()
         is_lacking = top < 3 or any(self.block(height)[1] for height in (top - 1, top))
         return is_lacking and f"{self.id} lacks our precommits at {top}"

@@ -1,4 +1,4 @@
-"""The day of `scripts/day --changes`: an operator follows the manual, while two chains make blocks."""
+"""`scripts/day --changes`: an operator follows the manual while two chains produce blocks."""
 
 import json
 import os
@@ -11,26 +11,26 @@ from chains import Chain
 from hosts import Desk, Host, Terminal, install
 from manual import quote
 from observer import read
-from tools import HUB, NO_ANSWER, Stuck, get, run, wait_until
+from tools import HUB, READ_ERRORS, ScenarioError, get, run, wait_until
 from verdict import Blocks, ranges
 
-LONGEST_MOVE = 60  # Seconds between the old signer's last vote and the first new one.
-PRECOMMIT = 3  # A step.
+MAX_CUTOVER_SECONDS = 60  # Seconds between the old signer's last vote and the first new one.
+PRECOMMIT = 3  # The step number in priv_validator_state.json.
 YES = (r"\[y/N\] $", "y")
 PASSPHRASE = (r"(Passphrase|Repeat the passphrase).*: $", "a passphrase for one day")
 
 @dataclass
 class Task:
     name: str
-    goal: int | None  # The most commands.
+    goal: int | None  # The maximum number of commands.
     commands: int = 0
-    # What the manual asks for besides, and the goals leave out: backups, fetching and deleting files.
+    # Commands that do not count toward the goal: backups, fetching and deleting files.
     chores: int = 0
     restarts: int = 0
     seconds: float = 0
     slowest: float = 0  # The longest signature, in milliseconds.
     heights: dict = field(default_factory=dict)
-    # Of a move: the chain that may lose votes, the old signer's last precommit, and the commands while the node is down.
+    # For a cutover: the chain that may lose votes, the old signer's last precommit, and the commands during downtime.
     moves: Chain | None = None
     last_old: int = 0
     while_down: int = 0
@@ -49,12 +49,12 @@ class Operator:
             (self.desk.disk / "root" / chain.folder).symlink_to(chain.homes["ours"])
             chain.set("ours", priv_validator_laddr="")
             for node in ("other", "ours"):
-                # Five members that make shares on two busy cores take up to 1.4 s for the two votes of a height.
+                # While resharing on two busy cores, five cosigners take up to 1.4 s for the two votes of a height.
                 chain.set(node, timeout_commit="2s", timeout_propose="2s")
                 chain.start(node)
         self.settle()
         for chain in self.chains:
-            chain.give_way()
+            chain.shift_voting_power()
         self.pass_blocks(3)
 
     @property
@@ -83,34 +83,34 @@ class Operator:
         self.count(host, quote("setup", "systemctl enable"))
         host.start()
 
-    def look(self, *hosts):
-        """Only for the transcript: no step depends on it."""
+    def log_status(self, *hosts):
+        """Writes `cosigner status` to the transcript. No step depends on it."""
         for host in hosts or self.members:
             self.note(f"\n{time.strftime('%T', time.gmtime())} (status on {host.name})\n{host.cosigner('status')}")
 
-    def unwell(self):
+    def health_problem(self):
         for host in self.members:
             _, concerns, text = read(host, "/status")
             # The backups are made once, near the end.
-            if [it for it in concerns if not it.startswith("backup_obsolete")] or text.startswith("no answer"):
+            if [concern for concern in concerns if not concern.startswith("backup_obsolete")] or text.startswith("no answer"):
                 return f"{host.name}: {text}"
-        return next(filter(None, (chain.lacks_us() for chain in self.chains)), None)
+        return next(filter(None, (chain.missing_precommits() for chain in self.chains)), None)
 
     def settle(self):
-        wait_until("all is well", self.unwell)
+        wait_until("all is well", self.health_problem)
 
     def pass_blocks(self, count):
         ends = {chain: chain.top() + count for chain in self.chains}
-        wait_until("the chains go on", lambda: [chain.id for chain, end in ends.items() if chain.top() < end])
+        wait_until("the chains advance", lambda: [chain.id for chain, end in ends.items() if chain.top() < end])
 
-    def until_all(self, what, has):
-        wait_until(what, lambda: [host.name for host in self.members if not has(status(host))], 120)
+    def until_all(self, what, predicate):
+        wait_until(what, lambda: [host.name for host in self.members if not predicate(status(host))], 120)
 
     def until_shared(self, threshold):
         """Waits until each member has a share of both keys, and no change is left."""
         shape = [(threshold, len(self.members))] * 2
-        self.until_all(f"all are {threshold}-of-{len(self.members)}", lambda said: not said.get("change")
-                       and [(it["threshold"], it["members"]) for it in said["chains"]] == shape)
+        self.until_all(f"all are {threshold}-of-{len(self.members)}", lambda reported: not reported.get("change")
+                       and [(served["threshold"], served["members"]) for served in reported["chains"]] == shape)
 
 def status(host):
     return json.loads(get(host.ops, "/status")[1])
@@ -119,16 +119,16 @@ def log_since(host, size):
     return host.log.read_bytes()[size:].decode(errors="replace")
 
 def has_chain(chain):
-    return lambda said: any(it["id"] == chain.id for it in said["chains"]) and not said.get("fence")
+    return lambda reported: any(served["id"] == chain.id for served in reported["chains"]) and not reported.get("fence")
 
 def set_signer(chain, address):
     return f"sed -i 's|^priv_validator_laddr = .*|priv_validator_laddr = \"{address}\"|' {chain.folder}/config/config.toml"
 
-def move(day, chain):
+def cut_over(day, chain):
     first, second, _ = day.members
     theirs, unit, node = {".gaia": chain.folder}, {"gaiad": chain.unit}, chain.nodes["ours"]
     day.until_all(f"all wait for {chain.id} to begin", has_chain(chain))
-    day.look()
+    day.log_status()
     day.type(day.desk, set_signer(chain, chain.validator))
     before = day.task.commands
     day.count(day.desk, quote("migrate", "systemctl disable", unit))
@@ -137,7 +137,7 @@ def move(day, chain):
     state = json.loads((chain.homes["ours"] / "data/priv_validator_state.json").read_text())
     day.task.moves, day.task.last_old = chain, int(state["height"]) - (state["step"] < PRECOMMIT)
     day.type(first, f"{quote('migrate', 'cosigner begin', theirs)} --chain-id {chain.id} --rpc http://{chain.rpc}")
-    day.look(first, second)
+    day.log_status(first, second)
     day.type(second, quote("migrate", "cosigner approve"), YES)
     day.type(day.desk, quote("migrate", "rm .gaia", theirs))
     day.count(day.desk, quote("migrate", "systemctl enable", unit))
@@ -156,8 +156,8 @@ def move_in(day):
         day.type(host, quote("setup", "chown"))
         day.type(host, quote("setup", "config check"))
         day.enable(host)
-        day.look(host)
-    move(day, chain)
+        day.log_status(host)
+    cut_over(day, chain)
 
 def add_chain(day):
     chain = day.chains[1]
@@ -170,7 +170,7 @@ def add_chain(day):
         # After `scp`, only root could read it.
         day.type(day.desk, f"ssh root@{host.address} install -o cosigner -m 0600 /dev/stdin /var/tmp/{file} <osmosis/{file}")
         day.type(host, quote("chains", "share import", {"cosigner-1.share": f"/var/tmp/{file}"}), PASSPHRASE)
-        day.look(host)
+        day.log_status(host)
     day.until_all(f"all have {chain.id}", has_chain(chain))
     for host in day.members:
         day.chore(host, f"rm /var/tmp/cosigner-{host.id}.share")
@@ -182,10 +182,10 @@ def change_setting(day):
         day.type(host, f"sudo -u cosigner sed -i '/^id = \"{chain.id}\"/a give_up_after = \"30s\"' /var/lib/cosigner/cosigner.toml")
     for terminal in [day.open(host, quote("operation", "cosigner reload")) for host in day.members]:
         terminal.finish()
-    day.until_all("all have the setting", lambda said: said["chains"][0]["settings"]["give_up_after"] == '"30s"')
+    day.until_all("all have the setting", lambda reported: reported["chains"][0]["settings"]["give_up_after"] == '"30s"')
 
 def admit(day, newcomers, proposal):
-    """`proposal` makes the command from the lines of the new machines."""
+    """`proposal` builds the command from the join requests of the new machines."""
     first, *others = day.members
     invitation = re.search(r"cosigner-1-\S+", day.type(first, quote("membership", "cosigner invite")))[0]
     joins, lines, numbers = [], [], []
@@ -196,13 +196,13 @@ def admit(day, newcomers, proposal):
         numbers.append((rf"Type the verification code .* that {host.address}:2222 .*: $", number))
     day.type(first, proposal(lines), *numbers)
     for host in others:
-        day.look(host)
+        day.log_status(host)
         day.type(host, quote("membership", "cosigner approve"), *numbers)
     for host, join in zip(newcomers, joins):
-        day.note(f"\n(`join` on {host.name} goes on)\n")
+        day.note(f"\n(`join` on {host.name} continues)\n")
         join.finish()
         day.enable(host)
-        day.look(first, host)
+        day.log_status(first, host)
 
 def grow(day):
     admit(day, [day.hosts[4], day.hosts[5]], lambda lines: quote(
@@ -213,13 +213,13 @@ def shrink(day):
     first, second, third, *leaving = day.members
     day.type(first, quote("membership", "--remove", {"--remove 4": "--remove 4 --remove 5"}), YES)
     for host in (second, third, leaving[1]):
-        day.look(host)
+        day.log_status(host)
         day.type(host, quote("membership", "cosigner approve"), YES)
     wait_until("the two have left", lambda: [host.name for host in (first, second, third)
                                              if len(status(host)["members"]) > 3 or status(host).get("change")], 120)
     for host in leaving:
         if host.process.poll() is None:
-            day.look(host)
+            day.log_status(host)
         day.count(host, "systemctl disable --now cosigner")
         host.stop()
         day.chore(host, "rm -r /var/lib/cosigner")
@@ -230,7 +230,7 @@ def lose(day):
     day.hosts[3].plug(False)
     day.hosts[3].stop(signal.SIGKILL)
     day.pass_blocks(3)
-    wait_until("the two others sign", lambda: next(filter(None, (chain.lacks_us() for chain in day.chains)), None))
+    wait_until("the two others sign", lambda: next(filter(None, (chain.missing_precommits() for chain in day.chains)), None))
 
 def clear_backlogs(day):
     """Makes the nodes accept the connections that a vanished address left in their backlogs.
@@ -244,65 +244,65 @@ def clear_backlogs(day):
     def is_clear():
         return all(live.issuperset(chain.backlog()) for chain in day.chains)
 
-    # A backlog is a queue, so each cosigner has to give way at most once.
+    # A backlog is a queue, so each cosigner has to restart at most once.
     for _ in day.members:
         if is_clear():
             return
-        for host in [host for host in day.members if any(it["connected"] for it in status(host)["validators"])]:
+        for host in [host for host in day.members if any(node["connected"] for node in status(host)["validators"])]:
             host.stop()
             host.start()
             day.pass_blocks(2)
             day.settle()
     if not is_clear():
-        raise Stuck("a node still has a connection of a vanished address")
+        raise ScenarioError("a node still has a connection of a vanished address")
 
 def replace(day):
     admit(day, [day.hosts[6]], lambda lines: quote("membership", "--replace", {"10.0.0.13:2222 sha256:…": lines[0]}))
     day.until_shared(2)
 
-def renew_certificate(day):
+def rotate_certificate(day):
     first, *others = day.members
     logged = first.log.stat().st_size
     number = re.search(r"number +(.+)\n", day.type(first, quote("operation", "--certificate"), YES))[1]
     for host in others:
-        day.look(host)
+        day.log_status(host)
         day.type(host, quote("membership", "cosigner approve"), (r"Type the verification code .*: $", number))
-    wait_until("it has started anew", lambda: "reload: applied" not in log_since(first, logged))
+    wait_until("the cosigner has reloaded", lambda: "reload: applied" not in log_since(first, logged))
     day.until_shared(2)
 
 def change_address(day):
-    """Of a member without a validator's connection: a node takes seconds to notice that one has vanished."""
-    host = next(it for it in day.members if not any(validator["connected"] for validator in status(it)["validators"]))
+    """Picks a cosigner with no node connection, because a node takes seconds to notice a dead one."""
+    host = next(member for member in day.members if not any(validator["connected"] for validator in status(member)["validators"]))
     logged = host.log.stat().st_size
     for verb, address in (("delete", host.address), ("add", "10.77.0.99")):
         run("ip", "-n", host.namespace, "address", verb, f"{address}/24", "dev", "eth0")
     # Until it has noticed that its links are dead, after about 2 s, the command fails and has to be typed again.
     wait_until("it has new links", lambda: log_since(host, logged).count("cosigner connected") < 2)
     day.type(host, quote("operation", "member address"))
-    day.until_all("all have the address", lambda said: any(
-        it["address"] == "10.77.0.99:2222" and it["connected"] for it in said["members"]))
+    day.until_all("all have the address", lambda reported: any(
+        member["address"] == "10.77.0.99:2222" and member["connected"] for member in reported["members"]))
 
-def renew_shares(day):
+def reshare(day):
     day.type(day.members[0], quote("membership", "cosigner reshare"))
 
 def back_up(day):
     if not status(day.members[0]).get("backup_obsolete"):
-        raise Stuck("the backup from the setup is not reported as obsolete")
+        raise ScenarioError("the backup from the setup is not reported as obsolete")
     for host in day.members:
         day.type(host, quote("backups", "cosigner backup"), PASSPHRASE, PASSPHRASE)
         day.chore(host, "mv /var/tmp/cosigner-1.backup last.backup")
-    day.until_all("no backup is obsolete", lambda said: not said.get("backup_obsolete"))
+    day.until_all("no backup is obsolete", lambda reported: not reported.get("backup_obsolete"))
 
 def restore(day):
     host = day.members[1]
     host.stop()
     day.chore(host, "rm -r /var/lib/cosigner && find /run/cosigner -mindepth 1 -delete")
-    said = day.type(host, quote("backups", "cosigner restore", {"cosigner-2.backup": "last.backup"}),
+    reported = day.type(host, quote("backups", "cosigner restore", {"cosigner-2.backup": "last.backup"}),
                     PASSPHRASE, (r"confirm: $", "restore"))
-    if "the backup is current" not in said:
-        raise Stuck(f"the backup is not current:\n{said}")
+    if "the backup is current" not in reported:
+        raise ScenarioError(f"the backup is not current:\n{reported}")
     day.enable(host)
-    day.until_all("all have recovered", lambda said: not said.get("fence"))
+    day.until_all("all have recovered", lambda reported: not reported.get("fence"))
 
 def pause_and_resume(day):
     chain, (first, second, _) = day.chains[1], day.members
@@ -311,12 +311,12 @@ def pause_and_resume(day):
     day.type(second, quote("migrate/out", "cosigner approve"), YES)
     wait_until("the chain is past the ceiling", lambda: chain.top() < ceiling + 2)
     if [chain.block(height)[1] for height in (ceiling, ceiling + 1)] != [False, True]:
-        raise Stuck(f"the last vote of {chain.id} is not at height {ceiling}")
-    day.look(first)
+        raise ScenarioError(f"the last vote of {chain.id} is not at height {ceiling}")
+    day.log_status(first)
 
     day.type(first, quote("chains", "chain resume", {"osmosis-1": chain.id, "--no-other-signer": f"--rpc http://{chain.rpc}"}), YES)
     day.type(second, quote("migrate/out", "cosigner approve"), YES)
-    wait_until("the chain has our votes again", chain.lacks_us)
+    wait_until("the chain has our votes again", chain.missing_precommits)
 
 def move_out(day):
     chain, (first, second, _) = day.chains[1], day.members
@@ -338,22 +338,22 @@ def move_out(day):
     chain.nodes["ours"].wait(30)
     chain.start("ours")
 
-    day.until_all(f"none has {chain.id}", lambda said: len(said["chains"]) == 1)
+    day.until_all(f"none has {chain.id}", lambda reported: len(reported["chains"]) == 1)
     day.pass_blocks(2)
 
-# The name, the most commands, and what is done.
+# Name, maximum number of commands, and action.
 TASKS = [("move in from a key file", None, move_in), ("add a second chain", 7, add_chain),
-         ("move it in", None, lambda day: move(day, day.chains[1])), ("change a setting", None, change_setting),
+         ("move it in", None, lambda day: cut_over(day, day.chains[1])), ("change a setting", None, change_setting),
          ("2-of-3 to 3-of-5", 8, grow), ("back to 2-of-3", 6, shrink), ("(a machine vanishes)", None, lose),
          ("replace it", 5, replace), ("(its stale connections)", None, clear_backlogs),
-         ("renew a certificate", 3, renew_certificate), ("a member's new address", 1, change_address),
-         ("(its stale connections)", None, clear_backlogs), ("renew the shares", 1, renew_shares),
+         ("renew a certificate", 3, rotate_certificate), ("a member's new address", 1, change_address),
+         ("(its stale connections)", None, clear_backlogs), ("renew the shares", 1, reshare),
          ("back up all", 3, back_up), ("restore a lost disk", 2, restore),
          ("pause and resume", 4, pause_and_resume), ("move a chain out", 5, move_out)]
-# After these, the cluster rightly says that something is left to do.
+# After these, the cluster is expected to report findings.
 UNFINISHED = (add_chain, lose)
 
-def carry_out(day, task, action):
+def run_task(day, task, action):
     day.task, began, processes = task, time.monotonic(), {host: host.process for host in day.members}
     logged = {host: host.log.stat().st_size for host in day.members}
     day.note(f"\n===== {task.name}\n")
@@ -361,27 +361,27 @@ def carry_out(day, task, action):
     if action not in UNFINISHED:
         day.settle()
     task.seconds = time.monotonic() - began
-    day.pass_blocks(3)  # What a change does late is its cost, too.
-    day.look()
+    day.pass_blocks(3)  # Attribute delayed effects to this task too.
+    day.log_status()
     logs = "".join(log_since(host, logged.get(host, 0)) for host in {*logged, *day.members})
     task.slowest = max(map(float, re.findall(r" signed .* total_ms=([\d.]+)", logs)), default=0)
     if action not in (restore, clear_backlogs):
         task.restarts = sum(host.process is not process or process.poll() is not None
                             for host, process in processes.items() if host.process)
 
-def pause(task, blocks):
-    """Says how long the move took. True if that was too long."""
+def report_cutover(task, blocks):
+    """Prints the duration of the cutover. Returns True if it exceeded the limit."""
     last, first = blocks.edge(task.last_old, -1), blocks.edge(task.last_old + 1, 1)
     seconds = blocks.time(first) - blocks.time(last)
     print(f"{task.name}: {seconds:.1f} s and {first - last - 1} blocks between the last old vote and the first new one; "
           f"{task.while_down} commands, from the node's stop to its start")
-    return seconds >= LONGEST_MOVE
+    return seconds >= MAX_CUTOVER_SECONDS
 
 def explain(day, chain, heights):
     for height in sorted(heights)[:3]:
         try:
             print(day.members[0].cosigner("explain", height, "--chain-id", chain.id))
-        except NO_ANSWER as error:
+        except READ_ERRORS as error:
             print(error)
 
 def report(day, tasks, missed):
@@ -392,8 +392,8 @@ def report(day, tasks, missed):
             chain, lost = blocks.chain, blocks.absent.intersection(task.heights[blocks.chain])
             counts.append(len(lost))
             if chain is task.moves:
-                if pause(task, blocks):
-                    missed.append(f"{task.name}: the validator was away for {LONGEST_MOVE} s or more")
+                if report_cutover(task, blocks):
+                    missed.append(f"{task.name}: the validator was offline for {MAX_CUTOVER_SECONDS} s or more")
             elif lost:
                 print(f"{task.name}: {chain.id} lacks our precommit at {ranges(lost)}")
                 if not task.is_accident and chain is not task.stops:
@@ -402,7 +402,7 @@ def report(day, tasks, missed):
         if task.goal and task.commands > task.goal:
             missed.append(f"{task.name}: more than {task.goal} commands")
         if task.restarts:
-            missed.append(f"{task.name}: a cosigner did not keep its process")
+            missed.append(f"{task.name}: a cosigner restarted or exited")
         rows.append((task.name, task.commands, task.goal or "-", task.chores, task.restarts, *counts,
                      f"{task.seconds:.1f}", f"{task.slowest:.0f}"))
     print()
@@ -410,21 +410,21 @@ def report(day, tasks, missed):
              "seconds", "slowest ms")
     for name, *cells in (heads, *rows):
         print(f"{name:24}", *(f"{cell:>{len(head) + 1}}" for cell, head in zip(cells, heads[1:])))
-    print("\nChores fetch, delete or edit files. The goals leave them out.")
+    print("\nChores fetch, delete or edit files. They do not count toward the goals.")
     print("`slowest ms` is the longest that a validator waited for a signature.")
-    print("\n".join(f"MISSED {it}" for it in missed) or "All goals are met.")
+    print("\n".join(f"MISSED {goal}" for goal in missed) or "All goals are met.")
     return 1 if missed else 0
 
-def play(work, cometbft):
+def run_scenario(work, cometbft):
     day, tasks, missed, start = Operator(work, cometbft), [], [], time.monotonic()
     tops = {chain: chain.top() for chain in day.chains}
     for name, goal, action in TASKS:
         print(f"second {time.monotonic() - start:3.0f}: {name}")
         tasks.append(Task(name, goal))
         try:
-            carry_out(day, tasks[-1], action)
-        except NO_ANSWER as error:
-            missed.append(f"{name}: the day ends here: {error}")
+            run_task(day, tasks[-1], action)
+        except READ_ERRORS as error:
+            missed.append(f"{name}: aborted: {error}")
         before, tops = tops, {chain: chain.top() for chain in day.chains}
         tasks[-1].heights = {chain: range(before[chain] + 1, tops[chain] + 1) for chain in day.chains}
         if missed:

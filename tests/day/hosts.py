@@ -1,4 +1,4 @@
-"""Machines that look as the package leaves them, and root's terminal on them."""
+"""Simulated hosts with the Debian package's layout, and root terminals on them."""
 
 import os
 import pty
@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from machines import Machine
-from tools import Stuck
+from tools import ScenarioError
 
 UID = 64222
 # The mounts are private to what `ip netns exec` runs.
@@ -85,7 +85,7 @@ class Host(Machine):
         admit_ssh(self)
 
 class Terminal:
-    """One command line. `note` gets what it prints."""
+    """Runs one command line in a pseudo-terminal, and passes its output to `note`."""
 
     def __init__(self, place, line, note):
         self.place, self.line, self.note, self.screen, self.noted = place, line, note, "", 0
@@ -101,7 +101,7 @@ class Terminal:
             with suppress(OSError):
                 while not is_enough():
                     if time.monotonic() > deadline:
-                        raise Stuck(f"`{self.line}` hangs on {self.place.name}, for {seconds} s:\n{self.screen}")
+                        raise ScenarioError(f"`{self.line}` hangs on {self.place.name}, for {seconds} s:\n{self.screen}")
                     if select.select([self.keyboard], [], [], 0.2)[0]:
                         self.screen += os.read(self.keyboard, 65536).decode(errors="replace").replace("\r", "")
         finally:
@@ -112,7 +112,7 @@ class Terminal:
         pattern = re.compile(pattern)
         self.read(lambda: pattern.search(self.screen, start), 60)
         if not (found := pattern.search(self.screen, start)):
-            raise Stuck(f"`{self.line}` ended on {self.place.name} without `{pattern.pattern}`:\n{self.screen}")
+            raise ScenarioError(f"`{self.line}` exited on {self.place.name} without `{pattern.pattern}`:\n{self.screen}")
         return found
 
     def finish(self, *answers):
@@ -126,5 +126,5 @@ class Terminal:
         code = self.process.wait(10)
         os.close(self.keyboard)
         if code:
-            raise Stuck(f"`{self.line}` ended on {self.place.name} with {code}:\n{self.screen}")
+            raise ScenarioError(f"`{self.line}` exited on {self.place.name} with {code}:\n{self.screen}")
         return self.screen

@@ -1,11 +1,11 @@
-"""The three machines, and the cluster on them. scripts/day has made their namespaces and wires."""
+"""The three machines, and the cluster on them. scripts/day creates their namespaces and links."""
 
 import signal
 import threading
 import time
 from pathlib import Path
 
-from tools import Stuck, get, run, spawn, wait_until
+from tools import ScenarioError, get, run, spawn, wait_until
 
 class Machine:
     def __init__(self, work, number):
@@ -25,18 +25,18 @@ class Machine:
             self.started, self.process = time.time(), spawn(self.log, *self.program, "start")
             wait_until(f"member {self.id} answers", lambda: get(self.ops, "/healthz")[0] != 200, 20)
 
-    def stop(self, how=signal.SIGTERM):
+    def stop(self, signum=signal.SIGTERM):
         process, self.process = self.process, None
-        process.send_signal(how)
+        process.send_signal(signum)
         process.wait(30)
 
     def restart(self):
         self.stop()
         self.start()
 
-    def plug(self, is_in):
+    def plug(self, is_connected):
         """Without its port on the bridge, packets vanish and neither side gets an error."""
-        run("ip", "link", "set", "dev", f"port{self.id}", *(["master", "switch"] if is_in else ["nomaster"]))
+        run("ip", "link", "set", "dev", f"port{self.id}", *(["master", "switch"] if is_connected else ["nomaster"]))
 
     def back_up(self):
         backup = self.home.with_name(f"backup-{self.id}.tar")
@@ -59,13 +59,13 @@ def make_cluster(work, chains):
     return machines
 
 def set_rpc(machines, chain):
-    """Names the RPC of the first chain's other node on all members. False if the program refuses that setting."""
+    """Sets `rpc` for the first chain on all cosigners. Returns False if the binary rejects it."""
     for machine in machines:
         text = machine.settings.read_text()
         machine.settings.write_text(text.replace("\n[[chain]]\n", f'\n[[chain]]\nrpc = "http://{chain.rpc}"\n', 1))
         try:
             machine.cosigner("config", "check")
-        except Stuck as error:
+        except ScenarioError as error:
             machine.settings.write_text(text)
             print(f"LEFT OUT: `config check` refuses `rpc`, so no chain is compared exactly\n{error}")
             return False

@@ -1,5 +1,8 @@
-"""The signer of a chain's other node: a cosigner alone, whose answers are held back.
-With its key in a file, that node decides a block before ours has seen it, and ours mostly votes for nil."""
+"""A standalone signer with delayed replies, for a chain's other node.
+
+With a local key file, that node would commit blocks before our node has seen them, and our node
+would mostly cast nil votes.
+"""
 
 import socket
 import threading

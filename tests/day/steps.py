@@ -1,4 +1,4 @@
-"""What is broken during the day, and how it is mended."""
+"""The faults that `scripts/day` injects, and their repairs."""
 
 import json
 import re
@@ -6,49 +6,49 @@ import signal
 import time
 from collections import namedtuple
 
-from observer import IN_WORDS, read
-from tools import Stuck, get, run, wait_until
+from observer import TEXT_SURFACES, read
+from tools import ScenarioError, get, run, wait_until
 
-# Seconds to notice something. Without `rpc`, only silence tells of a frozen node, and that takes longer.
+# Seconds allowed to detect a fault. Without `rpc`, only silence reveals a frozen node, and that takes longer.
 GRACE, GRACE_FOR_SILENCE = 5, 12
 # `kind` is "cosigners", "node" or "frozen".
 Fault = namedtuple("Fault", "began ended grace kind")
 
 class Day:
     def __init__(self, machines, chains):
-        self.machines, self.chains, self.step, self.faults, self.complaints = machines, chains, None, [], []
+        self.machines, self.chains, self.step, self.faults, self.failures = machines, chains, None, [], []
         self.partitions = []
 
-    def unwell(self):
+    def health_problem(self):
         for machine in self.machines:
-            for surface in IN_WORDS:
+            for surface in TEXT_SURFACES:
                 _, concerns, text = read(machine, surface)
                 if concerns or text.startswith("no answer"):
                     return f"member {machine.id}, {surface}: {text}"
-        return next(filter(None, (chain.lacks_us() for chain in self.chains)), None)
+        return next(filter(None, (chain.missing_precommits() for chain in self.chains)), None)
 
     def settle(self):
-        """Waits until our votes are in the blocks, and nothing but missed votes is said."""
-        wait_until("all is well", self.unwell)
+        """Waits until our votes are in the blocks, and only missed votes are reported."""
+        wait_until("all is well", self.health_problem)
 
     def hold(self, seconds, remedy="", kind="cosigners", grace=GRACE):
-        """Leaves what was just broken as it is. Then a page or a log must name the remedy."""
+        """Keeps the fault in place for `seconds`. Then a page or a log must name the remedy."""
         began, logs = time.time(), {machine.log: machine.log.stat().st_size for machine in self.machines}
         time.sleep(seconds)
         pages = "".join(read(machine, "page")[2] for machine in self.machines if machine.process)
         self.faults.append(Fault(began, time.time(), grace, kind))
         if remedy not in pages + "".join(log.read_bytes()[size:].decode() for log, size in logs.items()):
-            self.complaints.append(f"{self.step}: no page and no log names the remedy, `{remedy}`")
+            self.failures.append(f"{self.step}: no page and no log names the remedy, `{remedy}`")
 
-    def member(self, has):
-        """The member of whose /status this is true."""
+    def member(self, predicate):
+        """The first cosigner whose /status satisfies `predicate`."""
         for machine in self.machines:
-            if has(json.loads(get(machine.ops, "/status")[1])):
+            if predicate(json.loads(get(machine.ops, "/status")[1])):
                 return machine
-        raise Stuck("all is said to be well, but no member leads, or none has a validator")
+        raise ScenarioError("the cluster reports good health, but has no leader or no node connection")
 
 def has_validator(status):
-    return any(it["connected"] for it in status["validators"])
+    return any(node["connected"] for node in status["validators"])
 
 def drain(day):
     leader = day.member(lambda status: status["is_leader"])
@@ -79,8 +79,8 @@ def cut_off(day):
     day.partitions.append(day.faults[-1])
     machine.plug(True)
 
-def go_back(day, machine, change, remedy):
-    """Makes a change, and then puts back the member's files from before it."""
+def roll_back(day, machine, change, remedy):
+    """Makes a change, and then restores the member's files from before it."""
     backup = machine.back_up()
     change()
     day.settle()
@@ -90,7 +90,7 @@ def go_back(day, machine, change, remedy):
     day.hold(12, remedy)
 
 def old_share(day):
-    go_back(day, day.machines[1], lambda: day.machines[0].cosigner("reshare"), "cosigner reshare")
+    roll_back(day, day.machines[1], lambda: day.machines[0].cosigner("reshare"), "cosigner reshare")
     day.machines[0].cosigner("reshare")
 
 def old_cert(day):
@@ -103,7 +103,7 @@ def old_cert(day):
         machine.cosigner("certificate", "use")
         machine.restart()
 
-    go_back(day, machine, renew, "certificate renew")
+    roll_back(day, machine, renew, "certificate renew")
     renew()
 
 def no_chain(day):

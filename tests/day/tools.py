@@ -7,14 +7,14 @@ from contextlib import closing
 
 HUB = "10.77.0.1"
 
-class Stuck(Exception):
-    """The day cannot go on as planned."""
+class ScenarioError(Exception):
+    """The scenario cannot continue as planned."""
 
 def run(*command):
-    """What a command printed. It must succeed."""
+    """Runs a command and returns its stdout. Raises ScenarioError if it fails."""
     done = subprocess.run(list(map(str, command)), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=90)
     if done.returncode:
-        raise Stuck(f"`{' '.join(done.args)}` ended with {done.returncode}:\n{done.stdout}{done.stderr}")
+        raise ScenarioError(f"`{' '.join(done.args)}` exited with {done.returncode}:\n{done.stdout}{done.stderr}")
     return done.stdout
 
 def spawn(log, *command):
@@ -22,24 +22,24 @@ def spawn(log, *command):
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
 
 def get(address, path):
-    """The status and the body of the answer."""
+    """Returns the status code and body of the response."""
     with closing(http.client.HTTPConnection(address, timeout=5)) as connection:
         connection.request("GET", path)
         answer = connection.getresponse()
         return answer.status, answer.read().decode()
 
 # What a read raises when its server is down, or goes down meanwhile.
-NO_ANSWER = (OSError, ValueError, LookupError, http.client.HTTPException, subprocess.TimeoutExpired, Stuck)
+READ_ERRORS = (OSError, ValueError, LookupError, http.client.HTTPException, subprocess.TimeoutExpired, ScenarioError)
 
 def wait_until(what, obstacle, seconds=60):
-    """Waits until `obstacle()` names nothing that is in the way."""
+    """Polls until `obstacle()` returns a falsy value. Its last result explains a timeout."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         try:
             found = obstacle()
-        except NO_ANSWER as error:
+        except READ_ERRORS as error:
             found = repr(error)
         if not found:
             return
         time.sleep(0.5)
-    raise Stuck(f"waited {seconds} s in vain until {what}: {found}")
+    raise ScenarioError(f"timed out after {seconds} s waiting until {what}: {found}")

@@ -1,14 +1,15 @@
 "use strict";
 
-// The server sends a message about the cluster every second, and one about a chain when its votes have changed. Texts may
-// come from other members and from validators: they become text nodes, never markup.
+// The status page. The server sends a cluster message every second, and a chain message whenever
+// that chain's votes change. Strings may come from peers and nodes, so they are always inserted as
+// text nodes, never as markup.
 
 const HEADLINES = {
   well: "All is well",
   warning: "Signing, with warnings",
   problem: "Votes are not being signed",
 };
-// What `explain` calls a vote, by how the strip shows it. Everything else is a missed vote.
+// Maps an `explain` verdict to its CSS class in the vote strip. Any other verdict is a missed vote.
 const KINDS = {
   signed: "signed", late: "late", asked_late: "late", nil: "nil", denied: "denied",
   forgotten: "unknown", not_reached: "unknown", not_in_set: "unknown", behind: "late",
@@ -18,9 +19,9 @@ const NAMES = {
   unknown: "not due, or handled by a cosigner that is offline or has restarted",
 };
 const STEPS = { 1: "proposal", 2: "prevote", 3: "precommit" };
-// Without news for this long, the node or the way to it is gone.
-const SILENCE_MS = 6000;
-const RETRY_MS = 2000;
+// The connection counts as lost after this long without a message.
+const SILENCE_TIMEOUT_MS = 6000;
+const RETRY_INTERVAL_MS = 2000;
 // With more chains, the page shows the votes of the selected one only.
 const MAX_SHOWN_CHAINS = 3;
 // Further findings are folded away, so that the table of chains stays in sight.
@@ -29,8 +30,8 @@ const MAX_SHOWN_FINDINGS = 4;
 const byId = (id) => document.getElementById(id);
 const chains = new Map();
 let source = null;
-let heard = 0;
-let seen = "";
+let lastMessageAt = 0;
+let lastUpdateTime = "";
 let rows = [];
 let selectedChain = null;
 
@@ -45,8 +46,8 @@ const html = (name, attributes, ...children) => fill(document.createElement(name
 const svg = (name, attributes, ...children) =>
   fill(document.createElementNS("http://www.w3.org/2000/svg", name), attributes, children);
 
-// Makes the children of an element equal to these, and touches only what differs: a selected text stays selected, and a
-// screen reader reads what is new.
+// Updates an element's children in place, changing only what differs. This preserves the text
+// selection, and screen readers announce only the changes.
 function show(element, ...children) {
   const wanted = children.flat().filter((child) => child !== null);
   wanted.forEach((child, at) => {
@@ -67,7 +68,7 @@ function show(element, ...children) {
   while (element.childNodes.length > wanted.length) element.lastChild.remove();
 }
 
-// ---- words ------------------------------------------------------------------------------------------
+// ---- formatting -------------------------------------------------------------------------------------
 
 function list(words) {
   return words.length < 2 ? words.join("") : `${words.slice(0, -1).join(", ")} and ${words.at(-1)}`;
@@ -85,25 +86,25 @@ function ago(since, now) {
   const seconds = Math.max(0, Math.round((now - since) / 1000));
   return seconds < 120 ? `${seconds} s ago` : `${Math.floor(seconds / 60)} min ago`;
 }
-// What stands between backticks is to be typed.
-const typed = (text) => text.split("`").map((part, at) => (at % 2 ? html("code", {}, part) : part));
-// Begins with a capital, unless it begins with a name or a word of `readyz`.
-const sentence = (text) => typed(/^[a-z]+[ ,]/.test(text) ? text[0].toUpperCase() + text.slice(1) : text);
+// Renders text between backticks as code.
+const withCodeSpans = (text) => text.split("`").map((part, at) => (at % 2 ? html("code", {}, part) : part));
+// Capitalises the text, unless it starts with an identifier such as a reason code.
+const sentence = (text) => withCodeSpans(/^[a-z]+[ ,]/.test(text) ? text[0].toUpperCase() + text.slice(1) : text);
 // As in the logs and in `cosigner explain`: UTC.
 const clock = (at) => new Date(at).toISOString().slice(11, 23);
 
 // ---- the cluster ------------------------------------------------------------------------------------
 
-// What the drawing and the words need of all the statuses.
-function read(message) {
-  const of = new Map(message.members.map((member) => [member.id, member]));
-  const own = of.get(message.me).status;
-  const seats = own && own.members.length ? own.members : [{ id: message.me, address: "", connected: true }];
-  const all = seats.map((seat) => {
-    const { status, silent } = of.get(seat.id) ?? {};
-    return { ...seat, status, silent, isMe: seat.id === message.me, leads: own?.leader_id === seat.id };
+// Combines the cosigners' statuses into the view that the diagram and the descriptions use.
+function clusterView(message) {
+  const reports = new Map(message.members.map((member) => [member.id, member]));
+  const own = reports.get(message.me).status;
+  const peers = own && own.members.length ? own.members : [{ id: message.me, address: "", connected: true }];
+  const all = peers.map((peer) => {
+    const { status, silent } = reports.get(peer.id) ?? {};
+    return { ...peer, status, silent, isMe: peer.id === message.me, leads: own?.leader_id === peer.id };
   });
-  // Each validator once, with the member that has its connection.
+  // Deduplicate the nodes, and record which cosigner is connected to each.
   const validators = new Map();
   for (const { id, status } of all) {
     for (const { chain_id: chain, address, connected } of status?.validators ?? []) {
@@ -117,13 +118,13 @@ function read(message) {
 function summary({ own, all }, margin) {
   if (!own) return "";
   if (all.length === 1) return "This is a standalone signer.";
-  const there = `${all.filter((member) => member.connected).length} of ${all.length} cosigners are connected`;
+  const connected = `${all.filter((member) => member.connected).length} of ${all.length} cosigners are connected`;
   const needed = Math.max(...own.chains.map((chain) => chain.threshold));
-  return own.chains.length ? `${there}. The threshold is ${needed}${margin ? ` (${margin})` : ""}.` : `${there}.`;
+  return own.chains.length ? `${connected}. The threshold is ${needed}${margin ? ` (${margin})` : ""}.` : `${connected}.`;
 }
 
-// The way of a vote in words.
-function way({ validators, leader, all }) {
+// Describes the route of a signing request from each node to the leader.
+function describeRoute({ validators, leader, all }) {
   const held = new Map();
   for (const { chain, holder } of validators) {
     if (holder !== null) held.set(holder, [...new Set([...(held.get(holder) ?? []), chain])]);
@@ -135,12 +136,12 @@ function way({ validators, leader, all }) {
     if (holder === leader) return `${asks} cosigner ${holder}, which is the leader and coordinates signing.`;
     return `${asks} cosigner ${holder}, which forwards them to the leader, cosigner ${leader}.`;
   });
-  const free = validators.filter(({ holder }) => holder === null).map(({ address }) => address);
-  if (free.length) sentences.push(`No cosigner is known to be connected to ${free.length > MAX_SHOWN_CHAINS ? `${free.length} nodes` : list(free)}.`);
+  const unconnected = validators.filter(({ holder }) => holder === null).map(({ address }) => address);
+  if (unconnected.length) sentences.push(`No cosigner is known to be connected to ${unconnected.length > MAX_SHOWN_CHAINS ? `${unconnected.length} nodes` : list(unconnected)}.`);
   return sentences.join(" ") || "No node is configured.";
 }
 
-// Whom a member waits for before it may sign.
+// The IDs of the peers that a cosigner is waiting for in state recovery.
 const missing = (member) => (member.status?.fence?.missing ?? []).map((other) => other.id);
 
 function row(member, { validators, own }) {
@@ -151,7 +152,7 @@ function row(member, { validators, own }) {
   else if (member.proven === false) {
     [kind, state] = ["waits", waits.length ? `waiting for ${members(waits)}` : "in state recovery"];
   }
-  const told = [
+  const details = [
     holds.length ? `connected to the node of ${chainNames([...new Set(holds)])}` : "",
     member.connected && member.silent ? `no details: ${member.silent}` : "",
     member.status && member.status.version !== own?.version ? `running version ${member.status.version}` : "",
@@ -159,10 +160,10 @@ function row(member, { validators, own }) {
   const distance = member.isMe ? "local" : member.rtt_ms != null ? ms(member.rtt_ms) : "";
   return html("div", { class: `member ${kind}`, role: "listitem" },
     html("span", {}, `Cosigner ${member.id}`), html("span", { class: "state" }, state),
-    html("small", {}, [member.address, told].filter(Boolean).join(" · ")), html("small", { class: "state" }, distance));
+    html("small", {}, [member.address, details].filter(Boolean).join(" · ")), html("small", { class: "state" }, distance));
 }
 
-// A link as either end sees it: its round trip, `down`, or nothing if neither end can tell.
+// The state of a link as either end reports it: `{ rtt }`, `{ down }`, or null if it is unknown.
 function link(one, other) {
   const views = [[one, other], [other, one]].map(([from, to]) =>
     from.status?.members.find((member) => member.id === to.id));
@@ -174,8 +175,8 @@ function link(one, other) {
 
 function drawing(view) {
   const { all, validators, leader } = view;
-  const isAlone = all.length === 1;
-  const [x, y, radius] = isAlone ? [210, 40, 0] : [210, 168, 108];
+  const isStandalone = all.length === 1;
+  const [x, y, radius] = isStandalone ? [210, 40, 0] : [210, 168, 108];
   const begin = all.length === 2 ? Math.PI : -Math.PI / 2;
   const places = new Map(all.map((member, at) => {
     const angle = begin + (2 * Math.PI * at) / all.length;
@@ -185,16 +186,16 @@ function drawing(view) {
     svg("line", { x1: from.x, y1: from.y, x2: to.x, y2: to.y, class: kind });
   const label = (at, text, kind) => svg("text", { x: at.x, y: at.y, class: kind }, text);
   const holders = [...new Set(validators.map(({ holder }) => holder).filter((holder) => holder !== null))];
-  const isWay = (one, other) => [[one, other], [other, one]].some(([from, to]) => holders.includes(from) && to === leader);
+  const isOnRoute = (one, other) => [[one, other], [other, one]].some(([from, to]) => holders.includes(from) && to === leader);
 
   const lines = [], labels = [], nodes = [];
   all.forEach((one, at) => all.slice(at + 1).forEach((other) => {
     const between = link(one, other);
     if (!between) return;
     const [from, to] = [places.get(one.id), places.get(other.id)];
-    const kind = between.down ? "down" : isWay(one.id, other.id) ? "way" : "link";
+    const kind = between.down ? "down" : isOnRoute(one.id, other.id) ? "way" : "link";
     lines.push(line(from, to, kind));
-    // Among many members, only the round trips of this one have room.
+    // In a large cluster, there is room only for the local cosigner's round-trip times.
     if (between.rtt != null && (all.length < 5 || one.isMe || other.isMe)) {
       // Beside the line, on its outer side.
       const middle = { x: (from.x + to.x) / 2, y: (from.y + to.y) / 2 };
@@ -221,7 +222,7 @@ function drawing(view) {
     nodes.push(svg("circle", { cx: place.x, cy: place.y, r: 19, class: `node ${kind}` }));
     nodes.push(label(place, String(member.id), "number"));
     const word = { away: "offline", waiting: "recovering", leads: "leader", follows: "" }[kind];
-    const text = isAlone ? "" : [word, member.isMe ? "local" : ""].filter(Boolean).join(", ");
+    const text = isStandalone ? "" : [word, member.isMe ? "local" : ""].filter(Boolean).join(", ");
     nodes.push(label({ x: place.x, y: place.y + (place.y < y - 1 ? -31 : 33) }, text, `halo of-${kind}`));
   }
   const bottom = Math.max(...[...places.values()].map((place) => place.y)) + 48;
@@ -230,7 +231,7 @@ function drawing(view) {
 }
 
 function showCluster(message) {
-  const view = read(message);
+  const view = clusterView(message);
   document.body.className = message.level;
   byId("who").textContent = view.own
     ? `cosigner ${view.own.version}${view.all.length > 1 ? ` · member ${message.me} of ${view.all.length}` : ""}`
@@ -240,13 +241,13 @@ function showCluster(message) {
   showFindings(message.concerns.map(({ level, text, remedy, since, missed_votes: missed }) =>
     html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy),
       html("small", {}, `Since ${clock(since * 1000).slice(0, 8)} UTC${missed ? `, ${missed} missed` : ""}`))));
-  show(byId("way"), way(view));
+  show(byId("way"), describeRoute(view));
   show(byId("drawing"), drawing(view));
   show(byId("members"), view.all.map((member) => row(member, view)));
   for (const status of view.own?.chains ?? []) showFacts(status, message.now);
   rows = message.overview;
   showOverview();
-  sign(message.level, `${HEADLINES[message.level]} – cosigner ${message.me}`);
+  updateTab(message.level, `${HEADLINES[message.level]} – cosigner ${message.me}`);
   byId("main").removeAttribute("aria-busy");
 }
 
@@ -278,11 +279,11 @@ byId("rows").addEventListener("click", ({ target }) => {
   if (target.nodeName !== "BUTTON") return;
   selectedChain = target.textContent;
   showOverview();
-  chain(selectedChain).section.scrollIntoView({ block: "nearest" });
+  chainPanel(selectedChain).section.scrollIntoView({ block: "nearest" });
 });
 
-// The tab tells, too: a disc, a triangle or a square.
-function sign(level, title) {
+// Shows the health level in the browser tab's icon and title.
+function updateTab(level, title) {
   const [color, shape] = {
     well: ["#1f8f68", "<circle cx='8' cy='8' r='7'/>"],
     warning: ["#d98a00", "<path d='M8 1 15 15H1z'/>"],
@@ -297,8 +298,8 @@ function sign(level, title) {
 
 // ---- the strip --------------------------------------------------------------------------------------
 
-// The section of a chain, made when it is first heard of.
-function chain(id) {
+// Returns the panel of a chain, creating it on first use.
+function chainPanel(id) {
   const known = chains.get(id);
   if (known) return known;
   const title = html("h2", {}, id);
@@ -318,21 +319,21 @@ function chain(id) {
   const newer = html("button", { type: "button", "aria-label": "Newer vote" }, "›");
   const section = html("section", { class: "chain" }, html("header", {}, title, facts),
     html("div", { class: "strip" }, scale, votes), ends, html("div", { class: "steps" }, older, " ", newer), legend, story);
-  const made = { id, section, facts, votes, ends, legend, story, selected: null, newest: 0, buttons: new Map(), known: new Map() };
-  chains.set(id, made);
+  const panel = { id, section, facts, votes, ends, legend, story, selected: null, newest: 0, buttons: new Map(), known: new Map() };
+  chains.set(id, panel);
   byId("chains").append(section);
-  older.addEventListener("click", () => step(made, -1));
-  newer.addEventListener("click", () => step(made, 1));
+  older.addEventListener("click", () => step(panel, -1));
+  newer.addEventListener("click", () => step(panel, 1));
   votes.addEventListener("click", ({ target }) => {
-    if (target.dataset.height) select(made, target.dataset.height);
+    if (target.dataset.height) select(panel, target.dataset.height);
   });
   votes.addEventListener("keydown", (event) => {
     const by = { ArrowLeft: -1, ArrowRight: 1, Home: -Infinity, End: Infinity }[event.key];
     if (!by) return;
     event.preventDefault();
-    step(made, by, true);
+    step(panel, by, true);
   });
-  return made;
+  return panel;
 }
 
 function stateInWords(state, ceiling) {
@@ -341,11 +342,11 @@ function stateInWords(state, ceiling) {
   return ceiling === null ? "active" : `active up to height ${ceiling}`;
 }
 
-function showFacts({ id, address, watermark, key_state: state, ceiling, threshold, members: of, last_denied: denied, compared_height: compared }, now) {
+function showFacts({ id, address, watermark, key_state: state, ceiling, threshold, members: memberCount, last_denied: denied, compared_height: compared }, now) {
   const mark = watermark ? `watermark ${watermark.height}/${watermark.round}/${watermark.step}` : "never signed";
-  const { newest, facts: place } = chain(id);
+  const { newest, facts: place } = chainPanel(id);
   const facts = state === "staged" ? ["staged"] : [mark, stateInWords(state, ceiling)];
-  if (of > 1) facts.push(`threshold ${threshold}-of-${of}`);
+  if (memberCount > 1) facts.push(`threshold ${threshold}-of-${memberCount}`);
   if (compared) facts.push(`blocks compared up to ${compared}`);
   if (newest) facts.unshift(`last vote ${ago(newest, now)}`);
   if (denied) facts.push(`last denied ${denied.height}, ${ago(denied.at * 1000, now)} (${denied.reason})`);
@@ -357,22 +358,22 @@ const kindOf = (vote) => {
   return vote.missed && kind !== "denied" ? "missed" : kind;
 };
 
-// From 0.1 ms at the bottom to 10 s at the top, each line ten times the one below.
+// Logarithmic scale, from 0.1 ms at the bottom to 10 s at the top.
 const heightOf = ({ took_us: took }) => (took === null ? 0 : Math.min(1, Math.max(0, Math.log10(took / 100) / 5)));
 
-function showVotes({ chain: id, votes: told }) {
-  const here = chain(id);
-  const { buttons, known } = here;
-  // A member takes with it what it knew of its votes; this page has heard it before.
-  const votes = told.map((vote) => (vote.verdict === "forgotten" && known.get(vote.height)) || vote);
-  here.known = new Map(votes.map((vote) => [vote.height, vote]));
+function showVotes({ chain: id, votes: received }) {
+  const panel = chainPanel(id);
+  const { buttons, known } = panel;
+  // A cosigner's votes become "forgotten" when it stops. Keep the details received earlier.
+  const votes = received.map((vote) => (vote.verdict === "forgotten" && known.get(vote.height)) || vote);
+  panel.known = new Map(votes.map((vote) => [vote.height, vote]));
   const current = new Set(votes.map((vote) => String(vote.height)));
   for (const [height, button] of buttons) {
     if (current.has(height)) continue;
     const hadFocus = button === document.activeElement;
     button.remove();
     buttons.delete(height);
-    if (hadFocus) here.votes.firstChild?.focus();
+    if (hadFocus) panel.votes.firstChild?.focus();
   }
   votes.forEach((vote, at) => {
     const height = String(vote.height);
@@ -381,7 +382,7 @@ function showVotes({ chain: id, votes: told }) {
       button = html("button", { type: "button", "data-height": height, "aria-pressed": "false" });
       buttons.set(height, button);
     }
-    if (here.votes.childNodes[at] !== button) here.votes.insertBefore(button, here.votes.childNodes[at] ?? null);
+    if (panel.votes.childNodes[at] !== button) panel.votes.insertBefore(button, panel.votes.childNodes[at] ?? null);
     const kind = kindOf(vote);
     const took = vote.took_us === null ? "" : `, ${ms(vote.took_us / 1000)}`;
     const label = `${height}: ${vote.verdict.replaceAll("_", " ")}${took}`;
@@ -391,32 +392,32 @@ function showVotes({ chain: id, votes: told }) {
     button.setAttribute("aria-label", label);
     button.style.setProperty("--height", heightOf(vote).toFixed(3));
   });
-  here.newest = Math.max(0, ...votes.map((vote) => vote.at ?? 0));
-  reach(here);
-  showLegend(here, votes);
+  panel.newest = Math.max(0, ...votes.map((vote) => vote.at ?? 0));
+  updateTabStop(panel);
+  showLegend(panel, votes);
 }
 
-// The marks that are there, with their names and numbers: nobody has to remember them.
-function showLegend(here, votes) {
+// Lists the kinds of vote in the strip, with their counts.
+function showLegend(panel, votes) {
   const count = (kind) => votes.filter((vote) => kindOf(vote) === kind).length;
   const times = votes.map((vote) => vote.took_us).filter((took) => took !== null).sort((a, b) => a - b);
-  const usual = times.length
+  const latency = times.length
     ? `, median ${ms(times[times.length >> 1] / 1000)}, slowest ${ms(times.at(-1) / 1000)}` : "";
   const marks = Object.entries(NAMES).filter(([kind]) => count(kind)).map(([kind, name]) =>
     html("span", {}, html("span", { class: `vote mark ${kind}` }), `${count(kind)} ${name}`));
   const known = votes.length - count("unknown");
   const signed = known - count("missed") - count("denied");
-  show(here.legend, votes.length ? html("span", {}, `${signed} of ${known} votes signed${usual}`) : "No votes yet",
+  show(panel.legend, votes.length ? html("span", {}, `${signed} of ${known} votes signed${latency}`) : "No votes yet",
     html("span", { class: "marks" }, marks));
-  const shown = visible(here);
+  const shown = visible(panel);
   const ends = new Set([shown[0], shown.at(-1)].filter(Boolean));
-  show(here.ends, [...ends].map((button) => html("span", {}, button.dataset.height)));
-  // The first height stands below the first vote, as long as there is room for both.
-  here.ends.style.paddingLeft = `min(${shown[0]?.offsetLeft ?? 0}px, 100% - 13.25rem)`;
+  show(panel.ends, [...ends].map((button) => html("span", {}, button.dataset.height)));
+  // Align the first height label with the first vote, as long as both labels fit.
+  panel.ends.style.paddingLeft = `min(${shown[0]?.offsetLeft ?? 0}px, 100% - 13.25rem)`;
 }
 
-// One vote can be reached with the tab key, the others from there with the arrows.
-function reach({ buttons, selected, votes }) {
+// Roving tabindex: Tab reaches one vote, and the arrow keys move between votes.
+function updateTabStop({ buttons, selected, votes }) {
   const entry = buttons.get(selected) ?? votes.lastChild;
   for (const button of buttons.values()) button.tabIndex = button === entry ? 0 : -1;
 }
@@ -424,55 +425,55 @@ function reach({ buttons, selected, votes }) {
 // A narrow screen has room for the newest votes only.
 const visible = ({ votes }) => [...votes.children].filter((button) => button.offsetParent);
 
-function step(here, by, takesFocus = false) {
-  const all = visible(here);
-  const selected = all.indexOf(here.buttons.get(here.selected));
+function step(panel, by, takesFocus = false) {
+  const all = visible(panel);
+  const selected = all.indexOf(panel.buttons.get(panel.selected));
   const from = takesFocus ? all.indexOf(document.activeElement) : selected < 0 ? all.length : selected;
   const button = all[Math.min(all.length - 1, Math.max(0, from + by))];
   if (!button) return;
   if (takesFocus) button.focus();
-  select(here, button.dataset.height);
+  select(panel, button.dataset.height);
 }
 
-function select(here, height) {
-  here.buttons.get(here.selected)?.setAttribute("aria-pressed", "false");
-  here.selected = height;
-  here.buttons.get(height)?.setAttribute("aria-pressed", "true");
-  reach(here);
-  // Who holds an arrow key down wants only the last one.
-  setTimeout(() => here.selected === height && explain(here, height), 120);
+function select(panel, height) {
+  panel.buttons.get(panel.selected)?.setAttribute("aria-pressed", "false");
+  panel.selected = height;
+  panel.buttons.get(height)?.setAttribute("aria-pressed", "true");
+  updateTabStop(panel);
+  // Debounce, so that holding an arrow key fetches only the last vote.
+  setTimeout(() => panel.selected === height && explain(panel, height), 120);
 }
 
-// ---- the story of a vote ----------------------------------------------------------------------------
+// ---- vote explanations -- ----------------------------------------------------------------------------
 
-async function explain(here, height) {
-  let told;
+async function explain(panel, height) {
+  let content;
   try {
-    const answer = await fetch(`explain?${new URLSearchParams({ chain_id: here.id, height })}`);
-    const isOpen = here.story.querySelector("details")?.open;
-    told = answer.ok ? story(await answer.json(), isOpen) : [html("p", {}, await answer.text())];
+    const answer = await fetch(`explain?${new URLSearchParams({ chain_id: panel.id, height })}`);
+    const isOpen = panel.story.querySelector("details")?.open;
+    content = answer.ok ? renderExplanation(await answer.json(), isOpen) : [html("p", {}, await answer.text())];
   } catch {
-    told = [html("p", {}, "The cosigner is not responding.")];
+    content = [html("p", {}, "The cosigner is not responding.")];
   }
-  if (here.selected === height) show(here.story, told);
+  if (panel.selected === height) show(panel.story, content);
 }
 
-// As `cosigner explain` tells it: the verdict, then what each member did.
-function story({ height, text, members: parts }, isOpen) {
+// Like `cosigner explain`: the verdict, then each cosigner's events.
+function renderExplanation({ height, text, members: parts }, isOpen) {
   const lines = parts.flatMap(({ member, events, unreachable }) => unreachable
     ? [{ at: Infinity, time: "", text: `no response: ${unreachable}` }]
     : events.map((event) => ({
-      at: event.at, time: clock(event.at), text: `cosigner ${member}, ${STEPS[event.step]} of round ${event.round}: ${deed(event)}`,
+      at: event.at, time: clock(event.at), text: `cosigner ${member}, ${STEPS[event.step]} of round ${event.round}: ${describeEvent(event)}`,
     })));
   lines.sort((one, other) => one.at - other.at);
   return [
-    html("p", {}, html("strong", {}, `Height ${height}: `), typed(text)),
+    html("p", {}, html("strong", {}, `Height ${height}: `), withCodeSpans(text)),
     html("details", isOpen ? { open: "" } : {}, html("summary", {}, "What each cosigner did"),
       html("ol", {}, lines.map(({ time, text: line }) => html("li", {}, html("time", {}, time), line)))),
   ];
 }
 
-function deed({ answered, coordinated, written }) {
+function describeEvent({ answered, coordinated, written }) {
   const took = (micros) => ms(micros / 1000);
   if (answered) {
     const { outcome, reason, nil, took_us: total, coordinator } = answered;
@@ -491,37 +492,37 @@ function deed({ answered, coordinated, written }) {
 
 function connect() {
   source?.close();
-  heard = Date.now();
+  lastMessageAt = Date.now();
   source = new EventSource("events");
   source.addEventListener("message", ({ data }) => {
-    heard = Date.now();
+    lastMessageAt = Date.now();
     const message = JSON.parse(data);
     if (message.chain !== undefined) return showVotes(message);
-    seen = clock(message.now).slice(0, 8);
+    lastUpdateTime = clock(message.now).slice(0, 8);
     showCluster(message);
     show(byId("link"), "live");
   });
-  source.addEventListener("error", lost);
+  source.addEventListener("error", onDisconnect);
 }
 
-function lost() {
+function onDisconnect() {
   source?.close();
   source = null;
   document.body.className = "gone";
   show(byId("headline"), "This cosigner is not responding");
-  show(byId("summary"), seen ? `The data below was last updated at ${seen} UTC.` : "");
+  show(byId("summary"), lastUpdateTime ? `The data below was last updated at ${lastUpdateTime} UTC.` : "");
   showFindings([html("li", { class: "problem" }, html("strong", {}, "Reconnecting automatically"),
     sentence("if this persists, run `systemctl status cosigner` on its machine, or open the status page of another cosigner"))]);
   show(byId("link"), "reconnecting");
-  sign("gone", "Not responding – cosigner");
+  updateTab("gone", "Not responding – cosigner");
 }
 
-// Also after a break that no socket has noticed. A page that nobody sees asks for nothing.
+// Reconnects, and detects connections that died silently. A hidden tab makes no requests.
 setInterval(() => {
   if (document.hidden) return;
   if (source === null) connect();
-  else if (Date.now() - heard > SILENCE_MS) lost();
-}, RETRY_MS);
+  else if (Date.now() - lastMessageAt > SILENCE_TIMEOUT_MS) onDisconnect();
+}, RETRY_INTERVAL_MS);
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) {
     source?.close();

@@ -64,7 +64,7 @@ pub struct Hello {
     pub members: ::prost::alloc::vec::Vec<u8>,
     #[prost(message, optional, tag = "5")]
     pub incarnation: ::core::option::Option<Incarnation>,
-    /// The present members: bit n for member n.
+    /// Bitmap of the current members: bit n for member n.
     #[prost(uint32, tag = "6")]
     pub present: u32,
 }
@@ -76,7 +76,7 @@ pub struct Incarnation {
     #[prost(bytes = "vec", tag = "2")]
     pub id: ::prost::alloc::vec::Vec<u8>,
 }
-/// An incarnation, signed by the member whose it is.
+/// An incarnation, signed by the member that it belongs to.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignedIncarnation {
     #[prost(uint32, tag = "1")]
@@ -120,12 +120,12 @@ pub struct Given {
     /// At most 4096.
     #[prost(message, repeated, tag = "2")]
     pub watermarks: ::prost::alloc::vec::Vec<KnownWatermark>,
-    /// At most 15. Those that their members have not signed count for nothing.
+    /// At most 15. Entries without a valid signature from their member are ignored.
     #[prost(message, repeated, tag = "3")]
     pub incarnations: ::prost::alloc::vec::Vec<SignedIncarnation>,
-    /// Bit n is set if member n can have signed, as far as the sender knows. Bit 0 is set if members get shares or lose them
-    /// now. 0 from a release whose lists never change: it agrees with nobody.
-    /// Bit 16 + n is set if member n has a share of the generation in force; from a sender that knows of none, if it is a member.
+    /// Bit n: member n may have signed, as far as the sender knows. Bit 0: the holders are changing.
+    /// Bit 16 + n: member n holds an active share or, if the sender knows of no shares, is a member.
+    /// Releases without membership changes send 0, which never counts as agreement.
     #[prost(uint32, tag = "4")]
     pub signers: u32,
 }
@@ -139,13 +139,13 @@ pub struct KnownWatermark {
     /// 0 if there is none.
     #[prost(int64, tag = "5")]
     pub ceiling: i64,
-    /// Shares of earlier generations are given no more. 0 if all are.
+    /// The minimum share generation that may still sign. 0 if there is no minimum.
     #[prost(uint32, tag = "6")]
     pub lowest: u32,
-    /// Another signer may have signed since. `ceiling` is 1 then.
+    /// Set if the key is inactive because another signer may have used it. `ceiling` is then 1.
     #[prost(message, optional, tag = "7")]
     pub elsewhere: ::core::option::Option<Elsewhere>,
-    /// The sender does not sign for the chain: it is not in its settings, or it has no share.
+    /// The sender does not sign for the chain, because it is not configured or there is no share.
     #[prost(bool, tag = "8")]
     pub idle: bool,
     /// The version of the ceiling. 0 if it has none.
@@ -174,10 +174,10 @@ pub mod known_watermark {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Elsewhere {
-    /// As it was set. 0 if there is none.
+    /// The configured ceiling. 0 if there is none.
     #[prost(int64, tag = "1")]
     pub ceiling: i64,
-    /// The sender was started without the chain; else the chain was handed over.
+    /// True if the sender was started without the chain, false if the chain was handed over.
     #[prost(bool, tag = "2")]
     pub left_out: bool,
 }
@@ -189,7 +189,7 @@ pub struct Standing {
     pub proven: bool,
     #[prost(uint64, tag = "3")]
     pub birth: u64,
-    /// What the sender has recorded of other members, when a link is up.
+    /// The peer incarnations that the sender has recorded. Sent when a link comes up.
     #[prost(message, repeated, tag = "4")]
     pub incarnations: ::prost::alloc::vec::Vec<SignedIncarnation>,
 }
@@ -225,11 +225,11 @@ pub struct Extension {
     /// At most 1 MiB.
     #[prost(bytes = "bytes", tag = "1")]
     pub bytes: ::prost::bytes::Bytes,
-    /// CometBFT v2's, without replay protection: at most 1 MiB. Absent where the chain does not sign them.
+    /// CometBFT v2's extension without replay protection, at most 1 MiB. Absent unless enabled.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub non_rp: ::core::option::Option<::prost::bytes::Bytes>,
 }
-/// An extension, or the name of one whose bytes this link has carried before.
+/// An extension, or the digest of one that was already sent on this link.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Carried {
     #[prost(oneof = "carried::Form", tags = "1, 2")]
@@ -246,7 +246,7 @@ pub mod carried {
         Named(::prost::alloc::vec::Vec<u8>),
     }
 }
-/// Where the key is whole: asks for the approval of these bytes to the sender. Where it is a split BLS key: for shares.
+/// Requests approval for the sender to sign with a whole key, or signature shares of a BLS key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApprovalRequest {
     /// 16 bytes.
@@ -268,7 +268,7 @@ pub struct ApprovalRequest {
     #[prost(message, repeated, tag = "7")]
     pub asked: ::prost::alloc::vec::Vec<AskedMember>,
 }
-/// Bytes that are no vote. The receiver checks that for itself, and that its own settings allow it.
+/// Requests shares over raw bytes. The receiver checks that they are allowed and are not a vote.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RawShareRequest {
     /// 16 bytes.
@@ -457,7 +457,7 @@ pub mod answer {
 /// Signatures with a member's share of a BLS key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlsShares {
-    /// 96 bytes each: of the vote, then of the extension and of its bytes without replay protection, if there are such.
+    /// 96 bytes each, in order: the vote, then any extension, then any non-replay-protected extension.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub shares: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
@@ -649,7 +649,7 @@ pub struct Signed {
 pub struct Signature {
     #[prost(enumeration = "Algorithm", tag = "1")]
     pub algorithm: i32,
-    /// At most 512 bytes.
+    /// At most 4096 bytes.
     #[prost(bytes = "vec", tag = "2")]
     pub bytes: ::prost::alloc::vec::Vec<u8>,
 }
@@ -682,25 +682,25 @@ pub struct Report {
     /// At most 1024 bytes; empty if there is none.
     #[prost(string, tag = "6")]
     pub misfit: ::prost::alloc::string::String,
-    /// Of each generation of shares that it gives, 32 bytes. None for a whole key, and from 0.2.0 and before.
+    /// A 32-byte hash per usable share generation. Empty for a whole key, and up to release 0.2.0.
     #[prost(bytes = "vec", repeated, tag = "7")]
     pub setups: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// Why it gives no shares or approvals, at most 1024 bytes. Empty if it does, and from 0.2.0 and before.
+    /// Why the sender cannot sign, at most 1024 bytes. Empty if it can, and up to release 0.2.0.
     #[prost(string, tag = "8")]
     pub unable: ::prost::alloc::string::String,
-    /// Milliseconds since the Unix epoch by its clock; 0 from 0.2.0 and before.
+    /// The sender's clock, in milliseconds since the Unix epoch. 0 up to release 0.2.0.
     #[prost(uint64, tag = "9")]
     pub now: u64,
-    /// It does not serve the chain. False from 0.2.0 and before.
+    /// The sender does not serve the chain. False up to release 0.2.0.
     #[prost(bool, tag = "10")]
     pub unserved: bool,
-    /// The chain is neither handed over there, nor waits for its old signer. False from 0.2.0 and before.
+    /// The sender's key is neither handed over nor staged. False up to release 0.2.0.
     #[prost(bool, tag = "11")]
     pub has_begun: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftCall {
-    /// As in Hello: a member of another list or version is refused.
+    /// As in Hello. A caller with a different member list or protocol version is refused.
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
     /// 32 bytes.
@@ -928,7 +928,7 @@ pub mod peer_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// One stream for each pair of members, opened by the member with the lower id. Hello comes first
+        /// One stream for each pair of members, opened by the member with the lower ID. Hello comes first
         /// in both directions.
         pub async fn exchange(
             &mut self,
@@ -954,7 +954,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("cosigner.peer.v1.Peer", "Exchange"));
             self.inner.streaming(req, path, codec).await
         }
-        /// One message of Raft, on a connection of its own.
+        /// One Raft message, on a separate connection.
         pub async fn raft(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftCall>,
@@ -976,7 +976,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("cosigner.peer.v1.Peer", "Raft"));
             self.inner.unary(req, path, codec).await
         }
-        /// What the member remembers of its newest votes. Earlier releases do not know this call.
+        /// The member's recent vote history. Earlier releases do not support this call.
         pub async fn history(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftCall>,
@@ -998,7 +998,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("cosigner.peer.v1.Peer", "History"));
             self.inner.unary(req, path, codec).await
         }
-        /// One step of making shares, with all members. Earlier releases do not know this call.
+        /// One step of a DKG or reshare. Earlier releases do not support this call.
         pub async fn custody(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftCall>,
@@ -1041,23 +1041,23 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// One stream for each pair of members, opened by the member with the lower id. Hello comes first
+        /// One stream for each pair of members, opened by the member with the lower ID. Hello comes first
         /// in both directions.
         async fn exchange(
             &self,
             request: tonic::Request<tonic::Streaming<super::Envelope>>,
         ) -> std::result::Result<tonic::Response<Self::ExchangeStream>, tonic::Status>;
-        /// One message of Raft, on a connection of its own.
+        /// One Raft message, on a separate connection.
         async fn raft(
             &self,
             request: tonic::Request<super::RaftCall>,
         ) -> std::result::Result<tonic::Response<super::RaftReply>, tonic::Status>;
-        /// What the member remembers of its newest votes. Earlier releases do not know this call.
+        /// The member's recent vote history. Earlier releases do not support this call.
         async fn history(
             &self,
             request: tonic::Request<super::RaftCall>,
         ) -> std::result::Result<tonic::Response<super::RaftReply>, tonic::Status>;
-        /// One step of making shares, with all members. Earlier releases do not know this call.
+        /// One step of a DKG or reshare. Earlier releases do not support this call.
         async fn custody(
             &self,
             request: tonic::Request<super::RaftCall>,

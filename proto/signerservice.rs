@@ -3,7 +3,7 @@
 pub struct Key {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// 32 bytes of Ed25519; of secp256k1 33, compressed.
+    /// 32 bytes for Ed25519, or 33 bytes (compressed) for secp256k1.
     #[prost(bytes = "vec", tag = "2")]
     pub pubkey: ::prost::alloc::vec::Vec<u8>,
     #[prost(enumeration = "SignatureScheme", tag = "3")]
@@ -55,7 +55,7 @@ pub struct SignResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum SignatureScheme {
-    /// Never answered.
+    /// Never returned.
     Unknown = 0,
     /// The SHA-256 of the payload, hashed here; 64 bytes r, s with the lower s.
     EcdsaSecp256k1 = 1,
@@ -180,7 +180,7 @@ pub mod signer_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The public half of one key.
+        /// Returns one public key.
         pub async fn get_key(
             &mut self,
             request: impl tonic::IntoRequest<super::GetKeyRequest>,
@@ -204,7 +204,7 @@ pub mod signer_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Those of all keys that the caller may use, in the order of their ids.
+        /// Returns all public keys that the caller may use, ordered by ID.
         pub async fn get_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::GetKeysRequest>,
@@ -231,7 +231,7 @@ pub mod signer_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// One signature.
+        /// Signs one payload.
         pub async fn sign(
             &mut self,
             request: impl tonic::IntoRequest<super::SignRequest>,
@@ -270,17 +270,17 @@ pub mod signer_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with SignerServiceServer.
     #[async_trait]
     pub trait SignerService: std::marker::Send + std::marker::Sync + 'static {
-        /// The public half of one key.
+        /// Returns one public key.
         async fn get_key(
             &self,
             request: tonic::Request<super::GetKeyRequest>,
         ) -> std::result::Result<tonic::Response<super::GetKeyResponse>, tonic::Status>;
-        /// Those of all keys that the caller may use, in the order of their ids.
+        /// Returns all public keys that the caller may use, ordered by ID.
         async fn get_keys(
             &self,
             request: tonic::Request<super::GetKeysRequest>,
         ) -> std::result::Result<tonic::Response<super::GetKeysResponse>, tonic::Status>;
-        /// One signature.
+        /// Signs one payload.
         async fn sign(
             &self,
             request: tonic::Request<super::SignRequest>,

@@ -1,7 +1,7 @@
 //! Checks that the public API of version 0.1.0 still exists. The test is that these imports
 //! compile.
 
-#![allow(unused_imports)]
+#![allow(unused_imports, deprecated)]
 
 use cosigner::frost::deal::{DealError, Dealt, deal};
 use cosigner::frost::{
@@ -57,7 +57,6 @@ fn methods_keep_their_0_1_0_names() {
 
 /// Items that were renamed after a release still work under their deprecated names.
 #[test]
-#[allow(deprecated)]
 fn renamed_items_keep_their_released_names() {
     use cosigner::types::{CheckNumber, always_meet, without_mark};
     use cosigner::watermark::{Elsewhere, Told};

@@ -64,11 +64,11 @@ fn completed_sync_preserves_earlier_writes() {
     let file = root().join("file");
     let operations =
         || vec![write("file", 0, vec![1; 512], false), FileOperation::Sync { path: file.clone() }];
-    let kept =
-        content_after_cut(&drive_after(operations(), true), Cut::Nothing, &mut rng, "file").unwrap();
+    let kept = content_after_cut(&drive_after(operations(), true), Cut::Nothing, &mut rng, "file")
+        .unwrap();
     assert_eq!((&kept[..512], &kept[512..]), ([1; 512].as_slice(), [0; 512].as_slice()));
-    let lost =
-        content_after_cut(&drive_after(operations(), false), Cut::Nothing, &mut rng, "file").unwrap();
+    let lost = content_after_cut(&drive_after(operations(), false), Cut::Nothing, &mut rng, "file")
+        .unwrap();
     assert_eq!(lost, [0; 1024], "the sync had not returned");
 }
 

@@ -95,7 +95,8 @@ pub(super) fn assert_one_complete_content(
 ) -> BTreeMap<String, String> {
     let mut sessions: BTreeMap<(&str, &str, &str, u64), BTreeSet<usize>> = BTreeMap::new();
     for ReleaseInEra { share, .. } in releases {
-        let session = (share.hrs.as_str(), share.content.as_str(), share.session.as_str(), share.set);
+        let session =
+            (share.hrs.as_str(), share.content.as_str(), share.session.as_str(), share.set);
         sessions.entry(session).or_default().insert(share.member);
     }
 

@@ -74,7 +74,8 @@ fn files(base: &Path) -> BTreeSet<PathBuf> {
 /// The local link targets of a Markdown page, without anchors.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let destinations = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-    destinations.filter_map(|link| link.split('#').next())
+    destinations
+        .filter_map(|link| link.split('#').next())
         .filter(|link| !link.is_empty() && !link.contains("://"))
 }
 

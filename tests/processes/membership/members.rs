@@ -97,7 +97,11 @@ impl Members {
             })
         };
 
-        wait::until(TIMEOUT, || "a leader, and no reason but no_key".to_owned(), only_key_is_missing);
+        wait::until(
+            TIMEOUT,
+            || "a leader, and no reason but no_key".to_owned(),
+            only_key_is_missing,
+        );
     }
 
     fn wait_ready(&self, index: usize) {

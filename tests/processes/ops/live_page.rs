@@ -133,7 +133,12 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
     cluster.kill(3);
     let address = cluster.status(1)["members"][2]["address"].as_str().unwrap().to_owned();
     let offline_warning = format!("Cosigner 3 at {address} is offline or unreachable");
-    browser.wait_shown(&["Signing, with warnings", &offline_warning, "Start it", "2 of 3 cosigners"]);
+    browser.wait_shown(&[
+        "Signing, with warnings",
+        &offline_warning,
+        "Start it",
+        "2 of 3 cosigners",
+    ]);
     browser.screenshot("member-killed");
     browser.emulate_screen(360, true);
     assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));

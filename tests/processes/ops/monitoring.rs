@@ -243,8 +243,7 @@ fn each_alert_fires_on_its_fault() {
     let mut asker = MockNode::listen();
     let mut raw = MockNode::listen();
     let offline = format!("tcp://127.0.0.1:{}", ports::free());
-    let spec =
-        ClusterSpec::new(2, 3).validator_of_all(&asker.address()).validator_of_all(&offline);
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&asker.address()).validator_of_all(&offline);
     // Only cosigner 1 allows raw bytes, so it asks its peers for something that they forbid.
     let spec = spec.raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
     let mut cluster = Cluster::new(spec);

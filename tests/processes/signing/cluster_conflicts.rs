@@ -139,10 +139,8 @@ type InjectFaults = fn(&mut Cluster, &mut Rng, &Barrier) -> usize;
 fn never_signs_two_blocks(spec: ClusterSpec, inject_faults: InjectFaults) {
     let mut rng = Rng::from_environment();
     let askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
-    let spec = askers
-        .iter()
-        .enumerate()
-        .fold(spec.log_level(gave::LOG_LEVEL), |spec, (index, asker)| {
+    let spec =
+        askers.iter().enumerate().fold(spec.log_level(gave::LOG_LEVEL), |spec, (index, asker)| {
             spec.validator(index + 1, asker.address())
         });
     let mut cluster = Cluster::new(spec);

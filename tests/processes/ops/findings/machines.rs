@@ -110,7 +110,11 @@ fn config_check_and_doctor_warn_before_the_service_certificate_expires() {
         assert!(make.args(["-days", days]).current_dir(home).output().unwrap().status.success());
         for command in [&["config", "check"][..], &["doctor"]] {
             let report = output_of(&cluster, 1, command);
-            assert_eq!(report.contains("[service] certificate expires in"), is_reported, "{report}");
+            assert_eq!(
+                report.contains("[service] certificate expires in"),
+                is_reported,
+                "{report}"
+            );
         }
     }
 }

@@ -90,11 +90,7 @@ impl ClusterScenario {
             || ids == MEMBERS
             || self.cluster.log(self.victim)[before..].contains("trusting this disk");
         if can_sign {
-            wait::until(
-                TIMEOUT,
-                || self.cluster.log(self.victim),
-                || are_recovered(&self.cluster),
-            );
+            wait::until(TIMEOUT, || self.cluster.log(self.victim), || are_recovered(&self.cluster));
             self.is_restored &= ids != MEMBERS;
             self.chain.check_conflict_refused(&self.cluster)?;
             self.votes += self.chain.advance();

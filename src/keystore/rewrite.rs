@@ -120,6 +120,12 @@ pub(super) fn exchange(path: &Path) -> Result<(), KeystoreError> {
 /// Removes the spare database, if there is one. It is overwritten first, because most file systems
 /// leave the content of removed files on the disk.
 pub fn remove_spare(path: &Path) -> Result<(), KeystoreError> {
+    // If `keys/` is a symlink, the spare database is beside its target.
+    let path = &match path.canonicalize() {
+        // A standalone signer has no `keys/`.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        resolved => resolved.map_err(io_error("access", path))?,
+    };
     let spare = spare_path(path);
     if !spare.try_exists().map_err(io_error("access", &spare))? {
         return Ok(());
@@ -188,6 +194,31 @@ mod tests {
             }
             fs::read(path).unwrap().windows(bytes.len()).any(|window| window == bytes)
         })
+    }
+
+    #[test]
+    fn spare_database_is_removed_through_a_symlink() {
+        let (_disk, target) = keys();
+        fs::create_dir(spare_path(&target)).unwrap();
+        let home = tempfile::tempdir().unwrap();
+        let link = home.path().join("keys");
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+
+        remove_spare(&link).unwrap();
+
+        assert!(!spare_path(&target).exists());
+        assert_intact(&link, None);
+    }
+
+    #[test]
+    fn spare_database_is_kept_if_there_is_no_other() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("keys");
+        fs::create_dir(spare_path(&path)).unwrap();
+
+        remove_spare(&path).unwrap();
+
+        assert!(spare_path(&path).exists());
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
     let (encrypted, rest) = match url.split_once("://") {
         Some(("https", rest)) => (true, rest),
         Some(("http", rest)) => (false, rest),
+        _ if url.contains('@') => return Err(credentials_error()),
         _ => {
             return Err(ValueError::new(format!(
                 "{url:?} is not a URL; use https://host or https://host:port (http:// is allowed \
@@ -17,11 +18,7 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
 
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if authority.contains('@') {
-        // Never show the URL, because there may be a password before the @.
-        return Err(ValueError::new(
-            "expected a URL without a user (user@host); set `profile` to choose AWS credentials"
-                .to_owned(),
-        ));
+        return Err(credentials_error());
     }
     if authority.contains(['?', '#']) || path.contains(['?', '#']) {
         return Err(ValueError::new(format!(
@@ -46,6 +43,14 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
          could read the signed requests and impersonate the KMS. Use https:// or a loopback \
          address"
     )))
+}
+
+/// Does not show the URL, because there may be a password before the @.
+fn credentials_error() -> ValueError {
+    ValueError::new(
+        "expected a URL without a user (user@host); set `profile` to choose AWS credentials"
+            .to_owned(),
+    )
 }
 
 #[cfg(test)]
@@ -114,7 +119,11 @@ mod tests {
     #[test]
     fn endpoint_errors_never_show_credentials() {
         // A loopback name in front of the @ is not the host.
-        for url in ["https://user:secret@kms.example", "http://127.0.0.1@kms.example"] {
+        for url in [
+            "https://user:secret@kms.example",
+            "HTTPS://user:secret@kms.example",
+            "http://127.0.0.1@kms.example",
+        ] {
             let error = check_endpoint(url).unwrap_err().to_string();
             assert!(error.starts_with("expected a URL without a user"), "{error}");
             assert!(!error.contains("secret") && !error.contains("127.0.0.1"), "{error}");

@@ -297,7 +297,7 @@ fn print(text: &str) -> Result<(), Failure> {
 
 /// Prints a line to stderr, ignoring write errors.
 fn note(line: Arguments<'_>) {
-    let _ = io::stderr().write_all(format!("{line}\n").as_bytes());
+    let _ = io::stderr().write_all(replace_control_chars(&format!("{line}\n")).as_bytes());
 }
 
 fn stdout_failure(error: io::Error) -> Failure {

@@ -470,7 +470,11 @@ fn outage(height: i64, members: &[MemberHistory]) -> Option<String> {
     let answers = events(members).filter_map(|(_, event)| Some((event, event.answered()?)));
     let failed = answers.filter(|(event, reply)| event.height <= height && !reply.is_signed());
     let (event, answered) = failed.max_by_key(|(event, _)| event.at)?;
-    let kind = if event.step == 2 { "prevote" } else { "precommit" };
+    let kind = match event.step {
+        1 => "proposal",
+        2 => "prevote",
+        _ => "precommit",
+    };
     Some(format!("The {kind} at height {} had failed earlier: {}", event.height, answered.why))
 }
 
@@ -677,5 +681,13 @@ pub(super) mod tests {
             let _ = verdict(height, vec![part(1, events.clone())]);
         }
         assert_eq!(super::super::missed(&[part(1, events)], &Blocks::default()).gaps.len(), 2);
+    }
+
+    #[test]
+    fn outage_names_the_kind_of_request_that_failed() {
+        for (step, kind) in [(1, "proposal"), (2, "prevote"), (3, "precommit")] {
+            let text = outage(6, &[part(1, vec![answered(5, step, "failed")])]).unwrap();
+            assert!(text.starts_with(&format!("The {kind} at height 5")), "{text}");
+        }
     }
 }

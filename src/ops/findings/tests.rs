@@ -93,7 +93,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
     fn fence() -> Value {
         json!({ "needed": 2, "answered": [2], "missing": [{ "id": 3 }], "failed": false })
     }
-    let table: [(Change, &str); 10] = [
+    let table: [(Change, &str); NotReady::ALL.len()] = [
         (|status| status.leader_id = None, "no_quorum\n"),
         (|status| status.cannot_sign = Some("why".into()), "below_threshold: why\n"),
         (
@@ -123,6 +123,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
             "no_key: get one\n",
         ),
         (|status| status.chains[0].unable = Some("renew".into()), "former_share: chain c: renew\n"),
+        (|status| status.chains[0].suspended_height = Some(7), "key_suspended\n"),
     ];
 
     for ((change, expected), reason) in table.into_iter().zip(NotReady::ALL) {

@@ -73,7 +73,7 @@ pub trait WholeKey: Send {
 
     /// Returns a second handle to the key if signing a vote is faster than waking another thread.
     /// Votes then bypass the key's thread.
-    fn at_once(&self) -> Option<Box<dyn WholeKey>> {
+    fn inline_handle(&self) -> Option<Box<dyn WholeKey>> {
         None
     }
 }

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub use blocks::{Blocks, HeightRange, InBlock};
 pub use event::record::ClockReading;
-pub use event::{CoordinationEvent, Event, MemberAnswer, ReplyEvent, What, WriteEvent};
+pub use event::{CoordinationEvent, Event, EventKind, MemberAnswer, ReplyEvent, WriteEvent};
 pub use explain::{CONTEXT_HEIGHTS, Explanation, HistoryResponse, MemberHistory, explain};
 pub use missed::{Gap, MissedVotes, missed};
 use newest::RecentEvents;
@@ -250,8 +250,10 @@ impl History {
     pub fn written_above(&self, chain: &ChainId, hrs: Option<Hrs>) -> Option<Event> {
         let (ring, _) =
             self.chains.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner).snapshot();
-        let last =
-            ring.events().filter(|event| matches!(event.what, Some(What::Written(_)))).last()?;
+        let last = ring
+            .events()
+            .filter(|event| matches!(event.what, Some(EventKind::Written(_))))
+            .last()?;
         let hrs = hrs.map(|hrs| (hrs.height.get(), hrs.round.get(), u32::from(hrs.step.number())));
         (hrs < Some((last.height, last.round, last.step))).then_some(last)
     }

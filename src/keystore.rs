@@ -281,7 +281,7 @@ impl Keystore {
     }
 
     /// Whether the chain has or had a share of this key.
-    pub fn knows(&self, chain: &ChainId, key: &PublicKey) -> Result<bool, KeystoreError> {
+    pub fn has_ever_held(&self, chain: &ChainId, key: &PublicKey) -> Result<bool, KeystoreError> {
         Ok(self.latest_generation(chain, key)?.is_some())
     }
 

@@ -38,7 +38,7 @@ pub trait Sign: Clone + Send + Sync + 'static {
 
     /// Reports that a node's request contradicts this signer's settings, or `None` when they match
     /// again.
-    fn misfit(&self, _chain: &ChainId, _reason: Option<String>) {}
+    fn report_mismatch(&self, _chain: &ChainId, _reason: Option<String>) {}
 
     /// Decides on a request. The future is dropped if the node is no longer waiting. Dropping it
     /// must not stop anything that I1 to I5 depend on.

@@ -200,6 +200,22 @@ impl Record {
         self.min_generation()
     }
 
+    /// Use [`Self::with_inactive_reason`].
+    #[deprecated(note = "renamed to `with_inactive_reason`")]
+    #[must_use]
+    #[allow(clippy::disallowed_methods, reason = "this alias is disallowed too")]
+    pub const fn with_elsewhere(self, reason: Option<InactiveReason>) -> Self {
+        self.with_inactive_reason(reason)
+    }
+
+    /// Use [`Self::with_min_generation`].
+    #[deprecated(note = "renamed to `with_min_generation`")]
+    #[must_use]
+    #[allow(clippy::disallowed_methods, reason = "this alias is disallowed too")]
+    pub fn with_lowest(self, min_generation: u32) -> Self {
+        self.with_min_generation(min_generation)
+    }
+
     /// Use [`Self::configured_ceiling`].
     #[deprecated(note = "renamed to `configured_ceiling`")]
     pub const fn set_ceiling(&self) -> Option<Height> {

@@ -120,7 +120,7 @@ pub enum ChainKeyError {
     },
     /// No private key can exist for the public key.
     #[error("the key of chain {chain} is invalid: {source}")]
-    Unfit {
+    Unusable {
         /// The chain.
         chain: ChainId,
         /// What is wrong.
@@ -166,7 +166,7 @@ impl ChainKey {
         let private = private.map_err(encoding)?;
 
         let verifier = Verifier::new(&listed.public_key)
-            .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
+            .map_err(|source| ChainKeyError::Unusable { chain: chain.clone(), source })?;
         if listed.verifying_shares.get(&me) != Some(share.public()) {
             return Err(ChainKeyError::ForeignShare { chain, me });
         }
@@ -201,7 +201,7 @@ impl ChainKey {
         }
 
         let verifier = Verifier::new(&public_key)
-            .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
+            .map_err(|source| ChainKeyError::Unusable { chain: chain.clone(), source })?;
         let public = PublicPart {
             chain,
             id: public_key.id(),

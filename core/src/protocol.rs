@@ -354,7 +354,7 @@ impl KnownWatermark {
         record: &Record,
         active_generation: u32,
     ) -> Self {
-        let lowest = record.min_generation().max(active_generation);
+        let min_generation = record.min_generation().max(active_generation);
         let mark = record.mark().cloned();
         let ceiling = record.configured_ceiling();
         let elsewhere = record.inactive_reason();
@@ -368,16 +368,16 @@ impl KnownWatermark {
             elsewhere,
             suspended_at,
             epochs,
-            min_generation: lowest,
+            min_generation,
             is_idle: false,
         }
     }
 
     /// Converts the watermark into a report for [`crate::watermark::merge_records`].
     pub fn to_report(&self, now: UnixMillis) -> PeerReport {
-        let Self { ceiling, elsewhere, epochs, min_generation: lowest, .. } = *self;
+        let Self { ceiling, elsewhere, epochs, min_generation, .. } = *self;
         let record =
-            Record::from_report(self.mark.clone(), ceiling, elsewhere, epochs, lowest, now);
+            Record::from_report(self.mark.clone(), ceiling, elsewhere, epochs, min_generation, now);
         PeerReport {
             record: record.suspended_if_left_out(self.suspended_at),
             is_served: !self.is_idle,

@@ -32,7 +32,7 @@ pub const INCARNATIONS: &str = "incarnations";
 ///
 /// ```
 /// # use cosigner_core::state_current::StateCurrent;
-/// let receipt: StateCurrent = StateCurrent::alone([], &[].into(), &[].into()).unwrap();
+/// let receipt: StateCurrent = StateCurrent::standalone([], &[].into(), &[].into()).unwrap();
 /// ```
 /// ```compile_fail
 /// # use cosigner_core::state_current::StateCurrent;
@@ -52,7 +52,7 @@ impl StateCurrent {
     ///
     /// # Errors
     /// The chains in `served` whose files were rolled back.
-    pub fn alone<'k>(
+    pub fn standalone<'k>(
         served: impl IntoIterator<Item = (&'k ChainId, &'k KeyId)>,
         seen: &BTreeMap<String, u64>,
         disk: &BTreeMap<String, u64>,
@@ -147,9 +147,9 @@ pub struct DiskAtStart<'a> {
     /// The ID of the current boot, if there is a location for a boot record.
     pub boot: Option<BootId>,
     /// The boot record in the location that this start uses.
-    pub here: Option<&'a BootRecordContent>,
+    pub current: Option<&'a BootRecordContent>,
     /// The boot record of the previous start, if that used another location.
-    pub earlier: Option<&'a BootRecordContent>,
+    pub previous: Option<&'a BootRecordContent>,
     /// The tag that the previous start left on the disk. It is removed by a start without proof, by
     /// a command that writes to the disk, and by a later process that uses another location.
     pub tag: Option<Tag>,
@@ -248,7 +248,7 @@ impl DiskAtStart<'_> {
     }
 
     fn boot_records(&self) -> impl Iterator<Item = &BootRecordContent> {
-        self.earlier.into_iter().chain(self.here)
+        self.previous.into_iter().chain(self.current)
     }
 }
 

@@ -29,7 +29,7 @@ pub enum KeyFault {
     )]
     WrongKey { expected: PublicKey, found: PublicKey },
     #[error("holds a key that cannot be used: {0}")]
-    Unfit(String),
+    Unusable(String),
     /// The message is too long for the backend. The key itself still works.
     #[error("signs at most {limit} bytes, but this message has {length} (a large vote extension)")]
     TooLong {
@@ -54,7 +54,7 @@ impl KeyFault {
             Self::Pin(_) => "pin",
             Self::NotFound(_) => "not_found",
             Self::WrongKey { .. } => "wrong_key",
-            Self::Unfit(_) => "unfit",
+            Self::Unusable(_) => "unfit",
             Self::TooLong { .. } => "too_long",
             Self::BadSignature => "bad_signature",
             Self::Other(_) => "failed",
@@ -79,6 +79,6 @@ impl KeyFault {
     /// Whether the fault may clear without a restart. A cosigner that knows the public key starts
     /// despite such a fault.
     pub const fn may_be_transient(&self) -> bool {
-        !matches!(self, Self::WrongKey { .. } | Self::Unfit(_))
+        !matches!(self, Self::WrongKey { .. } | Self::Unusable(_))
     }
 }

@@ -29,7 +29,7 @@ const MAX_FILE_BYTES: usize = 64 * 1024;
 /// A key in memory. It is wiped when dropped.
 #[derive(Clone)]
 pub(super) struct FileKey {
-    /// Shared between two handles for an Ed25519 key ([`WholeKey::at_once`]).
+    /// Shared between two handles for an Ed25519 key ([`WholeKey::inline_handle`]).
     secret: Arc<Secret>,
     public_key: PublicKey,
 }
@@ -121,7 +121,7 @@ impl FileKeyError {
             Self::File(SecretFileError::Missing { .. }) => KeyFault::NotFound(self.to_string()),
             Self::File(SecretFileError::Io { .. }) => KeyFault::Unreachable(self.to_string()),
             Self::WrongKey { expected, found, .. } => KeyFault::WrongKey { expected, found },
-            other => KeyFault::Unfit(other.to_string()),
+            other => KeyFault::Unusable(other.to_string()),
         }
     }
 }
@@ -141,7 +141,7 @@ impl WholeKey for FileKey {
         Ok(())
     }
 
-    fn at_once(&self) -> Option<Box<dyn WholeKey>> {
+    fn inline_handle(&self) -> Option<Box<dyn WholeKey>> {
         let is_fast = self.secret.algorithm() == Algorithm::Ed25519;
         is_fast.then(|| Box::new(self.clone()) as Box<dyn WholeKey>)
     }

@@ -23,11 +23,11 @@ use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 /// [`Permit`]: super::Permit
 pub(super) const TEST_MESSAGE: &[u8] = b"cosigner: is this key there?";
 
-/// Creates a verifier for a public key. Fails with [`KeyFault::Unfit`] if the bytes cannot belong
-/// to any private key.
+/// Creates a verifier for a public key. Fails with [`KeyFault::Unusable`] if the bytes cannot
+/// belong to any private key.
 pub(super) fn verifier(key: &PublicKey) -> Result<Verifier, KeyFault> {
     Verifier::new(key)
-        .map_err(|error| KeyFault::Unfit(format!("its public key {}: {error}", key.base64())))
+        .map_err(|error| KeyFault::Unusable(format!("its public key {}: {error}", key.base64())))
 }
 
 /// Converts a backend's output to a signature in CometBFT's format, and returns it only if it
@@ -136,6 +136,6 @@ mod tests {
     fn small_order_public_key_is_refused_by_the_verifier() {
         let mut neutral = [0; 32];
         neutral[0] = 1;
-        assert!(matches!(verifier(&PublicKey::ed25519(neutral)), Err(KeyFault::Unfit(_))));
+        assert!(matches!(verifier(&PublicKey::ed25519(neutral)), Err(KeyFault::Unusable(_))));
     }
 }

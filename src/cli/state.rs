@@ -245,11 +245,11 @@ pub(in crate::cli) fn describe_hrs(hrs: Option<Hrs>) -> String {
 /// Returns the selected chain and its key. Without `--chain-id`, selects the only configured chain,
 /// or else the only chain that has a key.
 fn select_key<'c>(
-    taken: &'c LockedState,
+    locked: &'c LockedState,
     named: Option<&ChainId>,
 ) -> Result<(&'c ChainId, &'c PublicKey), Failure> {
-    let keys = &taken.keys;
-    let only = match (taken.settings.chains.as_slice(), keys.len()) {
+    let keys = &locked.keys;
+    let only = match (locked.settings.chains.as_slice(), keys.len()) {
         ([served], _) => Some(&served.id),
         (_, 1) => keys.keys().next(),
         _ => None,
@@ -258,7 +258,7 @@ fn select_key<'c>(
 
     keys.get_key_value(chain).ok_or_else(|| {
         let mut unknown = unknown_chain(chain, keys.keys());
-        if taken.state.is_none() {
+        if locked.state.is_none() {
             unknown.message.push_str(
                 ". If the chain was removed, first add its [[chain]] table back to cosigner.toml",
             );
@@ -294,8 +294,8 @@ fn watermark_failure(home: &Home, chain: &ChainId, source: FileError) -> Failure
 }
 
 /// Returns `text` for a cosigner in a cluster, and an empty string for a standalone signer.
-fn if_in_cluster<'t>(taken: &LockedState, text: &'t str) -> &'t str {
-    if taken.settings.node.is_some() { text } else { "" }
+fn if_in_cluster<'t>(locked: &LockedState, text: &'t str) -> &'t str {
+    if locked.settings.node.is_some() { text } else { "" }
 }
 
 /// Printed after a command activates a key that another signer may have used.
@@ -323,9 +323,9 @@ const STATE_RECOVERY_NOTE: &str = "At its next start, this cosigner runs state r
 /// Opens the disk for writing, and warns if the boot record of the last start cannot be found.
 pub(in crate::cli) fn open_disk<'t>(
     home: &'t Home,
-    taken: &'t LockedState,
+    locked: &'t LockedState,
 ) -> Result<StoppedDisk<'t>, Failure> {
-    let disk = StoppedDisk::open(home, taken)?;
+    let disk = StoppedDisk::open(home, locked)?;
     if disk.misses_boot_record() {
         crate::cli::note(format_args!("{MISSING_BOOT_RECORD_WARNING}"));
     }
@@ -338,32 +338,32 @@ const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record
      command is accepted as current until the machine reboots.";
 
 fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
-    let taken = lock_state(home)?;
-    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
+    let locked = lock_state(home)?;
+    let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
     let record = match args.height {
         Some(height) => Record::floor(height, now()),
         None => Record::never_signed(now()),
     };
 
-    let disk = open_disk(home, &taken)?;
+    let disk = open_disk(home, &locked)?;
     // Check the history only for a missing watermark. `disk.init` refuses an existing one with its
     // own error.
     if peek(&home.watermarks(), chain, &key.id())
         .is_err_and(|error| matches!(error.fault, Fault::Missing))
     {
-        remembered::check_not_below_history(home, &taken, (chain, &key.id()), record.hrs())?;
+        remembered::check_not_below_history(home, &locked, (chain, &key.id()), record.hrs())?;
     }
     disk.init(chain, &key.id(), &record)?;
 
     // This is how a standalone signer gets a chain that was added to its settings by hand.
     network::warn_of_limits(chain);
-    crate::cli::warn(&network::setting_warnings(&taken.settings.chains));
+    crate::cli::warn(&network::setting_warnings(&locked.settings.chains));
 
     let outcome = match args.height {
         Some(height) => format!("this cosigner will sign nothing at or below height {height}"),
         None => "marked as never signed, so this cosigner may sign at any height".to_owned(),
     };
-    let ceiling_note = if taken.state.is_none() { SET_CEILING_NOTE } else { "" };
+    let ceiling_note = if locked.state.is_none() { SET_CEILING_NOTE } else { "" };
     crate::cli::print(&format!("chain {chain}: {outcome}\n{OTHER_SIGNER_WARNING}\n{ceiling_note}"))
 }
 

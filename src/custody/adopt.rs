@@ -70,7 +70,8 @@ pub enum SigningHistory {
     Nothing,
     UpTo(Hrs),
     /// The old signer is still signing, so the key is staged and gets its state later.
-    ToldLater,
+    #[serde(rename = "told_later")]
+    Staged,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -90,7 +91,7 @@ pub(super) struct PendingShard {
 impl SigningHistory {
     pub fn from_record(record: &Record) -> Self {
         if record.is_staged() {
-            Self::ToldLater
+            Self::Staged
         } else {
             record.hrs().map_or(Self::Nothing, Self::UpTo)
         }
@@ -109,7 +110,7 @@ impl SigningHistory {
                 known.filter(|mark| mark.hrs() == hrs).unwrap_or(Mark::bytes_unknown(hrs)),
                 now,
             ),
-            Self::ToldLater => Record::staged(now),
+            Self::Staged => Record::staged(now),
         }
     }
 }
@@ -309,7 +310,7 @@ mod tests {
             SigningHistory::Nothing,
             SigningHistory::from_record(&floor(9)),
             SigningHistory::from_record(&floor(10)),
-            SigningHistory::ToldLater,
+            SigningHistory::Staged,
         ];
         assert_eq!(pasts.map(|past| past.is_covered_by(&floor(9))), [true, true, false, false]);
         assert!(pasts.iter().all(|past| past.is_covered_by(&Record::staged(UnixMillis(1)))));

@@ -54,14 +54,15 @@ pub struct AbortCheck {
     /// from enough peers.
     pub approving: Vec<MemberId>,
     /// Cosigners that did not answer.
-    pub unheard: Vec<MemberId>,
+    #[serde(rename = "unheard")]
+    pub unresponsive: Vec<MemberId>,
     /// The cosigners may have signed up to this height, round and step.
     pub signed: Option<Hrs>,
 }
 
 impl AbortCheck {
     pub fn is_safe(&self) -> bool {
-        [&self.begun, &self.approving, &self.unheard].into_iter().all(Vec::is_empty)
+        [&self.begun, &self.approving, &self.unresponsive].into_iter().all(Vec::is_empty)
             && self.signed.is_none()
     }
 }
@@ -163,7 +164,7 @@ impl BeginReplies {
         AbortCheck {
             begun: self.members(|reply| reply.has_begun),
             approving: self.members(|reply| !reply.has_begun && reply.approved.is_some()),
-            unheard: holders
+            unresponsive: holders
                 .iter()
                 .copied()
                 .filter(|holder| !self.0.contains_key(holder))
@@ -481,7 +482,7 @@ mod tests {
         assert!(!abort_check(Some((&approved, waiting))).is_safe());
         assert!(!abort_check(Some((&none, Record::never_signed(NOW)))).is_safe());
         assert!(
-            !abort_check(Some((&none, signed.with_elsewhere(Some(InactiveReason::LeftOut)))))
+            !abort_check(Some((&none, signed.with_inactive_reason(Some(InactiveReason::LeftOut)))))
                 .is_safe()
         );
     }

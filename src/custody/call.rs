@@ -154,14 +154,16 @@ pub struct Holding {
     /// The hash of its member list, excluding this chain's key.
     pub list: SetupHash,
     /// The active generation, with which it coordinates signing.
-    pub in_force: Option<Generation>,
+    #[serde(rename = "in_force")]
+    pub active: Option<Generation>,
     pub held: BTreeSet<Generation>,
     /// Whether it knows everything that was signed with the previous holders' shares.
     pub is_settled: bool,
     /// Whether its disk is proven to be current (I8).
     pub is_proven: bool,
     /// It refuses to sign with generations before this number.
-    pub lowest: u32,
+    #[serde(rename = "lowest")]
+    pub min_generation: u32,
     /// Whether its process signs for the chain. After it gets its first share, that requires a
     /// restart.
     pub serves: bool,

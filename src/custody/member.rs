@@ -39,7 +39,10 @@ pub trait Peers: Send + Sync {
 /// what is wrong and what to do.
 pub trait Vault: Send + Sync {
     /// Reads the local state of a chain's key.
-    fn look(&self, chain: &ChainId) -> impl Future<Output = Result<LocalKeyState, String>> + Send;
+    fn local_state(
+        &self,
+        chain: &ChainId,
+    ) -> impl Future<Output = Result<LocalKeyState, String>> + Send;
 
     /// Returns the share that has this verifying share, from any generation that is held.
     fn share(
@@ -60,7 +63,7 @@ pub trait Vault: Send + Sync {
     /// Activates a generation in version `serial` of the member list. It never activates a
     /// generation earlier than the active one. Returns what the operator still has to do, if
     /// anything.
-    fn put_in_force(
+    fn activate(
         &self,
         key: ClusterKey,
         generation: Generation,
@@ -86,13 +89,13 @@ pub trait Vault: Send + Sync {
         ready(Ok(None))
     }
 
-    /// Merges the peers' watermark records, and stops signing with generations before `lowest`.
-    /// Both are durable on return.
-    fn take_over(
+    /// Merges the peers' watermark records, and stops signing with generations before
+    /// `min_generation`. Both are durable on return.
+    fn merge_watermarks(
         &self,
         chain: &ChainId,
         records: Vec<Bytes>,
-        lowest: u32,
+        min_generation: u32,
     ) -> impl Future<Output = Result<(), String>> + Send;
 
     /// Records that this cosigner knows everything that was signed with the previous holders'
@@ -131,7 +134,7 @@ pub trait Vault: Send + Sync {
 pub struct LocalKeyState {
     pub cluster: Cluster,
     /// The active generation, with which this cosigner coordinates signing.
-    pub in_force: Option<Generation>,
+    pub active: Option<Generation>,
     /// The generations with which it signs on request, and their public data.
     pub held: BTreeMap<Generation, ClusterKey>,
     /// Whether it knows everything that was signed with the previous holders' shares.
@@ -139,7 +142,7 @@ pub struct LocalKeyState {
     /// Whether its disk is proven to be current (I8).
     pub is_proven: bool,
     /// It refuses to sign with generations before this number.
-    pub lowest: u32,
+    pub min_generation: u32,
     /// Whether this process signs for the chain.
     pub serves: bool,
 }
@@ -239,11 +242,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
         Ok(Holding {
             serial: local.cluster.serial(),
             list: local.cluster.hash_excluding(chain),
-            in_force: local.in_force,
+            active: local.active,
             held: local.held.into_keys().collect(),
             is_settled: local.is_settled,
             is_proven: local.is_proven,
-            lowest: local.lowest,
+            min_generation: local.min_generation,
             serves: local.serves,
         })
     }
@@ -255,7 +258,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 
     async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CustodyError> {
-        self.vault.look(chain).await.map_err(CustodyError::Vault)
+        self.vault.local_state(chain).await.map_err(CustodyError::Vault)
     }
 
     /// Checks a proposal and joins its run. Returns this cosigner's dealing if it is a dealer.
@@ -272,7 +275,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::NoSuchRun);
         }
 
-        let newest = local.held.keys().next_back().copied().max(local.in_force);
+        let newest = local.held.keys().next_back().copied().max(local.active);
         let newest = newest.map_or(0, |newest| newest.number);
         if proposal.generation <= newest {
             return Err(CustodyError::HasNewerShares);
@@ -354,7 +357,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::NotApproved);
         }
 
-        let has_earlier = local.held.keys().any(|held| Some(*held) < local.in_force);
+        let has_earlier = local.held.keys().any(|held| Some(*held) < local.active);
         let is_ready = local.is_proven && local.is_settled && !has_earlier;
         if proposed != current && !is_ready {
             return Err(CustodyError::Unsettled(vec![self.me]));
@@ -404,14 +407,14 @@ impl<P: Peers, V: Vault> Member<P, V> {
             if holders.members.contains(&self.me) && local.held.is_empty() {
                 // This machine replaces a lost one. The chain may have been handed over since the
                 // machine started.
-                return self.merge_watermarks(chain, &current.members, local.lowest).await;
+                return self.merge_watermarks(chain, &current.members, local.min_generation).await;
             }
             return Ok(());
         }
 
         let is_settled = |holding: &Holding| {
-            let has_earlier = holding.held.iter().any(|held| Some(*held) < local.in_force);
-            let is_current = holding.in_force == local.in_force && !has_earlier;
+            let has_earlier = holding.held.iter().any(|held| Some(*held) < local.active);
+            let is_current = holding.active == local.active && !has_earlier;
             holding.is_settled && (!is_change || (holding.is_proven && is_current))
         };
         let unsettled = self.failing_peers(chain, &holders.members, is_settled).await;
@@ -422,8 +425,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         if !is_change || current.members.contains(&self.me) {
             return Ok(());
         }
-        let lowest = local.in_force.map_or(0, |generation| generation.number);
-        self.merge_watermarks(chain, &current.members, lowest).await
+        let min_generation = local.active.map_or(0, |generation| generation.number);
+        self.merge_watermarks(chain, &current.members, min_generation).await
     }
 
     /// Merges the watermarks of these cosigners. All of them must answer.
@@ -431,7 +434,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         &self,
         chain: &ChainId,
         members: &BTreeSet<MemberId>,
-        lowest: u32,
+        min_generation: u32,
     ) -> Result<(), CustodyError> {
         let call = Call::Marks { chain: chain.clone() };
         let replies = self.ask_others(members.iter().copied(), &call).await;
@@ -441,7 +444,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
         })?;
 
         let records = records.into_values().flatten().collect();
-        self.vault.take_over(chain, records, lowest).await.map_err(CustodyError::Vault)
+        self.vault
+            .merge_watermarks(chain, records, min_generation)
+            .await
+            .map_err(CustodyError::Vault)
     }
 
     /// Fetches this cosigner's part from every dealer, and stores the sum as its share.
@@ -483,10 +489,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
 
         let serial = serial.max(local.cluster.serial());
-        if (local.in_force, local.cluster.serial()) == (Some(generation), serial) {
+        if (local.active, local.cluster.serial()) == (Some(generation), serial) {
             return Ok(None);
         }
-        if local.in_force > Some(generation) {
+        if local.active > Some(generation) {
             return Err(CustodyError::HasNewerShares);
         }
 
@@ -502,7 +508,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
 
-        let result = self.vault.put_in_force(key, generation, serial).await;
+        let result = self.vault.activate(key, generation, serial).await;
         // The dealt parts are secret, and are no longer needed.
         lock(&self.ceremony).take();
 
@@ -553,21 +559,21 @@ impl<P: Peers, V: Vault> Member<P, V> {
         generation: Generation,
     ) -> Result<Option<String>, CustodyError> {
         let local = self.local_state(chain).await?;
-        if local.in_force != Some(generation) {
+        if local.active != Some(generation) {
             return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
         if !local.is_settled {
             self.check_proven(&local)?;
         }
 
-        let uses = |holding: &Holding| holding.in_force == Some(generation);
+        let uses = |holding: &Holding| holding.active == Some(generation);
         let holders = local.current_holders(chain)?;
         self.check_others(chain, &holders, uses).await?;
 
         if !holders.members.contains(&self.me) {
             // This cosigner has left. It must also stop signing with the shares that are still in
             // memory.
-            let result = self.vault.take_over(chain, Vec::new(), generation.number).await;
+            let result = self.vault.merge_watermarks(chain, Vec::new(), generation.number).await;
             result.map_err(CustodyError::Vault)?;
         }
         self.vault.forget(chain, generation).await.map_err(CustodyError::Vault)
@@ -583,7 +589,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// Only then do the watermarks cover everything that was signed with those shares.
     async fn settle(&self, chain: &ChainId, generation: Generation) -> Result<(), CustodyError> {
         let local = self.local_state(chain).await?;
-        if local.in_force != Some(generation) {
+        if local.active != Some(generation) {
             return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
         if local.is_settled {
@@ -593,7 +599,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         let has_only = |holding: &Holding| {
             holding.is_proven
-                && holding.in_force == Some(generation)
+                && holding.active == Some(generation)
                 && holding.held.first() == Some(&generation)
         };
         let remaining = self.check_others(chain, &local.current_holders(chain)?, has_only).await?;
@@ -674,8 +680,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
 }
 
 impl LocalKeyState {
-    /// I1: retired shares are never reshared. The new generation would be above `lowest`, so it
-    /// could sign alongside the shares of the current holders.
+    /// I1: retired shares are never reshared. The new generation would be above `min_generation`,
+    /// so it could sign alongside the shares of the current holders.
     fn check_not_retired(&self, chain: &ChainId, proposal: &Proposal) -> Result<(), CustodyError> {
         let is_dealt = |key: &&ClusterKey| {
             let mut dealers = proposal.dealers.iter().flatten();
@@ -683,7 +689,7 @@ impl LocalKeyState {
         };
 
         let mut dealt = self.held.values().chain(self.cluster.keys().get(chain)).filter(is_dealt);
-        match dealt.find(|key| key.generation < self.lowest) {
+        match dealt.find(|key| key.generation < self.min_generation) {
             Some(key) => Err(CustodyError::RetiredGeneration(key.generation)),
             None => Ok(()),
         }

@@ -57,7 +57,7 @@ struct DiskState {
     /// Its disk may be rolled back.
     is_unproven: bool,
     /// Its watermark says that earlier generations are retired.
-    lowest: u32,
+    min_generation: u32,
     /// The initial watermark of an imported key.
     begins_above: Option<SigningHistory>,
 }
@@ -146,7 +146,7 @@ impl World {
                 is_settled: true,
                 is_idle: false,
                 is_unproven: false,
-                lowest: 0,
+                min_generation: 0,
                 begins_above: None,
             };
             (*me, Arc::new(Mutex::new(state)))
@@ -221,19 +221,19 @@ impl World {
             }
         }
 
-        let in_force = |disk: &Arc<Mutex<DiskState>>| generation(&disk.lock().unwrap().cluster);
-        let newest = self.disks.values().filter_map(in_force).max();
+        let active = |disk: &Arc<Mutex<DiskState>>| generation(&disk.lock().unwrap().cluster);
+        let newest = self.disks.values().filter_map(active).max();
         let newest = newest.and_then(|newest| made.get(&newest));
         for (member, disk) in &self.disks {
-            let Some(in_force) = in_force(disk) else { continue };
-            let Some(key) = made.get(&in_force) else { continue };
+            let Some(active) = active(disk) else { continue };
+            let Some(key) = made.get(&active) else { continue };
             // A cosigner that has been removed leaves the coordination to the others.
             if !newest.is_some_and(|newest| newest.verifying_shares.contains_key(member)) {
                 continue;
             }
             for other in key.verifying_shares.keys() {
-                let holds = holders.get(&in_force).is_some_and(|members| members.contains(other));
-                assert!(holds, "{member} uses {in_force:?}, {other} lacks it");
+                let holds = holders.get(&active).is_some_and(|members| members.contains(other));
+                assert!(holds, "{member} uses {active:?}, {other} lacks it");
             }
         }
 
@@ -350,14 +350,14 @@ impl Disk {
 }
 
 impl Vault for Disk {
-    async fn look(&self, _: &ChainId) -> Result<LocalKeyState, String> {
+    async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, String> {
         self.with(|state| LocalKeyState {
             cluster: state.cluster.clone(),
-            in_force: generation(&state.cluster),
+            active: generation(&state.cluster),
             held: state.held.iter().map(|(held, (key, _))| (*held, key.clone())).collect(),
             is_settled: state.is_settled,
             is_proven: !state.is_unproven,
-            lowest: state.lowest,
+            min_generation: state.min_generation,
             serves: !state.is_idle,
         })
     }
@@ -395,7 +395,7 @@ impl Vault for Disk {
         })?
     }
 
-    async fn put_in_force(
+    async fn activate(
         &self,
         key: ClusterKey,
         generation: Generation,
@@ -438,7 +438,12 @@ impl Vault for Disk {
         self.with(|state| Some(state.begins_above?.record(None, types::UnixMillis(1))))
     }
 
-    async fn take_over(&self, _: &ChainId, records: Vec<Bytes>, _: u32) -> Result<(), String> {
+    async fn merge_watermarks(
+        &self,
+        _: &ChainId,
+        records: Vec<Bytes>,
+        _: u32,
+    ) -> Result<(), String> {
         let world = self.1.upgrade().unwrap();
         // Only the generations that were already retired when the first peer answered become known.
         let gone = records
@@ -875,7 +880,7 @@ async fn reshare_is_refused_if_any_cosigner_knows_the_generation_is_retired() {
     for knows in [1, 2, 3] {
         let world = World::new(Some(2), 3, 1);
         let key = world.key();
-        world.disks[&id(knows)].lock().unwrap().lowest = 3;
+        world.disks[&id(knows)].lock().unwrap().min_generation = 3;
         let refused =
             world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &quiet).await;
         assert_eq!(refused, Err(CustodyError::RetiredGeneration(1)));

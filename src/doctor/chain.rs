@@ -277,7 +277,7 @@ mod tests {
         let never = Record::never_signed(TODAY);
         assert_eq!(check(&never, 9_000_000, false).level, Level::Ok);
         let handed_over =
-            record.clone().with_elsewhere(Some(crate::watermark::InactiveReason::HandedOver));
+            record.clone().with_inactive_reason(Some(crate::watermark::InactiveReason::HandedOver));
         assert!(check(&handed_over, 50_100, false).text.contains("was handed over"));
         let found = check(&record.with_ceiling(Some(height(50_100))), 50_100, false);
         assert!(found.text.contains("nothing is signed above the ceiling 50100"), "{found:?}");

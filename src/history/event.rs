@@ -24,14 +24,14 @@ pub struct Event {
     /// The start time, in Unix milliseconds on the recording cosigner's clock.
     #[prost(uint64, tag = "4")]
     pub at: u64,
-    #[prost(oneof = "What", tags = "5, 6, 7")]
+    #[prost(oneof = "EventKind", tags = "5, 6, 7")]
     #[serde(flatten)]
-    pub what: Option<What>,
+    pub what: Option<EventKind>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum What {
+pub enum EventKind {
     /// This cosigner replied to a request from its node.
     #[prost(message, tag = "5")]
     Answered(ReplyEvent),
@@ -112,7 +112,7 @@ pub struct WriteEvent {
 impl Event {
     pub(super) const fn answered(&self) -> Option<&ReplyEvent> {
         match &self.what {
-            Some(What::Answered(answered)) => Some(answered),
+            Some(EventKind::Answered(answered)) => Some(answered),
             _ => None,
         }
     }
@@ -125,26 +125,26 @@ impl Event {
 
     /// Whether this shows that the cosigner took part in a precommit.
     pub(super) const fn is_written_precommit(&self) -> bool {
-        self.step == 3 && matches!(self.what, Some(What::Written(_)))
+        self.step == 3 && matches!(self.what, Some(EventKind::Written(_)))
     }
 
     /// Returns a copy with [`ReplyEvent::no_prevote`] set, if this is a nil precommit.
     pub(super) fn without_prevote(&self) -> Option<Self> {
         let answered = self.answered().filter(|answered| self.step == 3 && answered.nil)?;
-        let what = Some(What::Answered(ReplyEvent { no_prevote: true, ..answered.clone() }));
+        let what = Some(EventKind::Answered(ReplyEvent { no_prevote: true, ..answered.clone() }));
         Some(Self { what, ..self.clone() })
     }
 
     /// Removes terminal control characters, because text from peers is printed to a terminal.
     pub fn sanitize(&mut self) {
         let texts: Vec<&mut String> = match &mut self.what {
-            Some(What::Answered(reply)) => {
+            Some(EventKind::Answered(reply)) => {
                 vec![&mut reply.outcome, &mut reply.reason, &mut reply.why]
             }
-            Some(What::Coordinated(coordination)) => {
+            Some(EventKind::Coordinated(coordination)) => {
                 coordination.answers.iter_mut().map(|answer| &mut answer.refused).collect()
             }
-            Some(What::Written(_)) | None => Vec::new(),
+            Some(EventKind::Written(_)) | None => Vec::new(),
         };
 
         for text in texts {
@@ -164,7 +164,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Heights are one second apart.
-    fn event(height: i64, step: u32, what: What) -> Event {
+    fn event(height: i64, step: u32, what: EventKind) -> Event {
         let at = u64::try_from(height).unwrap() * 1000;
         Event { height, round: 0, step, at, what: Some(what) }
     }
@@ -176,11 +176,11 @@ pub(super) mod tests {
             coordinator: 1,
             ..ReplyEvent::default()
         };
-        event(height, step, What::Answered(answered))
+        event(height, step, EventKind::Answered(answered))
     }
 
     pub(in crate::history) fn written(height: i64, step: u32) -> Event {
-        event(height, step, What::Written(WriteEvent { took_us: 500 }))
+        event(height, step, EventKind::Written(WriteEvent { took_us: 500 }))
     }
 
     #[test]

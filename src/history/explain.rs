@@ -498,7 +498,7 @@ fn ms(micros: u32) -> String {
 #[cfg(test)]
 pub(super) mod tests {
     use super::super::blocks::tests::blocks;
-    use super::super::event::What;
+    use super::super::event::EventKind;
     use super::super::event::tests::answered;
     use super::*;
 
@@ -510,7 +510,7 @@ pub(super) mod tests {
     }
 
     fn change(mut event: Event, with: impl FnOnce(&mut ReplyEvent)) -> Event {
-        let Some(What::Answered(answered)) = &mut event.what else { panic!() };
+        let Some(EventKind::Answered(answered)) = &mut event.what else { panic!() };
         with(answered);
         event
     }

@@ -6,7 +6,7 @@ use std::mem::discriminant;
 use serde::{Deserialize, Serialize};
 
 use super::blocks::Blocks;
-use super::event::{Event, ReplyEvent, What, WriteEvent};
+use super::event::{Event, EventKind, ReplyEvent, WriteEvent};
 use super::explain::{MemberHistory, Verdict, VoteIndex, events};
 
 const MAX_HEIGHTS: i64 = 100;
@@ -43,11 +43,11 @@ impl Vote {
 impl RecentEvents {
     pub(super) fn push(&mut self, event: &Event) {
         let what = match &event.what {
-            Some(What::Answered(answered)) if event.decides_a_vote() => {
-                What::Answered(ReplyEvent { why: String::new(), ..answered.clone() })
+            Some(EventKind::Answered(answered)) if event.decides_a_vote() => {
+                EventKind::Answered(ReplyEvent { why: String::new(), ..answered.clone() })
             }
-            Some(What::Coordinated(_) | What::Written(_)) if event.step == 3 => {
-                What::Written(WriteEvent::default())
+            Some(EventKind::Coordinated(_) | EventKind::Written(_)) if event.step == 3 => {
+                EventKind::Written(WriteEvent::default())
             }
             _ => return,
         };

@@ -116,7 +116,7 @@ mod tests {
     fn long_explanations_stay_within_the_ring_size_limit() {
         let mut ring = Ring::default();
         let mut failed = answered(1, 3, "failed");
-        let Some(super::super::What::Answered(answered)) = &mut failed.what else { panic!() };
+        let Some(super::super::EventKind::Answered(answered)) = &mut failed.what else { panic!() };
         answered.why = "x".repeat(1000);
 
         for _ in 0..5000 {

@@ -62,7 +62,7 @@ pub struct Membership {
     /// this machine has replaced a lost one.
     pub identity: Identity,
     /// The identity that is shown to peers instead, if the certificate was rotated.
-    pub renewed: Option<Identity>,
+    pub rotated: Option<Identity>,
     /// The certificates that this cosigner accepts from its peers.
     pub certificates: Certificates,
     pub listen: SocketAddr,
@@ -364,16 +364,16 @@ fn load_membership(
     for chain in settings.chains.iter().filter(|chain| chain.key != KeySource::Threshold) {
         let listed = cluster.keys().get(&chain.id);
         if let Some(listed) = listed
-            && keystore.knows(&chain.id, &listed.public_key)?
+            && keystore.has_ever_held(&chain.id, &listed.public_key)?
         {
             return Err(LoadError::IsSplit { path: home.keys(), chain: chain.id.clone() });
         }
     }
 
-    let (renewed, mut certificates) = load_certificates(home, &cluster, me)?;
+    let (rotated, mut certificates) = load_certificates(home, &cluster, me)?;
     let identity = load_identity(&keystore, &home.keys(), me)?;
     // A machine that has replaced a lost one has a certificate that is not in the member list.
-    let shown = renewed.as_ref().unwrap_or(&identity).pin();
+    let shown = rotated.as_ref().unwrap_or(&identity).pin();
     certificates
         .set_own(me, shown, [identity.pin()])
         .map_err(|error| LoadError::Refused(format!("{}: {error}", home.keys().display())))?;
@@ -389,7 +389,7 @@ fn load_membership(
         cluster,
         me,
         identity,
-        renewed,
+        rotated,
         certificates,
         listen,
         state,
@@ -406,10 +406,10 @@ pub(super) fn load_certificates(
     me: MemberId,
 ) -> Result<(Option<Identity>, Certificates), LoadError> {
     let path = home.certificate_key();
-    let renewed =
+    let rotated =
         read_certificate_key(&path).map_err(|error| LoadError::Refused(error.to_string()))?;
     let mut certificates = read_certificates(home, cluster, me)?;
-    if let Some(own) = renewed.as_ref().map(Identity::pin) {
+    if let Some(own) = rotated.as_ref().map(Identity::pin) {
         certificates.set_own(me, own, []).map_err(|error| {
             LoadError::Refused(format!(
                 "{}: {error}. Restore this cosigner's own copy of the file",
@@ -417,7 +417,7 @@ pub(super) fn load_certificates(
             ))
         })?;
     }
-    Ok((renewed, certificates))
+    Ok((rotated, certificates))
 }
 
 fn whole_key_of_cluster(

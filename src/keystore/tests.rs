@@ -122,13 +122,13 @@ fn share_of_a_replaced_key_still_loads_with_its_member_list() {
     let fixture = keystore();
     let rotated = ClusterKey { public_key: PublicKey::ed25519([8; 32]), ..key() };
     let next = Cluster::new(2, members(), vec![rotated.clone()]).unwrap();
-    assert!(!fixture.store.knows(&chain(), &rotated.public_key).unwrap());
+    assert!(!fixture.store.has_ever_held(&chain(), &rotated.public_key).unwrap());
     fixture.store.add(&next, &chain(), &share(2)).unwrap();
 
     for (list, key) in [(&next, &rotated), (&cluster(), &key())] {
         let held = fixture.store.keys(list, [&chain()]).unwrap();
         assert_eq!(held[&chain()].public_key, key.public_key);
-        assert!(fixture.store.knows(&chain(), &key.public_key).unwrap());
+        assert!(fixture.store.has_ever_held(&chain(), &key.public_key).unwrap());
     }
 
     // A share replaces an earlier share of the same key.

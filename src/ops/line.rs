@@ -68,7 +68,7 @@ pub fn write_raw_line(reply: &RawReply, answered: Instant) {
 
     info!(
         chain = %trace.chain, kind = "raw", length = trace.length, sha256, total_ms, signers, sets,
-        "{}", verdict.word()
+        "{}", verdict.code()
     );
 }
 

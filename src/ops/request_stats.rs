@@ -85,7 +85,7 @@ impl RequestStats {
         let fresh = ChainStats {
             kinds: KINDS.iter().map(|kind| (*kind, KindStats::default())).collect(),
             denied: reasons.iter().map(|reason| (*reason, 0)).collect(),
-            failed: Cause::ALL.iter().map(|cause| (cause.word(), 0)).collect(),
+            failed: Cause::ALL.iter().map(|cause| (cause.code(), 0)).collect(),
             ..ChainStats::default()
         };
         let chains = chains.into_iter().map(|chain| (chain.clone(), fresh.clone())).collect();
@@ -133,7 +133,7 @@ impl RequestStats {
             }
             Verdict::NotNow(reason) | Verdict::GivenUp(reason) => {
                 increment(&mut kind.counts.failed);
-                increment(chain.failed.entry(reply.cause.word()).or_default());
+                increment(chain.failed.entry(reply.cause.code()).or_default());
                 if chain.failing.is_none_or(|(failed, _)| failed != height) {
                     chain.failing = Some((height, trace.received));
                 }

@@ -28,7 +28,7 @@ pub trait RaftHandler: Clone + Send + Sync + 'static {
     fn handle(&self, from: MemberId, payload: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
 
     /// Answers a query about the history of votes.
-    fn remembered(&self, question: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
+    fn history(&self, question: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
 
     /// Performs one step of creating shares for `from`. The reply may be secret, so this module
     /// never copies it.
@@ -92,8 +92,8 @@ impl RaftChannels {
         await_reply(to, deadline, client.raft(request)).await.map(Vec::from)
     }
 
-    /// Sends a history query, which the peer answers with [`RaftHandler::remembered`].
-    pub async fn remembered(
+    /// Sends a history query, which the peer answers with [`RaftHandler::history`].
+    pub async fn history(
         &self,
         to: MemberId,
         question: Vec<u8>,

@@ -167,7 +167,7 @@ impl<H: RaftHandler> Peer for PeerService<H> {
 
     async fn history(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
         let (_, question) = self.check_same_cluster(request)?;
-        let payload = self.raft.remembered(question).await.into();
+        let payload = self.raft.history(question).await.into();
         Ok(Response::new(RaftReply { payload }))
     }
 

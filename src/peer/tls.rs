@@ -94,12 +94,12 @@ pub(crate) trait CallerPolicy: Debug + Send + Sync + 'static {
     }
 
     /// Whether callers are asked for a certificate.
-    fn are_asked(&self) -> bool {
+    fn requests_certificate(&self) -> bool {
         true
     }
 
     /// Whether callers without a certificate are refused.
-    fn need_one(&self) -> bool {
+    fn requires_certificate(&self) -> bool {
         true
     }
 }
@@ -258,11 +258,11 @@ impl ServerCertVerifier for Verifier<PinnedCertificates> {
 
 impl<C: CallerPolicy> ClientCertVerifier for Verifier<C> {
     fn offer_client_auth(&self) -> bool {
-        self.policy.are_asked()
+        self.policy.requests_certificate()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.policy.need_one()
+        self.policy.requires_certificate()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

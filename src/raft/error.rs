@@ -81,7 +81,7 @@ pub enum RaftError {
         "no other cosigner took over within {waited:?}. Check the current leader with `cosigner \
          status`, then try again"
     )]
-    NotSucceeded { waited: Duration },
+    TransferTimeout { waited: Duration },
     #[error("Raft has stopped on this cosigner: {0}")]
     Stopped(String),
 }

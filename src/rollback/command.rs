@@ -275,7 +275,7 @@ impl Member<'_> {
         store.prove(&tag)?;
         let counts = Inventory::read(&self.home.watermarks())?.counts(store.seq());
 
-        let mut boot_records = self.evidence.earlier.into_iter().chain(self.evidence.here);
+        let mut boot_records = self.evidence.previous.into_iter().chain(self.evidence.current);
         if let Some(first) = boot_records.next() {
             boot_records.try_for_each(|other| other.disown())?;
             if let Some(dir) = first.path().parent() {

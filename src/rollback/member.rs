@@ -18,9 +18,9 @@ use crate::watermark::{BootId, BootRecord, BootRecordError};
 pub(super) struct MemberEvidence {
     pub(super) files: Inventory,
     /// The boot record in the directory that this process uses.
-    pub(super) here: Option<BootRecord>,
+    pub(super) current: Option<BootRecord>,
     /// The boot record of the previous start, if that start used another directory.
-    pub(super) earlier: Option<BootRecord>,
+    pub(super) previous: Option<BootRecord>,
 }
 
 impl MemberEvidence {
@@ -37,15 +37,15 @@ impl MemberEvidence {
         }
 
         let open_in = |dir: &Option<PathBuf>| dir.as_ref().map_or(Ok(None), |dir| open(dir, name));
-        Ok(Self { files, here: open_in(&places.current)?, earlier: open_in(&places.previous)? })
+        Ok(Self { files, current: open_in(&places.current)?, previous: open_in(&places.previous)? })
     }
 
     /// Converts the evidence for the core, without applying the operator's settings.
     pub(super) fn disk(&self, incarnations: &StoredIncarnations) -> DiskAtStart<'_> {
         DiskAtStart {
             boot: BootId::present().ok(),
-            here: self.here.as_ref().and_then(BootRecord::content),
-            earlier: self.earlier.as_ref().and_then(BootRecord::content),
+            current: self.current.as_ref().and_then(BootRecord::content),
+            previous: self.previous.as_ref().and_then(BootRecord::content),
             tag: incarnations.tag,
             writes: self.files.counts(incarnations.seq),
             is_lost: incarnations.lost,
@@ -58,7 +58,7 @@ impl MemberEvidence {
 
     /// Both boot records, the earlier one first.
     pub(super) fn boot_records(&self) -> impl Iterator<Item = &BootRecord> {
-        self.earlier.iter().chain(&self.here)
+        self.previous.iter().chain(&self.current)
     }
 }
 

@@ -71,8 +71,8 @@ impl MemberStart {
         let incarnations = &membership.incarnations;
         let is_lost = has_lost_state(incarnations, chains);
         let evidence = MemberEvidence::read(home, &places, membership.name())?;
-        let here = evidence.here.as_ref();
-        lock_keys_for_cluster(here, chains, membership.cluster.members_hash().0)?;
+        let current = evidence.current.as_ref();
+        lock_keys_for_cluster(current, chains, membership.cluster.members_hash().0)?;
 
         let disk = DiskAtStart {
             is_lost,
@@ -80,18 +80,18 @@ impl MemberStart {
             // Within one boot the boot record decides, so there must be a directory for one.
             never_restored_since: incarnations
                 .proven_in
-                .filter(|_| is_never_restored && here.is_some()),
+                .filter(|_| is_never_restored && current.is_some()),
             ..evidence.disk(incarnations)
         };
         let start = disk.start(&holders(membership));
         let is_contradicted = disk.contradiction().is_some();
 
         if !disk.is_proven() && !is_lost {
-            log_unproven_reason(membership, &disk, start, here);
+            log_unproven_reason(membership, &disk, start, current);
         }
         log_trust_disk_outcome(incarnations, disk.is_proven());
         if is_never_restored {
-            warn_if_setting_is_ignored(start, here);
+            warn_if_setting_is_ignored(start, current);
         }
 
         let unconfigured_chains = evidence.files.unconfigured_chains(&keys_of(chains));
@@ -107,16 +107,16 @@ impl MemberStart {
         store: &mut IncarnationStore,
     ) -> Result<(OpenDisk, Incarnation), RollbackError> {
         let Self { home, places, evidence, start, is_contradicted, mut unconfigured_chains } = self;
-        let MemberEvidence { here, earlier, .. } = evidence;
+        let MemberEvidence { current, previous, .. } = evidence;
         if is_contradicted {
             store.refute().map_err(RollbackError::persist)?;
         }
 
         // A boot record in another directory will miss every write from now on. The current boot
         // record will also miss them until state recovery has ended.
-        disown(earlier.as_ref())?;
+        disown(previous.as_ref())?;
         if matches!(start, Start::StateRecovery(_)) {
-            disown(here.as_ref())?;
+            disown(current.as_ref())?;
         }
         let incarnation = begin_incarnation(start, membership.incarnations.own, store)?;
 
@@ -128,12 +128,12 @@ impl MemberStart {
             if file.record.state().is_active() && has_key(membership, file) {
                 // If the process dies after marking the key, no boot record may still prove a disk
                 // snapshot in which the key is active.
-                here.iter().try_for_each(BootRecord::disown).map_err(RollbackError::persist)?;
+                current.iter().try_for_each(BootRecord::disown).map_err(RollbackError::persist)?;
                 watermarks.leave_out(file, false)?;
             }
         }
 
-        let boot_record = BootRecordWriter::new(here, None, home.watermarks());
+        let boot_record = BootRecordWriter::new(current, None, home.watermarks());
         Ok((OpenDisk { start, watermarks, unconfigured_chains, boot_record, places }, incarnation))
     }
 }
@@ -219,9 +219,9 @@ fn disown_forgotten_boot_records(
     Ok(())
 }
 
-fn warn_if_setting_is_ignored(start: Start, here: Option<&BootRecord>) {
+fn warn_if_setting_is_ignored(start: Start, current: Option<&BootRecord>) {
     if matches!(start, Start::StateRecovery(plan) if !plan.is_operator_trusted()) {
-        let reason = match here {
+        let reason = match current {
             None => "there is no directory for the boot record. Set witness_dir under [node]",
             Some(_) => {
                 "this disk is not proven to be current. The setting applies again after state \
@@ -287,15 +287,16 @@ fn log_unproven_reason(
     membership: &Membership,
     disk: &DiskAtStart<'_>,
     start: Start,
-    here: Option<&BootRecord>,
+    current: Option<&BootRecord>,
 ) {
     let others = describe_required_peers(membership);
-    let proof = here.zip(disk.tag.as_ref()).map(|(record, tag)| record.proves(tag, &disk.writes));
+    let proof =
+        current.zip(disk.tag.as_ref()).map(|(record, tag)| record.proves(tag, &disk.writes));
     let other_tag =
         proof.and_then(Result::err).filter(|reason| matches!(reason, Unproven::OtherTag { .. }));
-    let is_of_this_boot = here.is_some_and(BootRecord::is_of_this_boot);
+    let is_of_this_boot = current.is_some_and(BootRecord::is_of_this_boot);
     let foreign = disk
-        .here
+        .current
         .filter(|_| is_of_this_boot && disk.tag.is_some())
         .and_then(|record| disk.foreign_file(record));
 
@@ -384,7 +385,7 @@ pub(super) mod tests {
         let members = vec![member(me, &identity), member(other, &others)];
         let cluster = Cluster::new(1, members, Vec::new()).unwrap();
 
-        let renewed = None;
+        let rotated = None;
         let certificates = Certificates::from_cluster(&cluster);
         let state = Store::create(&dir.join("db")).unwrap();
         let own = Incarnation { number: 1, id: [0; 16] };
@@ -406,7 +407,7 @@ pub(super) mod tests {
             cluster,
             me,
             identity,
-            renewed,
+            rotated,
             certificates,
             listen,
             state,
@@ -464,10 +465,10 @@ pub(super) mod tests {
         };
 
         let tag = Some(Tag([1; 16]));
-        let earlier = Some(BootId([9; 16]));
-        assert!(is_operator_trusted(tag, earlier));
+        let previous = Some(BootId([9; 16]));
+        assert!(is_operator_trusted(tag, previous));
         assert!(
-            !is_operator_trusted(None, earlier),
+            !is_operator_trusted(None, previous),
             "a start that asked in vain took the tag away"
         );
         assert!(!is_operator_trusted(tag, None), "no boot has proven it yet");
@@ -477,7 +478,10 @@ pub(super) mod tests {
         );
 
         drop(boot_record().begin(&Tag::NONE, &BTreeMap::new()).unwrap());
-        assert!(!is_operator_trusted(tag, earlier), "an image from before this boot's first start");
+        assert!(
+            !is_operator_trusted(tag, previous),
+            "an image from before this boot's first start"
+        );
     }
 
     #[test]

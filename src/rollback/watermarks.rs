@@ -278,7 +278,11 @@ mod tests {
 
     /// The result of a state recovery in which no peer knows more than `record`.
     fn learnt(record: &Record) -> Transition {
-        let reports = Reports { told: &[], threshold: Threshold::new(2, 3).unwrap(), lowest: 0 };
+        let reports = Reports {
+            peer_reports: &[],
+            threshold: Threshold::new(2, 3).unwrap(),
+            min_generation: 0,
+        };
         transition(Some(record), Event::LearnUnserved(reports), UnixMillis(1)).unwrap()
     }
 
@@ -286,7 +290,7 @@ mod tests {
     fn repaired_unconfigured_watermark_keeps_the_recovered_limits() {
         let chain = ChainId::new("dormant-1").unwrap();
         let key = KeyId::from_bytes([8; 32]);
-        let found = at(9).with_ceiling(Height::new(70).ok()).with_lowest(3);
+        let found = at(9).with_ceiling(Height::new(70).ok()).with_min_generation(3);
         for damage in [vec![], vec![0; SLOT_BYTES * 2]] {
             let dir = tempfile::tempdir().unwrap();
             WatermarkFile::create(dir.path(), &chain, &key, &at(5)).unwrap();

@@ -141,11 +141,11 @@ impl peer::CallerPolicy for KnownCallers {
         true
     }
 
-    fn are_asked(&self) -> bool {
+    fn requests_certificate(&self) -> bool {
         !self.pins.is_empty()
     }
 
-    fn need_one(&self) -> bool {
+    fn requires_certificate(&self) -> bool {
         !self.any_caller
     }
 }

@@ -225,9 +225,9 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Generations { key, others, unsettled } => {
                 self.set_generations(&key, others, unsettled);
             }
-            Input::TakeOver { chain, records, lowest } => {
+            Input::TakeOver { chain, records, min_generation } => {
                 cx.change_record(chain, |participant, chain| {
-                    participant.adopt_holder_records(chain, records, lowest, wall)
+                    participant.adopt_holder_records(chain, records, min_generation, wall)
                 });
             }
             Input::Begin(chain, last, reports) => {

@@ -69,7 +69,7 @@ impl<S: Sign> Responder<S> {
     /// reports the mismatch if it persists.
     pub(super) fn clear_mismatch(&mut self) {
         if self.mismatch.take().is_some() {
-            self.signer.misfit(&self.chain, None);
+            self.signer.report_mismatch(&self.chain, None);
         }
     }
 
@@ -156,7 +156,7 @@ impl<S: Sign> Responder<S> {
                 // The chain ID matches. This request says nothing about other mismatches.
                 if self.mismatch.take_if(|mismatch| *mismatch == SettingsMismatch::Chain).is_some()
                 {
-                    self.signer.misfit(&self.chain, None);
+                    self.signer.report_mismatch(&self.chain, None);
                 }
                 match self.signer.public_key(&chain) {
                     Some(key) => Reply::PublicKey { key, version: dialect.version },
@@ -210,7 +210,7 @@ impl<S: Sign> Responder<S> {
         );
 
         self.mismatch = Some(SettingsMismatch::Chain);
-        self.signer.misfit(&self.chain, Some(reason));
+        self.signer.report_mismatch(&self.chain, Some(reason));
         Reply::error(kind, format!("this signer is configured for chain {ours}, not {asked:?}"))
     }
 
@@ -224,7 +224,7 @@ impl<S: Sign> Responder<S> {
         if has_non_rp && !dialect.non_rp_extensions {
             let reason = RawRefused::NonRpExtensions;
             self.mismatch = Some(SettingsMismatch::Extension);
-            self.signer.misfit(&self.chain, Some(format!("the node at {at}: {reason}")));
+            self.signer.report_mismatch(&self.chain, Some(format!("the node at {at}: {reason}")));
         } else if let Some(observed) = observed.filter(|observed| *observed != configured) {
             let has = if observed == VoteEncoding::Standard { "have a" } else { "have no" };
             let reason = format!(
@@ -233,11 +233,11 @@ impl<S: Sign> Responder<S> {
                  `cosigner reload`"
             );
             self.mismatch = Some(SettingsMismatch::VoteEncoding);
-            self.signer.misfit(&self.chain, Some(reason));
+            self.signer.report_mismatch(&self.chain, Some(reason));
         } else if observed.is_none() && self.mismatch == Some(SettingsMismatch::VoteEncoding) {
             // A proposal is the same in every encoding, so it does not clear the mismatch.
         } else if self.mismatch.take().is_some() {
-            self.signer.misfit(&self.chain, None);
+            self.signer.report_mismatch(&self.chain, None);
         }
     }
 

@@ -218,14 +218,14 @@ impl Home {
     }
 
     /// Mirrors `KeyShares::merge_records` for a chain that no process is serving.
-    pub fn take_over(
+    pub fn merge_watermarks(
         &self,
         records: &[Record],
-        lowest: u32,
+        min_generation: u32,
         now: UnixMillis,
     ) -> Result<(), String> {
         let threshold = self.keys.cluster.keys()[chain()].threshold.unwrap();
-        let event = Event::JoinHolders { records, threshold, lowest, has_share: true };
+        let event = Event::JoinHolders { records, threshold, min_generation, has_share: true };
         self.apply(|_| event, now).map_err(|error| error.to_string())
     }
 

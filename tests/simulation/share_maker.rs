@@ -115,18 +115,19 @@ impl World {
 }
 
 impl Vault for HomeVault {
-    async fn look(&self, _: &ChainId) -> Result<LocalKeyState, String> {
+    async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, String> {
         let is_proven = self.status().await.recovery.is_none();
         let serves = self.serves;
         self.with_home(move |home| {
-            let lowest = home.watermark().map_or(0, |stored| stored.record.min_generation());
+            let min_generation =
+                home.watermark().map_or(0, |stored| stored.record.min_generation());
             Ok(LocalKeyState {
                 cluster: home.keys.cluster.clone(),
-                in_force: home.keys.active_generation(),
+                active: home.keys.active_generation(),
                 held: home.keys.known(),
                 is_settled: home.keys.unsettled.is_none(),
                 is_proven,
-                lowest,
+                min_generation,
                 serves,
             })
         })
@@ -147,7 +148,7 @@ impl Vault for HomeVault {
         self.change(move |home| home.keys.hold(key, &share)).await
     }
 
-    async fn put_in_force(
+    async fn activate(
         &self,
         key: ClusterKey,
         generation: Generation,
@@ -169,7 +170,12 @@ impl Vault for HomeVault {
         Ok(stored.map(|stored| Bytes(stored.to_bytes().unwrap())))
     }
 
-    async fn take_over(&self, _: &ChainId, records: Vec<Bytes>, lowest: u32) -> Result<(), String> {
+    async fn merge_watermarks(
+        &self,
+        _: &ChainId,
+        records: Vec<Bytes>,
+        min_generation: u32,
+    ) -> Result<(), String> {
         let reported: Vec<Stored> =
             records.iter().filter_map(|stored| Stored::from_bytes(&stored.0)).collect();
         let own = self.with_home(|home| Ok(home.watermark())).await?;
@@ -184,10 +190,13 @@ impl Vault for HomeVault {
 
         let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
         if !self.serves {
-            return self.change(move |home| home.take_over(&records, lowest, now)).await;
+            return self
+                .change(move |home| home.merge_watermarks(&records, min_generation, now))
+                .await;
         }
-        self.send_to_engine(Input::TakeOver { chain: chain().clone(), records, lowest }).await;
-        self.wait_for_watermark(lowest).await.map(drop)
+        self.send_to_engine(Input::TakeOver { chain: chain().clone(), records, min_generation })
+            .await;
+        self.wait_for_watermark(min_generation).await.map(drop)
     }
 
     async fn settle(&self, _: &ChainId) -> Result<(), String> {
@@ -271,13 +280,13 @@ impl HomeVault {
     }
 
     /// Waits until everything that the engine has agreed to is durable in the watermark file.
-    async fn wait_for_watermark(&self, lowest: u32) -> Result<Stored, String> {
+    async fn wait_for_watermark(&self, min_generation: u32) -> Result<Stored, String> {
         let promised = self.status().await.chains.remove(chain());
         let (highest, ceiling) =
             promised.map_or((None, None), |snapshot| (snapshot.watermark, snapshot.ceiling));
         let is_up_to_date = move |stored: &Stored| {
             let is_reached =
-                stored.record.hrs() >= highest && stored.record.min_generation() >= lowest;
+                stored.record.hrs() >= highest && stored.record.min_generation() >= min_generation;
             is_reached && stored.record.ceiling() == ceiling
         };
 

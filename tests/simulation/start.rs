@@ -207,7 +207,7 @@ impl Startup<'_> {
     ) -> Result<Start, StartError> {
         if self.is_standalone() {
             let seen = BootRecord::writes_in(self.boot_records).next().unwrap_or_default();
-            let verdict = StateCurrent::alone(
+            let verdict = StateCurrent::standalone(
                 [(chain(), &self.initial_key.key.id)],
                 &seen,
                 &self.home.sequences(0),
@@ -220,7 +220,7 @@ impl Startup<'_> {
         let incarnations = &self.home.incarnations;
         let disk = DiskAtStart {
             boot: BootId::present().ok(),
-            here: boot_record.and_then(BootRecord::content),
+            current: boot_record.and_then(BootRecord::content),
             tag: incarnations.tag,
             writes: self.home.sequences(incarnations.seq),
             is_lost: incarnations.lost || matches!(opened, Some(Opened::Damaged { .. })),

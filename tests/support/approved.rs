@@ -73,7 +73,7 @@ pub fn precommit(
         receipt: Some(receipt),
         height_jump: JumpLimit::default(),
     };
-    let current = StateCurrent::alone([], &BTreeMap::new(), &BTreeMap::new()).ok();
+    let current = StateCurrent::standalone([], &BTreeMap::new(), &BTreeMap::new()).ok();
     let hedge = HedgeSecret::random(&mut SysRng).unwrap();
     let mut participant =
         Participant::new(me, incarnation, BTreeMap::new(), current, hedge, vec![initial_state]);

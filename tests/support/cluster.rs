@@ -227,7 +227,7 @@ impl Cluster {
     }
 
     /// Creates the boot record directory of a machine outside the cluster.
-    pub fn memory_of_another_machine(&self) -> PathBuf {
+    pub fn other_boot_record_dir(&self) -> PathBuf {
         let memory = self.memory.path().join("other");
         DirBuilder::new().mode(0o700).create(&memory).unwrap();
         memory
@@ -319,7 +319,7 @@ impl Cluster {
     }
 
     /// The directory of a cosigner's boot record.
-    pub fn memory(&self, id: usize) -> &Path {
+    pub fn boot_record_dir(&self, id: usize) -> &Path {
         &self.member(id).memory
     }
 

@@ -83,7 +83,7 @@ pub fn admit(cluster: &mut Cluster) -> (usize, String) {
 
     let settings = format!(
         "[node]\nid = {new}\nlisten = \"{address}\"\nwitness_dir = \"{}\"\n\n[ops]\nlisten = \"{}\"\n",
-        cluster.memory(new).display(),
+        cluster.boot_record_dir(new).display(),
         cluster.ops(new)
     );
     fs::write(home.join("cosigner.toml"), settings).unwrap();

@@ -33,7 +33,7 @@ fn with_boot_record(members: BTreeSet<MemberId>, is_vouched_for: bool) -> Start 
     let boot_record = BootRecordContent::new(BOOT, TAG, BTreeMap::new());
     let disk = DiskAtStart {
         boot: Some(BOOT),
-        here: Some(&boot_record),
+        current: Some(&boot_record),
         tag: Some(TAG),
         is_vouched_for,
         ..DiskAtStart::default()

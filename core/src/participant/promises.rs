@@ -149,13 +149,13 @@ impl Participant {
         &mut self,
         chain: &ChainId,
         records: Vec<Record>,
-        lowest: u32,
+        min_generation: u32,
         now: UnixMillis,
     ) -> Option<Transition> {
         let own = self.record(chain);
         let reports: Vec<PeerReport> =
             records.into_iter().map(|record| PeerReport::by_holder(record, own)).collect();
-        self.merge(chain, &reports, lowest, now)
+        self.merge(chain, &reports, min_generation, now)
     }
 
     /// Activates the key, once this cosigner's operator has confirmed that the previous signer
@@ -183,7 +183,11 @@ impl Participant {
         now: UnixMillis,
     ) -> Option<Transition> {
         let threshold = self.chains.get(chain)?.weakest_threshold();
-        self.apply_event(chain, Event::Follow(Reports { told: reports, threshold, lowest: 0 }), now)
+        self.apply_event(
+            chain,
+            Event::Follow(Reports { peer_reports: reports, threshold, min_generation: 0 }),
+            now,
+        )
     }
 
     /// Applies a key-state event to the record, if the disk is proven. Returns the record to write.
@@ -204,18 +208,19 @@ impl Participant {
     }
 
     /// I8: merges the record with the peers' records (`watermark::merge_records`), and retires the
-    /// generations of shares below `lowest`. Returns the record to write, unless the file already
-    /// holds it.
+    /// generations of shares below `min_generation`. Returns the record to write, unless the file
+    /// already holds it.
     pub(crate) fn merge(
         &mut self,
         chain: &ChainId,
         peer_reports: &[PeerReport],
-        lowest: u32,
+        min_generation: u32,
         now: UnixMillis,
     ) -> Option<Transition> {
         let state = self.chains.get_mut(chain)?;
         let own = (!state.is_unreadable).then_some(&state.record);
-        let reports = Reports { told: peer_reports, threshold: state.weakest_threshold(), lowest };
+        let reports =
+            Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
         let next = transition(own, Event::Learn(reports), now).ok()?;
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.

@@ -79,7 +79,7 @@ pub enum IgnoreReason {
          cosigner and run `cosigner state raise --height H` with a height that the chain has not \
          reached"
     )]
-    Ignorant {
+    MissingChain {
         /// The chain.
         chain: ChainId,
     },
@@ -295,7 +295,7 @@ impl RecoveryAnswers {
     /// `false` if the previous call was for the same chain.
     pub(super) fn ignore_all_lacking_chain(&mut self, chain: &ChainId) -> bool {
         for member in self.counted().collect::<Vec<_>>() {
-            self.ignore(member, IgnoreReason::Ignorant { chain: chain.clone() });
+            self.ignore(member, IgnoreReason::MissingChain { chain: chain.clone() });
         }
         self.unknown_chain.replace(chain.clone()).as_ref() != Some(chain)
     }

@@ -327,7 +327,7 @@ fn left_out_report_counts_only_from_a_share_holder() {
     let reported_limit = |known_here: &[u64], holders: &[u64], elsewhere| {
         let mut answer = peer_answer(&[]);
         let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else { panic!() };
-        let record = Record::never_signed(UnixMillis(0)).with_elsewhere(Some(elsewhere));
+        let record = Record::never_signed(UnixMillis(0)).with_inactive_reason(Some(elsewhere));
         watermarks.push(KnownWatermark {
             is_idle: true,
             ..KnownWatermark::from_record(chain.clone(), key, &record, 0)

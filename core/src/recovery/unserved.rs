@@ -120,7 +120,8 @@ impl UnservedChains {
         for id in all {
             let threshold = self.keys.get(&id).map_or(self.majority, |key| key.threshold);
             let own = self.records.get(&id);
-            let reports = Reports { told: &reports_for(&id.0, &id.1), threshold, lowest: 0 };
+            let reports =
+                Reports { peer_reports: &reports_for(&id.0, &id.1), threshold, min_generation: 0 };
             if let Ok(next) = transition(own, Event::LearnUnserved(reports), now)
                 && own != Some(next.record())
             {
@@ -148,7 +149,7 @@ mod tests {
 
         let changed = unserved.merge(BTreeSet::from([id.clone()]), reports_for, UnixMillis(1));
 
-        let expected = reported.clone().with_elsewhere(Some(InactiveReason::LeftOut));
+        let expected = reported.clone().with_inactive_reason(Some(InactiveReason::LeftOut));
         let [(chain, key, next)] = &changed[..] else { panic!("{changed:?}") };
         assert_eq!((chain, key, next.record()), (&id.0, &id.1, &expected));
     }

@@ -56,7 +56,7 @@ impl StandaloneDisk {
     /// # Errors
     /// The served chains whose files are stale.
     pub fn start(&self) -> Result<StateCurrent, BTreeMap<ChainId, Unproven>> {
-        StateCurrent::alone(&self.served, &self.required(), &self.counts())
+        StateCurrent::standalone(&self.served, &self.required(), &self.counts())
     }
 
     /// What `state raise` may assume about the file of a key, provided that it is not damaged.

@@ -31,9 +31,10 @@ fn three_holders() -> Holders {
 fn start(change: fn(&mut DiskAtStart<'_>)) -> &'static str {
     let boot_record = BootRecordContent::new(BOOT, TAG, writes(100));
     let boot = Some(BOOT);
-    let here = Some(&boot_record);
+    let current = Some(&boot_record);
     let tag = Some(TAG);
-    let mut disk = DiskAtStart { boot, here, tag, writes: writes(100), ..DiskAtStart::default() };
+    let mut disk =
+        DiskAtStart { boot, current, tag, writes: writes(100), ..DiskAtStart::default() };
 
     change(&mut disk);
     match disk.start(&three_holders()) {
@@ -51,10 +52,10 @@ fn only_a_boot_record_matching_the_whole_disk_proves_it_current() {
         "signs",
         "killed between disk and boot record"
     );
-    assert_eq!(start(|disk| disk.earlier = disk.here.take()), "signs", "in another place");
+    assert_eq!(start(|disk| disk.previous = disk.current.take()), "signs", "in another place");
     assert_eq!(start(|disk| disk.writes = writes(99)), "asks");
     assert_eq!(start(|disk| disk.writes = writes(1000)), "asks", "the file of another member");
-    assert_eq!(start(|disk| disk.here = None), "asks");
+    assert_eq!(start(|disk| disk.current = None), "asks");
     assert_eq!(start(|disk| disk.tag = None), "asks");
     assert_eq!(start(|disk| disk.boot = Some(BootId([9; 16]))), "asks");
     assert_eq!(start(|disk| disk.is_lost = true), "asks");
@@ -63,7 +64,7 @@ fn only_a_boot_record_matching_the_whole_disk_proves_it_current() {
 #[test]
 fn operator_override_requires_its_boot_record() {
     assert_eq!(start(|disk| disk.is_vouched_for = true), "tells the others");
-    assert_eq!(start(|disk| (disk.is_vouched_for, disk.here) = (true, None)), "asks");
+    assert_eq!(start(|disk| (disk.is_vouched_for, disk.current) = (true, None)), "asks");
 }
 
 fn needed(is_replacement: bool, holders: &Holders) -> usize {
@@ -102,7 +103,7 @@ fn standalone_signer_receipt_does_not_cover_a_cluster_key() {
         ChainKey::whole(info).unwrap()
     };
 
-    let receipt = StateCurrent::alone([], &BTreeMap::new(), &BTreeMap::new()).unwrap();
+    let receipt = StateCurrent::standalone([], &BTreeMap::new(), &BTreeMap::new()).unwrap();
     assert!(receipt.covers(&key(1)));
     assert!(!receipt.covers(&key(3)));
 }
@@ -130,7 +131,7 @@ fn receipt_of_an_earlier_write_does_not_complete_recovery() {
 #[test]
 fn a_recorded_rollback_outweighs_a_boot_record_and_the_operator() {
     fn rebooted(disk: &mut DiskAtStart<'_>) {
-        (disk.here, disk.never_restored_since) = (None, Some(BootId([9; 16])));
+        (disk.current, disk.never_restored_since) = (None, Some(BootId([9; 16])));
     }
     assert_eq!(start(|disk| disk.has_recorded_rollback = true), "asks");
     assert_eq!(

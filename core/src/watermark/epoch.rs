@@ -89,7 +89,7 @@ pub(crate) fn without_limits_lifted_here(own: &Record, reports: &[PeerReport]) -
         }
         // Do not leave the peer as "left out": if no other peer has answered, that would stop the
         // key, too.
-        PeerReport { record: record.with_elsewhere(None), is_served: false }
+        PeerReport { record: record.with_inactive_reason(None), is_served: false }
     };
     reports.iter().map(current).collect()
 }
@@ -107,7 +107,7 @@ fn without_lifted(peer: &Record, active: &[&Record], needed: usize) -> Record {
     if record.inactive_reason() == Some(InactiveReason::HandedOver)
         && is_superseded(epochs.handover, &|other| other.epochs().handover)
     {
-        record = record.with_elsewhere(Some(InactiveReason::LeftOut));
+        record = record.with_inactive_reason(Some(InactiveReason::LeftOut));
     }
 
     if let Some(ceiling) = record.configured_ceiling() {

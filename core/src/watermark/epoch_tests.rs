@@ -49,10 +49,10 @@ fn reports_from(peers: &[&Record]) -> Vec<PeerReport> {
 }
 
 /// The local record after a state recovery in a t-of-n cluster. `peer_reports` come from the
-/// peers. `lowest` is the minimum share generation, so 0 retires no key shares.
+/// peers. `min_generation` is the minimum share generation, so 0 retires no key shares.
 fn recovered(own: &Record, peer_reports: &[PeerReport], (t, n): (u16, u16)) -> Record {
     let reports =
-        Reports { told: peer_reports, threshold: Threshold::new(t, n).unwrap(), lowest: 0 };
+        Reports { peer_reports, threshold: Threshold::new(t, n).unwrap(), min_generation: 0 };
     after_event(own, Event::Learn(reports), NOW.0)
 }
 

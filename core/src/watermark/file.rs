@@ -117,9 +117,16 @@ impl WatermarkFile {
             .and_then(|old| {
                 // Retired share generations stay retired in the restarted network, because their
                 // holders are still not the current ones.
-                let lowest =
+                let min_generation =
                     old.iter().map(|stored| stored.record.min_generation()).fold(0, u32::max);
-                replace(&path, &old, 0, chain, key, &record.clone().with_lowest(lowest))
+                replace(
+                    &path,
+                    &old,
+                    0,
+                    chain,
+                    key,
+                    &record.clone().with_min_generation(min_generation),
+                )
             })
             .map_err(|fault| FileError::new(&path, fault))
     }
@@ -228,7 +235,7 @@ impl<D: SlotDisk> WatermarkFile<D> {
     /// # Errors
     /// [`FileError`] if a write fails, as for [`Self::write`].
     pub fn set_elsewhere(&mut self, elsewhere: Option<InactiveReason>) -> Result<(), FileError> {
-        self.persist_in_both_slots(&self.current.record.clone().with_elsewhere(elsewhere))
+        self.persist_in_both_slots(&self.current.record.clone().with_inactive_reason(elsewhere))
     }
 
     fn persist_in_both_slots(&mut self, record: &Record) -> Result<(), FileError> {

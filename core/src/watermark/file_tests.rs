@@ -775,7 +775,7 @@ fn listing_shows_every_file_with_its_chain_and_key_and_every_fault() {
 
 #[test]
 fn reset_keeps_the_minimum_share_generation() {
-    let home = Home::with(&record(9, 0).with_lowest(4));
+    let home = Home::with(&record(9, 0).with_min_generation(4));
     WatermarkFile::reset(home.dir(), &chain(), &KEY, NOW).unwrap();
-    assert_eq!(home.open().unwrap().1, Record::never_signed(NOW).with_lowest(4));
+    assert_eq!(home.open().unwrap().1, Record::never_signed(NOW).with_min_generation(4));
 }

@@ -97,10 +97,11 @@ fn merge_confirmed(
     let mut reported: Vec<u32> = reports.iter().map(|peer| peer.record.min_generation()).collect();
     reported.sort_unstable_by_key(|generation| Reverse(*generation));
     let required = required_reports(reports, needed, |record| record.min_generation() > 0);
-    let record = record.with_lowest(reported.get(required - 1).copied().unwrap_or(0));
+    let record = record.with_min_generation(reported.get(required - 1).copied().unwrap_or(0));
 
     let record = record.with_ceiling(merged_ceiling(own, reports, needed));
-    let record = record.with_elsewhere(merged_inactive_reason(own, reports, threshold, needed));
+    let record =
+        record.with_inactive_reason(merged_inactive_reason(own, reports, threshold, needed));
     (own != Some(&record)).then_some(record)
 }
 
@@ -208,10 +209,10 @@ pub fn merge<'m>(
     }
 
     let min_generation = own.map_or(0, Record::min_generation);
-    let record = Record::at_mark(mark, now).with_lowest(min_generation);
+    let record = Record::at_mark(mark, now).with_min_generation(min_generation);
     let record = record.with_ceiling(own.and_then(Record::configured_ceiling));
     let record = record.with_epochs(own.map(Record::epochs).unwrap_or_default());
-    Some(record.with_elsewhere(own.and_then(Record::inactive_reason)))
+    Some(record.with_inactive_reason(own.and_then(Record::inactive_reason)))
 }
 
 /// Returns the highest of several watermarks. At an equal height, round and step the content is
@@ -375,11 +376,11 @@ mod tests {
     /// Parses a record: a [`mark`], then a ceiling (`|70`), `|x` if the chain was handed over or
     /// `|o` if it was left out, and the minimum share generation (`/2`).
     fn record(notation: &str) -> Record {
-        let (notation, lowest) = notation.split_once('/').unwrap_or((notation, "0"));
+        let (notation, min_generation) = notation.split_once('/').unwrap_or((notation, "0"));
         let (at, ceiling) = notation.split_once('|').unwrap_or((notation, ""));
 
         let record = mark(at).map_or(Record::never_signed(NOW), |mark| Record::at_mark(mark, NOW));
-        let record = record.with_lowest(lowest.parse().unwrap());
+        let record = record.with_min_generation(min_generation.parse().unwrap());
 
         match ceiling {
             "" => record,
@@ -391,7 +392,7 @@ mod tests {
                     Some('o') => Some(InactiveReason::LeftOut),
                     _ => None,
                 };
-                record.with_ceiling(ceiling).with_elsewhere(elsewhere)
+                record.with_ceiling(ceiling).with_inactive_reason(elsewhere)
             }
         }
     }

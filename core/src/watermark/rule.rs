@@ -183,7 +183,7 @@ impl Record {
     /// permits nothing until the key is activated with that signer's last sign state.
     #[must_use]
     pub const fn staged(now: UnixMillis) -> Self {
-        Self::floor(Height::FIRST, now).with_elsewhere(Some(InactiveReason::LeftOut))
+        Self::floor(Height::FIRST, now).with_inactive_reason(Some(InactiveReason::LeftOut))
     }
 
     /// Whether the key is staged.
@@ -268,7 +268,7 @@ impl Record {
     /// The same record, inactive for the given reason, or active if there is none. The configured
     /// ceiling is kept.
     #[must_use]
-    pub const fn with_elsewhere(mut self, reason: Option<InactiveReason>) -> Self {
+    pub const fn with_inactive_reason(mut self, reason: Option<InactiveReason>) -> Self {
         self.inactive_reason = reason;
         if !matches!(reason, Some(InactiveReason::LeftOut)) {
             self.suspended_at = None;
@@ -293,14 +293,16 @@ impl Record {
         let ceiling = previous.ceiling.into_iter().chain(self.ceiling).min();
         let epochs = self.epochs.latest(previous.epochs);
         let reset_at = self.reset_at.max(previous.reset_at);
-        let record =
-            self.with_ceiling(ceiling).with_lowest(previous.min_generation).with_epochs(epochs);
+        let record = self
+            .with_ceiling(ceiling)
+            .with_min_generation(previous.min_generation)
+            .with_epochs(epochs);
         record.with_reset_at(reset_at)
     }
 
     /// The same record, suspended because of a vote at this height.
     pub(super) const fn suspended(self, height: Height) -> Self {
-        let mut record = self.with_elsewhere(Some(InactiveReason::LeftOut));
+        let mut record = self.with_inactive_reason(Some(InactiveReason::LeftOut));
         record.suspended_at = Some(height);
         record
     }
@@ -357,10 +359,11 @@ impl Record {
         Err(Denial::CeilingReached { asked, ceiling: self.ceiling().unwrap_or(Height::FIRST) })
     }
 
-    /// The same record with the minimum share generation raised to `lowest`. It is never lowered.
+    /// The same record with the minimum share generation raised to `min_generation`. It is never
+    /// lowered.
     #[must_use]
-    pub fn with_lowest(mut self, lowest: u32) -> Self {
-        self.min_generation = self.min_generation.max(lowest);
+    pub fn with_min_generation(mut self, min_generation: u32) -> Self {
+        self.min_generation = self.min_generation.max(min_generation);
         self
     }
 

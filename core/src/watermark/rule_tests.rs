@@ -216,9 +216,13 @@ fn handed_over_key_is_denied_even_at_the_first_height() {
         let record = recorded.map_or(Record::never_signed(NOW), |at| signed(&prevote(at)));
         let asked = fields(Kind::Precommit, asked, 3, None);
         assert!(decide(&record, &chain(), &asked, NOW).is_ok());
-        let denial =
-            decide(&record.with_elsewhere(Some(InactiveReason::HandedOver)), &chain(), &asked, NOW)
-                .unwrap_err();
+        let denial = decide(
+            &record.with_inactive_reason(Some(InactiveReason::HandedOver)),
+            &chain(),
+            &asked,
+            NOW,
+        )
+        .unwrap_err();
         assert!(denial.to_string().contains("handed over to another signer"), "{denial}");
     }
 }

@@ -248,7 +248,7 @@ fn with_stored_limits(record: Record, ceiling: Option<Height>) -> Record {
     let configured =
         i64::try_from(credit & !(HANDED_OVER | LEFT_OUT)).ok().filter(|height| *height > 0);
     let ceiling = configured.and_then(|height| Height::new(height).ok());
-    record.with_ceiling(ceiling).with_elsewhere(Some(reason))
+    record.with_ceiling(ceiling).with_inactive_reason(Some(reason))
 }
 
 fn encode_body(stored: &Stored) -> Result<Vec<u8>, Fault> {
@@ -335,7 +335,7 @@ fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
         chain,
         key,
         seq,
-        record: Record::from_parts(mark, at, credit).with_lowest(min_generation),
+        record: Record::from_parts(mark, at, credit).with_min_generation(min_generation),
     })
 }
 

@@ -57,7 +57,7 @@ fn maximum_credit_and_ceiling_do_not_affect_the_inactive_reason() {
     assert_eq!(read(rich.clone()), rich);
     for elsewhere in [InactiveReason::HandedOver, InactiveReason::LeftOut].map(Some) {
         let limited = rich.clone().with_ceiling(Height::new(i64::MAX).ok());
-        assert_eq!(read(limited.with_elsewhere(elsewhere)).inactive_reason(), elsewhere);
+        assert_eq!(read(limited.with_inactive_reason(elsewhere)).inactive_reason(), elsewhere);
     }
 }
 
@@ -206,7 +206,10 @@ fn intact_slot_of_another_version_reports_a_version_error() {
 #[test]
 fn minimum_share_generation_is_stored_and_never_lowered() {
     let stored = signed();
-    let raised = Stored { record: stored.record.clone().with_lowest(7).with_lowest(5), ..stored };
+    let raised = Stored {
+        record: stored.record.clone().with_min_generation(7).with_min_generation(5),
+        ..stored
+    };
     assert_eq!(raised.record.min_generation(), 7);
     assert_eq!(decode(&encode(&raised).unwrap()), Ok(raised));
 }

@@ -71,7 +71,7 @@ pub enum Event<'a> {
         /// The initial record that the operator asks for, if any.
         first: Option<&'a Record>,
         /// The lowest generation of shares that may still be used.
-        lowest: u32,
+        min_generation: u32,
     },
     /// A running cosigner gets a key that is not in its member list, but has a watermark for it.
     AddKey {
@@ -80,7 +80,7 @@ pub enum Event<'a> {
         /// Whether these are the first shares of the key.
         is_first_generation: bool,
         /// The lowest generation of shares that may still be used.
-        lowest: u32,
+        min_generation: u32,
     },
     /// A reshare delivers the share holders' records of a chain that this cosigner does not serve.
     JoinHolders {
@@ -89,7 +89,7 @@ pub enum Event<'a> {
         /// The threshold of the key.
         threshold: Threshold,
         /// The lowest generation of shares that may still be used.
-        lowest: u32,
+        min_generation: u32,
         /// Whether this cosigner had a share before.
         has_share: bool,
     },
@@ -99,11 +99,11 @@ pub enum Event<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct Reports<'a> {
     /// One record from each peer.
-    pub told: &'a [PeerReport],
+    pub peer_reports: &'a [PeerReport],
     /// The threshold of the key, which says how many peers must agree on a limit.
     pub threshold: Threshold,
     /// The lowest generation of shares that may still be used, regardless of the reports.
-    pub lowest: u32,
+    pub min_generation: u32,
 }
 
 /// What is known about a watermark file before `state raise` replaces it.
@@ -200,7 +200,7 @@ impl Transition {
         match self.lifts {
             LiftedLimits::Nothing => self.record.clone().keeping_limits_of(current),
             LiftedLimits::Ceiling | LiftedLimits::CeilingAndWatermark => {
-                self.record.clone().with_lowest(current.min_generation())
+                self.record.clone().with_min_generation(current.min_generation())
             }
         }
     }
@@ -236,14 +236,16 @@ pub fn transition(
             peers::store_unserved(own, learnt.record(), is_damaged)
         }
         Event::Follow(reports) => peers::follow(existing?, reports, now)?,
-        Event::AddChain { first, lowest } => {
-            provision::add_chain(existing?, first).with_lowest(lowest)
+        Event::AddChain { first, min_generation } => {
+            provision::add_chain(existing?, first).with_min_generation(min_generation)
         }
-        Event::AddKey { first, is_first_generation, lowest } => {
-            provision::add_key(existing?, first, is_first_generation, now).with_lowest(lowest)
+        Event::AddKey { first, is_first_generation, min_generation } => {
+            provision::add_key(existing?, first, is_first_generation, now)
+                .with_min_generation(min_generation)
         }
-        Event::JoinHolders { records, threshold, lowest, has_share } => {
-            provision::join_holders(own, records, threshold, has_share, now).with_lowest(lowest)
+        Event::JoinHolders { records, threshold, min_generation, has_share } => {
+            provision::join_holders(own, records, threshold, has_share, now)
+                .with_min_generation(min_generation)
         }
     };
 

@@ -205,7 +205,7 @@ fn validate_key(
 ) -> Result<(String, PublicKey), KeyFault> {
     let algorithm = kind.algorithm;
     let mismatch = |what: &str, expected: &str, found: &str| {
-        Err(KeyFault::Unfit(format!(
+        Err(KeyFault::Unusable(format!(
             "the key's {what} is {found}, but algorithm = \"{algorithm}\" requires {expected}"
         )))
     };
@@ -213,7 +213,7 @@ fn validate_key(
     let spec = found.key_spec().map_or("missing", KeySpec::as_str);
     if spec != kind.spec.as_str() {
         return match kind::matching_algorithms(spec) {
-            Some(others) => Err(KeyFault::Unfit(format!(
+            Some(others) => Err(KeyFault::Unusable(format!(
                 "the key spec is {spec}, but algorithm = \"{algorithm}\" requires {}. If this is \
                  the chain's key, set algorithm = {others}. Otherwise correct `key_id`",
                 kind.spec.as_str()

@@ -124,7 +124,7 @@ fn classify(status: u16, code: &str) -> (fn(String) -> KeyFault, &'static str) {
              with `aws kms describe-key`",
         ),
         "InvalidKeyUsageException" | "UnsupportedOperationException" => (
-            KeyFault::Unfit,
+            KeyFault::Unusable,
             "the key spec must match `algorithm`, and the key usage must be SIGN_VERIFY",
         ),
         _ => match status {

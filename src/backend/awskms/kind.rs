@@ -46,7 +46,7 @@ impl KeyKind {
                 bytes: 65,
             }),
             // The settings do not allow these algorithms with KMS.
-            Algorithm::MlDsa65 | Algorithm::Bls12381 => Err(KeyFault::Unfit(format!(
+            Algorithm::MlDsa65 | Algorithm::Bls12381 => Err(KeyFault::Unusable(format!(
                 "{algorithm} keys are only supported by the file backend"
             ))),
         }
@@ -63,7 +63,7 @@ impl KeyKind {
         key.ok_or_else(|| {
             let length = self.prefix.len() + self.bytes;
             let found = der.len();
-            KeyFault::Unfit(format!(
+            KeyFault::Unusable(format!(
                 "the public key is not a valid {algorithm} key (expected {length} bytes of DER, \
                  found {found})"
             ))
@@ -109,7 +109,7 @@ mod tests {
                 &[],
             ] {
                 let refused = kind.public_key(wrong);
-                assert!(matches!(refused, Err(KeyFault::Unfit(_))), "{}", hex::encode(wrong));
+                assert!(matches!(refused, Err(KeyFault::Unusable(_))), "{}", hex::encode(wrong));
             }
         }
     }

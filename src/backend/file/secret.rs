@@ -81,10 +81,10 @@ impl Secret {
             }
             (Self::Bls12381(key), ToSign::Message(message)) => key.sign(message).to_vec(),
             (_, ToSign::Digest(_)) => {
-                return Err(KeyFault::Unfit("this key type cannot sign digests".to_owned()));
+                return Err(KeyFault::Unusable("this key type cannot sign digests".to_owned()));
             }
             (_, ToSign::Message(_)) => {
-                return Err(KeyFault::Unfit("this key type can only sign digests".to_owned()));
+                return Err(KeyFault::Unusable("this key type can only sign digests".to_owned()));
             }
         };
 

@@ -37,7 +37,7 @@ pub(super) fn fault(error: Error) -> KeyFault {
         | RvError::CurveNotSupported
         | RvError::MechanismInvalid
         | RvError::MechanismParamInvalid
-        | RvError::FunctionNotSupported => KeyFault::Unfit(format!(
+        | RvError::FunctionNotSupported => KeyFault::Unusable(format!(
             "{text}. An Ed25519 key requires CKM_EDDSA, and a secp256k1 key requires CKM_ECDSA"
         )),
         _ => KeyFault::Other(text),

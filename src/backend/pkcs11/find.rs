@@ -90,12 +90,12 @@ pub(super) fn key(
     };
 
     if key.can_sign == Some(false) {
-        return Err(KeyFault::Unfit(format!(
+        return Err(KeyFault::Unusable(format!(
             "{key} has CKA_SIGN false, so it is not allowed to sign"
         )));
     }
     if key.always_authenticates {
-        return Err(KeyFault::Unfit(format!(
+        return Err(KeyFault::Unusable(format!(
             "{key} has CKA_ALWAYS_AUTHENTICATE, so it requires the PIN for every signature"
         )));
     }
@@ -130,7 +130,7 @@ fn public_key(
 
     match points.as_slice() {
         [point] => parse_point(algorithm, point).ok_or_else(|| {
-            KeyFault::Unfit(format!(
+            KeyFault::Unusable(format!(
                 "{key} has a CKA_EC_POINT of {} bytes that is not a valid {algorithm} public key",
                 point.len()
             ))
@@ -164,7 +164,7 @@ fn no_unique_key(
         ([], []) => KeyFault::NotFound(format!("the token has no private key with {wanted}")),
         ([], others) => {
             let kinds = others.iter().map(|(_, key)| format!("{key} is {}", key.describe_type()));
-            KeyFault::Unfit(format!(
+            KeyFault::Unusable(format!(
                 "{}, but algorithm = \"{}\" requires {}. Correct `algorithm`, or select another \
                  key",
                 kinds.collect::<Vec<_>>().join(", "),

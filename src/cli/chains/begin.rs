@@ -153,7 +153,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     // A script is not prompted: running the command counts as the confirmation.
     approve(home, chain, &key, last, rpc_to_watch, !io::stdin().is_terminal())
-        .map(|unheard| warn_of_unresponsive(&unheard))
+        .map(|unresponsive| warn_of_unresponsive(&unresponsive))
 }
 
 impl Args {
@@ -204,8 +204,14 @@ pub(in crate::cli) fn approve_proposed(
     yes: bool,
 ) -> Result<bool, Failure> {
     let request = only.cloned().map_or(BeginRequest::Show, BeginRequest::ShowChain);
-    let ControlReply::Beginning(ActivationProgress { chain, last, by, has_begun, unheard, .. }) =
-        ask(home, &ControlRequest::Begin(request))?
+    let ControlReply::Beginning(ActivationProgress {
+        chain,
+        last,
+        by,
+        has_begun,
+        unresponsive,
+        ..
+    }) = ask(home, &ControlRequest::Begin(request))?
     else {
         return Ok(false);
     };
@@ -214,7 +220,7 @@ pub(in crate::cli) fn approve_proposed(
         "{} approved activating the key of chain {chain}",
         members_and_verb(&by, "has", "have")
     ));
-    warn_of_unresponsive(&unheard);
+    warn_of_unresponsive(&unresponsive);
 
     let (chain, key) = chosen_key(home, Some(&chain))?;
     let rpc_to_watch = if has_begun {
@@ -272,7 +278,7 @@ fn approve(
         return report_late_state(progress).map(|()| Vec::new());
     }
 
-    let ActivationProgress { chain, by, needed, unheard, .. } = progress;
+    let ActivationProgress { chain, by, needed, unresponsive, .. } = progress;
     print(&match usize::from(needed).saturating_sub(by.len()) {
         0 => format!(
             "approved. The key of chain {chain} is being activated. Start the node if it is not \
@@ -287,7 +293,7 @@ fn approve(
              cosigners\n"
         ),
     })?;
-    Ok(unheard)
+    Ok(unresponsive)
 }
 
 /// Asks the running cosigner to keep checking the chain for later votes until the key is active.
@@ -319,14 +325,14 @@ fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
 /// Reports a state that was submitted after the key had been activated from an earlier one. Fails
 /// as long as a peer may still have the earlier watermark.
 fn report_late_state(progress: ActivationProgress) -> Result<(), Failure> {
-    let ActivationProgress { chain, last, unheard, mut below, .. } = progress;
+    let ActivationProgress { chain, last, unresponsive, mut below, .. } = progress;
     print(&format!(
         "chain {chain} was already activated from an earlier state. This cosigner no longer signs \
          anything before {}\n",
         last.hrs
     ))?;
 
-    below.extend(unheard);
+    below.extend(unresponsive);
     below.sort_unstable();
     if below.is_empty() {
         return Ok(());
@@ -338,12 +344,12 @@ fn report_late_state(progress: ActivationProgress) -> Result<(), Failure> {
     )))
 }
 
-fn warn_of_unresponsive(unheard: &[MemberId]) {
-    if !unheard.is_empty() {
+fn warn_of_unresponsive(unresponsive: &[MemberId]) {
+    if !unresponsive.is_empty() {
         note(format_args!(
             "WARNING: {} not responding. If a later state was submitted there, this state is \
              outdated",
-            members_and_verb(unheard, "is", "are")
+            members_and_verb(unresponsive, "is", "are")
         ));
     }
 }
@@ -357,7 +363,7 @@ pub(in crate::cli) fn withdraw(home: &Home) -> Result<Withdrawal, Failure> {
 
 /// Returns a line that says whether the old signer of a chain may be started again.
 pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> String {
-    let AbortCheck { begun, approving, unheard, signed } = check;
+    let AbortCheck { begun, approving, unresponsive, signed } = check;
     if check.is_safe() {
         return format!(
             "chain {chain} is staged on every cosigner, with no pending approval: its old signer \
@@ -387,8 +393,8 @@ pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> Str
         ));
     }
 
-    if begun.is_empty() && !unheard.is_empty() {
-        let subject = members_and_verb(unheard, "is", "are");
+    if begun.is_empty() && !unresponsive.is_empty() {
+        let subject = members_and_verb(unresponsive, "is", "are");
         reasons.push(format!(
             "The key may already be active, because {subject} not responding for this chain. Run this \
              command again when all cosigners are online. Alternatively, stop and disable all \

@@ -177,7 +177,7 @@ impl Exit {
     pub(in crate::cli) const fn from_key_fault(fault: &KeyFault) -> Self {
         match fault {
             KeyFault::WrongKey { .. } => Self::Refused,
-            KeyFault::Pin(_) | KeyFault::Unfit(_) => Self::Usage,
+            KeyFault::Pin(_) | KeyFault::Unusable(_) => Self::Usage,
             _ => Self::Failed,
         }
     }

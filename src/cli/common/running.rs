@@ -51,7 +51,7 @@ pub(in crate::cli) fn ask_with_hint(
     hint: &str,
 ) -> Result<ControlReply, Failure> {
     match ask_cosigner(home, request).map_err(|error| no_reply(home, &error, hint))? {
-        ControlReply::Unfit { why } => Err(rejection_failure(why)),
+        ControlReply::Rejected { why } => Err(rejection_failure(why)),
         ControlReply::Failed { why } => Err(Failure::failed(why)),
         reply => Ok(reply),
     }
@@ -73,7 +73,7 @@ pub(in crate::cli) fn request_change(
 
     match reply {
         ControlReply::Changed { changed } => Ok(changed),
-        ControlReply::Unfit { why } => Err(Failure::usage(why)),
+        ControlReply::Rejected { why } => Err(Failure::usage(why)),
         ControlReply::Failed { why } => Err(Failure::failed(why)),
         other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
     }

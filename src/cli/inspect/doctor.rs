@@ -226,7 +226,7 @@ impl Report {
         let cluster = membership.cluster;
         let me = membership.me;
         let certificates = membership.certificates;
-        let identity = membership.renewed.unwrap_or(membership.identity);
+        let identity = membership.rotated.unwrap_or(membership.identity);
         drop((membership.state, lock));
         self.findings.extend(reach_members(&cluster, me, &identity, &certificates));
     }

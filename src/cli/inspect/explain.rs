@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use crate::cli::Failure;
 use crate::cli::common::running::{RunningArgs, StatusClient};
-use crate::history::{Explanation, Gap, HeightRange, HistoryResponse, MissedVotes, What};
+use crate::history::{EventKind, Explanation, Gap, HeightRange, HistoryResponse, MissedVotes};
 use crate::home::Home;
 
 /// Explain why a vote was signed, late or missing
@@ -195,9 +195,9 @@ fn format_explanation(explanation: &Explanation) -> String {
     output + &remedy(&unresponsive)
 }
 
-fn describe_event(what: &What) -> String {
+fn describe_event(what: &EventKind) -> String {
     match what {
-        What::Answered(answered) => {
+        EventKind::Answered(answered) => {
             let reason = Some(&answered.reason).filter(|reason| !reason.is_empty());
             let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
             let nil = if answered.nil { " (nil vote)" } else { "" };
@@ -209,7 +209,7 @@ fn describe_event(what: &What) -> String {
                 answered.outcome
             )
         }
-        What::Coordinated(coordinated) => {
+        EventKind::Coordinated(coordinated) => {
             let answers = coordinated.answers.iter().map(|answer| {
                 let took =
                     answer.after_us.map_or_else(|| "no response".to_owned(), format_micros_as_ms);
@@ -224,7 +224,7 @@ fn describe_event(what: &What) -> String {
             );
             format!("coordinated: {asked}; {answers}")
         }
-        What::Written(written) => {
+        EventKind::Written(written) => {
             format!("watermark written in {}", format_micros_as_ms(written.took_us))
         }
     }

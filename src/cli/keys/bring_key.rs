@@ -120,7 +120,7 @@ impl<'h> RunningMember<'h> {
 
         let recorded = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
         let given = key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
-        let is_state_later = given == SigningHistory::ToldLater;
+        let is_state_later = given == SigningHistory::Staged;
         if is_state_later && recorded.is_staged() {
             return Ok(());
         }

@@ -176,7 +176,7 @@ pub(in crate::cli) fn run_share_request(
             Some(ControlReply::Failed { why }) => {
                 return Err(Failure::failed(format!("{why}. {after_failure}")));
             }
-            Some(ControlReply::Unfit { why }) => return Err(rejection_failure(why)),
+            Some(ControlReply::Rejected { why }) => return Err(rejection_failure(why)),
             _ => {
                 return Err(Failure::failed(format!(
                     "the cosigner has stopped or is running an older release. {after_failure}"

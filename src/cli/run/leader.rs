@@ -114,7 +114,7 @@ fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
             )))
         }
         ControlReply::NotLeader { me, leader: None } => Err(no_leader(me)),
-        ControlReply::Unfit { why: reason } => Err(Failure::usage(reason)),
+        ControlReply::Rejected { why: reason } => Err(Failure::usage(reason)),
         ControlReply::Failed { why: reason } => Err(Failure::failed(reason)),
         // Replies to other requests.
         ControlReply::Changed { .. }

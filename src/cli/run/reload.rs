@@ -100,7 +100,7 @@ pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failur
                 last_step = what;
             }
             Ok(ControlReply::Step { .. }) => {}
-            Ok(ControlReply::Unfit { why })
+            Ok(ControlReply::Rejected { why })
                 if Refusal::from_control_socket(&why) == Refusal::Rejected =>
             {
                 return Err(Failure::usage(format!(

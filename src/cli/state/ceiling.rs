@@ -55,8 +55,8 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = lock_state(home)?;
-    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
+    let locked = lock_state(home)?;
+    let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
     let dir = home.watermarks();
     let file_error = |error| watermark_failure(home, chain, error);
 
@@ -82,10 +82,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         let ceiling = record
             .configured_ceiling()
             .and_then(|old_ceiling| Record::floor(old_ceiling, now()).hrs());
-        check_votes_seen(home, &taken, (chain, &key.id()), record.hrs().max(ceiling))?;
+        check_votes_seen(home, &locked, (chain, &key.id()), record.hrs().max(ceiling))?;
     }
 
-    open_disk(home, &taken)?.commit(chain, &key.id(), &next)?;
+    open_disk(home, &locked)?.commit(chain, &key.id(), &next)?;
 
     let mut text = format!(
         "chain {chain}: {}\nceiling before: {}\nceiling now: {}\n",
@@ -110,7 +110,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         );
     }
 
-    text.push_str(if_in_cluster(&taken, STATE_RECOVERY_NOTE));
+    text.push_str(if_in_cluster(&locked, STATE_RECOVERY_NOTE));
     if is_lifted {
         text.push_str(
             "WARNING: any signer that was set up to start above the previous ceiling would now \
@@ -120,7 +120,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         );
     }
     text.push_str(if_in_cluster(
-        &taken,
+        &locked,
         if is_lifted {
             "Run this command on every cosigner of the cluster. Change at least the threshold \
                  number of cosigners before you start any of them, or the others will restore the \

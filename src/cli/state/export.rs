@@ -67,9 +67,9 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = lock_state(home)?;
-    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
-    let disk = open_current(home, &taken, chain, args.disk_is_never_restored)?;
+    let locked = lock_state(home)?;
+    let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
+    let disk = open_current(home, &locked, chain, args.disk_is_never_restored)?;
 
     let stored = peek(&home.watermarks(), chain, &key.id());
     let record = stored.map_err(|error| watermark_failure(home, chain, error))?.record;
@@ -78,11 +78,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let is_ahead = |other: &Stored| other.record.hrs() > record.hrs();
     check_unambiguous_chain(home, args.chain_id.as_ref(), chain, is_ahead)?;
 
-    let replicated = replicated_signatures(&taken, chain, key);
+    let replicated = replicated_signatures(&locked, chain, key);
     let (hrs, signed) = state_to_export(chain, key, &record, &replicated);
     let pair = signed.map(|settled| (settled.sign_bytes.as_slice(), settled.signature.as_bytes()));
     let text = to_cometbft_state(hrs, pair);
-    let cluster = match taken.settings.node {
+    let cluster = match locked.settings.node {
         Some(_) => signers_of(home, chain)?,
         None => None,
     };
@@ -134,17 +134,17 @@ pub(in crate::cli) fn hand_over(
 /// vouches for. An export from a stale disk would make the next signer start too low.
 pub(in crate::cli) fn open_current<'t>(
     home: &'t Home,
-    taken: &'t LockedState,
+    locked: &'t LockedState,
     chain: &ChainId,
     is_never_restored: bool,
 ) -> Result<StoppedDisk<'t>, Failure> {
-    let disk = open_disk(home, taken)?;
-    let is_standalone = taken.state.is_none();
+    let disk = open_disk(home, locked)?;
+    let is_standalone = locked.state.is_none();
     if is_standalone {
         disk.check_standalone()?;
     } else {
         check_settled(home, chain)?;
-        check_holder(home, taken, chain)?;
+        check_holder(home, locked, chain)?;
         check_generation(home, chain)?;
     }
 
@@ -167,10 +167,10 @@ pub(in crate::cli) fn open_current<'t>(
 }
 
 /// Refuses a cosigner without a share of a split key, because only holders learn of signatures.
-fn check_holder(home: &Home, taken: &LockedState, chain: &ChainId) -> Result<(), Failure> {
+fn check_holder(home: &Home, locked: &LockedState, chain: &ChainId) -> Result<(), Failure> {
     let cluster = home.cluster()?;
     let listed = cluster.keys().get(chain).filter(|listed| listed.threshold.is_some());
-    let me = taken.settings.node.as_ref().map(|node| node.id);
+    let me = locked.settings.node.as_ref().map(|node| node.id);
 
     match listed.zip(me) {
         Some((listed, me)) if !listed.verifying_shares.contains_key(&me) => {
@@ -239,11 +239,11 @@ fn unverified_standalone_failure(chain: &ChainId) -> Failure {
 /// Reads the signatures that Raft has replicated to this disk. A read error is only reported,
 /// because the export can fall back on the watermark.
 fn replicated_signatures(
-    taken: &LockedState,
+    locked: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
 ) -> Vec<SettledSignature> {
-    let Some(state) = &taken.state else { return Vec::new() };
+    let Some(state) = &locked.state else { return Vec::new() };
     read_settled_signatures(state, chain, &key.id()).unwrap_or_else(|error| {
         crate::cli::note(format_args!(
             "cosigner: cannot read the replicated signatures, continuing without them: {error}"
@@ -254,11 +254,11 @@ fn replicated_signatures(
 
 /// The height, round and step of the highest valid signature that Raft has replicated to this disk.
 pub(super) fn last_replicated(
-    taken: &LockedState,
+    locked: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
 ) -> Option<Hrs> {
-    valid_signatures(key, &replicated_signatures(taken, chain, key)).map(|(hrs, _)| hrs).max()
+    valid_signatures(key, &replicated_signatures(locked, chain, key)).map(|(hrs, _)| hrs).max()
 }
 
 /// Keeps the signatures that are valid for `key`, each with its height, round and step.

@@ -99,8 +99,8 @@ impl From<Program> for Dialect {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = lock_state(home)?;
-    let (chain, key) = select_key(&taken, args.chain_id.as_ref())?;
+    let locked = lock_state(home)?;
+    let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
     let takes_back = peek(&home.watermarks(), chain, &key.id())
         .is_ok_and(|stored| !stored.record.state().is_active());
     check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
@@ -114,11 +114,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         marks.push(mark);
     }
 
-    let outcome = import(home, &taken, chain, key, highest(marks))?;
+    let outcome = import(home, &locked, chain, key, highest(marks))?;
     let _ = writeln!(text, "chain {chain}: {outcome}");
     text.push_str("The signer that wrote these files must never sign with this key again.\n");
     text.push_str(if_in_cluster(
-        &taken,
+        &locked,
         "Import the same files into every other cosigner of the cluster.\n",
     ));
     crate::cli::print(&text)
@@ -171,7 +171,7 @@ pub(in crate::cli) fn read_state_file(
 /// Raises or creates the watermark, and returns a description of the outcome.
 fn import(
     home: &Home,
-    taken: &LockedState,
+    locked: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
     imported: Option<Mark>,
@@ -185,7 +185,7 @@ fn import(
     let recorded = match peek(&dir, chain, &id) {
         Ok(stored) => stored.record,
         Err(error) if matches!(error.fault, Fault::Missing) => {
-            return create(home, taken, chain, key, imported);
+            return create(home, locked, chain, key, imported);
         }
         Err(error) => return Err(refused(error)),
     };
@@ -217,9 +217,9 @@ fn import(
     }
 
     if !recorded.state().is_active() {
-        check_votes_seen(home, taken, (chain, &id), imported_hrs)?;
+        check_votes_seen(home, locked, (chain, &id), imported_hrs)?;
     }
-    open_disk(home, taken)?.commit(chain, &id, &next)?;
+    open_disk(home, locked)?.commit(chain, &id, &next)?;
 
     if next.record().mark() == recorded.mark() {
         return Ok(format!(
@@ -229,19 +229,19 @@ fn import(
              WARNING: if another signer has signed since, do NOT start this cosigner. Import that \
              signer's state file first. Permanently stop any signer that was set up to take over, \
              even if it has not signed yet.{}",
-            recovery_note(taken)
+            recovery_note(locked)
         ));
     }
 
     let after = describe_mark(next.record().mark());
     let before = describe_mark(recorded.mark());
-    Ok(format!("raised\nbefore: {before}\nnow: {after}{}", recovery_note(taken)))
+    Ok(format!("raised\nbefore: {before}\nnow: {after}{}", recovery_note(locked)))
 }
 
 /// Creates a missing watermark, and returns a description of the outcome.
 fn create(
     home: &Home,
-    taken: &LockedState,
+    locked: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
     imported: Option<Mark>,
@@ -255,7 +255,7 @@ fn create(
     };
 
     if let Some(later) =
-        last_replicated(taken, chain, key).filter(|replicated| mark.hrs() < *replicated)
+        last_replicated(locked, chain, key).filter(|replicated| mark.hrs() < *replicated)
     {
         return Err(Failure::refused(format!(
             "chain {chain}: the files end at {}, but this disk has a later signature from the key, \
@@ -265,13 +265,13 @@ fn create(
             mark.hrs()
         )));
     }
-    check_not_below_history(home, taken, (chain, &key.id()), Some(mark.hrs()))?;
+    check_not_below_history(home, locked, (chain, &key.id()), Some(mark.hrs()))?;
 
     let record = Record::imported(mark, now());
-    open_disk(home, taken)?.create(chain, &key.id(), &record)?;
-    Ok(format!("created {}{}", describe_mark(record.mark()), recovery_note(taken)))
+    open_disk(home, locked)?.create(chain, &key.id(), &record)?;
+    Ok(format!("created {}{}", describe_mark(record.mark()), recovery_note(locked)))
 }
 
-fn recovery_note(taken: &LockedState) -> String {
-    format!("\n{}", if_in_cluster(taken, STATE_RECOVERY_NOTE)).trim_end().to_owned()
+fn recovery_note(locked: &LockedState) -> String {
+    format!("\n{}", if_in_cluster(locked, STATE_RECOVERY_NOTE)).trim_end().to_owned()
 }

@@ -47,13 +47,13 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = lock_state(home)?;
-    let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
+    let locked = lock_state(home)?;
+    let (chain, key) = key_to_raise(home, &locked, args.chain_id.as_ref())?;
     let chain = &chain;
     let height = args.height;
 
     let before = read_previous(home, chain, &key, height)?;
-    let disk = open_disk(home, &taken)?;
+    let disk = open_disk(home, &locked)?;
     let file =
         if before.is_damaged { FileCondition::Damaged } else { disk.condition_of(chain, &key) };
     let next = match transition(before.record.as_ref(), Event::Raise(height, file), now()) {
@@ -72,9 +72,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let takes_back = was_inactive && !stays_handed_over;
     check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
     if matches!(file, FileCondition::Damaged | FileCondition::RolledBack) {
-        check_not_below_history(home, &taken, (chain, &key), next.record().hrs())?;
+        check_not_below_history(home, &locked, (chain, &key), next.record().hrs())?;
     } else if takes_back {
-        check_votes_seen(home, &taken, (chain, &key), next.record().hrs())?;
+        check_votes_seen(home, &locked, (chain, &key), next.record().hrs())?;
     }
 
     if takes_back && io::stdin().is_terminal() {
@@ -101,7 +101,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         _ => signs,
     };
 
-    let next_steps = match taken.state {
+    let next_steps = match locked.state {
         None => format!("\n{SET_CEILING_NOTE}"),
         Some(_) if stays_handed_over => {
             format!(" Do not change the other cosigners.\n{STATE_RECOVERY_NOTE}")
@@ -126,10 +126,10 @@ const STILL_INACTIVE_NOTE: &str = "The watermark was raised, but the key is stil
 /// still has a watermark, because state recovery may be waiting for that watermark.
 fn key_to_raise(
     home: &Home,
-    taken: &LockedState,
+    locked: &LockedState,
     named: Option<&ChainId>,
 ) -> Result<(ChainId, KeyId), Failure> {
-    let unknown = match select_key(taken, named) {
+    let unknown = match select_key(locked, named) {
         Ok((chain, key)) => return Ok((chain.clone(), key.id())),
         Err(unknown) => unknown,
     };

@@ -14,12 +14,12 @@ use crate::types::{ChainId, Hrs, KeyId};
 /// standalone signer has no peers that know what it has signed.
 pub(super) fn check_not_below_history(
     home: &Home,
-    taken: &LockedState,
+    locked: &LockedState,
     (chain, key): (&ChainId, &KeyId),
     new: Option<Hrs>,
 ) -> Result<(), Failure> {
     match history_of(home, chain, key)?.written_above(chain, new) {
-        Some(Event { height, round, step, .. }) if taken.state.is_none() => {
+        Some(Event { height, round, step, .. }) if locked.state.is_none() => {
             Err(refusal(home, chain, &format!("the key signed at {height}/{round}/{step}")))
         }
         _ => Ok(()),
@@ -30,12 +30,12 @@ pub(super) fn check_not_below_history(
 /// from the key that is later than `last`.
 pub(super) fn check_votes_seen(
     home: &Home,
-    taken: &LockedState,
+    locked: &LockedState,
     (chain, key): (&ChainId, &KeyId),
     last: Option<Hrs>,
 ) -> Result<(), Failure> {
     // Replicated signatures are the cluster's own, so they are no evidence of another signer.
-    let replicated = taken.keys.get(chain).and_then(|key| last_replicated(taken, chain, key));
+    let replicated = locked.keys.get(chain).and_then(|key| last_replicated(locked, chain, key));
     match history_of(home, chain, key)?.blocks(chain).vote_after(last.max(replicated)) {
         Some(height) => {
             Err(refusal(home, chain, &format!("block {height} has a vote from this validator")))

@@ -37,8 +37,8 @@ const ACTIVATION_WARNING: &str = "THIS CHAIN IS HANDED OVER, STAGED OR SUSPENDED
      If another signer has the key, both would sign on the new network. Stop that signer permanently first.\n";
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let taken = lock_state(home)?;
-    let (chain, key) = select_key(&taken, Some(&args.chain_id))?;
+    let locked = lock_state(home)?;
+    let (chain, key) = select_key(&locked, Some(&args.chain_id))?;
     let dir = home.watermarks();
     let id = key.id();
 
@@ -60,7 +60,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         Ok(stored) => describe_hrs(stored.record.hrs()),
         Err(error) => error.fault.to_string(),
     };
-    let cluster_note = if taken.settings.node.is_some() {
+    let cluster_note = if locked.settings.node.is_some() {
         "Stop all cosigners of the cluster now, and reset all of them before you start any.\n"
     } else {
         ""
@@ -78,8 +78,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         chain.as_str(),
     )?;
 
-    let disk = open_disk(home, &taken)?;
-    if let Some(state) = &taken.state {
+    let disk = open_disk(home, &locked)?;
+    if let Some(state) = &locked.state {
         // Delete the replicated signatures first, so that a reset watermark never coexists with
         // them.
         remove_settled_signatures(state, chain, &id).map_err(|error| {

@@ -40,8 +40,8 @@ It is safer to start the missing cosigners. /readyz lists them.")]
 pub(in crate::cli) struct Args {}
 
 /// Refuses a state that was recreated empty, or that has an unreadable watermark.
-fn check_intact(home: &Home, taken: &LockedState) -> Result<(), Failure> {
-    if taken.incarnations.as_ref().is_some_and(|incarnations| incarnations.lost) {
+fn check_intact(home: &Home, locked: &LockedState) -> Result<(), Failure> {
+    if locked.incarnations.as_ref().is_some_and(|incarnations| incarnations.lost) {
         return Err(Failure::refused(NOTHING_TO_TRUST));
     }
 
@@ -53,8 +53,8 @@ fn check_intact(home: &Home, taken: &LockedState) -> Result<(), Failure> {
         ))
     };
     let dir = home.watermarks();
-    for chain in &taken.settings.chains {
-        let Some(key) = taken.keys.get(&chain.id) else { continue };
+    for chain in &locked.settings.chains {
+        let Some(key) = locked.keys.get(&chain.id) else { continue };
         peek(&dir, &chain.id, &key.id()).map_err(unreadable)?;
     }
 
@@ -65,16 +65,16 @@ fn check_intact(home: &Home, taken: &LockedState) -> Result<(), Failure> {
 }
 
 pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
-    let taken = lock_state(home)?;
-    if taken.state.is_none() {
+    let locked = lock_state(home)?;
+    if locked.state.is_none() {
         return crate::cli::print(
             "This is a standalone signer. It has no peers to ask, so it always relies on its own \
              disk. Nothing was changed.\n",
         );
     }
 
-    check_intact(home, &taken)?;
-    let disk = StoppedDisk::open(home, &taken)?;
+    check_intact(home, &locked)?;
+    let disk = StoppedDisk::open(home, &locked)?;
     confirm(
         format_args!(
             "At its next start, this cosigner will sign without waiting for state recovery.\n\

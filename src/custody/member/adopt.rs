@@ -65,7 +65,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             view => Ok(view?),
         };
         if let Ok(view) = &view_result
-            && view.holdings.values().any(|holding| holding.in_force.is_some())
+            && view.holdings.values().any(|holding| holding.active.is_some())
         {
             let latest = view.latest().ok_or(CustodyError::ImportedWhileStopped)?;
             if !view.local.held.get(&latest).is_some_and(is_same_key) {
@@ -114,9 +114,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         };
 
         if view.is_finished(latest) {
-            if past == Some(SigningHistory::ToldLater)
-                && !is_covered(SigningHistory::ToldLater).await?
-            {
+            if past == Some(SigningHistory::Staged) && !is_covered(SigningHistory::Staged).await? {
                 return Err(CustodyError::NotStaged(chain));
             }
             progress(EARLIER_STATE_WARNING.to_owned());

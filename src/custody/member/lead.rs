@@ -44,7 +44,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         // A generation that no cosigner has activated may have a different threshold. It is
         // ignored, and wiped at the end.
-        let is_used = all.holdings.values().any(|holding| holding.in_force.is_some());
+        let is_used = all.holdings.values().any(|holding| holding.active.is_some());
         let started = if is_used { all.latest() } else { None };
         if is_used && started.is_none_or(|started| all.is_finished(started)) {
             return Err(CustodyError::HasKey(chain.clone()));
@@ -95,8 +95,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         loop {
             let all = self.cluster_view(chain, &request.remove).await?;
             let no_key = || CustodyError::NoSplitKey(chain.clone());
-            let in_force = all.holdings.values().filter_map(|holding| holding.in_force);
-            let newest = in_force.max().ok_or_else(no_key)?;
+            let active = all.holdings.values().filter_map(|holding| holding.active);
+            let newest = active.max().ok_or_else(no_key)?;
 
             let latest = all.latest().filter(|latest| *latest >= newest);
             if let Some(latest) = latest.filter(|latest| !all.is_finished(*latest)) {
@@ -158,7 +158,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     ) -> Result<Proposal, CustodyError> {
         let list = all.check_same_list(chain)?;
         let held = all.holdings.values().flat_map(|holding| &holding.held).map(|held| held.number);
-        let numbers = held.chain(all.holdings.values().map(|holding| holding.lowest));
+        let numbers = held.chain(all.holdings.values().map(|holding| holding.min_generation));
         let generation = numbers.max().unwrap_or(0).saturating_add(1);
 
         let mut run = vec![0; RUN_ID_BYTES];
@@ -333,8 +333,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
 
         // One malicious report must not exhaust the remaining generation or version numbers.
-        let number =
-            |state: &Holding| state.held.last().map_or(0, |held| held.number).max(state.lowest);
+        let number = |state: &Holding| {
+            state.held.last().map_or(0, |held| held.number).max(state.min_generation)
+        };
         let own = self.holding(chain).await?;
         let is_implausible = |state: &Holding| {
             number(state) > number(&own).saturating_add(MAX_VERSION_LAG)
@@ -394,7 +395,7 @@ impl ClusterView {
             // An offline holder must have stored its share if any cosigner has activated the
             // generation.
             let is_used =
-                self.holdings.values().any(|holding| holding.in_force == Some(**generation));
+                self.holdings.values().any(|holding| holding.active == Some(**generation));
             let holds = |holder| {
                 self.holdings
                     .get(holder)
@@ -439,7 +440,7 @@ impl ClusterView {
             let first = holding.held.first();
             let has_no_earlier =
                 if is_holder(member) { first == Some(&latest) } else { first.is_none() };
-            holding.in_force == Some(latest) && has_no_earlier && holding.is_settled
+            holding.active == Some(latest) && has_no_earlier && holding.is_settled
         };
 
         serials.len() == 1 && self.holdings.iter().all(has_only)
@@ -458,10 +459,10 @@ fn choose_dealers(
     let holders = holders.map(|(&member, _)| member).filter(|id| next.members.contains(id));
     let holders: Vec<MemberId> = holders.collect();
 
-    if all.local.in_force != Some(current) {
+    if all.local.active != Some(current) {
         return Err(CustodyError::Outdated(holders));
     }
-    if all.holdings.values().any(|holding| current.number < holding.lowest) {
+    if all.holdings.values().any(|holding| current.number < holding.min_generation) {
         return Err(CustodyError::RetiredGeneration(current.number));
     }
 

@@ -93,7 +93,7 @@ async fn last_shard_import_creates_fresh_shares_of_the_same_key() {
 async fn key_imported_with_a_state_cannot_be_reimported_as_staged() {
     let dealt = dealt(7, 2, 3);
     let (world, _) = import_all([1, 2, 3].map(|of| shard(&dealt, of, of, 2, at(5)))).await;
-    let again = import(&world, 3, shard(&dealt, 3, 3, 2, Some(SigningHistory::ToldLater))).await;
+    let again = import(&world, 3, shard(&dealt, 3, 3, 2, Some(SigningHistory::Staged))).await;
     assert_eq!(again, Err(CustodyError::NotStaged(chain())));
 }
 
@@ -124,7 +124,7 @@ async fn interrupted_import_refuses_a_later_state_or_another_key() {
 
         tried += 1;
         for of in 1..=3 {
-            for later in [at(6), Some(SigningHistory::ToldLater)] {
+            for later in [at(6), Some(SigningHistory::Staged)] {
                 let refused = import(&world, of, own(of, later)).await;
                 assert_eq!(refused, Err(CustodyError::EarlierState(chain())));
             }

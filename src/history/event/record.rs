@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::{CoordinationEvent, Event, MAX_TEXT_BYTES, MemberAnswer, ReplyEvent, What, WriteEvent};
+use super::{
+    CoordinationEvent, Event, EventKind, MAX_TEXT_BYTES, MemberAnswer, ReplyEvent, WriteEvent,
+};
 use crate::signing::{Conclusion, RequestTrace, Verdict};
 use crate::types::{Hrs, UnixMillis, printable};
 
@@ -22,7 +24,7 @@ impl ClockReading {
 }
 
 impl Event {
-    fn new(hrs: Hrs, at: u64, what: What) -> Self {
+    fn new(hrs: Hrs, at: u64, what: EventKind) -> Self {
         Self {
             height: hrs.height.get(),
             round: hrs.round.get(),
@@ -38,11 +40,11 @@ impl Event {
         let (outcome, reason, explanation) = match &reply.verdict {
             Verdict::Signed(_) | Verdict::Repeated(_) => (reply.verdict.name(), "", String::new()),
             Verdict::Denied(denial) => ("denied", denial.reason(), denial.to_string()),
-            Verdict::NotNow(explanation) => ("failed", reply.cause.word(), explanation.clone()),
-            Verdict::GivenUp(explanation) => ("given_up", reply.cause.word(), explanation.clone()),
+            Verdict::NotNow(explanation) => ("failed", reply.cause.code(), explanation.clone()),
+            Verdict::GivenUp(explanation) => ("given_up", reply.cause.code(), explanation.clone()),
         };
 
-        let what = What::Answered(ReplyEvent {
+        let what = EventKind::Answered(ReplyEvent {
             outcome: outcome.to_owned(),
             reason: reason.to_owned(),
             why: printable(&explanation, MAX_TEXT_BYTES),
@@ -63,7 +65,7 @@ impl Event {
             refused: answer.refused.to_owned(),
         });
 
-        let what = What::Coordinated(CoordinationEvent {
+        let what = EventKind::Coordinated(CoordinationEvent {
             asked_after_us: trace.ordered.map(|ordered| since(trace.received, ordered)),
             signed_after_us: trace.ordered.zip(trace.settled).map(|(from, to)| since(from, to)),
             signers: trace.signers.iter().map(|signer| signer.get().into()).collect(),
@@ -75,7 +77,7 @@ impl Event {
     /// Records a watermark write that has just finished.
     pub fn from_write(hrs: Hrs, took: Duration, now: ClockReading) -> Self {
         let began = now.to_unix_millis(now.instant.checked_sub(took).unwrap_or(now.instant));
-        Self::new(hrs, began, What::Written(WriteEvent { took_us: micros(took) }))
+        Self::new(hrs, began, EventKind::Written(WriteEvent { took_us: micros(took) }))
     }
 }
 

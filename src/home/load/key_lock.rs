@@ -141,9 +141,9 @@ impl WholeKey for LockedKey {
     }
 
     /// Returns `None` until the file is locked.
-    fn at_once(&self) -> Option<Box<dyn WholeKey>> {
+    fn inline_handle(&self) -> Option<Box<dyn WholeKey>> {
         let lock = self.lock.clone()?;
-        let key = self.key.at_once()?;
+        let key = self.key.inline_handle()?;
         let path = self.path.clone();
         let sharing = self.sharing;
         Some(Box::new(Self { path, sharing, lock: Some(lock), key }))
@@ -174,7 +174,7 @@ mod tests {
         };
 
         let key = take().unwrap();
-        let again = key.at_once().expect("an Ed25519 key");
+        let again = key.inline_handle().expect("an Ed25519 key");
         drop(key);
         let refused = take().err().expect("a key in use").to_string();
         assert!(

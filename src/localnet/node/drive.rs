@@ -67,8 +67,8 @@ pub enum DriveError {
         /// The key that the signer reports now.
         found: PublicKey,
     },
-    #[error("no block at height {height} within {} s. Last error: {reason}", patience.as_secs())]
-    Stalled { height: i64, patience: Duration, reason: String },
+    #[error("no block at height {height} within {} s. Last error: {reason}", timeout.as_secs())]
+    Stalled { height: i64, timeout: Duration, reason: String },
 }
 
 /// Runs the plan, and calls `on_block` for every finished height.
@@ -105,7 +105,7 @@ pub async fn drive(
 
             summary.connections = node.accepted();
             if started_at.elapsed() >= plan.height_timeout {
-                return Err(DriveError::Stalled { height, patience: plan.height_timeout, reason });
+                return Err(DriveError::Stalled { height, timeout: plan.height_timeout, reason });
             }
             round += 1;
         };

@@ -20,7 +20,9 @@ impl ChainChecker {
     pub(in crate::node) async fn request(&self, request: ResumeRequest) -> ControlReply {
         let ResumeRequest { chain: id, above } = request;
         let Some((chain, (_, own))) = self.chains.get(&id).zip(self.snapshot(&id).await) else {
-            return ControlReply::Unfit { why: format!("this cosigner does not serve chain {id}") };
+            return ControlReply::Rejected {
+                why: format!("this cosigner does not serve chain {id}"),
+            };
         };
 
         let mut holders = BTreeMap::from([(self.me, self.resume(chain, above).await)]);

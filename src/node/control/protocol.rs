@@ -119,7 +119,8 @@ pub enum ControlReply {
         leader: Option<LeaderAddress>,
     },
     /// The request is invalid.
-    Unfit {
+    #[serde(rename = "unfit")]
+    Rejected {
         why: String,
     },
     /// The request failed; a later one may succeed.

@@ -38,7 +38,8 @@ pub struct ActivationProgress {
     /// Whether a threshold of peers are already signing.
     pub has_begun: bool,
     /// The holders that have not answered. They may know of a later state.
-    pub unheard: Vec<MemberId>,
+    #[serde(rename = "unheard")]
+    pub unresponsive: Vec<MemberId>,
     /// The peers that activated the key below this state.
     pub below: Vec<MemberId>,
     /// Whether this cosigner also activated the key below this state, and has now raised its
@@ -63,7 +64,8 @@ pub struct Withdrawal {
     /// state.
     pub concerned: BTreeSet<ChainId>,
     /// For each served chain, whether its old signer may resume.
-    pub ways_back: BTreeMap<ChainId, AbortCheck>,
+    #[serde(rename = "ways_back")]
+    pub abort_checks: BTreeMap<ChainId, AbortCheck>,
 }
 
 /// The RPC against which a command has checked a state.

@@ -303,7 +303,7 @@ impl BeginKeeper {
             BeginRequest::Approve(chain, last) => self.approve(chain, last, caller).await,
             BeginRequest::Withdraw => Ok(self.withdraw(caller).await),
         };
-        reply.unwrap_or_else(|reason| ControlReply::Unfit { why: reason })
+        reply.unwrap_or_else(|reason| ControlReply::Rejected { why: reason })
     }
 
     /// Reports the highest state that a peer has approved, for the first chain that has one.
@@ -466,10 +466,19 @@ impl BeginKeeper {
         let by = replies.supporters(&last);
         let needed = required_approvals(own);
         let others = own.holders.iter().copied().filter(|member| *member != self.me);
-        let unheard = others.filter(|member| !replies.0.contains_key(member)).collect();
+        let unresponsive = others.filter(|member| !replies.0.contains_key(member)).collect();
         let has_begun = replies.has_begun(needed);
         let below = replies.active_below(&last.mark(&chain));
-        ActivationProgress { chain, last, by, needed, has_begun, unheard, below, is_raised: false }
+        ActivationProgress {
+            chain,
+            last,
+            by,
+            needed,
+            has_begun,
+            unresponsive,
+            below,
+            is_raised: false,
+        }
     }
 
     /// Withdraws the approvals of keys that are still inactive here. Only then does it check
@@ -488,8 +497,8 @@ impl BeginKeeper {
         let check_abort = async |chain: &ChainId| {
             (chain.clone(), self.check_abort(chain, chains.get(chain)).await)
         };
-        let ways_back = join_all(self.keys.keys().map(check_abort)).await.into_iter().collect();
-        ControlReply::Withdrawn(Withdrawal { changed, concerned, ways_back })
+        let abort_checks = join_all(self.keys.keys().map(check_abort)).await.into_iter().collect();
+        ControlReply::Withdrawn(Withdrawal { changed, concerned, abort_checks })
     }
 
     /// Asks the holders whether the chain's old signer may resume.

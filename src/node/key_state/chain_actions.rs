@@ -109,7 +109,7 @@ impl ChainActions {
                 self.remove_on_all(&chain).await.map(ChainReply::Removed)
             }
         };
-        reply.map_or_else(|reason| ControlReply::Unfit { why: reason }, ControlReply::Chain)
+        reply.map_or_else(|reason| ControlReply::Rejected { why: reason }, ControlReply::Chain)
     }
 
     pub(in crate::node) async fn answer(&self, call: ActionCall) -> SecretJson {

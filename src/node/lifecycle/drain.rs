@@ -140,7 +140,7 @@ pub(in crate::node) async fn give_up_leadership(
         match raft.transfer_leadership(None).await {
             Ok(leader) => return Ok(Some(leader)),
             Err(RaftError::NotLeader { leader }) => return Ok(leader),
-            Err(error @ RaftError::NotSucceeded { .. }) => {
+            Err(error @ RaftError::TransferTimeout { .. }) => {
                 let mut leadership = raft.leadership();
                 let _ =
                     timeout_at(deadline, leadership.wait_for(|state| state.leader.is_some())).await;
@@ -264,8 +264,8 @@ mod tests {
     #[test]
     fn drain_and_restart_checks_skip_handed_over_chains() {
         let mut snapshot = snapshot(false, &[(true, true), (true, false)]);
-        let record =
-            Record::never_signed(UnixMillis(1)).with_elsewhere(Some(InactiveReason::HandedOver));
+        let record = Record::never_signed(UnixMillis(1))
+            .with_inactive_reason(Some(InactiveReason::HandedOver));
         let own = ChainSnapshot { record: Some(record), ..ChainSnapshot::default() };
         snapshot.chains.insert(ChainId::new("c").unwrap(), own);
 

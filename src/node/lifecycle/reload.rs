@@ -150,7 +150,7 @@ impl Reloader {
     pub(in crate::node) fn outcome(&self) -> ControlReply {
         match self.state.borrow().clone() {
             State::Applied => ControlReply::Changed { changed: true },
-            State::Refused(reason) => ControlReply::Unfit { why: reason },
+            State::Refused(reason) => ControlReply::Rejected { why: reason },
             State::Pending { what, .. } => ControlReply::Step { what },
         }
     }

@@ -47,7 +47,7 @@ impl CertificateKeeper {
         });
         let changed = match applied {
             Ok(changed) => changed,
-            Err(reason) => return ControlReply::Unfit { why: reason },
+            Err(reason) => return ControlReply::Rejected { why: reason },
         };
 
         info!(?change, changed, "certificates changed by a command");
@@ -107,7 +107,7 @@ mod tests {
         }
 
         let unknown_member = CertificateChange::Cancel { member: MemberId::new(3).unwrap() };
-        assert!(matches!(keeper.change(&unknown_member).await, ControlReply::Unfit { .. }));
+        assert!(matches!(keeper.change(&unknown_member).await, ControlReply::Rejected { .. }));
 
         tokio::spawn(keeper.clone().persist_changes());
         tokio::task::yield_now().await;

@@ -206,7 +206,7 @@ impl ChangeKeeper {
             ChangeRequest::Withdraw => self.withdraw().await,
             ChangeRequest::Address(address) => return self.announce_address(address).await,
         };
-        reply.unwrap_or_else(|reason| ControlReply::Unfit { why: reason })
+        reply.unwrap_or_else(|reason| ControlReply::Rejected { why: reason })
     }
 
     /// Reports the change that this cosigner or its peers have approved. Fails unless there is
@@ -351,7 +351,9 @@ impl ChangeKeeper {
 /// Converts the reply of another component to a `Result`.
 fn reply_to_result(reply: ControlReply) -> Result<(), String> {
     match reply {
-        ControlReply::Unfit { why: reason } | ControlReply::Failed { why: reason } => Err(reason),
+        ControlReply::Rejected { why: reason } | ControlReply::Failed { why: reason } => {
+            Err(reason)
+        }
         _ => Ok(()),
     }
 }

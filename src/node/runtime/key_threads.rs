@@ -51,7 +51,7 @@ impl KeyThread {
         events: UnboundedSender<Event>,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
-        let inline_key = key.at_once();
+        let inline_key = key.inline_handle();
 
         let (checked, first_check) = mpsc::channel();
         watch_first_check(chain.clone(), first_check, events.clone())?;

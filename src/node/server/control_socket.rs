@@ -154,10 +154,10 @@ async fn serve(listener: UnixListener, handler: ControlHandler) {
 async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler) {
     let reply = match timeout(CLIENT_IO_TIMEOUT, read_line(&mut stream)).await {
         Ok(Ok(line)) => handler.answer(&line, &mut stream, number).await,
-        Ok(Err(error)) => ControlReply::Unfit { why: error.to_string() },
-        Err(_) => {
-            ControlReply::Unfit { why: format!("no request received within {CLIENT_IO_TIMEOUT:?}") }
-        }
+        Ok(Err(error)) => ControlReply::Rejected { why: error.to_string() },
+        Err(_) => ControlReply::Rejected {
+            why: format!("no request received within {CLIENT_IO_TIMEOUT:?}"),
+        },
     };
 
     // The client may have disconnected.
@@ -211,28 +211,30 @@ impl ControlHandler {
                 Some(keeper) => keeper.change(&change).await,
                 None => {
                     let reason = "this is a standalone signer, so it has no cluster certificate";
-                    ControlReply::Unfit { why: reason.to_owned() }
+                    ControlReply::Rejected { why: reason.to_owned() }
                 }
             },
             Ok(ControlRequest::Members(change)) => match &self.keepers.members {
                 Some(keeper) => keeper.change(change).await,
-                None => ControlReply::Unfit {
+                None => ControlReply::Rejected {
                     why: "this is a standalone signer, not a member of a cluster".to_owned(),
                 },
             },
             Ok(ControlRequest::Change(request)) => match &self.keepers.changes {
                 Some(keeper) => keeper.request(request).await,
-                None => ControlReply::Unfit {
+                None => ControlReply::Rejected {
                     why: "this is a standalone signer, not a member of a cluster".to_owned(),
                 },
             },
-            Err(error) => ControlReply::Unfit { why: wire_text::unknown_control_request(&error) },
+            Err(error) => {
+                ControlReply::Rejected { why: wire_text::unknown_control_request(&error) }
+            }
         }
     }
 
     async fn make_shares(&self, request: ControlRequest, stream: &mut UnixStream) -> ControlReply {
         let Some(maker) = self.keepers.shares.clone() else {
-            return ControlReply::Unfit {
+            return ControlReply::Rejected {
                 why: "this is a standalone signer, so it has no shares".to_owned(),
             };
         };
@@ -245,7 +247,7 @@ impl ControlHandler {
                     .as_ref()
                     .map(|service| service.check_not_service_key(shard.public_key()))
                 {
-                    return ControlReply::Unfit { why: reason };
+                    return ControlReply::Rejected { why: reason };
                 }
                 info!(order = "AdoptShard", chain = %shard.chain(), "new shares requested")
             }
@@ -315,7 +317,7 @@ impl ControlHandler {
     async fn transfer_leadership(&self, to: Option<u16>) -> ControlReply {
         let to = match to.map(|to| MemberId::new(to.into())).transpose() {
             Ok(to) => to,
-            Err(error) => return ControlReply::Unfit { why: error.to_string() },
+            Err(error) => return ControlReply::Rejected { why: error.to_string() },
         };
 
         info!(to = to.map(MemberId::get), "leadership transfer requested");
@@ -350,7 +352,7 @@ impl ControlHandler {
                 let leader = leader.and_then(at);
                 ControlReply::NotLeader { me: self.node.me.get(), leader }
             }
-            RaftError::NotAVoter { .. } => ControlReply::Unfit { why: error.to_string() },
+            RaftError::NotAVoter { .. } => ControlReply::Rejected { why: error.to_string() },
             _ => ControlReply::Failed { why: error.to_string() },
         }
     }

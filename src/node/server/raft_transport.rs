@@ -54,7 +54,7 @@ impl RaftHandler for IncomingCalls {
     }
 
     /// Answers a malformed question with no bytes, which decode as an empty history.
-    async fn remembered(&self, question: Vec<u8>) -> Vec<u8> {
+    async fn history(&self, question: Vec<u8>) -> Vec<u8> {
         if question.len() > MAX_QUESTION_BYTES {
             return Vec::new();
         }

@@ -160,7 +160,7 @@ impl Sign for Signer {
         self.chains.get(chain).map(|facts| facts.vote_encoding).unwrap_or_default()
     }
 
-    fn misfit(&self, chain: &ChainId, reason: Option<String>) {
+    fn report_mismatch(&self, chain: &ChainId, reason: Option<String>) {
         // The receiver is gone if this cosigner is stopping.
         let _ = self
             .events

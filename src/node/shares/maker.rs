@@ -184,15 +184,16 @@ async fn reshare(
 }
 
 impl Vault for HomeVault {
-    async fn look(&self, chain: &ChainId) -> Result<LocalKeyState, String> {
+    async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, String> {
         let chain = chain.clone();
         let is_proven = self.status().await?.snapshot.recovery.is_none();
         let serves = self.serves(&chain);
 
         self.blocking(move |home, known| {
             let cluster = home.home.cluster().map_err(text)?;
-            let in_force = generation_of(&cluster, &chain);
-            let lowest = home.watermark(&chain)?.map_or(0, |stored| stored.record.min_generation());
+            let active = generation_of(&cluster, &chain);
+            let min_generation =
+                home.watermark(&chain)?.map_or(0, |stored| stored.record.min_generation());
             let KnownShares { held, unsettled } = match known.get(&chain) {
                 Some(known) => known.clone(),
                 None => {
@@ -207,7 +208,15 @@ impl Vault for HomeVault {
             };
 
             let is_settled = unsettled.is_none();
-            Ok(LocalKeyState { cluster, in_force, held, is_settled, is_proven, lowest, serves })
+            Ok(LocalKeyState {
+                cluster,
+                active,
+                held,
+                is_settled,
+                is_proven,
+                min_generation,
+                serves,
+            })
         })
         .await
     }
@@ -232,7 +241,7 @@ impl Vault for HomeVault {
         self.change(&chain, hold).await
     }
 
-    async fn put_in_force(
+    async fn activate(
         &self,
         key: ClusterKey,
         generation: Generation,
@@ -284,11 +293,11 @@ impl Vault for HomeVault {
         Ok(self.blocking(move |home, _| home.watermark_of(&key)).await?.map(|stored| stored.record))
     }
 
-    async fn take_over(
+    async fn merge_watermarks(
         &self,
         chain: &ChainId,
         records: Vec<Bytes>,
-        lowest: u32,
+        min_generation: u32,
     ) -> Result<(), String> {
         let malformed = || "it received a malformed watermark".to_owned();
         let reported =
@@ -321,14 +330,15 @@ impl Vault for HomeVault {
         let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
         let name = chain.clone();
         if !served {
-            let write =
-                move |shares: &KeyShares<'_>| shares.merge_records(&name, &records, lowest, now);
+            let write = move |shares: &KeyShares<'_>| {
+                shares.merge_records(&name, &records, min_generation, now)
+            };
             return self.change(chain, write).await;
         }
 
-        self.send_to_engine(Input::TakeOver { chain: name, records, lowest })?;
+        self.send_to_engine(Input::TakeOver { chain: name, records, min_generation })?;
         // The engine writes this with its next record, in the same way as a vote.
-        self.wait_until_written(chain, lowest).await.map(drop)
+        self.wait_until_written(chain, min_generation).await.map(drop)
     }
 
     fn keep(&self, chain: &ChainId, public_key: Bytes, extras: ImportExtras) {
@@ -475,8 +485,12 @@ impl HomeVault {
     }
 
     /// Waits until a chain's watermark file durably covers everything that the engine has agreed
-    /// to, and permits no generation below `lowest`.
-    async fn wait_until_written(&self, chain: &ChainId, lowest: u32) -> Result<Stored, String> {
+    /// to, and permits no generation below `min_generation`.
+    async fn wait_until_written(
+        &self,
+        chain: &ChainId,
+        min_generation: u32,
+    ) -> Result<Stored, String> {
         let promised = self.status().await?.snapshot.chains.remove(chain);
         let (highest, ceiling) =
             promised.map_or((None, None), |state| (state.watermark, state.ceiling));
@@ -486,8 +500,8 @@ impl HomeVault {
                 let name = chain.clone();
                 let found = self.blocking(move |home, _| home.watermark(&name)).await?;
                 let is_up_to_date = |stored: &Stored| {
-                    let is_reached =
-                        stored.record.hrs() >= highest && stored.record.min_generation() >= lowest;
+                    let is_reached = stored.record.hrs() >= highest
+                        && stored.record.min_generation() >= min_generation;
                     is_reached && stored.record.ceiling() == ceiling
                 };
                 if let Some(found) = found.filter(is_up_to_date) {

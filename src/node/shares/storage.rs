@@ -230,7 +230,7 @@ impl KeyShares<'_> {
     /// I6: a split key must not become a whole key, which needs fewer approvals. I7: every member
     /// takes part in approving a whole key's use.
     fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
-        if self.keystore.knows(&key.chain, &key.public_key).map_err(text)? {
+        if self.keystore.has_ever_held(&key.chain, &key.public_key).map_err(text)? {
             return Err(format!(
                 "this key of chain {} has been split in this cluster. To use it as a whole key, \
                  create a new cluster",
@@ -258,8 +258,9 @@ impl KeyShares<'_> {
         // A whole key leaves no share behind, only its watermark. A staged watermark counts too,
         // because `begin` would also activate it for older member lists.
         let stored = read_watermark(self.home, &key.chain, &key.public_key.id())?;
-        let is_out = |Stored { record, .. }| !record.state().is_active();
-        let has_left = last.is_some() || (key.threshold.is_none() && stored.is_some_and(is_out));
+        let is_inactive = |Stored { record, .. }| !record.state().is_active();
+        let has_left =
+            last.is_some() || (key.threshold.is_none() && stored.is_some_and(is_inactive));
 
         if !has_left || (cluster.name().is_none() && last <= Some(key.generation)) {
             return Ok(());
@@ -321,9 +322,10 @@ impl KeyShares<'_> {
 
         // Do not serve a chain that the previous holders have handed over or removed: another
         // signer may have its key.
-        let is_out = |Stored { record, .. }| !record.state().is_active() && !record.is_staged();
+        let is_inactive =
+            |Stored { record, .. }| !record.state().is_active() && !record.is_staged();
         if cluster.keys().contains_key(chain)
-            && read_watermark(self.home, chain, &key_id)?.is_some_and(is_out)
+            && read_watermark(self.home, chain, &key_id)?.is_some_and(is_inactive)
         {
             return Ok(None);
         }
@@ -365,7 +367,7 @@ impl KeyShares<'_> {
         &self,
         chain: &ChainId,
         records: &[Record],
-        lowest: u32,
+        min_generation: u32,
         now: UnixMillis,
     ) -> Result<(), String> {
         let cluster = self.home.cluster().map_err(text)?;
@@ -375,7 +377,7 @@ impl KeyShares<'_> {
 
         let own = read_watermark(self.home, chain, &key)?.map(|stored| stored.record);
         let has_share = self.keystore.has_share(chain).map_err(text)?;
-        let event = Event::JoinHolders { records, threshold, lowest, has_share };
+        let event = Event::JoinHolders { records, threshold, min_generation, has_share };
         let next = transition(own.as_ref(), event, now).map_err(text)?;
 
         match own {
@@ -409,7 +411,7 @@ impl KeyShares<'_> {
         let event = Event::AddKey {
             first,
             is_first_generation: listed.generation == 1,
-            lowest: min_generation_for_first_share(cluster, listed),
+            min_generation: min_generation_for_first_share(cluster, listed),
         };
         let next = transition(Some(&own), event, now).map_err(text)?;
 

@@ -215,7 +215,7 @@ impl StartupState {
             cluster,
             me,
             identity,
-            renewed,
+            rotated,
             certificates,
             state,
             incarnations,
@@ -252,7 +252,7 @@ impl StartupState {
         let setup = Arc::new(Setup {
             me,
             identity,
-            rotated: renewed,
+            rotated,
             certificates: watch::Sender::new(certificates),
             cluster,
             hello,

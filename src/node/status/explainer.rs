@@ -136,7 +136,7 @@ impl Explainer {
             only_recent: earlier.is_some(),
             ..HistoryQuery::default()
         };
-        let answer = channels.remembered(to, question.encode_to_vec(), PEER_TIMEOUT).await?;
+        let answer = channels.history(to, question.encode_to_vec(), PEER_TIMEOUT).await?;
 
         // Events are nested one level deeper here than in a history answer.
         let report = Some(answer).filter(|answer| count_fields(answer, 4) <= MAX_FIELDS);
@@ -154,7 +154,7 @@ impl Explainer {
         let Some(channels) = &self.others else { return Vec::new() };
         let ask = |member: MemberId| {
             let question = question.encode_to_vec();
-            async move { (member, channels.remembered(member, question, PEER_TIMEOUT).await) }
+            async move { (member, channels.history(member, question, PEER_TIMEOUT).await) }
         };
         join_all(channels.others().into_iter().map(ask)).await
     }

@@ -17,7 +17,7 @@ impl RaftHandler for Echo {
         payload
     }
 
-    async fn remembered(&self, question: Vec<u8>) -> Vec<u8> {
+    async fn history(&self, question: Vec<u8>) -> Vec<u8> {
         question
     }
 

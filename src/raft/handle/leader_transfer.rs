@@ -69,9 +69,9 @@ impl Raft {
     ///
     /// # Errors
     /// This cosigner remains the leader after [`RaftError::NotAVoter`], [`RaftError::NoSuccessor`]
-    /// and [`RaftError::Behind`]. The same holds after [`RaftError::NotSucceeded`], unless a peer
-    /// is elected later. The other errors are [`RaftError::NotLeader`], [`RaftError::SteppingDown`]
-    /// and [`RaftError::Stopped`].
+    /// and [`RaftError::Behind`]. The same holds after [`RaftError::TransferTimeout`], unless a
+    /// peer is elected later. The other errors are [`RaftError::NotLeader`],
+    /// [`RaftError::SteppingDown`] and [`RaftError::Stopped`].
     pub async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<MemberId, RaftError> {
         let leadership = self.shared.leadership.borrow().clone();
         if let Some(leader) = leadership.leader.filter(|leader| to == Some(*leader)) {
@@ -166,7 +166,7 @@ impl Raft {
         match timeout(waited, next_leader).await {
             Ok(Ok(Some(leader))) if leader != self.shared.id.member() => Ok(leader),
             Ok(Err(_)) => Err(stopped_error("it was shut down during the leadership transfer")),
-            Ok(Ok(_)) | Err(_) => Err(RaftError::NotSucceeded { waited }),
+            Ok(Ok(_)) | Err(_) => Err(RaftError::TransferTimeout { waited }),
         }
     }
 

@@ -95,7 +95,7 @@ pub(crate) struct RawSigningSession {
 }
 
 impl RawVerdict {
-    pub const fn word(&self) -> &'static str {
+    pub const fn code(&self) -> &'static str {
         match self {
             Self::Signed(_) => "signed",
             Self::Refused(_) => "refused",

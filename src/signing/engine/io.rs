@@ -152,7 +152,7 @@ pub enum Input {
         /// The peers' records.
         records: Vec<Record>,
         /// The oldest generation that this cosigner still signs with.
-        lowest: u32,
+        min_generation: u32,
     },
     /// Activates a key. The local operator states that the old signer has stopped permanently at
     /// this watermark. The reports come from peers that have already activated the key.
@@ -297,7 +297,7 @@ impl Cause {
     pub const ALL: [Self; 5] = [Self::NoQuorum, Self::Disk, Self::Key, Self::Settings, Self::Late];
 
     /// The reason code in metrics and in the history.
-    pub const fn word(self) -> &'static str {
+    pub const fn code(self) -> &'static str {
         match self {
             Self::NoQuorum => "no_quorum",
             Self::Disk => "disk",

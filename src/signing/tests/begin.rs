@@ -11,7 +11,10 @@ fn staged_cluster(t: u16, n: u16) -> Cluster {
     let mut cluster = Cluster::new(t, n);
     for member in 1..=n {
         let records = vec![Record::staged(NOW); usize::from(n) - 1];
-        cluster.input(id(member.into()), Input::TakeOver { chain: chain(), records, lowest: 0 });
+        cluster.input(
+            id(member.into()),
+            Input::TakeOver { chain: chain(), records, min_generation: 0 },
+        );
     }
     cluster.run();
     assert!(record(&cluster, 1).is_staged());
@@ -86,8 +89,9 @@ fn staged_key_follows_a_threshold_of_peers_and_adopts_their_ceiling() {
 #[test]
 fn active_peers_do_not_undo_a_local_handover() {
     let mut cluster = Cluster::new(2, 3);
-    let records = vec![signing_at(7).record.with_elsewhere(Some(InactiveReason::HandedOver)); 2];
-    cluster.input(id(1), Input::TakeOver { chain: chain(), records, lowest: 0 });
+    let records =
+        vec![signing_at(7).record.with_inactive_reason(Some(InactiveReason::HandedOver)); 2];
+    cluster.input(id(1), Input::TakeOver { chain: chain(), records, min_generation: 0 });
     cluster.input(id(1), Input::Follow(chain(), vec![signing_at(9); 2]));
     cluster.run();
     assert_eq!(record(&cluster, 1).inactive_reason(), Some(InactiveReason::HandedOver));
@@ -98,9 +102,9 @@ fn active_peers_do_not_undo_a_local_handover() {
 #[test]
 fn state_recovery_does_not_reactivate_a_key() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let left_out = Record::never_signed(NOW).with_elsewhere(Some(InactiveReason::LeftOut));
+    let left_out = Record::never_signed(NOW).with_inactive_reason(Some(InactiveReason::LeftOut));
     let records = vec![left_out; 2];
-    cluster.input(id(1), Input::TakeOver { chain: chain(), records, lowest: 0 });
+    cluster.input(id(1), Input::TakeOver { chain: chain(), records, min_generation: 0 });
     cluster.run();
 
     cluster.reboot(id(1));

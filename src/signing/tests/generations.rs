@@ -298,7 +298,7 @@ fn holder_change_adopts_peer_watermarks_and_retires_old_shares() {
         cluster.set_generations(id(member), &new, &[&old]);
     }
     let records = vec![record(&cluster, 1)];
-    cluster.input(id(3), Input::TakeOver { chain: chain(), records, lowest: 2 });
+    cluster.input(id(3), Input::TakeOver { chain: chain(), records, min_generation: 2 });
     cluster.run();
     assert_eq!(record(&cluster, 3).hrs(), Some(precommit(7, 1, 6).hrs()));
     assert_eq!(record(&cluster, 3).min_generation(), 2);
@@ -326,7 +326,8 @@ fn clustered_whole_key_stops_signing_after_a_holder_change() {
 
         for member in 1..=u64::from(members.min(2)) {
             let records = Vec::new();
-            cluster.input(id(member), Input::TakeOver { chain: chain(), records, lowest: 2 });
+            cluster
+                .input(id(member), Input::TakeOver { chain: chain(), records, min_generation: 2 });
         }
         cluster.run();
 

@@ -175,7 +175,7 @@ fn raw_bytes_get_not_now_if_an_offline_peer_might_allow_them() {
 /// Makes a cosigner adopt `record`, as if both of its peers had reported it.
 fn learn(cluster: &mut Cluster, member: u64, record: &Record) {
     let records = vec![record.clone(); 2];
-    cluster.input(id(member), Input::TakeOver { chain: chain(), records, lowest: 0 });
+    cluster.input(id(member), Input::TakeOver { chain: chain(), records, min_generation: 0 });
     cluster.run();
 }
 
@@ -183,7 +183,7 @@ fn learn(cluster: &mut Cluster, member: u64, record: &Record) {
 fn a_key_that_is_staged_or_handed_over_signs_no_raw_bytes() {
     let staged = Record::staged(UnixMillis(1));
     let handed_over =
-        Record::never_signed(UnixMillis(1)).with_elsewhere(Some(InactiveReason::HandedOver));
+        Record::never_signed(UnixMillis(1)).with_inactive_reason(Some(InactiveReason::HandedOver));
     for record in [staged, handed_over] {
         for mut cluster in
             [on(), Cluster::bls(2, 3, |_| ON), Cluster::whole_with_dialects(3, |_| ON)]

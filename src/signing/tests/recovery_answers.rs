@@ -545,7 +545,8 @@ fn recovery_answer_includes_a_held_but_unserved_key() {
     };
     let record =
         Record::floor(Height::new(9).unwrap(), START_TIME).with_ceiling(Height::new(70).ok());
-    let held = |signers| Input::Unserved(unserved(signers), Some(record.clone().with_lowest(2)));
+    let held =
+        |signers| Input::Unserved(unserved(signers), Some(record.clone().with_min_generation(2)));
 
     cluster.input(y, held(holders.clone()));
     let (reported, signers) = answer(&mut cluster, 3);

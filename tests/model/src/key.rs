@@ -59,7 +59,7 @@ pub fn served(keys: &[Key]) -> Vec<PeerReport> {
 }
 
 pub const fn reports(peer_reports: &[PeerReport], threshold: Threshold) -> Reports<'_> {
-    Reports { told: peer_reports, threshold, lowest: 0 }
+    Reports { peer_reports, threshold, min_generation: 0 }
 }
 
 /// The key after an event, or `None` if the product refuses it. `own` is `None` if it is lost.
@@ -122,7 +122,7 @@ impl Key {
             Flag::LeftOut => Some(InactiveReason::LeftOut),
             Flag::HandedOver => Some(InactiveReason::HandedOver),
         };
-        record.with_ceiling(self.ceiling.map(height)).with_elsewhere(inactive_reason)
+        record.with_ceiling(self.ceiling.map(height)).with_inactive_reason(inactive_reason)
     }
 
     pub fn from_record(record: &Record) -> Self {

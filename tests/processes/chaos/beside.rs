@@ -162,7 +162,7 @@ impl PeripheralFaults {
 
         let readers = others.iter().map(|id| LogReader::spawn(&log(*id))).collect();
         let memories =
-            ids.iter().map_while(|id| SmallDisk::in_memory(cluster.memory(*id))).collect();
+            ids.iter().map_while(|id| SmallDisk::in_memory(cluster.boot_record_dir(*id))).collect();
 
         cluster.start_all();
         Some(Self { cluster, mesh, readers, log_disk, memories, last_packet_loss: None })
@@ -231,7 +231,7 @@ impl PeripheralFaults {
             Fault::MemoryFull => self.memories.iter().for_each(SmallDisk::fill),
             Fault::MemoryFullAndEmptied => {
                 for (memory, id) in self.memories.iter().zip(self.cluster.ids()) {
-                    let files = fs::read_dir(self.cluster.memory(id)).unwrap();
+                    let files = fs::read_dir(self.cluster.boot_record_dir(id)).unwrap();
                     let files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
                     files.into_iter().for_each(|file| fs::remove_file(file).unwrap());
                     memory.fill();

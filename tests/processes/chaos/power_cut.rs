@@ -67,7 +67,7 @@ impl Recording {
         cluster.kill(TRACED);
 
         let home = cluster.home(TRACED).to_owned();
-        let memory = cluster.memory(TRACED).to_owned();
+        let memory = cluster.boot_record_dir(TRACED).to_owned();
         let disk = Drive::load(&home, &home, false);
         let disk_ignoring_syncs = Drive::load(&home, &home, true);
         let memory = Drive::load(&memory, &memory, false);
@@ -243,7 +243,7 @@ impl Recording {
         // Point the image's settings at its own copy of the boot record.
         let settings = to.join("cosigner.toml");
         let text = fs::read_to_string(&settings).unwrap();
-        let old = self.cluster.memory(TRACED).display().to_string();
+        let old = self.cluster.boot_record_dir(TRACED).display().to_string();
         fs::write(settings, text.replace(&old, &to_memory.display().to_string())).unwrap();
         Image { home: to, memory: to_memory, released: self.released[moment], moment }
     }

@@ -142,7 +142,7 @@ fn withdrawal_cancels_an_in_flight_begin_approval() {
 
     let [approved, _] = calls.map(|mut call| call.next(TIMEOUT).unwrap().unwrap());
     assert!(
-        matches!(&approved, ControlReply::Unfit { why: reason } if reason.contains("withdrawn")),
+        matches!(&approved, ControlReply::Rejected { why: reason } if reason.contains("withdrawn")),
         "{approved:?}"
     );
 

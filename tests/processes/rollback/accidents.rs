@@ -109,7 +109,7 @@ impl Chain {
 /// succeeds.
 fn run_state_command(cluster: &Cluster, id: usize, input: &str, args: &[&str]) -> Option<String> {
     let mut state = command();
-    state.env("XDG_RUNTIME_DIR", cluster.memory(id)).arg("state").args(args);
+    state.env("XDG_RUNTIME_DIR", cluster.boot_record_dir(id)).arg("state").args(args);
     state.arg("--home").arg(cluster.home(id));
     state.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
 

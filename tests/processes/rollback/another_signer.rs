@@ -59,7 +59,7 @@ fn assert_refuses(cluster: &Cluster, asker: &mut MockNode, height: i64, block: u
 
 /// Runs a `state` command for a cosigner. Returns the exit code, and stdout followed by stderr.
 fn run_state(cluster: &Cluster, id: usize, args: &[&str]) -> (Option<i32>, String) {
-    run_state_with(cluster.home(id), cluster.memory(id), "", args)
+    run_state_with(cluster.home(id), cluster.boot_record_dir(id), "", args)
 }
 
 /// Like [`run_state`], but with an explicit home, runtime directory (`memory`) and stdin.
@@ -442,7 +442,7 @@ fn standalone_history_reveals_a_stale_watermark_after_a_reboot() {
     cluster.terminate(1);
     let reset = ["reset", "--chain-id", CHAIN];
     let (code, output) =
-        run_state_with(cluster.home(1), cluster.memory(1), &format!("{CHAIN}\n"), &reset);
+        run_state_with(cluster.home(1), cluster.boot_record_dir(1), &format!("{CHAIN}\n"), &reset);
     assert_eq!(code, Some(0), "{output}");
     cluster.reboot(1);
     start_and_recover(&mut cluster, &[1]);
@@ -483,8 +483,8 @@ fn standalone_signer_detects_a_rollback_across_runtime_directories() {
 
     let home = cluster.home(1).to_owned();
     unset_boot_record_dir(&home);
-    let service = cluster.memory(1).to_owned();
-    let login = cluster.memory_of_another_machine();
+    let service = cluster.boot_record_dir(1).to_owned();
+    let login = cluster.other_boot_record_dir();
     let start_in = |cluster: &mut Cluster, memory: &Path| {
         let mut start = cluster.start_command(1, &home);
         start.env("RUNTIME_DIRECTORY", memory);
@@ -535,7 +535,7 @@ fn rolled_back_disk_is_refused_across_environments_and_reboots_until_raised() {
     fs::remove_file(home.join("state/witness_dir")).unwrap();
     disk::copy(&home, &image);
 
-    let memory = cluster.memory_of_another_machine();
+    let memory = cluster.other_boot_record_dir();
     let [login, service, next_boot] = ["login", "service", "next"].map(|name| {
         let place = memory.join(name);
         DirBuilder::new().mode(0o700).create(&place).unwrap();
@@ -600,7 +600,7 @@ fn export_is_refused_if_a_newer_share_generation_is_known() {
     let dir = cluster.home(1).join("state/watermarks");
     let chain = ChainId::new(CHAIN).unwrap();
     let (mut file, ..) = WatermarkFile::open(&dir, &chain, &cluster.public_key().id()).unwrap();
-    file.write(&file.record().clone().with_lowest(2)).unwrap();
+    file.write(&file.record().clone().with_min_generation(2)).unwrap();
     drop(file);
 
     assert_exports_refused(&cluster, "other cosigners have a newer share generation");
@@ -627,7 +627,7 @@ fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
     cluster.terminate(1);
 
     let copy = cluster.directory().join("copy");
-    let memory = cluster.memory(1).to_owned();
+    let memory = cluster.boot_record_dir(1).to_owned();
     disk::copy(cluster.home(1), &copy);
     let settings = fs::read_to_string(copy.join("cosigner.toml")).unwrap();
     let mut settings: toml::Table = settings.parse().unwrap();
@@ -683,7 +683,9 @@ fn newer_image_does_not_reactivate_a_chain_removed_from_a_standalone_signer() {
 
     let check = |cluster: &Cluster| {
         let mut check = command();
-        check.env("XDG_RUNTIME_DIR", cluster.memory(1)).args(["config", "check", "--home"]);
+        check
+            .env("XDG_RUNTIME_DIR", cluster.boot_record_dir(1))
+            .args(["config", "check", "--home"]);
         check.arg(cluster.home(1)).output().unwrap().status.code()
     };
     cluster.terminate(1);
@@ -746,7 +748,7 @@ fn standalone_signer_refuses_a_key_in_use_by_a_local_cluster_member() {
     let (cluster, mut asker) = start_cluster(ClusterSpec::file(2));
     assert_signs(&mut asker, 3, 1);
     let mut second_start = cluster.start_command(1, &second_home(&cluster));
-    second_start.env("RUNTIME_DIRECTORY", cluster.memory(1));
+    second_start.env("RUNTIME_DIRECTORY", cluster.boot_record_dir(1));
     let output = refused_start(second_start);
     assert!(
         output.contains("another cosigner process is already running on this machine"),
@@ -854,7 +856,7 @@ fn boot_record_from_before_a_rejoin_does_not_verify_an_image() {
     fs::remove_dir_all(home.join("state")).unwrap();
     confirm_state_command(&home, "rejoin", "rejoin");
     let mut start_command = cluster.start_command(1, &home);
-    start_command.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
+    start_command.env("RUNTIME_DIRECTORY", cluster.other_boot_record_dir());
     cluster.start_by(1, start_command);
     wait::some(TIMEOUT, || cluster.log(1), || poll_recovered(&cluster, 1));
     stop_all(&mut cluster);
@@ -870,13 +872,13 @@ fn boot_record_from_before_a_rejoin_does_not_verify_an_image() {
 fn custom_boot_record_does_not_verify_an_image_after_an_older_one_has_run() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     let home = cluster.home(1).to_owned();
-    let memory = cluster.memory(1).display().to_string();
+    let memory = cluster.boot_record_dir(1).display().to_string();
     start_and_recover(&mut cluster, &[1, 2, 3]);
     let [older, newer] = ["older", "newer"].map(|name| cluster.directory().join(name));
     cluster.terminate(1);
     disk::copy(&home, &older);
 
-    let chosen = cluster.memory_of_another_machine().display().to_string();
+    let chosen = cluster.other_boot_record_dir().display().to_string();
     crate::support::cluster::edit(&cluster, 1, |text| text.replace(&memory, &chosen));
     start_and_recover(&mut cluster, &[1]);
     cluster.terminate(1);
@@ -952,7 +954,7 @@ fn command_without_the_boot_record_does_not_hide_a_rollback() {
     forget_start_count(&cluster);
     fs::remove_file(cluster.home(1).join("state/witness_dir")).unwrap();
 
-    let roots = cluster.memory_of_another_machine();
+    let roots = cluster.other_boot_record_dir();
     for height in ["1000", "999"] {
         let (code, output) =
             run_state_with(cluster.home(1), &roots, "", &["ceiling", "--height", height]);
@@ -1043,8 +1045,8 @@ fn command_warns_if_it_cannot_find_the_boot_record() {
     cluster.wait_ready(1);
     cluster.terminate(1);
 
-    let memory = cluster.memory(1);
-    let moved = cluster.memory(1).with_extension("away");
+    let memory = cluster.boot_record_dir(1);
+    let moved = cluster.boot_record_dir(1).with_extension("away");
     fs::rename(memory, &moved).unwrap();
     let ceiling = |height| run_state_ok(&cluster, 1, &["ceiling", "--height", height]);
     assert!(ceiling("200").contains("cannot find the boot record of this cosigner's last start"));
@@ -1099,10 +1101,10 @@ fn trust_disk_invalidates_the_boot_record_on_another_machine() {
     let image = cluster.directory().join("image");
     disk::copy(&home, &image);
 
-    let first = cluster.memory(1).to_owned();
-    let moved = cluster.memory(1).with_extension("away");
+    let first = cluster.boot_record_dir(1).to_owned();
+    let moved = cluster.boot_record_dir(1).with_extension("away");
     fs::rename(&first, &moved).unwrap();
-    let second = cluster.memory_of_another_machine();
+    let second = cluster.other_boot_record_dir();
     let start_on = |cluster: &mut Cluster, memory: &Path| {
         let mut start = cluster.start_command(1, &home);
         start.env("RUNTIME_DIRECTORY", memory).env("XDG_RUNTIME_DIR", memory);
@@ -1144,7 +1146,7 @@ fn trust_disk_refuses_a_rolled_back_disk_after_command_writes() {
 
     run_state_ok(&cluster, 1, &["ceiling", "--height", "1000"]);
     let (code, output) =
-        run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+        run_state_with(cluster.home(1), cluster.boot_record_dir(1), "trust\n", &["trust-disk"]);
     assert!(code == Some(3) && output.contains("this disk was rolled back"), "{output}");
 }
 
@@ -1162,7 +1164,7 @@ fn trust_disk_refuses_a_detected_rollback_after_a_reboot() {
 
         for command in [first, "trust-disk"] {
             let (code, output) =
-                run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &[command]);
+                run_state_with(cluster.home(1), cluster.boot_record_dir(1), "trust\n", &[command]);
             assert!(
                 code == Some(3) && output.contains("this disk was rolled back"),
                 "{first}: {output}"
@@ -1192,7 +1194,7 @@ fn trust_disk_refuses_a_rolled_back_disk_after_repeated_starts() {
     disk::copy(&image, cluster.home(1));
     for _ in 0..8 {
         let (code, output) =
-            run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+            run_state_with(cluster.home(1), cluster.boot_record_dir(1), "trust\n", &["trust-disk"]);
         assert_eq!(code, Some(3), "{output}");
         assert!(output.contains("this disk was rolled back"), "{output}");
         cluster.start(1);
@@ -1214,7 +1216,7 @@ fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
     disk::restore_state(&cluster, 1, &image);
     disk::replace_machine(&cluster, 3);
     assert_eq!(
-        run_state_with(cluster.home(3), cluster.memory(3), "rejoin\n", &["rejoin"]).0,
+        run_state_with(cluster.home(3), cluster.boot_record_dir(3), "rejoin\n", &["rejoin"]).0,
         Some(0)
     );
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
@@ -1242,7 +1244,7 @@ fn trust_disk_refuses_a_rollback_detected_by_a_peer_until_recovery_ends() {
         cluster.reboot(1);
     };
     let trust = |cluster: &Cluster| {
-        run_state_with(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"])
+        run_state_with(cluster.home(1), cluster.boot_record_dir(1), "trust\n", &["trust-disk"])
     };
 
     reboot(&mut cluster);
@@ -1278,7 +1280,7 @@ fn start_consumes_trust_disk_from_another_runtime_directory() {
 
     let home = cluster.home(1).to_owned();
     unset_boot_record_dir(&home);
-    let login = cluster.memory_of_another_machine();
+    let login = cluster.other_boot_record_dir();
     let (code, output) = run_state_with(&home, &login, "trust\n", &["trust-disk"]);
     assert_eq!(code, Some(0), "{output}");
     let image = cluster.directory().join("image");
@@ -1543,7 +1545,7 @@ fn standalone_signers_with_one_key_detect_each_other_across_runtime_dirs() {
     let (cluster, mut asker) = start_cluster(ClusterSpec::file(1));
     assert_signs(&mut asker, 3, 1);
     let mut second_start = cluster.start_command(1, &second_home(&cluster));
-    second_start.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
+    second_start.env("RUNTIME_DIRECTORY", cluster.other_boot_record_dir());
     let output = refused_start(second_start);
     assert!(
         output.contains("another cosigner process is already running on this machine"),
@@ -1570,7 +1572,7 @@ fn standalone_image_is_refused_on_a_machine_that_became_a_cluster_member() {
     stop_all(&mut cluster);
 
     let mut image = cluster.start_command(1, &home);
-    image.env("RUNTIME_DIRECTORY", cluster.memory(1));
+    image.env("RUNTIME_DIRECTORY", cluster.boot_record_dir(1));
     assert!(refused_start(image).contains("gone back in time"));
 }
 

@@ -116,7 +116,7 @@ fn watermark_copied_from_a_peer_does_not_verify_the_disk() {
     fs::copy(other, own).unwrap();
 
     let mut export = command();
-    export.env("XDG_RUNTIME_DIR", cluster.memory(1)).args(["state", "export", "--home"]);
+    export.env("XDG_RUNTIME_DIR", cluster.boot_record_dir(1)).args(["state", "export", "--home"]);
     let stderr = String::from_utf8(export.arg(cluster.home(1)).output().unwrap().stderr).unwrap();
     assert!(stderr.contains("this disk is unverified"), "{stderr}");
 

@@ -477,7 +477,7 @@ fn disk_from_before_a_start_with_another_boot_record_needs_recovery() {
     disk::copy(&home.join("state"), &newest);
     let service_settings = fs::read(&settings).unwrap();
 
-    let other_memory = scenario.cluster.memory_of_another_machine();
+    let other_memory = scenario.cluster.other_boot_record_dir();
     replace_setting(&home, "witness_dir", || other_memory.display().to_string());
     scenario.cluster.start(1);
     scenario.cluster.wait_all_ready();
@@ -516,7 +516,7 @@ fn start_clone(scenario: &mut Scenario, id: usize, same_machine: bool) -> Proces
 
     let mut start = scenario.cluster.start_command(id, &home);
     if !same_machine {
-        let memory = scenario.cluster.memory_of_another_machine();
+        let memory = scenario.cluster.other_boot_record_dir();
         replace_setting(&home, "witness_dir", || memory.display().to_string());
         // The original's boot record directory does not exist on the other machine.
         fs::remove_file(home.join("state/witness_dir")).unwrap();

@@ -304,7 +304,7 @@ impl Repair {
         let marks = self.readable.iter().map(|stored| stored.record.mark());
         let best = merge(Some(best), marks, best.at()).unwrap_or_else(|| best.clone());
         let elsewhere = self.readable.iter().find_map(|stored| stored.record.inactive_reason());
-        Some(best.with_ceiling(self.lowest_ceiling()).with_elsewhere(elsewhere))
+        Some(best.with_ceiling(self.lowest_ceiling()).with_inactive_reason(elsewhere))
     }
 
     fn lowest_ceiling(&self) -> Option<Height> {

@@ -21,12 +21,12 @@ pub(super) fn hand_over(own: &Record) -> Result<Record, Refusal> {
     if own.state() == KeyState::Staged {
         return Err(Refusal::Staged);
     }
-    Ok(own.clone().with_elsewhere(Some(InactiveReason::HandedOver)))
+    Ok(own.clone().with_inactive_reason(Some(InactiveReason::HandedOver)))
 }
 
 pub(super) fn leave_out(own: &Record) -> Record {
     if own.state().is_active() {
-        own.clone().with_elsewhere(Some(InactiveReason::LeftOut))
+        own.clone().with_inactive_reason(Some(InactiveReason::LeftOut))
     } else {
         own.clone()
     }
@@ -57,7 +57,7 @@ pub(super) fn raise(
         FileCondition::Unverified => own.inactive_reason() == Some(InactiveReason::HandedOver),
         FileCondition::RolledBack | FileCondition::Damaged => true,
     };
-    Ok(floor.with_elsewhere(own.inactive_reason().filter(|_| stays_inactive)))
+    Ok(floor.with_inactive_reason(own.inactive_reason().filter(|_| stays_inactive)))
 }
 
 /// Importing the last signature of the other signer activates the key.
@@ -76,7 +76,7 @@ pub(super) fn import(
         Some(mark) if own.mark() != Some(&mark) => Ok(Record::imported(mark, now)),
         // A node that uses a remote signer also has a state file without a signature.
         None if !own.state().is_active() => Err(Refusal::NeverSigned),
-        _ => Ok(own.clone().with_elsewhere(None)),
+        _ => Ok(own.clone().with_inactive_reason(None)),
     }
 }
 

@@ -45,7 +45,7 @@ fn is_handed_over(record: &Record) -> bool {
 fn peer_records(event: Event<'_>) -> Vec<&Record> {
     match event {
         Event::Learn(reports) | Event::LearnUnserved(reports) | Event::Follow(reports) => {
-            reports.told.iter().map(|peer| &peer.record).collect()
+            reports.peer_reports.iter().map(|peer| &peer.record).collect()
         }
         Event::StoreUnserved { learnt, .. } => vec![learnt.record()],
         Event::JoinHolders { records, .. } => records.iter().collect(),

@@ -12,9 +12,9 @@ use crate::watermark::rule::{InactiveReason, Record};
 
 /// The local record, with the highest watermark and the limits that enough peers report.
 pub(super) fn merged(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
-    let changed = merge_records(own, reports.told, reports.threshold, now);
+    let changed = merge_records(own, reports.peer_reports, reports.threshold, now);
     let record = changed.or_else(|| own.cloned()).unwrap_or_else(|| Record::never_signed(now));
-    record.with_lowest(reports.lowest)
+    record.with_min_generation(reports.min_generation)
 }
 
 pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
@@ -23,7 +23,7 @@ pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis)
     // Never activate the key here: a report may be outdated, or come from a rolled-back disk.
     let inactive_reason = record.inactive_reason().or(own.and_then(Record::inactive_reason));
     record
-        .with_elsewhere(inactive_reason)
+        .with_inactive_reason(inactive_reason)
         .suspended_if_left_out(suspension::reported_height(own, reports))
 }
 
@@ -38,7 +38,7 @@ pub(super) fn learn_unserved(
     let unknown = own.is_none().then_some(InactiveReason::LeftOut);
     let inactive_reason =
         own.and_then(Record::inactive_reason).or(record.inactive_reason()).or(unknown);
-    record.with_elsewhere(inactive_reason)
+    record.with_inactive_reason(inactive_reason)
 }
 
 pub(super) fn store_unserved(own: Option<&Record>, learnt: &Record, is_damaged: bool) -> Record {
@@ -55,7 +55,7 @@ pub(super) fn store_unserved(own: Option<&Record>, learnt: &Record, is_damaged: 
 
     // The lost slot may have said that the chain was left out.
     let known = own.and_then(Record::inactive_reason).or(learnt.inactive_reason());
-    record.keeping_limits_of(learnt).with_elsewhere(known.or(Some(InactiveReason::LeftOut)))
+    record.keeping_limits_of(learnt).with_inactive_reason(known.or(Some(InactiveReason::LeftOut)))
 }
 
 pub(super) fn follow(

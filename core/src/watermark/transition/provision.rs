@@ -14,7 +14,9 @@ pub(super) fn add_chain(own: &Record, first: Option<&Record>) -> Record {
 
     // The previous signer is still signing, regardless of the earlier local record.
     if first.state() == KeyState::Staged {
-        return higher.clone().with_elsewhere(own.inactive_reason().or(first.inactive_reason()));
+        return higher
+            .clone()
+            .with_inactive_reason(own.inactive_reason().or(first.inactive_reason()));
     }
     higher.clone()
 }
@@ -33,7 +35,7 @@ pub(super) fn add_key(
     let kept = own.inactive_reason().filter(|_| !was_only_heard_of || first.hrs() < own.hrs());
 
     let raised = merge(Some(own), [first.mark()], now).unwrap_or_else(|| own.clone());
-    raised.with_elsewhere(kept.or(first.inactive_reason()))
+    raised.with_inactive_reason(kept.or(first.inactive_reason()))
 }
 
 pub(super) fn join_holders(
@@ -48,5 +50,5 @@ pub(super) fn join_holders(
     let own_as_holder = own.filter(|_| has_share);
     let peer_reports: Vec<PeerReport> =
         records.iter().map(|record| PeerReport::by_holder(record.clone(), own_as_holder)).collect();
-    merged(own, Reports { told: &peer_reports, threshold, lowest: 0 }, now)
+    merged(own, Reports { peer_reports: &peer_reports, threshold, min_generation: 0 }, now)
 }

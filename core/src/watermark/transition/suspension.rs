@@ -30,7 +30,7 @@ pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Re
 /// `resume` lifts a suspension on another operator's approval, so a suspension must not hide that
 /// the chain was removed or handed over.
 pub(super) fn reported_height(own: Option<&Record>, reports: Reports<'_>) -> Option<Height> {
-    let records = reports.told.iter().map(|peer| &peer.record).chain(own);
+    let records = reports.peer_reports.iter().map(|peer| &peer.record).chain(own);
     let inactive = records.filter(|record| !record.state().is_active());
     inactive.map(Record::suspended_at).collect::<Option<Vec<Height>>>()?.into_iter().max()
 }
@@ -112,9 +112,9 @@ mod tests {
         let learnt = |own: Option<&Record>, other: &Record| {
             let peer_reports = [suspended().into(), other.clone().into()];
             let reports = Reports {
-                told: &peer_reports,
+                peer_reports: &peer_reports,
                 threshold: Threshold::new(2, 3).unwrap(),
-                lowest: 0,
+                min_generation: 0,
             };
             transition(own, Event::Learn(reports), NOW).unwrap().record().state()
         };
@@ -132,7 +132,7 @@ mod tests {
         let ahead = Record::floor(height(50), NOW);
         let peer_reports = vec![PeerReport::from(ahead.clone()); 2];
         let records = vec![ahead.clone(); 2];
-        let reports = Reports { told: &peer_reports, threshold, lowest: 0 };
+        let reports = Reports { peer_reports: &peer_reports, threshold, min_generation: 0 };
 
         assert_eq!(after(&own, Event::Follow(reports)), Err(Refusal::Inactive));
         for event in [
@@ -140,9 +140,14 @@ mod tests {
             Event::LearnUnserved(reports),
             Event::LeaveOut,
             Event::Raise(height(50), FileCondition::RolledBack),
-            Event::AddChain { first: Some(&ahead), lowest: 0 },
-            Event::AddKey { first: &ahead, is_first_generation: true, lowest: 0 },
-            Event::JoinHolders { records: &records, threshold, lowest: 0, has_share: false },
+            Event::AddChain { first: Some(&ahead), min_generation: 0 },
+            Event::AddKey { first: &ahead, is_first_generation: true, min_generation: 0 },
+            Event::JoinHolders {
+                records: &records,
+                threshold,
+                min_generation: 0,
+                has_share: false,
+            },
         ] {
             assert_eq!(after(&own, event).unwrap().state(), own.state(), "{event:?}");
         }

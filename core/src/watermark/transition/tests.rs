@@ -40,9 +40,10 @@ fn records_of(marks: &[Option<Mark>], generations: &[u32]) -> Vec<Record> {
         for ceiling in [None, Some(height(5))] {
             for elsewhere in [None, Some(InactiveReason::LeftOut), Some(InactiveReason::HandedOver)]
             {
-                for &lowest in generations {
-                    let record = Record::from_parts(mark.clone(), THEN, 3).with_lowest(lowest);
-                    records.push(record.with_ceiling(ceiling).with_elsewhere(elsewhere));
+                for &min_generation in generations {
+                    let record = Record::from_parts(mark.clone(), THEN, 3)
+                        .with_min_generation(min_generation);
+                    records.push(record.with_ceiling(ceiling).with_inactive_reason(elsewhere));
                 }
             }
         }
@@ -71,7 +72,7 @@ fn answers() -> Vec<Vec<PeerReport>> {
 }
 
 fn reports(peer_reports: &[PeerReport]) -> Reports<'_> {
-    Reports { told: peer_reports, threshold: Threshold::new(2, 3).unwrap(), lowest: 0 }
+    Reports { peer_reports, threshold: Threshold::new(2, 3).unwrap(), min_generation: 0 }
 }
 
 /// A record in each state: staged, active, active up to height 9, left out, handed over.
@@ -81,8 +82,8 @@ fn in_each_state() -> [Record; 5] {
         Record::staged(THEN),
         active.clone(),
         active.clone().with_ceiling(Some(height(9))),
-        active.clone().with_elsewhere(Some(InactiveReason::LeftOut)),
-        active.with_elsewhere(Some(InactiveReason::HandedOver)),
+        active.clone().with_inactive_reason(Some(InactiveReason::LeftOut)),
+        active.with_inactive_reason(Some(InactiveReason::HandedOver)),
     ]
 }
 
@@ -198,8 +199,8 @@ fn commands_never_lower_a_watermark_or_lift_a_limit_as_a_side_effect() {
     events.extend(marks.iter().map(|mark| Event::Import(mark.as_ref())));
     events.extend(marks.iter().flatten().map(|last| Event::Begin { last, active: &[] }));
     for first in &records {
-        events.push(Event::AddChain { first: Some(first), lowest: 0 });
-        events.push(Event::AddKey { first, is_first_generation: true, lowest: 0 });
+        events.push(Event::AddChain { first: Some(first), min_generation: 0 });
+        events.push(Event::AddKey { first, is_first_generation: true, min_generation: 0 });
     }
 
     for own in &records {
@@ -215,7 +216,8 @@ fn recovery_and_reshare_reports_never_activate_a_key() {
     for peer_reports in &answers() {
         let held: Vec<Record> = peer_reports.iter().map(|peer| peer.record.clone()).collect();
         let threshold = reports(peer_reports).threshold;
-        let join = Event::JoinHolders { records: &held, threshold, lowest: 0, has_share: true };
+        let join =
+            Event::JoinHolders { records: &held, threshold, min_generation: 0, has_share: true };
         for own in &records {
             for event in [
                 Event::Learn(reports(peer_reports)),

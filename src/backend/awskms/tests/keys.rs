@@ -96,7 +96,7 @@ fn unsupported_kms_key_error_names_the_required_type() {
         let kms = MockKms::start(SEED);
         kms.answer(Answer::With(json!({ field: value })));
         let fault = open_fault(&kms, Some(&public_key(&kms)));
-        assert!(matches!(fault, KeyFault::Unfit(_)), "{fault}");
+        assert!(matches!(fault, KeyFault::Unusable(_)), "{fault}");
         for word in words {
             assert!(fault.to_string().contains(word), "{fault}");
         }
@@ -128,7 +128,7 @@ fn a_public_key_must_be_the_44_bytes_of_rfc_8410() {
             hex::decode(&der).unwrap(),
         );
         kms.answer(Answer::With(json!({ "PublicKey": der })));
-        assert!(matches!(open_fault(&kms, None), KeyFault::Unfit(_)));
+        assert!(matches!(open_fault(&kms, None), KeyFault::Unusable(_)));
     }
 }
 
@@ -263,7 +263,7 @@ fn kms_algorithm_mismatch_error_names_both_algorithms() {
         setup.source.algorithm = configured;
 
         let fault = AwsKms::connect_with(setup, None).err().unwrap();
-        assert!(matches!(fault, KeyFault::Unfit(_)), "{fault}");
+        assert!(matches!(fault, KeyFault::Unusable(_)), "{fault}");
         let name = format!("\"{actual}\"");
         for word in words.into_iter().chain([name.as_str()]) {
             assert!(fault.to_string().contains(word), "no {word}: {fault}");

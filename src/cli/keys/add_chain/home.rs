@@ -198,7 +198,7 @@ impl LockedHome {
             }
         };
 
-        let has_key = self.keystore.knows(chain, &listed.public_key)?;
+        let has_key = self.keystore.has_ever_held(chain, &listed.public_key)?;
         let was_served = if is_whole {
             // I6: the next start would refuse a whole key that was split here, and the other chains
             // would stop too.
@@ -313,7 +313,7 @@ impl LockedHome {
 
         match (peek(&self.home.watermarks(), chain, key), floor) {
             (Ok(Stored { record, .. }), first) => {
-                let event = Event::AddChain { first: first.as_ref(), lowest: min_generation };
+                let event = Event::AddChain { first: first.as_ref(), min_generation };
                 let next = transition(Some(&record), event, now())?;
                 // Staging always writes, so that the cosigner asks its peers at its next start.
                 let is_staged = first.is_some_and(|first| first.state() == KeyState::Staged);

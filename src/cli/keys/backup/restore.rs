@@ -284,7 +284,7 @@ fn compare_with_peers(
     let known = known_members(home)?
         .ok_or_else(|| Failure::failed("the home directory has no member list"))?;
     let identity = match read_certificate_key(&home.certificate_key()).map_err(Failure::failed)? {
-        Some(renewed) => renewed,
+        Some(rotated) => rotated,
         None => {
             let saved = open_keys(home, node)?.identity().map_err(Failure::failed)?;
             Identity::from_bytes(&saved).map_err(Failure::failed)?

@@ -101,7 +101,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 fn withdraw(home: &Home) -> Result<(), Failure> {
-    let Withdrawal { changed, concerned, ways_back } = begin::withdraw(home)?;
+    let Withdrawal { changed, concerned, abort_checks } = begin::withdraw(home)?;
     let actions = proposal::withdraw(home);
 
     // A standalone signer has no membership change to withdraw.
@@ -129,10 +129,10 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
             format!("chain {chain} is active here: no other signer may use its key\n")
         }
     };
-    let lines: String = [actions].into_iter().chain(ways_back.iter().map(line)).collect();
+    let lines: String = [actions].into_iter().chain(abort_checks.iter().map(line)).collect();
 
     let cannot_abort =
-        ways_back.iter().any(|(chain, check)| concerned.contains(chain) && !check.is_safe());
+        abort_checks.iter().any(|(chain, check)| concerned.contains(chain) && !check.is_safe());
     if cannot_abort {
         Err(Failure::refused(format!("{summary}\n{}", lines.trim_end())))
     } else {

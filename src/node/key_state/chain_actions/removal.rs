@@ -56,7 +56,7 @@ impl ChainActions {
         info!(%chain, "removed the chain from cosigner.toml");
 
         match self.reloader.request(Reload::Asked).await {
-            ControlReply::Unfit { why: reason } => {
+            ControlReply::Rejected { why: reason } => {
                 Err(format!("cosigner.toml was updated, but the reload failed: {reason}"))
             }
             _ => Ok(()),

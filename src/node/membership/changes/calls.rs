@@ -102,8 +102,8 @@ impl ChangeKeeper {
         for key in
             list.keys().values().filter(|key| key.verifying_shares.contains_key(&self.context.me))
         {
-            let local = self.context.shares.vault().look(&key.chain).await?;
-            if !local.is_settled || !local.held.keys().eq(&local.in_force) {
+            let local = self.context.shares.vault().local_state(&key.chain).await?;
+            if !local.is_settled || !local.held.keys().eq(&local.active) {
                 return Ok(false);
             }
         }
@@ -193,7 +193,7 @@ impl ChangeKeeper {
     /// the machine at the address must still present the member's certificate.
     pub(super) async fn announce_address(&self, address: String) -> ControlReply {
         if let Err(reason) = self.move_member(self.context.me, &address).await {
-            return ControlReply::Unfit { why: reason };
+            return ControlReply::Rejected { why: reason };
         }
 
         let not_stored = |(member, reply)| match reply {

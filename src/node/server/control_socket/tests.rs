@@ -126,7 +126,7 @@ async fn control_socket_rejects_invalid_requests_and_tolerates_idle_clients() {
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.read_to_string(&mut reply).await.unwrap();
         let reply: ControlReply = serde_json::from_str(&reply).unwrap();
-        assert!(matches!(reply, ControlReply::Unfit { .. }), "{request}: {reply:?}");
+        assert!(matches!(reply, ControlReply::Rejected { .. }), "{request}: {reply:?}");
     }
 
     let mut silent = Vec::new();

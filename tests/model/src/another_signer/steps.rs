@@ -253,8 +253,11 @@ impl AnotherSigner {
         let records: Vec<_> = keys.into_iter().map(Key::record).collect();
         let threshold = list.threshold();
         let has_share = own.is_some();
-        apply(own, Event::JoinHolders { records: &records, threshold, lowest: 0, has_share })
-            .unwrap()
+        apply(
+            own,
+            Event::JoinHolders { records: &records, threshold, min_generation: 0, has_share },
+        )
+        .unwrap()
     }
 
     /// The steps by which the recovering cosigner may become proven.

@@ -212,8 +212,12 @@ impl Begin {
         {
             let records: Vec<_> = keys.into_iter().map(Key::record).collect();
             let threshold = self.threshold_in(state);
-            let event =
-                Event::JoinHolders { records: &records, threshold, lowest: 0, has_share: false };
+            let event = Event::JoinHolders {
+                records: &records,
+                threshold,
+                min_generation: 0,
+                has_share: false,
+            };
             let key = apply(None, event).unwrap();
             let key = if self.keeps(Condition::JoinsWaiting) { key } else { key.without_limits() };
             push_new(steps, Step::Join(at, key));

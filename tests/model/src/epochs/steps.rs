@@ -318,7 +318,8 @@ impl Limits {
                 let records = self.unversioned(state, &self.others(at));
                 let records = records.as_slice();
                 let threshold = self.cluster_threshold();
-                let event = Event::JoinHolders { records, threshold, lowest: 0, has_share: false };
+                let event =
+                    Event::JoinHolders { records, threshold, min_generation: 0, has_share: false };
                 state.fault(at, self.apply(None, event, NOW)?, true);
             }
             Step::SwitchRelease => {

@@ -83,7 +83,7 @@ fn init_refuses_an_unreachable_key_unless_its_public_key_is_given() {
 
 #[test]
 fn init_refuses_an_unusable_key_even_if_its_public_key_is_given() {
-    let unusable = || Some(KeyFault::Unfit("not for signing".to_owned()));
+    let unusable = || Some(KeyFault::Unusable("not for signing".to_owned()));
     for pinned in [None, Some(7)] {
         let (found, _) = resolve_with_mock(pinned, 7, unusable());
         let text = found.unwrap_err().message;

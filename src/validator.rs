@@ -8,7 +8,7 @@ mod address;
 mod connection_log;
 mod control;
 mod dial;
-mod loss;
+mod error;
 mod run;
 mod serve;
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::row::{Goal, Row, percentile};
 use crate::run::Run;
 use crate::site::{Site, nth_vote};
-use crate::support::asker::SignOutcome;
 use crate::support::cluster::ClusterSpec;
+use crate::support::mock_node::SignOutcome;
 use crate::support::rpc::{Chain, SignedVote, serve, set_rpc};
 use crate::support::wait::TIMEOUT;
 
@@ -57,14 +57,14 @@ fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
 
     let mut sample = Sample { took: Vec::new(), backlog: 0 };
     for height in 1..=heights {
-        let asker = &mut site.nodes[leader - 1];
+        let mock_node = &mut site.nodes[leader - 1];
         let [_, precommit] = [2 * height - 2, 2 * height - 1].map(|number| {
             let ask = nth_vote(number);
-            let SignOutcome::Signed(signed) = asker.ask(&ask, TIMEOUT) else {
+            let SignOutcome::Signed(signed) = mock_node.ask(&ask, TIMEOUT) else {
                 panic!("height {height}")
             };
             // The first vote waits for the first check.
-            sample.took.extend((height > 1).then(|| asker.took()));
+            sample.took.extend((height > 1).then(|| mock_node.took()));
             SignedVote { fields: ask.fields, signature: signed.signature }
         });
         chain.lock().unwrap().commit(precommit);

@@ -9,7 +9,7 @@ use crate::row::{Goal, Row, milliseconds};
 use crate::run::{Run, report_skipped};
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{self, Comet, Signer};
-use crate::support::story::wait_holder;
+use crate::support::failover::wait_holder;
 use crate::support::{ports, wait};
 
 /// The worst of these kills is reported.

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::site::{nth_vote, vote, wait_for_signer};
-use crate::support::asker::MockNode;
+use crate::support::mock_node::MockNode;
 
 pub(crate) const VOTE_INTERVAL: Duration = Duration::from_millis(5);
 

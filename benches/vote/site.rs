@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::floor::{Floor, FloorSample};
 use crate::row::percentile;
 use crate::row::{Goal, Row};
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::delay::Mesh;
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait;
 
 const HEIGHT_INTERVAL: Duration = Duration::from_millis(5);

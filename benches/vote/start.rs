@@ -19,13 +19,13 @@ pub(crate) fn measure(run: &mut Run) {
     for number in 0..STARTS {
         let (restarted, stays) = if number % 2 == 0 { (1, 2) } else { (2, 1) };
         cluster.wait_leader();
-        let asker = &mut nodes[stays - 1];
-        wait_for_signer(asker);
+        let mock_node = &mut nodes[stays - 1];
+        wait_for_signer(mock_node);
 
         cluster.terminate(restarted);
         let started = Instant::now();
         cluster.start(restarted);
-        vote(asker, &nth_vote(number)).expect("a signature after the start");
+        vote(mock_node, &nth_vote(number)).expect("a signature after the start");
         longest = longest.max(milliseconds(started.elapsed()));
         cluster.wait_all_ready();
     }

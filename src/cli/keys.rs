@@ -2,7 +2,7 @@
 
 pub(super) mod add_chain;
 pub(super) mod backup;
-pub(super) mod bring_key;
 pub(super) mod encryption;
 pub(super) mod keygen;
+pub(super) mod live_import;
 pub(super) mod share;

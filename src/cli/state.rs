@@ -8,10 +8,10 @@
 
 mod ceiling;
 mod export;
+mod history_check;
 mod import;
 mod raise;
 mod rejoin;
-mod remembered;
 mod reset;
 mod trust_disk;
 
@@ -351,7 +351,7 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
     if peek(&home.watermarks(), chain, &key.id())
         .is_err_and(|error| matches!(error.fault, Fault::Missing))
     {
-        remembered::check_not_below_history(home, &locked, (chain, &key.id()), record.hrs())?;
+        history_check::check_not_below_history(home, &locked, (chain, &key.id()), record.hrs())?;
     }
     disk.init(chain, &key.id(), &record)?;
 

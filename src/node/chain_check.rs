@@ -1,7 +1,7 @@
 //! The chain check: suspends a key if the chain shows that another signer is using it, or that the
 //! cosigners' state is stale.
 //!
-//! Each cosigner runs an initial check before it passes on the first request (`first_look`), and
+//! Each cosigner runs an initial check before it passes on the first request (`initial_check`), and
 //! one cosigner at a time follows the new blocks (`follow`). When they find a vote from this
 //! validator, they ask all holders about it (`inquiry`), and [`cosigner_core::provenance`] decides
 //! who signed it. All of this runs on the background runtime. After the initial check, a request
@@ -10,9 +10,9 @@
 //! The check has limits. An RPC can hide a vote, and the other signer can cause a double sign
 //! before its vote is found.
 
-mod first_look;
 mod follow;
 mod gate;
+mod initial_check;
 mod inquiry;
 mod resume;
 

@@ -11,9 +11,9 @@
 
 mod approvals;
 mod bls;
+mod bls_collector;
 pub(crate) mod chain_queue;
 mod commitments;
-mod first_shares;
 pub(crate) mod member_table;
 mod open_sets;
 mod outcomes;

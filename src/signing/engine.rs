@@ -12,10 +12,10 @@
 
 pub(crate) mod context;
 mod faults;
-pub(crate) mod hindrance;
 pub(crate) mod io;
 mod isolation;
 mod nonces;
+pub(crate) mod quorum_shortfall;
 mod reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::Address;
-use super::loss::ConnectionError;
+use super::error::ConnectionError;
 use crate::types::{ChainId, Line, LineLimit};
 
 /// A connection that lasts this long is stable. A series of shorter connections is logged only

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::control::{Commands, Entry};
 use super::dial::{DialError, DialledSocket, dial};
-use super::loss::ConnectionError;
+use super::error::ConnectionError;
 use super::serve::{Responder, first_request, first_request_after_noise, request_reader};
 use super::{Address, ConnectionState, Control, Sign};
 use crate::privval::MessageReader;

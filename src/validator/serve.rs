@@ -13,7 +13,7 @@ use tracing::trace;
 
 use super::connection_log::ConnectionLog;
 use super::control::Commands;
-use super::loss::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
+use super::error::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
 use super::{Address, Sign};
 use crate::privval::noise::PeerId;
 use crate::privval::{

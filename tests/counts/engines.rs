@@ -20,7 +20,7 @@ use cosigner::watermark::{JumpLimit, Record, WatermarkFile, Watermarked};
 use getrandom::SysRng;
 use tempfile::TempDir;
 
-use crate::support::asker::{Kind, NodeRequest};
+use crate::support::mock_node::{Kind, NodeRequest};
 
 /// The member ID of the leader.
 pub const LEADER: u64 = 1;

@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::calls::{self, Call, Counts, Threads};
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::Process;
 use crate::support::trace;
 use crate::support::wait;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::calls::Call;
 use super::traced::calls_while;
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::trace;
 
 const SIGN_TIMEOUT: Duration = Duration::from_secs(60);

@@ -9,6 +9,7 @@ pub mod bad_disk;
 pub mod beside;
 pub mod drive;
 mod drive_tests;
+pub mod fault_injector;
 pub mod figures;
 pub mod full_disk;
 pub mod limits;
@@ -16,25 +17,24 @@ pub mod load;
 pub mod oracle;
 mod oracle_tests;
 pub mod power_cut;
-pub mod trouble;
 
 use std::time::Duration;
 
 use self::bad_disk::FAULTS;
 use self::beside::PeripheralFaults;
+use self::fault_injector::FaultInjector;
 use self::figures::Figures;
 use self::full_disk::SmallDisk;
 use self::limits::{RunLimits, env_number};
 use self::load::{IdleNodes, Load, LoadResults};
 use self::oracle::Eras;
 use self::power_cut::Recording;
-use self::trouble::FaultInjector;
-use crate::support::asker::MockNode;
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::MockNode;
 use crate::support::rng::Rng;
 use crate::support::trace;
 use crate::support::wait::TIMEOUT;
-use crate::support::{gave, wait};
+use crate::support::{double_sign_oracle, wait};
 
 /// The block time of the simulated chain.
 const BLOCK_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +43,7 @@ const BLOCK_INTERVAL: Duration = Duration::from_millis(100);
 /// reached, then runs the oracle.
 fn assert_survives_faults(title: &'static str, spec: ClusterSpec) {
     let mut rng = Rng::from_environment();
-    let (validators, spec) = IdleNodes::for_cluster(spec.log_level(gave::LOG_LEVEL));
+    let (validators, spec) = IdleNodes::for_cluster(spec.log_level(double_sign_oracle::LOG_LEVEL));
     let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
@@ -116,7 +116,7 @@ fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
 
     let mut rng = Rng::from_environment();
     let (validators, spec) =
-        IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(gave::LOG_LEVEL));
+        IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(double_sign_oracle::LOG_LEVEL));
     let mut cluster = Cluster::new(spec);
     cluster.start_all();
     let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
@@ -141,7 +141,7 @@ fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
 fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     let mut rng = Rng::from_environment();
     let (validators, spec) =
-        IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(gave::LOG_LEVEL));
+        IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(double_sign_oracle::LOG_LEVEL));
     let mut cluster = Cluster::new(spec);
     let disks: Vec<_> =
         cluster.ids().iter().map_while(|id| SmallDisk::for_state(&cluster, *id)).collect();
@@ -190,18 +190,18 @@ fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
 #[test]
 #[ignore = "needs a minute; step: chaos"]
 fn peripheral_faults_cause_no_missed_votes() {
-    let mut asker = MockNode::listen();
+    let mut mock_node = MockNode::listen();
     let cluster = Cluster::new(
         ClusterSpec::new(2, 3)
-            .validator_of_all(&asker.address())
-            .log_level(gave::LOG_LEVEL)
+            .validator_of_all(&mock_node.address())
+            .log_level(double_sign_oracle::LOG_LEVEL)
             .give_up_after("never"),
     );
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
 
     let Some(faults) = PeripheralFaults::start(cluster) else { return };
     let duration = Duration::from_secs(env_number("COSIGNER_CHAOS_SECONDS", 6));
-    faults.run(&mut asker, duration, &mut Rng::from_environment()).print();
+    faults.run(&mut mock_node, duration, &mut Rng::from_environment()).print();
 }
 
 fn last_line(log: &str) -> &str {

@@ -18,7 +18,7 @@ mod backends {
 /// Detecting another signer of the key, or a stale state, from the chain's blocks.
 mod chain_check {
     pub mod cutover;
-    pub mod first_look;
+    pub mod initial_check;
     pub mod real_nodes;
     pub mod settings;
     pub mod watching;
@@ -80,9 +80,9 @@ mod ops {
     pub mod metrics;
     pub mod monitoring;
     pub mod reload;
+    pub mod reporting;
     pub mod several_chains;
     pub mod systemd;
-    pub mod told;
 }
 
 /// Real CometBFT nodes.

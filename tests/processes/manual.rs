@@ -19,9 +19,9 @@ use cosigner::types::{PublicKey, Threshold};
 use getrandom::SysRng;
 use serde_json::Value;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::key_file;
 use crate::support::kms_fault::MockKms;
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::states::{Precommit, horcrux_shard, tmkms};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};

@@ -156,12 +156,13 @@ impl World {
     }
 
     /// The peer's reply, if it is reachable and neither process is superseded.
-    fn begin_reply(&self, asker: Pid, member: MemberId) -> Option<BeginReply> {
-        let (conn, side) = self.link_to(asker, member)?;
+    fn begin_reply(&self, requester: Pid, member: MemberId) -> Option<BeginReply> {
+        let (conn, side) = self.link_to(requester, member)?;
         let pid = self.conns[conn].ends[side].pid;
-        let asker = &self.processes[&asker];
+        let requester = &self.processes[&requester];
         let reply = self.own_reply(pid)?;
-        (!self.is_superseded(pid, (asker.member, &asker.engine.snapshot()))).then_some(reply)
+        (!self.is_superseded(pid, (requester.member, &requester.engine.snapshot())))
+            .then_some(reply)
     }
 
     /// Mirrors `BeginKeeper::answer`.

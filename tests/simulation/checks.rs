@@ -8,9 +8,9 @@ use cosigner::types::Signature;
 use cosigner::watermark::{self, Fault};
 
 use super::disk::boot_record_seq;
-use super::gave::Release;
 use super::home::boot_record_path;
 use super::keys::chain;
+use super::log_capture::Release;
 use super::oracle::content_hash;
 use super::start::owner;
 use super::validators::Request;

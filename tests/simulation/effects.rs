@@ -7,9 +7,9 @@ use cosigner::raft::SettledSignature;
 use cosigner::signing::{Effect, Input};
 
 use super::disk::WriteOutcome;
-use super::gave;
 use super::keeper::PersistRequest;
 use super::keys::{chain, sign_approved, sign_whole};
+use super::log_capture;
 use super::plan::{FaultKind, MS, Micros};
 use super::world::{Event, KeyUse, Pid, World};
 use super::writer::WriterCommand;
@@ -43,7 +43,7 @@ impl World {
     fn execute_effects(&mut self, pid: Pid) -> bool {
         let Some(process) = self.processes.get_mut(&pid) else { return false };
         let effects = process.engine.take_effects();
-        for line in gave::take_log() {
+        for line in log_capture::take_log() {
             self.trace.log(self.now, pid, || format!("logs: {line}"));
         }
 
@@ -52,7 +52,7 @@ impl World {
                 self.oracle.note_sent(pid, message);
             }
         }
-        for release in gave::take_releases() {
+        for release in log_capture::take_releases() {
             self.check_release(pid, &release);
         }
 
@@ -384,7 +384,7 @@ impl World {
         self.adversary.learn(process.member, peer, &message);
         self.trace.log(self.now, pid, || {
             let late = if is_current_link { "" } else { " (on a link that it has no more)" };
-            format!("hears from {peer}{late}: {}", super::story::summarize(&message))
+            format!("hears from {peer}{late}: {}", super::trace::summarize(&message))
         });
         self.stats.messages += 1;
 

@@ -9,19 +9,19 @@
 #![allow(clippy::string_slice)]
 #![allow(unreachable_pub, reason = "nothing outside uses this crate")]
 
+mod adversary;
 mod begin;
-mod calm;
 mod checks;
 mod commands;
 mod disk;
 mod effects;
-mod figures;
-mod gave;
+mod faults;
 mod home;
 mod keeper;
 mod key_shares;
 mod keys;
-mod lies;
+mod liveness;
+mod log_capture;
 mod network;
 mod operator;
 mod oracle;
@@ -32,9 +32,9 @@ mod random;
 mod run;
 mod share_maker;
 mod start;
-mod story;
+mod stats;
 mod tasks;
-mod troubles;
+mod trace;
 mod validators;
 mod world;
 mod writer;

@@ -42,9 +42,9 @@ impl World {
         let all: BTreeMap<MemberId, Statement> =
             self.processes.values().filter(is_single).filter_map(statement).collect();
 
-        let finds_foreign = |(asker, own): (&MemberId, &Statement)| {
+        let finds_foreign = |(requester, own): (&MemberId, &Statement)| {
             let mut others = all.clone();
-            others.remove(asker);
+            others.remove(requester);
             judge(own, &others) == Provenance::Foreign
         };
         self.stats.examined += 1;

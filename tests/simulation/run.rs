@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
-use super::figures::Stats;
-use super::gave;
+use super::log_capture;
 use super::plan::Plan;
-use super::story::Trace;
+use super::stats::Stats;
+use super::trace::Trace;
 use super::world::{Violation, World};
 
 /// The number of schedules between progress lines.
@@ -36,7 +36,7 @@ pub fn run_traced(seed: u64) -> ScheduleResult {
 }
 
 fn run_schedule(seed: u64, parent_dir: &Path, trace: Trace) -> ScheduleResult {
-    gave::start_capture(trace.is_enabled());
+    log_capture::start_capture(trace.is_enabled());
     let root: PathBuf = parent_dir.join(seed.to_string());
     std::fs::create_dir(&root).unwrap();
 

@@ -17,21 +17,21 @@ use cosigner::signing::{Engine, Input, Task};
 use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::Record;
 
+use super::adversary::Adversary;
 use super::begin::OldSigner;
 use super::commands::HandOver;
-use super::figures::Stats;
 use super::home::{DiskCopy, Home};
 use super::keeper::Keeper;
 use super::keys::{InitialKey, initial_key};
-use super::lies::Adversary;
 use super::network::Conn;
 use super::operator::Operator;
 use super::oracle::Oracle;
 use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
 use super::random::Rng;
 use super::share_maker::ShareMaker;
-use super::story::Trace;
+use super::stats::Stats;
 use super::tasks::Tasks;
+use super::trace::Trace;
 use super::validators::Validators;
 use super::writer::Writer;
 

@@ -13,12 +13,12 @@ use cosigner::types::PublicKey;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use super::cluster_spec::{configure, make_homes};
 use super::process::{Process, tail};
-use super::shape::{configure, make_homes};
 use super::wait::TIMEOUT;
 use super::{http, key, ports, wait};
 
-pub use super::shape::{Backend, ClusterSpec, Mode};
+pub use super::cluster_spec::{Backend, ClusterSpec, Mode};
 
 /// The chain that every test cluster signs for.
 pub const CHAIN: &str = "cosigner-test-1";

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use super::asker::{MockNode, NodeRequest, SignOutcome};
 use super::cluster::Cluster;
+use super::mock_node::{MockNode, NodeRequest, SignOutcome};
 use super::wait::TIMEOUT;
 
 /// How long a request stays open before the cosigners are asked why there is no answer.

@@ -12,15 +12,15 @@ use cosigner::types::{ChainId, Timestamp};
 use ed25519_dalek::{Signer as _, SigningKey};
 use serde_json::Value;
 
-use super::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::cli::run;
 use super::cluster::{CHAIN, Cluster, ClusterSpec};
+use super::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::rpc::{Chain, SignedVote, serve, set_rpc};
 use super::wait::{self, TIMEOUT};
 
 pub struct Rig {
     pub cluster: Cluster,
-    pub asker: MockNode,
+    pub mock_node: MockNode,
     pub url: String,
     chain: Arc<Mutex<Chain>>,
     key: SigningKey,
@@ -29,9 +29,9 @@ pub struct Rig {
 impl Rig {
     /// Creates a stopped cluster without the `rpc` setting. The chain has one block.
     pub fn without_rpc(spec: ClusterSpec) -> Self {
-        let mut asker = MockNode::listen();
-        let cluster = Cluster::new(spec.validator_of_all(&asker.address()));
-        asker.verify_with(cluster.public_key());
+        let mut mock_node = MockNode::listen();
+        let cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
+        mock_node.verify_with(cluster.public_key());
 
         let file = fs::read(cluster.directory().join("priv_validator_key.json")).unwrap();
         let file: Value = serde_json::from_slice(&file).unwrap();
@@ -40,7 +40,7 @@ impl Rig {
 
         let chain = Arc::new(Mutex::new(Chain { letters: "a".to_owned(), ..Chain::default() }));
         let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
-        Self { cluster, asker, url, chain, key }
+        Self { cluster, mock_node, url, chain, key }
     }
 
     /// Creates a stopped cluster in which all cosigners have the `rpc` setting.
@@ -75,7 +75,7 @@ impl Rig {
     #[track_caller]
     pub fn sign(&mut self, height: i64) -> SignedVote {
         let ask = NodeRequest::new(Kind::Precommit, height, [1; 32]);
-        let outcome = self.asker.ask(&ask, TIMEOUT);
+        let outcome = self.mock_node.ask(&ask, TIMEOUT);
         let SignOutcome::Signed(signed) = outcome else { panic!("height {height}: {outcome:?}") };
         let time = signed.timestamp.unwrap();
         let fields = ask.fields.with_timestamp(Timestamp::new(time.seconds, time.nanos).unwrap());
@@ -106,7 +106,7 @@ impl Rig {
     /// Returns the error that the node gets for a prevote.
     #[track_caller]
     pub fn refuses(&mut self, height: i64) -> String {
-        match self.asker.ask(&NodeRequest::new(Kind::Prevote, height, [2; 32]), TIMEOUT) {
+        match self.mock_node.ask(&NodeRequest::new(Kind::Prevote, height, [2; 32]), TIMEOUT) {
             SignOutcome::Refused(reason) => reason,
             other => panic!("height {height}: {other:?}"),
         }

@@ -5,10 +5,10 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use super::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::cli::{run, run_ok};
 use super::cluster::Cluster;
 use super::key;
+use super::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::wait::TIMEOUT;
 
 pub const SECOND: &str = "second-1";
@@ -17,15 +17,15 @@ pub const SECOND: &str = "second-1";
 pub struct SecondChain {
     pub directory: PathBuf,
     pub seed: [u8; 32],
-    pub asker: MockNode,
+    pub mock_node: MockNode,
 }
 
 impl SecondChain {
     pub fn new(cluster: &Cluster) -> Self {
         let directory = cluster.directory().to_owned();
-        let mut asker = MockNode::listen_for(SECOND);
+        let mut mock_node = MockNode::listen_for(SECOND);
         let seed = key::write_with_seed(&directory.join("second.json"));
-        asker.verify_with(key::public_of(&directory.join("second.json")));
+        mock_node.verify_with(key::public_of(&directory.join("second.json")));
 
         let passphrase = OpenOptions::new()
             .write(true)
@@ -33,7 +33,7 @@ impl SecondChain {
             .mode(0o600)
             .open(directory.join("passphrase"));
         passphrase.unwrap().write_all(b"eight or more letters").unwrap();
-        Self { directory, seed, asker }
+        Self { directory, seed, mock_node }
     }
 
     pub fn path(&self, name: &str) -> String {
@@ -46,7 +46,7 @@ impl SecondChain {
         let member_list = cluster.home(1).join("cluster.toml");
         let key = self.path("second.json");
         let out = self.path("second");
-        let validator = self.asker.address();
+        let validator = self.mock_node.address();
 
         let split = [
             "split-key",
@@ -106,7 +106,7 @@ impl SecondChain {
     ) -> (i32, String) {
         let home = cluster.home(id).to_str().unwrap();
         let key = self.path(file);
-        let validator = self.asker.address();
+        let validator = self.mock_node.address();
         let init =
             ["init", "--join", home, "--chain-id", SECOND, "--backend", "file", "--path", &key];
         run(cluster.home(id), &[&init[..], &["--validator", &validator], state].concat(), "")
@@ -114,7 +114,8 @@ impl SecondChain {
 
     #[track_caller]
     pub fn refuses(&mut self, height: i64) {
-        let outcome = self.asker.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+        let outcome =
+            self.mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
         assert!(matches!(outcome, SignOutcome::Refused(_)), "{outcome:?}");
     }
 }

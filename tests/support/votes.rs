@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::cluster::{Cluster, ClusterSpec};
+use super::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::wait::TIMEOUT;
 
 /// The delay between two votes. It is short enough that votes fall into every step of a change.

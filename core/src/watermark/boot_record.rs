@@ -22,8 +22,8 @@ use std::time::SystemTime;
 mod boot;
 mod content;
 mod fault;
+mod file;
 mod format;
-mod kept;
 mod place;
 mod slot;
 #[cfg(test)]
@@ -35,8 +35,8 @@ pub use fault::{BootRecordError, Unproven};
 pub use place::Sharing;
 pub use slot::BootRecordSlot;
 
+use file::BootRecordFile;
 use format::ENTRY_BYTES;
-use kept::BootRecordFile;
 
 /// The boot record of one state directory, locked, with the content that the previous process left.
 #[derive(Debug)]

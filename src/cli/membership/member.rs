@@ -5,7 +5,7 @@
 mod address;
 mod change;
 mod drop_key;
-mod lines;
+mod join_request;
 mod replace;
 
 use std::io::{self, Read as _};
@@ -24,7 +24,7 @@ use crate::home::{Home, read_certificate_key};
 use crate::ops::NO_KEY_REMEDY;
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, Cluster, Member, MemberId, Threshold, VerificationCode};
-pub(in crate::cli) use lines::{JoinRequest, parse_join_requests};
+pub(in crate::cli) use join_request::{JoinRequest, parse_join_requests};
 pub(in crate::cli) use replace::listed_cosigner;
 
 /// The most that is read from standard input. The join requests of a cluster are far smaller.

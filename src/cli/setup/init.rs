@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use crate::cli::Failure;
 use crate::cli::address::host_port;
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
-use crate::cli::keys::bring_key::{NewChainKey, RunningMember};
+use crate::cli::keys::live_import::{NewChainKey, RunningMember};
 use crate::cli::provision::{
     ChainArgs, NewCluster, begin_step, check_home_unused, check_out, cosigners, stop_step,
     write_standalone_home,

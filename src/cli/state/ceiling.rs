@@ -1,6 +1,6 @@
 //! `state ceiling`: sets or removes the ceiling (max height) of a stopped cosigner.
 
-use super::remembered::check_votes_seen;
+use super::history_check::check_votes_seen;
 use super::{
     STATE_RECOVERY_NOTE, check_unambiguous_chain, describe_hrs, if_in_cluster, now, open_disk,
     parse_height, select_key, watermark_failure,

@@ -5,7 +5,7 @@
 
 use std::io::{self, IsTerminal as _};
 
-use super::remembered::{check_not_below_history, check_votes_seen};
+use super::history_check::{check_not_below_history, check_votes_seen};
 use super::{
     OTHER_SIGNER_WARNING, SET_CEILING_NOTE, STATE_RECOVERY_NOTE, TAKEN_BACK_WARNING,
     check_unambiguous_chain, confirm, describe_hrs, now, open_disk, parse_height, select_key,

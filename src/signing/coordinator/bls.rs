@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::approvals::{MAX_SESSIONS, REOPEN_DELAY};
-use super::first_shares::BlsCollector;
+use super::bls_collector::BlsCollector;
 use super::{Action, Content, Coordinator, EventContext, find_session};
 use crate::bls::SignatureShare;
 use crate::protocol::SessionId;

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use super::first_shares::BlsCollector;
+use super::bls_collector::BlsCollector;
 use super::member_table::{MemberTable, SetRequirements};
 use super::open_sets::OpenSets;
 use super::raw_session::{

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::first_shares::BlsCollector;
+use super::bls_collector::BlsCollector;
 use super::open_sets::OpenSets;
 use crate::frost::FrostError;
 use crate::privval::{RawAllowed, RawBytes, RawMessage};

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::first_shares::BlsCollector;
+use super::bls_collector::BlsCollector;
 use super::open_sets::OpenSets;
 use super::{Content, Origin};
 use crate::backend::ApprovalSet;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::faults::{Faults, misbehaviour_from_answer, misbehaviour_from_raw_answer};
-use super::hindrance::QuorumShortfall;
+use super::quorum_shortfall::QuorumShortfall;
 use super::reports::SettingsMismatches;
 use super::{Cause, Effect, PeerSnapshot, Replica};
 use crate::backend::KeyFault;

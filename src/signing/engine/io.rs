@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::hindrance::QuorumShortfall;
+use super::quorum_shortfall::QuorumShortfall;
 use crate::backend::{Approved, KeyFault, Signatures};
 use crate::frost::HedgeSecret;
 use crate::privval::{Extension, Fields, RawAllowed, RawMessage};

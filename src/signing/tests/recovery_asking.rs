@@ -81,22 +81,22 @@ fn second_refusal_during_an_incarnation_retry_is_not_fatal() {
 #[test]
 fn peer_with_lost_state_is_asked_again_once_proven() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, lost, asker] = members();
-    for member in [lost, asker] {
+    let [x, lost, requester] = members();
+    for member in [lost, requester] {
         cluster.crash(member);
     }
     let mut disk = cluster.disk(lost);
     disk.damage = Some(Damage::Unreadable);
     cluster.boot(lost, lost, disk);
-    let disk = cluster.disk(asker);
-    cluster.boot(asker, asker, disk);
+    let disk = cluster.disk(requester);
+    cluster.boot(requester, requester, disk);
 
-    cluster.join(asker, &[x, lost]);
-    assert!(!cluster.is_state_current(asker), "one of the two can say nothing yet");
+    cluster.join(requester, &[x, lost]);
+    assert!(!cluster.is_state_current(requester), "one of the two can say nothing yet");
 
     cluster.join(lost, &[x]);
     assert!(
-        cluster.is_state_current(lost) && cluster.is_state_current(asker),
+        cluster.is_state_current(lost) && cluster.is_state_current(requester),
         "and no time has passed"
     );
 }

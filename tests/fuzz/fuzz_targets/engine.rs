@@ -7,9 +7,9 @@
 //! parameters. The malicious cosigner's bytes are decoded as on a real link. To reach deeper code,
 //! the nonces, sessions and numbers in them can be replaced with ones that it has received.
 
+mod attacker;
 mod keys;
 mod oracle;
-mod say;
 #[path = "../../support/starts.rs"]
 mod starts;
 mod world;
@@ -20,9 +20,9 @@ use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, 
 use cosigner::signing::Verdict;
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
+use attacker::Attacker;
 use keys::{ATTACKER, id};
 use oracle::NodeRequest;
-use say::Attacker;
 use world::{FLOOR, World, honest};
 
 /// The maximum number of events in one execution.

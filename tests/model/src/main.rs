@@ -4,10 +4,11 @@
 mod another_signer;
 mod approval;
 mod begin;
+mod boot_record;
 mod chain_check;
 mod clusters;
+mod describe;
 mod epochs;
-mod fence;
 mod forget;
 mod guards;
 mod handover;
@@ -16,13 +17,12 @@ mod list;
 mod mutation;
 mod properties;
 mod protocol;
+mod recovery;
 mod removal;
 mod search;
 mod small;
 mod state;
 mod steps;
-mod tell;
-mod witness;
 
 use std::process::ExitCode;
 use std::time::Instant;

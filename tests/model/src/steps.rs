@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use stateright::{Model, Property};
 
+use crate::boot_record::WriteTarget;
 use crate::mutation::Mutation;
 use crate::protocol::{Fault, Protocol};
 use crate::state::{
     Answer, BootRecord, Disk, Incarnation, MAX_MEMBERS, Mark, Member, Names, Place, Process,
     RecoveryPhase, Slot, State, Write,
 };
-use crate::witness::WriteTarget;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {

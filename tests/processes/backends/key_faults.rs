@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::kms::{self, SECRETS};
 use crate::support::kms_fault::{Answer, Call, MockKms};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::softhsm::{PIN, SoftHsm};
 use crate::support::wait;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ const FAULT_DURATION: Duration = Duration::from_secs(5);
 /// A standalone signer and its node, which requests one height after another.
 struct StandaloneRig {
     cluster: Cluster,
-    asker: MockNode,
+    mock_node: MockNode,
     height: i64,
     /// The error text of the last refused vote.
     last_refusal: Option<String>,
@@ -45,12 +45,12 @@ struct StandaloneRig {
 impl StandaloneRig {
     /// Starts the signer and waits until it has signed three votes.
     fn new(spec: ClusterSpec) -> Self {
-        let mut asker = MockNode::listen();
-        let mut cluster = Cluster::new(spec.validator(1, asker.address()));
+        let mut mock_node = MockNode::listen();
+        let mut cluster = Cluster::new(spec.validator(1, mock_node.address()));
         cluster.start_all();
-        asker.verify_with(cluster.public_key());
+        mock_node.verify_with(cluster.public_key());
 
-        let mut rig = Self { cluster, asker, height: 0, last_refusal: None };
+        let mut rig = Self { cluster, mock_node, height: 0, last_refusal: None };
         for _ in 0..3 {
             rig.wait_until_signing();
         }
@@ -64,7 +64,7 @@ impl StandaloneRig {
         ask.extension = Some(b"extension".to_vec());
 
         let started_at = Instant::now();
-        let ending = self.asker.ask(&ask, STANDALONE_VOTE_TIMEOUT);
+        let ending = self.mock_node.ask(&ask, STANDALONE_VOTE_TIMEOUT);
         thread::sleep(VOTE_INTERVAL.saturating_sub(started_at.elapsed()));
 
         match ending {
@@ -286,7 +286,7 @@ fn invalid_kms_response_never_reaches_the_node() {
 /// Three cosigners that use one key. Each has its own mock KMS and its own node.
 struct KmsCluster {
     cluster: Cluster,
-    askers: Vec<MockNode>,
+    mock_nodes: Vec<MockNode>,
     kms: Vec<Option<MockKms>>,
     height: i64,
     _environment: kms::Environment,
@@ -299,21 +299,21 @@ impl KmsCluster {
     fn new() -> Self {
         let environment = kms::Environment::new();
         let kms: Vec<MockKms> = (0..3).map(|_| MockKms::start([42; 32])).collect();
-        let mut askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
+        let mut mock_nodes: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
 
         let mut spec = ClusterSpec::with_backend(environment.mock_backend(&kms[0]), 3);
         for id in 1..=3 {
-            spec = spec.validator(id, askers[id - 1].address());
+            spec = spec.validator(id, mock_nodes[id - 1].address());
             spec = spec.endpoint(id, kms[id - 1].endpoint());
         }
 
         let mut cluster = Cluster::new(spec);
         cluster.start_all();
-        for asker in &mut askers {
-            asker.verify_with(cluster.public_key());
+        for mock_node in &mut mock_nodes {
+            mock_node.verify_with(cluster.public_key());
         }
         let kms = kms.into_iter().map(Some).collect();
-        Self { cluster, askers, kms, height: 0, _environment: environment }
+        Self { cluster, mock_nodes, kms, height: 0, _environment: environment }
     }
 
     /// All nodes request the next vote concurrently. Returns the outcome for each node.
@@ -322,8 +322,9 @@ impl KmsCluster {
         let ask = NodeRequest::new(Kind::Prevote, self.height, [7; 32]);
         let started_at = Instant::now();
         let endings = thread::scope(|scope| {
-            let ask = |asker: &mut MockNode| asker.ask(&ask, CLUSTER_VOTE_TIMEOUT);
-            let asked = self.askers.iter_mut().map(|asker| scope.spawn(move || ask(asker)));
+            let ask = |mock_node: &mut MockNode| mock_node.ask(&ask, CLUSTER_VOTE_TIMEOUT);
+            let asked =
+                self.mock_nodes.iter_mut().map(|mock_node| scope.spawn(move || ask(mock_node)));
             let asked: Vec<_> = asked.collect();
             asked.into_iter().map(|thread| thread.join().unwrap()).collect()
         });

@@ -177,11 +177,11 @@ fn a_suspension_stops_only_its_own_chain() {
     let mut second = SecondChain::new(&rig.cluster);
     second.split(&rig.cluster, &["--never-signed"]);
     second.import_all(&rig.cluster);
-    signs(&mut second.asker, 1);
+    signs(&mut second.mock_node, 1);
 
     rig.chain().commit(rig.foreign(4, 9));
     rig.wait_state("suspended");
-    signs(&mut second.asker, 2);
+    signs(&mut second.mock_node, 2);
 }
 
 #[test]

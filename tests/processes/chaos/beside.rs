@@ -16,9 +16,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::figures::Figures;
 use super::full_disk::SmallDisk;
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::Cluster;
 use crate::support::delay::Mesh;
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rng::Rng;
 use crate::support::wait;
 
@@ -170,14 +170,14 @@ impl PeripheralFaults {
 
     /// Injects every fault in random order, and repeats that until `lasting` has elapsed. Every
     /// vote must be signed.
-    pub fn run(mut self, asker: &mut MockNode, lasting: Duration, rng: &mut Rng) -> Figures {
+    pub fn run(mut self, mock_node: &mut MockNode, lasting: Duration, rng: &mut Rng) -> Figures {
         let mut figures = Figures::new("beside");
         let started_at = Instant::now();
         let mut heights = 2..;
         let mut remaining = Vec::new();
 
         // The node accepts a cosigner's connection only on its first request.
-        let first = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [7; 32]), VOTE_TIMEOUT);
+        let first = mock_node.ask(&NodeRequest::new(Kind::Prevote, 1, [7; 32]), VOTE_TIMEOUT);
         assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
 
         while started_at.elapsed() < lasting || !remaining.is_empty() {
@@ -201,11 +201,11 @@ impl PeripheralFaults {
                 for kind in [Kind::Prevote, Kind::Precommit] {
                     let mut ask = NodeRequest::new(kind, height, [7; 32]);
                     ask.extension = (kind == Kind::Precommit).then(|| vec![7; EXTENSION_BYTES]);
-                    let ending = asker.ask(&ask, VOTE_TIMEOUT);
+                    let ending = mock_node.ask(&ask, VOTE_TIMEOUT);
                     let is_signed = matches!(ending, SignOutcome::Signed(_));
                     assert!(is_signed, "{fault:?}, member {member}, {kind:?} {height}: {ending:?}");
                     figures.increment("votes signed");
-                    let took = u64::try_from(asker.took().as_millis()).unwrap();
+                    let took = u64::try_from(mock_node.took().as_millis()).unwrap();
                     figures.record_max("longest vote in ms", took);
                 }
             }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use cosigner::privval::{BlockId, Fields, VoteKind};
 use cosigner::types::Timestamp;
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::node::content;
 use crate::support::rng::Rng;
 
@@ -113,15 +113,15 @@ impl IdleNodes {
     /// Creates the nodes and adds them to the description of a cluster. Every cosigner dials the
     /// first node, and half of the cosigners dial each other node.
     pub fn for_cluster(mut spec: ClusterSpec) -> (Self, ClusterSpec) {
-        let askers: Vec<MockNode> = (0..NODE_COUNT).map(|_| MockNode::listen()).collect();
-        for (number, asker) in askers.iter().enumerate() {
+        let mock_nodes: Vec<MockNode> = (0..NODE_COUNT).map(|_| MockNode::listen()).collect();
+        for (number, mock_node) in mock_nodes.iter().enumerate() {
             for id in 1..=spec.members {
                 if number == 0 || id % 2 == number % 2 {
-                    spec = spec.validator(id, asker.address());
+                    spec = spec.validator(id, mock_node.address());
                 }
             }
         }
-        (Self(askers), spec)
+        (Self(mock_nodes), spec)
     }
 
     /// Starts the nodes, which advance by one height per `block_interval`.
@@ -133,12 +133,12 @@ impl IdleNodes {
             results: Mutex::default(),
         });
 
-        let threads = self.0.into_iter().enumerate().map(|(number, mut asker)| {
-            asker.verify_with(cluster.public_key());
+        let threads = self.0.into_iter().enumerate().map(|(number, mut mock_node)| {
+            mock_node.verify_with(cluster.public_key());
             let block = [u8::try_from(number % (NODE_COUNT - 1)).unwrap() + 1; 32];
             let shared = Arc::clone(&shared);
             let rng = rng.fork();
-            thread::spawn(move || LoadNode { asker, block, shared, rng }.run())
+            thread::spawn(move || LoadNode { mock_node, block, shared, rng }.run())
         });
         Load { threads: threads.collect(), shared }
     }
@@ -174,7 +174,7 @@ impl Drop for Load {
 }
 
 struct LoadNode {
-    asker: MockNode,
+    mock_node: MockNode,
     block: [u8; 32],
     shared: Arc<Shared>,
     rng: Rng,
@@ -231,7 +231,7 @@ impl LoadNode {
         };
 
         let ask = NodeRequest { fields, extension: None, non_rp: None };
-        let ending = self.asker.ask(&ask, REPLY_TIMEOUT);
+        let ending = self.mock_node.ask(&ask, REPLY_TIMEOUT);
         let mut results = self.shared.results();
         results.record((height, round, kind.step()), &ask.fields, ending);
     }

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::chaos::load::{LoadResults, Position};
 use crate::support::cluster::Cluster;
-use crate::support::gave::{self, ReleasedShare};
+use crate::support::double_sign_oracle::{self, ReleasedShare};
 
 /// For each member ID, the byte offsets in its log at which its disk was rolled back.
 pub type Eras = BTreeMap<usize, Vec<usize>>;
@@ -67,7 +67,9 @@ fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
                 era,
                 is_last_era,
             };
-            releases.extend(gave::collect(&[piece.to_owned()]).into_iter().map(of_member));
+            releases.extend(
+                double_sign_oracle::collect(&[piece.to_owned()]).into_iter().map(of_member),
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! Checks that the oracle detects the violations that it exists to find.
 
 use crate::chaos::oracle::{ReleaseInEra, assert_one_complete_content, assert_one_content_per_era};
-use crate::support::gave::ReleasedShare;
+use crate::support::double_sign_oracle::ReleasedShare;
 
 fn release(member: usize, content: &str, session: &str, era: usize) -> ReleaseInEra {
     let share = ReleasedShare {

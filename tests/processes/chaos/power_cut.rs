@@ -18,7 +18,7 @@ use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::process::{Process, tail};
 use crate::support::rng::Rng;
 use crate::support::trace::{FileOperation, Trace, TraceEvent, traced};
-use crate::support::{disk, gave, wait};
+use crate::support::{disk, double_sign_oracle, wait};
 
 /// The member ID of the traced cosigner, which is sometimes the leader.
 const TRACED: usize = 1;
@@ -61,7 +61,8 @@ impl Recording {
     /// Traces a cosigner that signs for `lasting` while its peers are killed and rebooted. This
     /// makes it also vote in Raft and record its peers' incarnations.
     pub fn record(spec: ClusterSpec, lasting: Duration, rng: &mut Rng) -> Self {
-        let (validators, spec) = IdleNodes::for_cluster(spec.log_level(gave::LOG_LEVEL));
+        let (validators, spec) =
+            IdleNodes::for_cluster(spec.log_level(double_sign_oracle::LOG_LEVEL));
         let mut cluster = Cluster::new(spec);
         cluster.start_all();
         cluster.kill(TRACED);
@@ -114,8 +115,10 @@ impl Recording {
         };
         let up = trace.events.iter().position(is_up).expect("the traced member has started");
         let given = released_before(&trace, cluster.directory());
-        let highest =
-            gave::collect(&[traced_log]).iter().map(|release| oracle::parse(&release.hrs)).max();
+        let highest = double_sign_oracle::collect(&[traced_log])
+            .iter()
+            .map(|release| oracle::parse(&release.hrs))
+            .max();
         assert_eq!(given.last().copied(), highest, "the trace does not show every share");
 
         let images = tempfile::Builder::new().prefix("cosigner-test.").tempdir_in("/dev/shm");
@@ -315,7 +318,7 @@ fn released_before(trace: &Trace, logs: &Path) -> Vec<Position> {
     for moment in &trace.events {
         released.push(highest);
         if let Some(text) = logged_at(trace, *moment, logs) {
-            for release in gave::collect(&[text]) {
+            for release in double_sign_oracle::collect(&[text]) {
                 highest = highest.max(oracle::parse(&release.hrs));
             }
         }

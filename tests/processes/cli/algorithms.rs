@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::node::content;
 use crate::support::refusal::assert_refused;
 use crate::support::{key, wait};
@@ -134,9 +134,9 @@ fn key_unavailable_line(cluster: &Cluster) -> Option<String> {
 
 #[test]
 fn missing_key_file_does_not_stop_other_chains_from_signing() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::file(1).validator(1, asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::file(1).validator(1, mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
     let hidden = cluster.directory().join("away.json");
     let configured = cluster.directory().join("second.json");
     let public_key = key::write_throwaway_of(Algorithm::Secp256k1Eth, &hidden);
@@ -179,7 +179,8 @@ fn missing_key_file_does_not_stop_other_chains_from_signing() {
     assert!(fault(&cluster, CHAIN).is_null());
 
     for height in 1..4 {
-        let ending = asker.ask(&NodeRequest::new(Kind::Prevote, height, [7; 32]), REPLY_TIMEOUT);
+        let ending =
+            mock_node.ask(&NodeRequest::new(Kind::Prevote, height, [7; 32]), REPLY_TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
     }
 
@@ -197,9 +198,9 @@ fn missing_key_file_does_not_stop_other_chains_from_signing() {
 /// against another home.
 #[test]
 fn standalone_signer_loads_and_locks_a_late_key_file_without_a_restart() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::file(1).validator(1, asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::file(1).validator(1, mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
     let file = cluster.directory().join("priv_validator_key.json");
     let hidden = cluster.directory().join("away.json");
 
@@ -212,11 +213,11 @@ fn standalone_signer_loads_and_locks_a_late_key_file_without_a_restart() {
     cluster.start(1);
     wait::some(REPLY_TIMEOUT, || "key_unavailable".into(), || key_unavailable_line(&cluster));
     let ask = |height| NodeRequest::new(Kind::Prevote, height, [7; 32]);
-    assert_refused(&cluster, &mut asker, &ask(1));
+    assert_refused(&cluster, &mut mock_node, &ask(1));
 
     fs::rename(&hidden, &file).unwrap();
     cluster.wait_ready(1);
-    let ending = asker.ask(&ask(2), REPLY_TIMEOUT);
+    let ending = mock_node.ask(&ask(2), REPLY_TIMEOUT);
     assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
 
     let check = ["config", "check", "--home", path_str(&twin), "--ops-listen", ""];
@@ -226,10 +227,10 @@ fn standalone_signer_loads_and_locks_a_late_key_file_without_a_restart() {
 /// Signs a precommit, and imports it as another signer's state file: first with a corrupt
 /// signature, which is refused, and then with the valid one.
 fn assert_imports_state(algorithm: Algorithm) {
-    let mut asker = MockNode::listen();
+    let mut mock_node = MockNode::listen();
     let cluster =
-        Cluster::new(ClusterSpec::file(1).algorithm(algorithm).validator(1, asker.address()));
-    asker.verify_with(cluster.public_key());
+        Cluster::new(ClusterSpec::file(1).algorithm(algorithm).validator(1, mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
 
     let first = {
         let mut cluster = cluster;
@@ -239,7 +240,7 @@ fn assert_imports_state(algorithm: Algorithm) {
             extension: None,
             non_rp: None,
         };
-        let SignOutcome::Signed(signed) = asker.ask(&ask, REPLY_TIMEOUT) else { panic!() };
+        let SignOutcome::Signed(signed) = mock_node.ask(&ask, REPLY_TIMEOUT) else { panic!() };
         cluster.terminate(1);
         (cluster, ask, signed)
     };
@@ -265,7 +266,7 @@ fn assert_imports_state(algorithm: Algorithm) {
     run_successfully(&import);
 
     cluster.start_all();
-    let SignOutcome::Signed(again) = asker.ask(&ask, REPLY_TIMEOUT) else { panic!() };
+    let SignOutcome::Signed(again) = mock_node.ask(&ask, REPLY_TIMEOUT) else { panic!() };
     assert_eq!(again.signature, signed.signature, "a key file signs the same again");
 }
 
@@ -283,15 +284,15 @@ fn state_import_verifies_signatures_of_non_ed25519_algorithms() {
 #[test]
 fn cluster_exports_replicated_secp256k1eth_and_ml_dsa_signatures() {
     for algorithm in [Algorithm::Secp256k1Eth, Algorithm::MlDsa65] {
-        let mut asker = MockNode::listen();
-        let spec = ClusterSpec::file(3).algorithm(algorithm).validator(1, asker.address());
+        let mut mock_node = MockNode::listen();
+        let spec = ClusterSpec::file(3).algorithm(algorithm).validator(1, mock_node.address());
         let mut cluster = Cluster::new(spec);
         cluster.start_all();
 
         // A leader that stops right after its reply may not have replicated the signature.
         let leader = cluster.wait_leader();
         let other = if leader == 2 { 3 } else { 2 };
-        asker.verify_with(cluster.public_key());
+        mock_node.verify_with(cluster.public_key());
 
         // A leader appends an empty entry first. The next one is the signature, after the reply.
         let applied = |id: usize| cluster.status(id)["raft_applied"].as_u64();
@@ -301,7 +302,7 @@ fn cluster_exports_replicated_secp256k1eth_and_ml_dsa_signatures() {
             || applied(leader) > Some(0),
         );
         let before = applied(leader);
-        let ending = asker.ask(&NodeRequest::new(Kind::Precommit, 9, [7; 32]), REPLY_TIMEOUT);
+        let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, 9, [7; 32]), REPLY_TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
         wait::until(
             REPLY_TIMEOUT,

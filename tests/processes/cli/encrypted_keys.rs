@@ -7,11 +7,11 @@ use std::process::Command;
 
 use cosigner::keystore::StoredKeys;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::{
     self, CHAIN, Ceremony, CommandOutput, cosigner, cosigner_with_stdin,
 };
 use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, secret};
 

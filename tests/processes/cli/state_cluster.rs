@@ -4,9 +4,9 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::run;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, wait};
 use base64::Engine as _;
@@ -32,10 +32,10 @@ fn position(state: &Value) -> (i64, i64, i64) {
 
 #[test]
 fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
-    let mut asker = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&asker.address());
+    let mut mock_node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&mock_node.address());
     let mut cluster = Cluster::new(spec.give_up_after("never"));
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
 
     for id in cluster.ids() {
         state(&cluster, id, &["ceiling", "--height", &CEILING.to_string()]);
@@ -46,7 +46,7 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
     let mut last = None;
     for height in 1..=CEILING {
         for kind in KINDS {
-            let ending = asker.ask(&NodeRequest::new(kind, height, [3; 32]), TIMEOUT);
+            let ending = mock_node.ask(&NodeRequest::new(kind, height, [3; 32]), TIMEOUT);
             let SignOutcome::Signed(signed) = ending else {
                 panic!("{height}, {kind:?}: {ending:?}")
             };
@@ -55,7 +55,7 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
     }
     assert!(last.is_some());
 
-    let ending = asker.ask(&NodeRequest::new(Kind::Proposal, CEILING + 1, [3; 32]), TIMEOUT);
+    let ending = mock_node.ask(&NodeRequest::new(Kind::Proposal, CEILING + 1, [3; 32]), TIMEOUT);
     let SignOutcome::Refused(text) = ending else { panic!("{ending:?}") };
     assert!(text.contains("above the ceiling 3"), "{text}");
 
@@ -107,7 +107,7 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
     cluster.wait_leader();
     for height in 1..=CEILING + 1 {
         for kind in KINDS {
-            let ending = asker.ask(&NodeRequest::new(kind, height, [4; 32]), TIMEOUT);
+            let ending = mock_node.ask(&NodeRequest::new(kind, height, [4; 32]), TIMEOUT);
             assert!(matches!(ending, SignOutcome::Signed(_)), "{height}, {kind:?}: {ending:?}");
         }
     }
@@ -117,15 +117,15 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
 /// file's state.
 #[test]
 fn state_import_refuses_a_file_below_a_signature_on_the_same_disk() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_all_linked();
     cluster.wait_leader();
 
     for height in 5..=7 {
-        let ending = asker.ask(&NodeRequest::new(Kind::Precommit, height, [3; 32]), TIMEOUT);
+        let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [3; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{height}: {ending:?}");
     }
     wait_replicated(&cluster);

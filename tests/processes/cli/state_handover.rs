@@ -10,7 +10,7 @@ use crate::support::ceremony;
 use crate::support::ceremony::{
     CHAIN, Ceremony, CommandOutput, cosigner_with_stdin, split, state_show_json,
 };
-use crate::support::lone::StandaloneHome;
+use crate::support::standalone::StandaloneHome;
 use crate::support::states::Precommit;
 
 /// `state reset` with an answer on standard input.

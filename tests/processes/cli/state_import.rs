@@ -6,7 +6,7 @@ use cosigner::home::Home;
 use serde_json::Value;
 
 use crate::support::ceremony::{CHAIN, Ceremony, CommandOutput, split, state_show_json};
-use crate::support::lone::StandaloneHome;
+use crate::support::standalone::StandaloneHome;
 use crate::support::states::{Precommit, tmkms};
 
 fn height(ceremony: &Ceremony) -> i64 {

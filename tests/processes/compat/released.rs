@@ -12,8 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use cosigner::types::{Algorithm, PublicKey};
 use tempfile::TempDir;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::modes;
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::{Process, tail};
 use crate::support::wait::TIMEOUT;
 use crate::support::{cluster, ports};
@@ -73,9 +73,9 @@ impl ReleaseFixture {
             for validator in config["validator"].as_array_mut().unwrap() {
                 let validator = validator.as_table_mut().unwrap();
                 let chain = validator["chain_id"].as_str().unwrap();
-                let (_, asker) =
+                let (_, mock_node) =
                     validators.iter().find(|(chain_id, _)| *chain_id == chain).unwrap();
-                validator.insert("address".into(), asker.address().into());
+                validator.insert("address".into(), mock_node.address().into());
             }
 
             fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
@@ -92,12 +92,12 @@ impl ReleaseFixture {
     }
 
     /// Asserts that height `last + 1` is signed, and that another block at `last` is refused.
-    fn assert_signs_after(&self, asker: &mut MockNode, last: i64) {
+    fn assert_signs_after(&self, mock_node: &mut MockNode, last: i64) {
         let log = || self.running.iter().map(|process| tail(process.log(), 30)).collect::<String>();
         let next = NodeRequest::new(Kind::Precommit, last + 1, [7; 32]);
-        let signed = asker.ask(&next, TIMEOUT);
+        let signed = mock_node.ask(&next, TIMEOUT);
         assert!(matches!(signed, SignOutcome::Signed(_)), "{signed:?}\n{}", log());
-        let old = asker.ask(&NodeRequest::new(Kind::Precommit, last, [8; 32]), TIMEOUT);
+        let old = mock_node.ask(&NodeRequest::new(Kind::Precommit, last, [8; 32]), TIMEOUT);
         assert!(matches!(old, SignOutcome::Refused(_)), "{old:?}\n{}", log());
     }
 }
@@ -113,10 +113,10 @@ fn redirect_boot_records(dir: &Path, place: &Path) {
 }
 
 /// Starts a mock node for this chain and key.
-fn mock_node(chain: &str, key: PublicKey) -> MockNode {
-    let mut asker = MockNode::listen_for(chain);
-    asker.verify_with(key);
-    asker
+fn listening_node(chain: &str, key: PublicKey) -> MockNode {
+    let mut mock_node = MockNode::listen_for(chain);
+    mock_node.verify_with(key);
+    mock_node
 }
 
 fn member_homes(released: &ReleaseFixture, cluster: &str) -> Vec<PathBuf> {
@@ -152,7 +152,8 @@ fn threshold_cluster_from_0a6145b_signs_and_imports_its_share_files() {
 fn assert_threshold_cluster_signs(commit: &str, last_of_a: i64) {
     let mut released = ReleaseFixture::unpack(commit);
     let homes = member_homes(&released, "threshold");
-    let [mut a, mut b] = ["old-a", "old-b"].map(|chain| mock_node(chain, key_of(&homes[0], chain)));
+    let [mut a, mut b] =
+        ["old-a", "old-b"].map(|chain| listening_node(chain, key_of(&homes[0], chain)));
 
     let passphrase = released.path("passphrase");
     for (index, home) in homes.iter().enumerate() {
@@ -165,7 +166,7 @@ fn assert_threshold_cluster_signs(commit: &str, last_of_a: i64) {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
-    let mut e = mock_node("old-e", key_of(&homes[0], "old-e"));
+    let mut e = listening_node("old-e", key_of(&homes[0], "old-e"));
     released.move_to_free_ports(&homes, &[("old-a", &a), ("old-b", &b), ("old-e", &e)]);
     released.start(&homes);
 
@@ -179,7 +180,7 @@ fn assert_threshold_cluster_signs(commit: &str, last_of_a: i64) {
 fn whole_key_cluster_from_each_release_continues_signing() {
     for mut released in RELEASES.map(ReleaseFixture::unpack) {
         let homes = member_homes(&released, "whole");
-        let mut d = mock_node("old-d", key_of(&homes[0], "old-d"));
+        let mut d = listening_node("old-d", key_of(&homes[0], "old-d"));
         released.move_to_free_ports(&homes, &[("old-d", &d)]);
         released.start(&homes);
         released.assert_signs_after(&mut d, LAST_HEIGHT);
@@ -191,7 +192,7 @@ fn standalone_signer_from_each_release_continues_signing() {
     for mut released in RELEASES.map(ReleaseFixture::unpack) {
         let home = [released.path("alone")];
         let key = crate::support::key::public_of(&released.path("key-c.json"));
-        let mut c = mock_node("old-c", key);
+        let mut c = listening_node("old-c", key);
         released.move_to_free_ports(&home, &[("old-c", &c)]);
         released.start(&home);
         released.assert_signs_after(&mut c, LAST_HEIGHT);

@@ -8,13 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::run;
 use crate::support::cluster::{Cluster, ClusterSpec, binary, command};
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::second_chain::SecondChain;
 use crate::support::votes::signs;
 use crate::support::wait::TIMEOUT;
-use crate::support::{gave, wait};
+use crate::support::{double_sign_oracle, wait};
 
 /// The delay between two heights. A shorter one would reach the height jump limit.
 const HEIGHT_INTERVAL: Duration = Duration::from_millis(50);
@@ -65,19 +65,20 @@ impl Votes {
     }
 
     /// Requests three signatures per height until `finished` is set. Each request must be signed.
-    fn cast(&self, asker: &mut MockNode, finished: &AtomicBool) {
+    fn cast(&self, mock_node: &mut MockNode, finished: &AtomicBool) {
         let mut height = 0;
         while height == 0 || !finished.load(Ordering::SeqCst) {
             height += 1;
             for kind in KINDS {
                 let mut ask = NodeRequest::new(kind, height, [7; 32]);
                 ask.extension = (kind == Kind::Precommit).then(|| vec![0xe7; 100]);
-                let ending = asker.ask(&ask, TIMEOUT);
+                let ending = mock_node.ask(&ask, TIMEOUT);
                 assert!(matches!(ending, SignOutcome::Signed(_)), "{kind:?} {height}: {ending:?}");
-                self.0.lock().unwrap().push(asker.took());
+                self.0.lock().unwrap().push(mock_node.took());
             }
             if height % CONFLICT_INTERVAL == 0 {
-                let other = asker.ask(&NodeRequest::new(Kind::Precommit, height, [8; 32]), TIMEOUT);
+                let other =
+                    mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [8; 32]), TIMEOUT);
                 assert!(
                     matches!(other, SignOutcome::Refused(_)),
                     "two blocks at {height}: {other:?}"
@@ -177,21 +178,24 @@ impl MixedCluster<'_> {
 /// Starts all cosigners on the previous release, and then upgrades and downgrades each in turn.
 fn upgrade_and_downgrade(spec: ClusterSpec, homes_of: Program) {
     let released = Program::Released.path();
-    let mut asker = MockNode::listen();
-    let spec = spec.made_by(&homes_of.path()).with_state_recovery().log_level(gave::LOG_LEVEL);
-    let mut cluster = Cluster::new(spec.validator_of_all(&asker.address()));
+    let mut mock_node = MockNode::listen();
+    let spec = spec
+        .made_by(&homes_of.path())
+        .with_state_recovery()
+        .log_level(double_sign_oracle::LOG_LEVEL);
+    let mut cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
 
     for id in cluster.ids() {
         cluster.start_as(id, &released);
     }
     cluster.wait_all_ready();
     cluster.wait_all_linked();
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
 
     let votes = Votes::default();
     let finished = AtomicBool::new(false);
     thread::scope(|scope| {
-        let voter = scope.spawn(|| votes.cast(&mut asker, &finished));
+        let voter = scope.spawn(|| votes.cast(&mut mock_node, &finished));
         let finishing = StopOnDrop(&finished);
         let programs = [Program::Released; 3];
         let mut mix = MixedCluster { cluster: &mut cluster, programs, votes: &votes };
@@ -202,9 +206,9 @@ fn upgrade_and_downgrade(spec: ClusterSpec, homes_of: Program) {
         voter.join().unwrap();
     });
 
-    let releases = gave::collect(&cluster.logs());
-    gave::assert_one_content_per_member(&releases);
-    gave::assert_one_complete_content(&releases, cluster.quorum());
+    let releases = double_sign_oracle::collect(&cluster.logs());
+    double_sign_oracle::assert_one_content_per_member(&releases);
+    double_sign_oracle::assert_one_complete_content(&releases, cluster.quorum());
     println!("{} votes, none lost, the longest took {:?}", votes.count(), votes.longest_since(0));
 }
 
@@ -225,14 +229,14 @@ fn whole_key_cluster_signs_every_vote_during_upgrade_and_downgrade() {
 #[ignore = "needs the program of an earlier release; step: upgrade"]
 fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
     let released = Program::Released.path();
-    let mut asker = MockNode::listen();
+    let mut mock_node = MockNode::listen();
     let mut cluster = Cluster::new(
         ClusterSpec::new(2, 3)
             .made_by(&released)
             .with_state_recovery()
-            .validator_of_all(&asker.address()),
+            .validator_of_all(&mock_node.address()),
     );
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     [1, 2].into_iter().for_each(|id| cluster.start(id));
     cluster.start_as(3, &released);
     cluster.wait_all_ready();
@@ -263,5 +267,5 @@ fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
 
     assert!([1, 2, 3].map(stored) == before);
     cluster.kill(2);
-    signs(&mut asker, 1);
+    signs(&mut mock_node, 1);
 }

@@ -12,11 +12,11 @@ use cosigner::node::{BeginRequest, ControlCall, ControlReply, ControlRequest};
 use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, all_reshare};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rpc::{Chain, serve, set_rpc};
 use crate::support::staged::{has_staged_key, wait_recovered};
 use crate::support::states::Precommit;
@@ -33,13 +33,13 @@ const LAST_HEIGHT: i64 = 21_000_000;
 /// Cosigners with a staged key, their node, and the old signer's state file.
 struct Migration {
     cluster: Cluster,
-    asker: MockNode,
+    mock_node: MockNode,
     state: String,
 }
 
 impl Migration {
     fn new(spec: ClusterSpec) -> Self {
-        let mut asker = MockNode::listen();
+        let mut mock_node = MockNode::listen();
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("key.json");
         let seed = key::write_with_seed(&file);
@@ -50,11 +50,11 @@ impl Migration {
             String::new()
         };
 
-        let mut cluster = Cluster::new(spec.state_later().validator_of_all(&asker.address()));
-        asker.verify_with(cluster.public_key());
+        let mut cluster = Cluster::new(spec.state_later().validator_of_all(&mock_node.address()));
+        mock_node.verify_with(cluster.public_key());
         cluster.ids().into_iter().for_each(|id| cluster.start(id));
         cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
-        Self { cluster, asker, state }
+        Self { cluster, mock_node, state }
     }
 
     fn begin(&self, id: usize) -> String {
@@ -64,7 +64,7 @@ impl Migration {
     #[track_caller]
     fn assert_staged(&mut self) {
         assert!(
-            self.asker.ask_public_key(DIAL_TIMEOUT).is_none(),
+            self.mock_node.ask_public_key(DIAL_TIMEOUT).is_none(),
             "a cosigner has dialled the validator"
         );
         assert!(self.cluster.ids().into_iter().all(|id| has_staged_key(self.cluster.home(id))));
@@ -74,12 +74,12 @@ impl Migration {
     #[track_caller]
     fn assert_active(&mut self) {
         let ending =
-            self.asker.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [2; 32]), TIMEOUT);
+            self.mock_node.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [2; 32]), TIMEOUT);
         assert!(
             matches!(&ending, SignOutcome::Refused(reason) if !reason.contains("ceiling")),
             "{ending:?}"
         );
-        signs(&mut self.asker, LAST_HEIGHT + 1);
+        signs(&mut self.mock_node, LAST_HEIGHT + 1);
     }
 }
 
@@ -251,7 +251,7 @@ fn restart_drops_a_begin_approval_and_an_offline_cosigner_catches_up() {
     migration.cluster.start(3);
     migration.cluster.wait_ready(3);
     migration.cluster.kill(1);
-    signs(&mut migration.asker, LAST_HEIGHT + 2);
+    signs(&mut migration.mock_node, LAST_HEIGHT + 2);
 }
 
 /// A start that fails on invalid settings still records that the disk was rolled back to before the
@@ -440,8 +440,8 @@ fn observed_votes_still_block_activation_after_the_rpc_falls_behind() {
 
 #[test]
 fn ceiling_cannot_be_cleared_below_votes_observed_on_chain() {
-    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
-    signs(&mut asker, 2);
+    let (mut cluster, mut mock_node) = started(ClusterSpec::file(1));
+    signs(&mut mock_node, 2);
     cluster.terminate(1);
     let home = cluster.home(1).to_owned();
     run_ok(&home, &["state", "ceiling", "--height", "3"], "");
@@ -460,20 +460,20 @@ fn ceiling_cannot_be_cleared_below_votes_observed_on_chain() {
 
 /// A 2-of-3 cluster that has signed height 5, is stopped, and has exported its state.
 fn handed_over() -> (Cluster, MockNode) {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
-    signs(&mut asker, 5);
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
+    signs(&mut mock_node, 5);
     cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
     for id in cluster.ids() {
         run_ok(cluster.home(id), &["state", "export", "--disk-is-never-restored"], "");
     }
-    (cluster, asker)
+    (cluster, mock_node)
 }
 
 /// If a later state is given to an inactive cosigner, the command names the peers that were
 /// activated below it.
 #[test]
 fn begin_with_a_later_state_names_peers_activated_below_it() {
-    let (mut cluster, mut asker) = handed_over();
+    let (mut cluster, mut mock_node) = handed_over();
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
 
@@ -487,14 +487,14 @@ fn begin_with_a_later_state_names_peers_activated_below_it() {
     assert!(code == 3 && output.contains("cosigners 1 and 2 can still double-sign"), "{output}");
     assert_eq!([1, 2].map(|id| begin(id, 13).0).last(), Some(&0));
 
-    let ending = asker.ask(&NodeRequest::new(Kind::Precommit, 13, [2; 32]), TIMEOUT);
+    let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, 13, [2; 32]), TIMEOUT);
     assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
-    signs(&mut asker, 14);
+    signs(&mut mock_node, 14);
 }
 
 #[test]
 fn handed_over_chain_needs_approval_on_each_cosigner_to_reactivate() {
-    let (mut cluster, mut asker) = handed_over();
+    let (mut cluster, mut mock_node) = handed_over();
     let chain = with_rpc(&cluster, 3, "a");
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
@@ -520,22 +520,22 @@ fn handed_over_chain_needs_approval_on_each_cosigner_to_reactivate() {
         cluster.wait_leader() == 3
     };
     wait::until(TIMEOUT, || cluster.log(3), third_leads);
-    (41..=44).for_each(|height| signs(&mut asker, height));
+    (41..=44).for_each(|height| signs(&mut mock_node, height));
 
     // These votes are the cluster's own.
     chain.lock().unwrap().letters = "c".repeat(42);
     assert!(run_ok(cluster.home(3), &["approve"], "y").contains("above height 40"));
     cluster.wait_all_ready();
 
-    let ending = asker.ask(&NodeRequest::new(Kind::Precommit, 40, [2; 32]), TIMEOUT);
+    let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, 40, [2; 32]), TIMEOUT);
     assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
-    signs(&mut asker, 45);
+    signs(&mut mock_node, 45);
 }
 
 #[test]
 fn ceiling_set_before_a_handover_is_shown_and_can_be_cleared() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
-    signs(&mut asker, 5);
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
+    signs(&mut mock_node, 5);
     cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
     for id in cluster.ids() {
         run_ok(cluster.home(id), &["state", "ceiling", "--height", "10"], "");
@@ -567,7 +567,7 @@ fn ceiling_set_before_a_handover_is_shown_and_can_be_cleared() {
         assert!(!output.contains("ceiling"), "{output}");
     }
     cluster.wait_all_ready();
-    signs(&mut asker, 41);
+    signs(&mut mock_node, 41);
 }
 
 /// A state file for a precommit at `height`, without sign bytes.
@@ -651,13 +651,13 @@ fn later_state_with_uncertain_content_blocks_signing_at_its_step() {
     };
     assert_eq!([1, 2, 3].map(|id| begin(id).0), [3, 3, 0]);
     let ending =
-        migration.asker.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [1; 32]), TIMEOUT);
+        migration.mock_node.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [1; 32]), TIMEOUT);
     assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
 }
 
 #[test]
 fn begin_refuses_its_own_export_of_a_raised_watermark() {
-    let (mut cluster, _asker) = started(ClusterSpec::file(1));
+    let (mut cluster, _mock_node) = started(ClusterSpec::file(1));
     cluster.terminate(1);
     run_ok(cluster.home(1), &["state", "raise", "--height", "20"], "");
     let file = cluster.directory().join("state.json").display().to_string();
@@ -672,8 +672,8 @@ fn begin_refuses_its_own_export_of_a_raised_watermark() {
 
 #[test]
 fn begin_refuses_its_own_export_of_a_signed_state() {
-    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
-    signs(&mut asker, 5);
+    let (mut cluster, mut mock_node) = started(ClusterSpec::file(1));
+    signs(&mut mock_node, 5);
     cluster.terminate(1);
     let out = cluster.directory().join("state.json").display().to_string();
     run_ok(cluster.home(1), &["state", "export", "--disk-is-never-restored", "--out", &out], "");

@@ -8,10 +8,10 @@ use cosigner::node::{ChainRequest, ControlRequest, ask_cosigner};
 use cosigner::types::ChainId;
 use serde_json::Value;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rig::Rig;
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};

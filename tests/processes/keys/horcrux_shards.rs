@@ -12,8 +12,8 @@ use cosigner::types::{MemberId, Threshold};
 use getrandom::SysRng;
 use serde_json::{Value, json};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec, command};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::states::{Precommit, horcrux_shard};
 use crate::support::wait::TIMEOUT;
 

@@ -7,11 +7,11 @@ use cosigner::config::{parse_cluster, render_cluster};
 use cosigner::types::{ChainId, Threshold};
 use cosigner::watermark::peek;
 
-use crate::support::asker::MockNode;
 use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{leave, reload};
+use crate::support::mock_node::MockNode;
 use crate::support::second_chain::{SECOND, SecondChain};
 use crate::support::service::file_key;
 use crate::support::staged::{has_staged_key, wait_recovered};
@@ -22,7 +22,7 @@ use crate::support::{key, ports, wait};
 
 #[test]
 fn split_key_is_added_to_a_running_cluster_by_share_import() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let mut second = SecondChain::new(&cluster);
     fs::write(
         second.path("state.json"),
@@ -31,7 +31,7 @@ fn split_key_is_added_to_a_running_cluster_by_share_import() {
     .unwrap();
     second.split(&cluster, &["--state-file", &second.path("state.json")]);
 
-    while_voting(&mut asker, || {
+    while_voting(&mut mock_node, || {
         let output = second.import_all(&cluster);
         assert!(
             output.contains("cosigner 3 has not imported the key yet")
@@ -39,7 +39,7 @@ fn split_key_is_added_to_a_running_cluster_by_share_import() {
             "{output}"
         );
         second.refuses(500);
-        signs(&mut second.asker, 501);
+        signs(&mut second.mock_node, 501);
     });
 
     // No process has exited, and all have loaded the settings from the share files.
@@ -48,16 +48,16 @@ fn split_key_is_added_to_a_running_cluster_by_share_import() {
         cluster.ids().into_iter().all(|id| cluster.status(id).to_string().contains("osmovalcons"))
     );
     assert_eq!(second.import(&cluster, 2).0, 0, "once more changes nothing");
-    signs(&mut second.asker, 502);
+    signs(&mut second.mock_node, 502);
 }
 
 #[test]
 fn staged_key_does_not_affect_other_chains() {
-    let (cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let mut second = SecondChain::new(&cluster);
     second.split(&cluster, &["--state-later"]);
 
-    while_voting(&mut asker, || {
+    while_voting(&mut mock_node, || {
         assert!(second.import_all(&cluster).contains("run `cosigner begin`"));
         cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
         assert!(cluster.ids().into_iter().all(|id| has_staged_key(cluster.home(id))));
@@ -72,20 +72,20 @@ fn staged_key_does_not_affect_other_chains() {
         run_ok(cluster.home(3), &["begin", "--chain-id", SECOND, "--state-height", "800000"], "");
         run_ok(cluster.home(1), &["approve"], "y");
         second.refuses(800_000);
-        signs(&mut second.asker, 800_001);
+        signs(&mut second.mock_node, 800_001);
     });
 }
 
 /// Importing old share files does not bring back a chain that was removed.
 #[test]
 fn old_share_files_cannot_restore_a_removed_chain() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let mut second = SecondChain::new(&cluster);
     let settings = |id| cluster.home(id).join("cosigner.toml");
     let before = [1, 2, 3].map(|id| fs::read(settings(id)).unwrap());
     second.split(&cluster, &["--state-height", "5"]);
     second.import_all(&cluster);
-    signs(&mut second.asker, 6);
+    signs(&mut second.mock_node, 6);
 
     for (id, before) in (1..).zip(before) {
         fs::write(settings(id), before).unwrap();
@@ -106,7 +106,7 @@ fn old_share_files_cannot_restore_a_removed_chain() {
 /// If one cosigner has imported its share while stopped, the others must do the same.
 #[test]
 fn offline_share_import_must_be_repeated_offline_on_the_other_cosigners() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let second = SecondChain::new(&cluster);
     second.split(&cluster, &["--never-signed"]);
     cluster.terminate(1);
@@ -121,11 +121,11 @@ fn offline_share_import_must_be_repeated_offline_on_the_other_cosigners() {
 
 #[test]
 fn whole_key_is_added_only_when_all_cosigners_have_the_same_key() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let mut second = SecondChain::new(&cluster);
     key::write_throwaway(&second.directory.join("other.json"));
 
-    while_voting(&mut asker, || {
+    while_voting(&mut mock_node, || {
         assert!(
             second
                 .init_whole_key(&cluster, 1, "second.json", "70")
@@ -143,7 +143,7 @@ fn whole_key_is_added_only_when_all_cosigners_have_the_same_key() {
         let (code, output) = second.init_whole_key(&cluster, 3, "second.json", "70");
         assert_eq!(code, 0, "{output}");
         second.refuses(90);
-        signs(&mut second.asker, 91);
+        signs(&mut second.mock_node, 91);
     });
     cluster.assert_running();
 }
@@ -185,7 +185,7 @@ fn share_import_state_height_cannot_activate_a_staged_key() {
 
 #[test]
 fn cosigner_that_lost_one_of_two_shares_signs_with_the_other() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let second = SecondChain::new(&cluster);
     second.split(&cluster, &["--never-signed"]);
     second.import_all(&cluster);
@@ -202,7 +202,7 @@ fn cosigner_that_lost_one_of_two_shares_signs_with_the_other() {
     cluster.start(3);
     cluster.wait_ready(3);
     cluster.kill(1);
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 }
 
 /// When a dropped whole key returns as a split key, the minimum generation rises, which retires the
@@ -220,7 +220,7 @@ fn whole_key_dropped_while_staged_stays_dropped() {
 /// Adds a whole key with the flags in `state`, drops it, and removes a member. Asserts that the
 /// smaller cluster refuses the key.
 fn with_dropped_whole_key(state: &[&str]) -> (Cluster, MockNode, SecondChain) {
-    let (mut cluster, asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mock_node) = started(ClusterSpec::new(2, 3));
     let second = SecondChain::new(&cluster);
     let settings = [1, 2, 3].map(|id| cluster.home(id).join("cosigner.toml"));
     let before = settings.each_ref().map(|file| fs::read(file).unwrap());
@@ -250,11 +250,11 @@ fn with_dropped_whole_key(state: &[&str]) -> (Cluster, MockNode, SecondChain) {
     second.init_whole_key_with(&cluster, 1, "second.json", again);
     let (code, output) = second.init_whole_key_with(&cluster, 2, "second.json", again);
     assert!(code == 1 && output.contains("was dropped from the member list"), "{output}");
-    (cluster, asker, second)
+    (cluster, mock_node, second)
 }
 
 fn assert_returns_as_split_key(is_stopped: bool) {
-    let (mut cluster, _asker, second) = with_dropped_whole_key(&["--state-height", "5"]);
+    let (mut cluster, _mock_node, second) = with_dropped_whole_key(&["--state-height", "5"]);
     second.split(&cluster, &["--state-height", "50"]);
     let chain = ChainId::new(SECOND).unwrap();
     let key = key::public_of(&second.directory.join("second.json")).id();

@@ -6,9 +6,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Backend, CHAIN, Cluster, ClusterSpec, command};
 use crate::support::comet::{Comet, Signer};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::states::{Precommit, tmkms};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, secret};
@@ -102,28 +102,28 @@ fn assert_watermark(cluster: &Cluster, height: i64, step: u8, signbytes: Option<
 /// The cosigners after a migration, and the mock node that all of them dial.
 struct MigratedCluster {
     cluster: Cluster,
-    asker: MockNode,
+    mock_node: MockNode,
 }
 
 impl MigratedCluster {
     /// Creates the homes and imports the state. The cosigners are not started yet.
     fn new(old_signer: &OldSigner, spec: ClusterSpec, from: &str, files: &[&Path]) -> Self {
-        let mut asker = MockNode::listen();
-        asker.verify_with(old_signer.public.clone());
-        let cluster = Cluster::new(spec.validator_of_all(&asker.address()));
+        let mut mock_node = MockNode::listen();
+        mock_node.verify_with(old_signer.public.clone());
+        let cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
         import(&cluster, from, files);
-        Self { cluster, asker }
+        Self { cluster, mock_node }
     }
 
     #[track_caller]
     fn signs(&mut self, kind: Kind, height: i64, block: u8) {
-        let ending = self.asker.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
+        let ending = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{kind:?} {height}: {ending:?}");
     }
 
     #[track_caller]
     fn refuses(&mut self, kind: Kind, height: i64, block: u8) {
-        let ending = self.asker.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
+        let ending = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Refused(_)), "{kind:?} {height}: {ending:?}");
     }
 
@@ -251,7 +251,7 @@ fn cutover_at_a_ceiling_lets_only_one_signer_sign_each_height() {
 
     let spec =
         ClusterSpec::new(2, 3).key_file(old_signer.key_file.clone()).begin("--state-height", 5_001);
-    let mut new = Cluster::new(spec.validator_of_all(&old.asker.address()));
+    let mut new = Cluster::new(spec.validator_of_all(&old.mock_node.address()));
     new.start_all();
     old.refuses(Kind::Proposal, 5_002, BLOCK);
     assert_eq!(old.cluster.status(1)["not_ready"][0], "ceiling_reached");

@@ -92,11 +92,11 @@ fn member_list(cluster: &Cluster, id: usize) -> String {
 
 #[test]
 fn cluster_grows_from_2_of_3_to_3_of_5_in_eight_commands() {
-    let (mut cluster, mut asker) =
+    let (mut cluster, mut mock_node) =
         started(ClusterSpec::new(2, 3).chain_setting("bech32_prefix", "osmo"));
     let new = [cluster.add_machine(), cluster.add_machine()];
 
-    let height = while_voting(&mut asker, || {
+    let height = while_voting(&mut mock_node, || {
         let mut machines = new.map(|id| (JoinProcess::spawn(&cluster, cluster.home(id)), id));
         // The lower address gets the lower member ID, and its verification code is asked for first.
         machines.sort_by_key(|(joining, _)| joining.line.clone());
@@ -139,15 +139,15 @@ fn cluster_grows_from_2_of_3_to_3_of_5_in_eight_commands() {
 
     cluster.kill(1);
     cluster.kill(2);
-    signs(&mut asker, height);
+    signs(&mut mock_node, height);
 }
 
 /// A 3-of-5 cluster shrinks to 2-of-3 without the approval of the member that leaves first.
 #[test]
 fn cluster_shrinks_to_2_of_3_without_approval_of_the_first_to_leave() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(3, 5));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(3, 5));
 
-    let height = while_voting(&mut asker, || {
+    let height = while_voting(&mut mock_node, || {
         run_ok(cluster.home(2), &["propose", "--remove", "4", "--remove", "5"], "y");
         for id in [1, 3, 5] {
             let output = run_ok(cluster.home(id), &["approve"], "y");
@@ -167,13 +167,13 @@ fn cluster_shrinks_to_2_of_3_without_approval_of_the_first_to_leave() {
     }
 
     [4, 5, 1].into_iter().for_each(|id| cluster.kill(id));
-    signs(&mut asker, height);
+    signs(&mut mock_node, height);
 }
 
 /// A member without a share stays in every member list until all have approved its removal.
 #[test]
 fn removing_a_member_without_a_share_needs_all_approvals() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     admit(&mut cluster);
     for id in [1, 2] {
         run_ok(cluster.home(id), &["propose", "--remove", "4"], "y");
@@ -190,12 +190,12 @@ fn removing_a_member_without_a_share_needs_all_approvals() {
 
 #[test]
 fn lost_cosigner_is_replaced_in_five_commands() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     cluster.kill(3);
     cluster.reboot(3);
     fs::remove_dir_all(cluster.home(3)).unwrap();
 
-    let height = while_voting(&mut asker, || {
+    let height = while_voting(&mut mock_node, || {
         let new = JoinProcess::spawn(&cluster, cluster.home(3));
         let replace = format!("3={}", new.line);
         run_ok(cluster.home(1), &["propose", "--replace", &replace, "--number", &new.number], "");
@@ -207,12 +207,12 @@ fn lost_cosigner_is_replaced_in_five_commands() {
 
     assert_incarnation_far_ahead(&cluster, 3);
     cluster.kill(1);
-    signs(&mut asker, height);
+    signs(&mut mock_node, height);
 }
 
 #[test]
 fn running_cosigner_is_not_replaced_while_another_is_offline() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let new = JoinProcess::spawn(&cluster, &cluster.directory().join("new"));
     cluster.kill(1);
 
@@ -228,7 +228,7 @@ fn running_cosigner_is_not_replaced_while_another_is_offline() {
 
 #[test]
 fn propose_accepts_pasted_join_output() {
-    let (cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let new = JoinProcess::spawn(&cluster, &cluster.directory().join("new"));
     let row = format!("line    {}", new.line);
     let file = cluster.directory().join("join.out");
@@ -245,7 +245,7 @@ fn propose_accepts_pasted_join_output() {
 /// A replacement is refused if too few share holders would remain to reshare.
 #[test]
 fn replacement_is_refused_if_too_few_share_holders_remain() {
-    let (cluster, _asker) = started(ClusterSpec::new(3, 3));
+    let (cluster, _mock_node) = started(ClusterSpec::new(3, 3));
     let line = format!("3=127.0.0.1:9 sha256:{}", "ab".repeat(32));
     let (code, output) = run(cluster.home(1), &["propose", "--replace", &line], "");
     assert!(code == 2 && output.contains("too few cosigners with a share"), "{output}");
@@ -253,7 +253,7 @@ fn replacement_is_refused_if_too_few_share_holders_remain() {
 
 #[test]
 fn replacement_succeeds_after_another_member_was_replaced_twice() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     for (lost, [first, second]) in [(2, [1, 3]), (2, [1, 3]), (3, [1, 2])] {
         cluster.kill(lost);
         cluster.reboot(lost);
@@ -281,13 +281,13 @@ fn replacement_succeeds_after_another_member_was_replaced_twice() {
     }
 
     cluster.kill(1);
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 }
 
 /// Withdrawing an approval revokes the certificate of a replacement that has not started yet.
 #[test]
 fn withdrawal_revokes_the_certificate_of_an_unstarted_replacement() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     cluster.kill(3);
     fs::remove_dir_all(cluster.home(3)).unwrap();
 
@@ -307,11 +307,11 @@ fn withdrawal_revokes_the_certificate_of_an_unstarted_replacement() {
 
 #[test]
 fn certificate_is_rotated_in_three_commands() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let shown = |cluster: &Cluster| run_ok(cluster.home(1), &["certificate", "show"], "");
     let before = shown(&cluster);
 
-    let height = while_voting(&mut asker, || {
+    let height = while_voting(&mut mock_node, || {
         let output = run_ok(cluster.home(2), &["propose", "--certificate"], "y");
         let verification_code =
             output.lines().find_map(|line| line.strip_prefix("number")).unwrap();
@@ -323,12 +323,12 @@ fn certificate_is_rotated_in_three_commands() {
 
     assert!(shown(&cluster) != before && !shown(&cluster).contains("next"), "{}", shown(&cluster));
     cluster.kill(3);
-    signs(&mut asker, height);
+    signs(&mut mock_node, height);
 }
 
 #[test]
 fn cosigner_announces_its_new_address_even_after_a_reboot() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let address = format!("127.0.0.1:{}", ports::free());
     cluster.kill(2);
     cluster.reboot(2);
@@ -350,7 +350,7 @@ fn cosigner_announces_its_new_address_even_after_a_reboot() {
 
     cluster.wait_ready(2);
     cluster.kill(3);
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 
     let (code, output) = run(cluster.home(2), &["member", "address", &address], "");
     assert!(code == 1 && output.contains("cosigner 3 "), "{output}");
@@ -360,7 +360,7 @@ fn cosigner_announces_its_new_address_even_after_a_reboot() {
 /// cosigner 1 has proposed in its place.
 #[test]
 fn verification_code_of_the_genuine_machine_rejects_an_impostor() {
-    let (cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let [genuine, impostor] =
         ["true", "false"].map(|name| JoinProcess::spawn(&cluster, &cluster.directory().join(name)));
     run_ok(cluster.home(1), &["propose", "--add", &impostor.line], &impostor.number);
@@ -381,7 +381,7 @@ fn verification_code_of_the_genuine_machine_rejects_an_impostor() {
 /// A cosigner approves one change at a time, and a peer's approval never counts as its own.
 #[test]
 fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
-    let (cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let before = member_list(&cluster, 3);
     let refused = |id, args: &[&str], typed, code, expected: &str| {
         let output = run(cluster.home(id), args, typed);
@@ -426,12 +426,12 @@ fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
     assert!(run_ok(cluster.home(3), &["approve"], "y").contains("approved by all"));
     wait_change_complete(&cluster, &[1, 2, 3]);
     assert!(member_list(&cluster, 3).contains("3-of-3"));
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 }
 
 #[test]
 fn change_approval_survives_a_restart_but_not_a_disk_restore() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let is_approved = |cluster: &mut Cluster| {
         cluster.wait_ready(1);
         run(cluster.home(1), &["approve"], "n\n").1.contains("cosigner 1 has approved this change")

@@ -10,10 +10,10 @@ use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, Threshold};
 use getrandom::SysRng;
 
-use crate::support::asker::MockNode;
 use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
 use crate::support::holders::{admit, all_reshare, join, leave, reshare};
+use crate::support::mock_node::MockNode;
 use crate::support::states::horcrux_shard;
 use crate::support::votes::signs;
 use crate::support::wait::TIMEOUT;
@@ -24,9 +24,9 @@ const ENDED: &str = "ended-1";
 /// Starts a 2-of-3 cluster whose second chain was added with the command `add`, and then removed
 /// from the settings.
 fn cluster_with_ended_chain(add: &[&str]) -> (Cluster, MockNode) {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
 
     key::write_throwaway(&cluster.directory().join("ended.json"));
     let added = add_chain(&cluster, &cluster.ids(), add);
@@ -45,7 +45,7 @@ fn cluster_with_ended_chain(add: &[&str]) -> (Cluster, MockNode) {
 
     cluster.start_all();
     cluster.wait_all_ready();
-    (cluster, asker)
+    (cluster, mock_node)
 }
 
 fn add_chain(cluster: &Cluster, ids: &[usize], add: &[&str]) -> std::process::Output {
@@ -76,8 +76,8 @@ fn reboot(cluster: &mut Cluster, id: usize) {
 /// A command that could be meant for the removed chain requires `--chain-id`.
 #[test]
 fn commands_that_could_target_a_removed_chain_require_a_chain_id() {
-    let (mut cluster, mut asker) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
-    signs(&mut asker, 5);
+    let (mut cluster, mut mock_node) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
+    signs(&mut mock_node, 5);
     cluster.terminate(1);
 
     let state = |args: &[&str]| run(cluster.home(1), &[&["state"], args].concat(), "");
@@ -107,14 +107,14 @@ fn commands_that_could_target_a_removed_chain_require_a_chain_id() {
 /// cannot be added again.
 #[test]
 fn membership_change_drops_the_whole_key_of_a_removed_chain() {
-    let (mut cluster, mut asker) = cluster_with_ended_chain(&ADD_WHOLE_KEY);
-    join(&mut cluster, &asker.address());
+    let (mut cluster, mut mock_node) = cluster_with_ended_chain(&ADD_WHOLE_KEY);
+    join(&mut cluster, &mock_node.address());
     leave(&mut cluster, &[3]);
     assert!(!fs::read_to_string(cluster.home(1).join("cluster.toml")).unwrap().contains(ENDED));
 
     // Cosigner 2 was not restarted, but must not name the removed member as a signer.
     reboot(&mut cluster, 1);
-    signs(&mut asker, 1);
+    signs(&mut mock_node, 1);
     assert_cannot_be_added_again(&mut cluster, &ADD_WHOLE_KEY);
 
     // The key also stays out once its watermark no longer records that it was left out.
@@ -128,7 +128,7 @@ fn membership_change_drops_the_whole_key_of_a_removed_chain() {
 
 #[test]
 fn split_key_with_too_few_shares_is_skipped_and_can_be_dropped() {
-    let (mut cluster, mut asker) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
+    let (mut cluster, mut mock_node) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
     for id in [2, 3] {
         cluster.terminate(id);
         let keys = Keystore::open(&cluster.home(id).join("keys")).unwrap();
@@ -140,7 +140,7 @@ fn split_key_with_too_few_shares_is_skipped_and_can_be_dropped() {
 
     let output = run_ok(cluster.home(1), &["reshare"], "");
     assert!(output.contains(&format!("`cosigner member drop-key {ENDED}`")), "{output}");
-    assert!(join(&mut cluster, &asker.address()).1.contains("3-of-4"));
+    assert!(join(&mut cluster, &mock_node.address()).1.contains("3-of-4"));
 
     for id in cluster.ids() {
         cluster.terminate(id);
@@ -151,14 +151,14 @@ fn split_key_with_too_few_shares_is_skipped_and_can_be_dropped() {
 
     leave(&mut cluster, &[3]);
     reboot(&mut cluster, 1);
-    signs(&mut asker, 1);
+    signs(&mut mock_node, 1);
     assert_cannot_be_added_again(&mut cluster, &ADD_SPLIT_KEY);
 }
 
 /// A reshared key cannot be dropped and added again, which would restart its share generations.
 #[test]
 fn reshared_key_cannot_be_dropped_and_added_again() {
-    let (mut cluster, _asker) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
+    let (mut cluster, _mock_node) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
     reshare(&cluster, 1, &["--chain-id", ENDED]).unwrap();
 
     for id in cluster.ids() {
@@ -208,7 +208,7 @@ fn reshared_key_cannot_be_dropped_and_added_again() {
 /// share.
 #[test]
 fn removed_chain_stays_handed_over_on_a_cosigner_given_its_first_share() {
-    let (mut cluster, _asker) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
+    let (mut cluster, _mock_node) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
     let is_handed_over = |cluster: &Cluster, id| {
         let shown = run_ok(cluster.home(id), &["state", "show"], "");
         let mut sections = shown.split("chain ").filter(|section| section.starts_with(ENDED));
@@ -235,7 +235,7 @@ fn removed_chain_stays_handed_over_on_a_cosigner_given_its_first_share() {
 /// `state raise` reports that it has reactivated a chain that was removed from the settings.
 #[test]
 fn state_raise_reports_reactivating_a_removed_chain() {
-    let (mut cluster, _asker) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
+    let (mut cluster, _mock_node) = cluster_with_ended_chain(&ADD_SPLIT_KEY);
     cluster.terminate(1);
     let raise = ["state", "raise", "--chain-id", ENDED, "--height", "20"];
     let output = run_ok(cluster.home(1), &raise, "");

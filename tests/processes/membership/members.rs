@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::{CommandOutput, cosigner, cosigner_with_stdin, free_ports, modes};
 use crate::support::cluster::{CHAIN, command};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::Process;
 use crate::support::wait::TIMEOUT;
 use crate::support::{http, key, ports, secret, wait};

@@ -4,11 +4,11 @@ use std::fs;
 use std::sync::atomic::AtomicBool;
 use std::thread;
 
-use crate::support::asker::MockNode;
 use crate::support::certificates::{
     accept, certificate, next, others, shown_by_others, wait_renewed,
 };
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::MockNode;
 use crate::support::votes::{Stop, vote_until};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use cosigner::types::{Cluster as MemberList, PublicKey};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::cosigner;
 use crate::support::certificates::renew;
 use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use crate::support::holders::{self, reload, reshare};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rng::Rng;
 use crate::support::votes::{Stop, Vote, vote_until};
 use crate::support::wait::TIMEOUT;

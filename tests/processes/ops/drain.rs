@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec, command};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
@@ -40,17 +40,17 @@ fn precommit(height: i64) -> NodeRequest {
 /// No vote is lost while the cosigner that is the leader and has the node's connection is drained.
 #[test]
 fn draining_the_leader_with_the_node_connection_loses_no_vote() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
     cluster.start_all();
-    asker.verify_with(cluster.public_key());
-    assert!(matches!(asker.ask(&precommit(1), TIMEOUT), SignOutcome::Signed(_)));
+    mock_node.verify_with(cluster.public_key());
+    assert!(matches!(mock_node.ask(&precommit(1), TIMEOUT), SignOutcome::Signed(_)));
 
     let drained = wait::some(TIMEOUT, || "the validator's cosigner".into(), || cluster.holder());
     let lead = || {
         // Keep the connection active. A silent node is disconnected, and another cosigner would get
         // it.
-        assert!(asker.ask_public_key(TIMEOUT).is_some());
+        assert!(mock_node.ask_public_key(TIMEOUT).is_some());
         let leading = cluster.wait_leader();
         if leading != drained {
             let mut transfer = command();
@@ -67,7 +67,7 @@ fn draining_the_leader_with_the_node_connection_loses_no_vote() {
             let mut height = 1;
             while height == 1 || !finished.load(Ordering::SeqCst) {
                 height += 1;
-                let ending = asker.ask(&precommit(height), TIMEOUT);
+                let ending = mock_node.ask(&precommit(height), TIMEOUT);
                 assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
                 thread::sleep(VOTE_INTERVAL);
             }
@@ -79,7 +79,7 @@ fn draining_the_leader_with_the_node_connection_loses_no_vote() {
         (output, votes.join().unwrap())
     });
 
-    assert!(matches!(asker.ask(&precommit(height + 1), TIMEOUT), SignOutcome::Signed(_)));
+    assert!(matches!(mock_node.ask(&precommit(height + 1), TIMEOUT), SignOutcome::Signed(_)));
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
 
@@ -106,17 +106,17 @@ fn leader_transfers_leadership_before_exiting_on_sigterm() {
 /// `drain` is refused without `--force` if the remaining cosigners could not sign.
 #[test]
 fn drain_requires_force_if_the_remaining_cosigners_cannot_sign() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
     cluster.start_all();
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
 
     cluster.kill(3);
     let is_disconnected = || cluster.status(1)["members"][2]["connected"] == false;
     wait::until(TIMEOUT, || "member 1 to miss member 3".into(), is_disconnected);
     let expected = ["needs 2 cosigners", "only cosigner 2 can sign", "--force"];
     assert_refused(&drain(&cluster, 1, &[]), &expected);
-    assert!(matches!(asker.ask(&precommit(1), TIMEOUT), SignOutcome::Signed(_)));
+    assert!(matches!(mock_node.ask(&precommit(1), TIMEOUT), SignOutcome::Signed(_)));
 
     let forced = drain(&cluster, 1, &["--force"]);
     assert!(forced.status.success(), "{}", String::from_utf8_lossy(&forced.stderr));

@@ -3,9 +3,9 @@
 
 use serde_json::Value;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::hand_over;
 use crate::support::cluster::{Cluster, ClusterSpec, command};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::votes::{signs, started};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
@@ -21,9 +21,9 @@ fn explain(cluster: &Cluster, args: &[&str]) -> String {
 
 #[test]
 fn explain_collects_the_events_of_a_vote_from_all_cosigners() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
 
     // Make cosigner 1 the leader. If a peer replicated a vote before cosigner 1 counted it, the gap
@@ -33,11 +33,11 @@ fn explain_collects_the_events_of_a_vote_from_all_cosigners() {
     // Skip height 4, and request a second, conflicting block at height 6.
     for height in [1, 2, 3, 5, 6] {
         for kind in [Kind::Prevote, Kind::Precommit] {
-            let ending = asker.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
+            let ending = mock_node.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
             assert!(matches!(ending, SignOutcome::Signed(_)), "{height}: {ending:?}");
         }
     }
-    let conflict = asker.ask(&NodeRequest::new(Kind::Precommit, 6, [2; 32]), TIMEOUT);
+    let conflict = mock_node.ask(&NodeRequest::new(Kind::Precommit, 6, [2; 32]), TIMEOUT);
     assert!(
         matches!(&conflict, SignOutcome::Refused(text) if text.contains("conflicting data")),
         "{conflict:?}"
@@ -96,8 +96,8 @@ fn explain_collects_the_events_of_a_vote_from_all_cosigners() {
 
 #[test]
 fn explain_names_the_frozen_cosigner_that_delayed_a_vote() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
-    (2..=8).for_each(|height| signs(&mut asker, height));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
+    (2..=8).for_each(|height| signs(&mut mock_node, height));
     let frozen = cluster.holder().unwrap();
 
     cluster.stop(frozen);
@@ -110,7 +110,7 @@ fn explain_names_the_frozen_cosigner_that_delayed_a_vote() {
     };
     wait::until(TIMEOUT, || "all threads to stop".into(), || threads().all(is_stopped));
 
-    signs(&mut asker, 9);
+    signs(&mut mock_node, 9);
     cluster.cont(frozen);
 
     let explanation = || explain(&cluster, &["9"]);

@@ -10,11 +10,11 @@ use std::fs;
 use cosigner::types::PublicKey;
 use serde_json::Value;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::{output_of, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
 use crate::support::findings::{get, wait_finding};
 use crate::support::holders::{admit, reload, reshare, without_reload};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::staged::wait_recovered;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, key, wait};
@@ -24,7 +24,7 @@ const SECOND: &str = "second-1";
 /// A cluster (usually 2-of-3), its mock node, and the last signed height.
 struct Scenario {
     cluster: Cluster,
-    asker: MockNode,
+    mock_node: MockNode,
     height: i64,
 }
 
@@ -40,10 +40,10 @@ fn command_in(text: &str, words: &str) -> Vec<String> {
 impl Scenario {
     /// Creates the cluster without starting it.
     fn new(spec: ClusterSpec) -> Self {
-        let mut asker = MockNode::listen();
-        let cluster = Cluster::new(spec.validator_of_all(&asker.address()));
-        asker.verify_with(cluster.public_key());
-        Self { cluster, asker, height: 0 }
+        let mut mock_node = MockNode::listen();
+        let cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
+        mock_node.verify_with(cluster.public_key());
+        Self { cluster, mock_node, height: 0 }
     }
 
     /// Starts a healthy 2-of-3 cluster.
@@ -60,22 +60,22 @@ impl Scenario {
     /// Adds a second chain to the stopped cosigners, and returns its mock node.
     fn add_second_chain(&self) -> MockNode {
         let file = self.cluster.directory().join("second.json");
-        let mut asker = MockNode::listen_for(SECOND);
-        asker.verify_with(PublicKey::ed25519(key::write_throwaway(&file)));
+        let mut mock_node = MockNode::listen_for(SECOND);
+        mock_node.verify_with(PublicKey::ed25519(key::write_throwaway(&file)));
 
         let mut split = command();
         split.args(["split-key", "--chain-id", SECOND, "--threshold", "2", "--never-signed"]);
-        split.args(["--validator", &asker.address(), "--key-file"]).arg(file).arg("--join");
+        split.args(["--validator", &mock_node.address(), "--key-file"]).arg(file).arg("--join");
         let homes = self.cluster.ids().into_iter().map(|id| self.cluster.home(id).to_owned());
         assert!(split.args(homes).output().unwrap().status.success());
-        asker
+        mock_node
     }
 
     #[track_caller]
     fn sign_next(&mut self) {
         self.height += 1;
         let signed =
-            self.asker.ask(&NodeRequest::new(Kind::Precommit, self.height, [7; 32]), TIMEOUT);
+            self.mock_node.ask(&NodeRequest::new(Kind::Precommit, self.height, [7; 32]), TIMEOUT);
         assert!(matches!(signed, SignOutcome::Signed(_)), "{signed:?}");
     }
 
@@ -420,7 +420,7 @@ fn height_jump_and_handover_findings_suggest_a_command_with_the_chain_id() {
     // is the later one.
     let is_denied = |scenario: &mut Scenario| {
         let ending =
-            scenario.asker.ask(&NodeRequest::new(Kind::Precommit, 900_000, [7; 32]), TIMEOUT);
+            scenario.mock_node.ask(&NodeRequest::new(Kind::Precommit, 900_000, [7; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
         get(&scenario.cluster, 1, "/").contains("too far ahead")
     };
@@ -495,9 +495,9 @@ fn vote_delayed_by_an_outage_counts_as_missed_and_explain_names_the_cause() {
     others.iter().for_each(|id| scenario.cluster.kill(*id));
 
     let cluster = &mut scenario.cluster;
-    let asker = &mut scenario.asker;
+    let mock_node = &mut scenario.mock_node;
     std::thread::scope(|scope| {
-        scope.spawn(|| asker.ask(&NodeRequest::new(Kind::Precommit, 2, [7; 32]), TIMEOUT));
+        scope.spawn(|| mock_node.ask(&NodeRequest::new(Kind::Precommit, 2, [7; 32]), TIMEOUT));
         // The outage is logged after 10 s.
         let is_long = || cluster.log(holder).contains("nothing can be signed:");
         wait::until(TIMEOUT, || cluster.log(holder), is_long);

@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::hand_over;
 use crate::support::cluster::{Cluster, ClusterSpec, command};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
 
 /// Faster votes would reach the height jump limit.
@@ -146,10 +146,10 @@ impl Drop for SetOnDrop<'_> {
 
 #[test]
 fn every_vote_is_signed_during_three_leadership_transfers() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, asker.address()));
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, mock_node.address()));
     cluster.start_all();
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     hand_over(&cluster, 2);
 
     let finished = AtomicBool::new(false);
@@ -159,7 +159,7 @@ fn every_vote_is_signed_during_three_leadership_transfers() {
             while height == 0 || !finished.load(Ordering::SeqCst) {
                 height += 1;
                 let ending =
-                    asker.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+                    mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
                 assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
                 thread::sleep(VOTE_INTERVAL);
             }

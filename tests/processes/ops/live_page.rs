@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest};
 use crate::support::second_chain::add_chains;
 use crate::support::votes::signs;
 use crate::support::wait;
@@ -48,7 +48,7 @@ struct VotingNode {
 }
 
 impl VotingNode {
-    fn start(mut asker: MockNode) -> Self {
+    fn start(mut mock_node: MockNode) -> Self {
         let should_stop = Arc::<AtomicBool>::default();
         let should_skip = Arc::<AtomicBool>::default();
         let stop_flag = Arc::clone(&should_stop);
@@ -61,7 +61,7 @@ impl VotingNode {
                 }
                 for kind in [Kind::Prevote, Kind::Precommit] {
                     // A vote may fail on a busy machine, which the page then shows.
-                    asker.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
+                    mock_node.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
                 }
                 thread::sleep(Duration::from_millis(40));
             }
@@ -80,11 +80,12 @@ impl VotingNode {
 #[test]
 #[ignore = "needs Chromium; step: page"]
 fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
-    let mut asker = MockNode::listen();
+    let mut mock_node = MockNode::listen();
     let mut wrong = MockNode::listen_for(MARKUP);
-    let spec = ClusterSpec::new(2, 3).validator(2, asker.address()).validator(2, wrong.address());
+    let spec =
+        ClusterSpec::new(2, 3).validator(2, mock_node.address()).validator(2, wrong.address());
     let mut cluster = Cluster::new(spec);
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
 
     let origin = format!("http://{}/", cluster.ops(1));
@@ -94,7 +95,7 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
 
     // A cosigner without a node still shows the whole cluster.
     browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No votes yet"]);
-    let voting = VotingNode::start(asker);
+    let voting = VotingNode::start(mock_node);
     let has_votes =
         || browser.eval("document.querySelectorAll('.votes > .signed').length > 60") == true;
     wait::until(TIMEOUT, || "60 votes".into(), has_votes);

@@ -15,8 +15,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 use cosigner::ops::{Metric, descriptions};
@@ -136,8 +136,8 @@ fn scrape(cluster: &Cluster, id: usize) -> Scrape {
 }
 
 #[track_caller]
-fn assert_signs(asker: &mut MockNode, ask: &NodeRequest) {
-    let ending = asker.ask(ask, TIMEOUT);
+fn assert_signs(mock_node: &mut MockNode, ask: &NodeRequest) {
+    let ending = mock_node.ask(ask, TIMEOUT);
     assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
 }
 
@@ -179,24 +179,24 @@ fn metrics_reference_matches_the_exported_metrics() {
 /// The counters of a standalone signer match the requests of its node.
 #[test]
 fn standalone_signer_counters_match_the_requests_of_its_node() {
-    let mut asker = MockNode::listen();
+    let mut mock_node = MockNode::listen();
     let odd = "unix:///nowhere/a\"b\\c";
-    let spec = ClusterSpec::file(1).validator(1, asker.address()).validator(1, odd);
+    let spec = ClusterSpec::file(1).validator(1, mock_node.address()).validator(1, odd);
     let mut cluster = Cluster::new(spec);
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
 
     for height in [1, 2] {
         for kind in KINDS {
-            assert_signs(&mut asker, &NodeRequest::new(kind, height, [3; 32]));
+            assert_signs(&mut mock_node, &NodeRequest::new(kind, height, [3; 32]));
         }
     }
     let last = NodeRequest::new(Kind::Precommit, 3, [3; 32]);
-    assert_signs(&mut asker, &last);
-    assert_signs(&mut asker, &last);
-    let other = asker.ask(&NodeRequest::new(Kind::Precommit, 3, [4; 32]), TIMEOUT);
+    assert_signs(&mut mock_node, &last);
+    assert_signs(&mut mock_node, &last);
+    let other = mock_node.ask(&NodeRequest::new(Kind::Precommit, 3, [4; 32]), TIMEOUT);
     assert!(matches!(other, SignOutcome::Refused(_)), "{other:?}");
-    let lower = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [4; 32]), TIMEOUT);
+    let lower = mock_node.ask(&NodeRequest::new(Kind::Prevote, 1, [4; 32]), TIMEOUT);
     assert!(matches!(lower, SignOutcome::Refused(_)), "{lower:?}");
 
     let scrape = scrape(&cluster, 1);
@@ -242,7 +242,7 @@ fn standalone_signer_counters_match_the_requests_of_its_node() {
 
     // A configured address with special characters survives escaping.
     scrape.assert_value("cosigner_validator_connected", &[("chain_id", CHAIN), ("addr", odd)], 0.0);
-    let validator = [("chain_id", CHAIN), ("addr", &*asker.address())];
+    let validator = [("chain_id", CHAIN), ("addr", &*mock_node.address())];
     scrape.assert_value("cosigner_validator_connects_total", &validator, 1.0);
     scrape.assert_value("cosigner_validator_losses_total", &validator, 0.0);
 
@@ -256,16 +256,16 @@ fn standalone_signer_counters_match_the_requests_of_its_node() {
 
 #[test]
 fn cluster_metrics_report_peers_and_signing_phase_durations() {
-    let mut asker = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&asker.address());
+    let mut mock_node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3).validator_of_all(&mock_node.address());
     let mut cluster = Cluster::new(spec);
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
     let leader = cluster.wait_leader();
 
     for height in 1..=5 {
         for kind in KINDS {
-            assert_signs(&mut asker, &NodeRequest::new(kind, height, [3; 32]));
+            assert_signs(&mut mock_node, &NodeRequest::new(kind, height, [3; 32]));
         }
     }
 

@@ -17,10 +17,10 @@ use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::privval::{Fields, VoteKind};
 use serde_json::Value;
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::delay::Mesh;
 use crate::support::findings::wait_finding;
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::node::content;
 use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, serve, set_rpc};
@@ -113,9 +113,9 @@ fn ops_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 #[test]
 #[ignore = "needs Prometheus; step: monitoring"]
 fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
 
     // A finding has a series only while it lasts.
     edit(&cluster, 3, |text| text.replace("[[chain]]", "[[chain]]\nbech32_prefix = \"osmo\""));
@@ -133,7 +133,7 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
     wait::until(TIMEOUT, || "the first block to be compared".into(), is_compared);
 
     for kind in KINDS {
-        let ending = asker.ask(&NodeRequest::new(kind, 1, [1; 32]), TIMEOUT);
+        let ending = mock_node.ask(&NodeRequest::new(kind, 1, [1; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
     }
     let prometheus =
@@ -194,7 +194,7 @@ struct FaultyNode {
 }
 
 impl FaultyNode {
-    fn start(mut asker: MockNode) -> Self {
+    fn start(mut mock_node: MockNode) -> Self {
         let should_stop = Arc::new(AtomicBool::new(false));
         let stop_flag = Arc::clone(&should_stop);
 
@@ -205,7 +205,7 @@ impl FaultyNode {
                 let blocks = [[1; 32], [2; 32]]
                     .map(|block| NodeRequest::new(Kind::Precommit, height, block));
                 for ask in [nil].iter().chain(&blocks) {
-                    asker.ask(ask, Duration::from_secs(5));
+                    mock_node.ask(ask, Duration::from_secs(5));
                 }
             }
         };
@@ -240,14 +240,15 @@ fn wait_firing(prometheus: &Prometheus, name: &str, labels: &[(&str, &str)]) {
 #[test]
 #[ignore = "needs Prometheus and strace, and minutes; step: monitoring"]
 fn each_alert_fires_on_its_fault() {
-    let mut asker = MockNode::listen();
+    let mut mock_node = MockNode::listen();
     let mut raw = MockNode::listen();
     let offline = format!("tcp://127.0.0.1:{}", ports::free());
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&asker.address()).validator_of_all(&offline);
+    let spec =
+        ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()).validator_of_all(&offline);
     // Only cosigner 1 allows raw bytes, so it asks its peers for something that they forbid.
     let spec = spec.raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
     let mut cluster = Cluster::new(spec);
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
 
     let mesh = Mesh::between(&cluster, Duration::ZERO);
     cluster.start(1);
@@ -268,7 +269,7 @@ fn each_alert_fires_on_its_fault() {
         fired.insert(format!("{name:?}"));
     };
 
-    let votes = FaultyNode::start(asker);
+    let votes = FaultyNode::start(mock_node);
     raw.exchange(&Sum::SignBytesRequest(SignBytesRequest {
         value: b"bytes".to_vec(),
         ..SignBytesRequest::default()

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::run_ok;
 use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, all_reshare, reload, reshare, reshare_pending};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};
@@ -74,7 +74,7 @@ fn logged_at(cluster: &Cluster, id: usize, message: &str) -> String {
 /// Cosigners that are reloaded at the same time restart one after another, and sign every vote.
 #[test]
 fn simultaneous_reloads_restart_one_at_a_time_and_lose_no_vote() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let mut second = MockNode::listen();
     second.verify_with(cluster.public_key());
     cluster.add_validator(&second.address());
@@ -83,7 +83,7 @@ fn simultaneous_reloads_restart_one_at_a_time_and_lose_no_vote() {
     let height = std::thread::scope(|scope| {
         let voting = scope.spawn(|| {
             let heights = (2..).take_while(|_| !is_done.load(Ordering::Relaxed));
-            heights.inspect(|height| signs(&mut asker, *height)).last().unwrap()
+            heights.inspect(|height| signs(&mut mock_node, *height)).last().unwrap()
         });
 
         let output =
@@ -115,7 +115,7 @@ fn simultaneous_reloads_restart_one_at_a_time_and_lose_no_vote() {
 /// A reload with settings that cannot be applied is refused, and the cosigner does not restart.
 #[test]
 fn reload_refuses_unusable_settings_without_restarting() {
-    let (cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let file = cluster.home(1).join("cosigner.toml");
     let before = fs::read_to_string(&file).unwrap();
     let write_settings = |text: String| fs::write(&file, text).unwrap();
@@ -146,13 +146,13 @@ fn reload_refuses_unusable_settings_without_restarting() {
     assert!(!cluster.log(1).contains("\"stopped\""), "{}", cluster.log(1));
     let renewed = run_ok(cluster.home(2), &["reshare"], "");
     assert!(!renewed.contains("is not using its"), "{renewed}");
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 }
 
 /// If the restart rejects the new settings, the cosigner continues with the previous ones.
 #[test]
 fn reload_falls_back_to_the_previous_settings_if_the_restart_fails() {
-    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::file(1));
     let file = cluster.home(1).join("cosigner.toml");
     let key = cluster.directory().join("second.json");
     let before = fs::read_to_string(&file).unwrap();
@@ -163,13 +163,13 @@ fn reload_falls_back_to_the_previous_settings_if_the_restart_fails() {
     assert!(refused_reload(&cluster, 1).contains("the key of chain second-1"));
     key::write_throwaway(&key);
     assert!(refused_reload(&cluster, 1).contains("cosigner state init"), "it has no watermark");
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 
     fs::write(&file, before).unwrap();
     assert_eq!(reload(&cluster, 1), "nothing has changed\n");
     change_settings(&cluster, 1);
     assert!(reload(&cluster, 1).contains("applied"));
-    signs(&mut asker, 3);
+    signs(&mut mock_node, 3);
     cluster.assert_running();
 }
 
@@ -177,7 +177,7 @@ fn reload_falls_back_to_the_previous_settings_if_the_restart_fails() {
 /// forced.
 #[test]
 fn reload_waits_while_the_quorum_needs_the_cosigner_unless_forced() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     cluster.terminate(3);
     let is_gone = || cluster.status(1)["members"][2]["connected"] == false;
     wait::until(TIMEOUT, || cluster.log(1), is_gone);
@@ -188,7 +188,7 @@ fn reload_waits_while_the_quorum_needs_the_cosigner_unless_forced() {
     assert!(
         wait_finding(&cluster, 2, "action_pending").contains("cosigner 1: a reload is waiting")
     );
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
     assert!(!cluster.log(1).contains(RELOAD_APPLIED));
 
     change_settings(&cluster, 2);
@@ -196,12 +196,12 @@ fn reload_waits_while_the_quorum_needs_the_cosigner_unless_forced() {
     cluster.start(3);
     let (code, output) = wait_for_output(waiting);
     assert!(code == 0 && output.contains("waiting: chain"), "{output}");
-    signs(&mut asker, 3);
+    signs(&mut mock_node, 3);
 }
 
 #[test]
 fn sighup_reloads_in_place_and_keeps_the_command_line() {
-    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::file(1));
     let shown = |cluster: &Cluster| {
         ["comm", "cmdline"]
             .map(|file| fs::read_to_string(format!("/proc/{}/{file}", cluster.pid(1))).unwrap())
@@ -213,9 +213,9 @@ fn sighup_reloads_in_place_and_keeps_the_command_line() {
     wait_logged(&cluster, 1, RELOAD_APPLIED);
     assert_eq!(shown(&cluster), before);
 
-    let other = asker.ask(&NodeRequest::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
+    let other = mock_node.ask(&NodeRequest::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
     assert!(matches!(other, SignOutcome::Refused(_)), "{other:?}");
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
     cluster.assert_running();
 }
 
@@ -223,7 +223,7 @@ fn sighup_reloads_in_place_and_keeps_the_command_line() {
 /// whose leadership transfer leaves time for the signal.
 #[test]
 fn sigterm_during_a_reload_stops_the_cosigner() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let leader = cluster.wait_leader();
     change_settings(&cluster, leader);
     signal(&cluster, leader, Signal::HUP);
@@ -234,7 +234,7 @@ fn sigterm_during_a_reload_stops_the_cosigner() {
 
 #[test]
 fn reload_waits_for_a_cosigner_that_is_restarting_but_not_for_a_stopped_one() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
 
     // A restart in place leaves the same socket behind, but for too short a time to test.
     cluster.kill(1);
@@ -256,7 +256,7 @@ fn reload_waits_for_a_cosigner_that_is_restarting_but_not_for_a_stopped_one() {
 /// A new member uses its first share even if it restarts before the share becomes active.
 #[test]
 fn first_share_is_used_even_if_it_becomes_active_after_a_restart() {
-    let (mut cluster, _asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let (new, address) = admit(&mut cluster);
     let add = ["--add", address.as_str()];
     [new, 1, 2].into_iter().for_each(|id| drop(reshare_pending(&cluster, id, &add)));
@@ -277,12 +277,12 @@ fn first_share_is_used_even_if_it_becomes_active_after_a_restart() {
 
 #[test]
 fn new_shares_are_used_without_a_manual_reload() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let (new, address) = admit(&mut cluster);
     all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]);
     assert!(cluster.log(new).contains(RELOAD_APPLIED), "{}", cluster.log(new));
     cluster.kill(1);
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 
     // All cosigners also use the shares of a new key immediately.
     cluster.start(1);
@@ -305,13 +305,13 @@ fn new_shares_are_used_without_a_manual_reload() {
         assert!(reload(&cluster, id).contains("applied"));
     }
 
-    signs(&mut asker, 3);
+    signs(&mut mock_node, 3);
     cluster.assert_running();
 }
 
 #[test]
 fn a_reload_is_refused_if_the_file_of_a_service_key_is_gone() {
-    let (mut cluster, mut asker) = started(ClusterSpec::file(1));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::file(1));
     let file = cluster.directory().join("relayer.json");
     key::write_throwaway(&file);
 
@@ -325,13 +325,13 @@ fn a_reload_is_refused_if_the_file_of_a_service_key_is_gone() {
     fs::remove_file(&file).unwrap();
     change_settings(&cluster, 1);
     assert!(refused_reload(&cluster, 1).contains("service key relayer"));
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
     cluster.assert_running();
 }
 
 #[test]
 fn a_reload_is_refused_if_the_listen_address_is_not_local() {
-    let (cluster, _asker) = started(ClusterSpec::file(1));
+    let (cluster, _mock_node) = started(ClusterSpec::file(1));
     let own = cluster.ops(1);
     edit(&cluster, 1, |text| text.replace(&own.to_string(), &format!("192.0.2.1:{}", own.port())));
     assert!(refused_reload(&cluster, 1).contains("192.0.2.1 is not an address of this machine"));
@@ -344,7 +344,7 @@ fn a_reload_is_refused_if_the_key_in_a_token_could_not_be_opened_again() {
     use crate::support::softhsm::{PIN, SoftHsm};
 
     let token = SoftHsm::imported([42; 32]);
-    let (cluster, mut asker) = started(ClusterSpec::standalone(token.backend()));
+    let (cluster, mut mock_node) = started(ClusterSpec::standalone(token.backend()));
     change_settings(&cluster, 1);
 
     fs::remove_file(token.pin_file()).unwrap();
@@ -354,11 +354,11 @@ fn a_reload_is_refused_if_the_key_in_a_token_could_not_be_opened_again() {
     token.write_pin(PIN);
     edit(&cluster, 1, |text| text.replace("key_label = \"", "key_label = \"mistyped-"));
     assert!(refused_reload(&cluster, 1).contains("mistyped-"));
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 
     edit(&cluster, 1, |text| text.replace("mistyped-", ""));
     assert!(run_ok(cluster.home(1), &["reload"], "").contains("applied"));
-    signs(&mut asker, 3);
+    signs(&mut mock_node, 3);
 
     // A key that is already failing must not keep the operator from reloading.
     token.pull_out();

@@ -2,17 +2,17 @@
 
 use serde_json::Value;
 
-use crate::support::asker::MockNode;
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::findings::{get, wait_finding};
+use crate::support::mock_node::MockNode;
 use crate::support::second_chain::{SECOND, SecondChain, add_chains};
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
 #[test]
 fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let mut second = SecondChain::new(&cluster);
     second.split(&cluster, &["--state-later"]);
 
@@ -29,7 +29,7 @@ fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown()
         );
     }
     cluster.wait_all_ready();
-    signs(&mut asker, 2);
+    signs(&mut mock_node, 2);
 
     run_ok(cluster.home(1), &["begin", "--chain-id", SECOND, "--state-height", "5"], "");
     let pending = || wait_finding(&cluster, 3, "action_pending");
@@ -37,7 +37,7 @@ fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown()
     assert_eq!(run(cluster.home(2), &["approve", "--chain-id", CHAIN], "y\n").0, 2);
     run_ok(cluster.home(2), &["approve", "--chain-id", SECOND], "y");
 
-    signs(&mut second.asker, 6);
+    signs(&mut second.mock_node, 6);
     let findings = || cluster.status(3)["findings"].clone();
     wait::until(TIMEOUT, || findings().to_string(), || findings() == Value::Array(Vec::new()));
 }
@@ -86,13 +86,13 @@ fn a_mismatch_ends_when_another_cosigner_serves_the_right_node_at_that_address()
 
 #[test]
 fn status_has_one_row_for_each_chain_with_problems_first() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
     let mut nodes = add_chains(&cluster, &["a-1", "b-1", "z-1"]);
     drop(nodes.pop());
     cluster.start_all();
-    nodes.iter_mut().chain([&mut asker]).for_each(|node| signs(node, 7));
+    nodes.iter_mut().chain([&mut mock_node]).for_each(|node| signs(node, 7));
 
     let table = || {
         let screen = run_ok(cluster.home(1), &["status"], "");

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{Comet, Signer, has_extensions, is_v2};
+use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart};
 use crate::support::holders::reshare;
-use crate::support::story::{FailoverStats, check_every_commit, kill_and_restart};
 use crate::support::{key, ports};
 
 /// Enough for thirty blocks on a busy machine. On an idle one, they take three seconds.

@@ -5,7 +5,7 @@ use std::fs;
 
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{Comet, Signer};
-use crate::support::story::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
+use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
 use crate::support::wait::TIMEOUT;
 use crate::support::{ports, wait};
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use crate::support::comet::{Comet, Signer};
+use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
 use crate::support::holders;
 use crate::support::ports;
-use crate::support::story::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
 use crate::support::wait::TIMEOUT;
 
 /// Freezes a cosigner that neither leads nor holds the node's connection for ten seconds.

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{Comet, Signer, version};
+use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart};
 use crate::support::ministack::Ministack;
 use crate::support::ports;
 use crate::support::softhsm::SoftHsm;
-use crate::support::story::{FailoverStats, check_every_commit, kill_and_restart};
 use crate::support::{key, kms};
 use cosigner::types::Algorithm;
 

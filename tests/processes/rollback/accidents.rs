@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, command};
 use crate::support::disk;
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::refusal::is_refused;
 use crate::support::rng::Rng;
 use crate::support::wait::TIMEOUT;
@@ -57,7 +57,7 @@ fn run_schedules(default_runs: u64, schedule: fn(&mut Rng) -> Outcome) {
 /// A chain's progress across all of its signers.
 struct Chain {
     id: &'static str,
-    asker: MockNode,
+    mock_node: MockNode,
     /// The chain's current height.
     height: i64,
     /// The highest height that any signer has signed.
@@ -65,20 +65,21 @@ struct Chain {
 }
 
 impl Chain {
-    fn new(id: &'static str, asker: MockNode) -> Self {
-        Self { id, asker, height: 0, signed: 0 }
+    fn new(id: &'static str, mock_node: MockNode) -> Self {
+        Self { id, mock_node, height: 0, signed: 0 }
     }
 
     fn signs(&mut self, height: i64, block: u8) -> bool {
-        let ending =
-            self.asker.ask(&NodeRequest::new(Kind::Precommit, height, [block; 32]), SIGN_TIMEOUT);
+        let ending = self
+            .mock_node
+            .ask(&NodeRequest::new(Kind::Precommit, height, [block; 32]), SIGN_TIMEOUT);
         matches!(ending, SignOutcome::Signed(_))
     }
 
     /// Requests a conflicting block at the last signed height, and fails unless it is refused.
     fn check_conflict_refused(&mut self, cluster: &Cluster) -> Result<(), String> {
         let ask = NodeRequest::new(Kind::Precommit, self.signed, [2; 32]);
-        if self.signed == 0 || is_refused(cluster, &mut self.asker, &ask) {
+        if self.signed == 0 || is_refused(cluster, &mut self.mock_node, &ask) {
             return Ok(());
         }
         Err(format!("height {} of {} is signed twice", self.signed, self.id))

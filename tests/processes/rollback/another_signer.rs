@@ -18,43 +18,43 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::run_ok;
 use crate::support::cluster::{
     CHAIN, Cluster, ClusterSpec, command, confirm_state_command, own_memory, trust_disk,
 };
 use crate::support::holders::{admit, all_reshare, join, leave, without_reload};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
-use crate::support::{disk, gave, key, wait};
+use crate::support::{disk, double_sign_oracle, key, wait};
 use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, Height, KeyId, MemberId, PublicKey, UnixMillis};
 use cosigner::watermark::{self, Record, WatermarkFile};
 
 /// Starts a cluster in which all cosigners dial one mock node.
 fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
-    let mut asker = MockNode::listen();
-    let spec = spec.validator_of_all(&asker.address()).log_level(gave::LOG_LEVEL);
+    let mut mock_node = MockNode::listen();
+    let spec = spec.validator_of_all(&mock_node.address()).log_level(double_sign_oracle::LOG_LEVEL);
     let mut cluster = Cluster::new(spec.give_up_after("never"));
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();
-    (cluster, asker)
+    (cluster, mock_node)
 }
 
-fn ask(asker: &mut MockNode, height: i64, block: u8, limit: Duration) -> SignOutcome {
-    asker.ask(&NodeRequest::new(Kind::Precommit, height, [block; 32]), limit)
+fn ask(mock_node: &mut MockNode, height: i64, block: u8, limit: Duration) -> SignOutcome {
+    mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [block; 32]), limit)
 }
 
 #[track_caller]
-fn assert_signs(asker: &mut MockNode, height: i64, block: u8) {
-    let ending = ask(asker, height, block, TIMEOUT);
+fn assert_signs(mock_node: &mut MockNode, height: i64, block: u8) {
+    let ending = ask(mock_node, height, block, TIMEOUT);
     assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
 }
 
 #[track_caller]
-fn assert_refuses(cluster: &Cluster, asker: &mut MockNode, height: i64, block: u8) {
-    assert_refused(cluster, asker, &NodeRequest::new(Kind::Precommit, height, [block; 32]));
+fn assert_refuses(cluster: &Cluster, mock_node: &mut MockNode, height: i64, block: u8) {
+    assert_refused(cluster, mock_node, &NodeRequest::new(Kind::Precommit, height, [block; 32]));
 }
 
 /// Runs a `state` command for a cosigner. Returns the exit code, and stdout followed by stderr.
@@ -152,8 +152,8 @@ fn export_refuses_a_cosigner_without_a_share() {
 /// back to before the reshare.
 #[test]
 fn previous_shares_cannot_sign_when_the_new_holder_has_not_restarted() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
 
     cluster.kill(3);
     let (new, address) = admit(&mut cluster);
@@ -170,22 +170,25 @@ fn previous_shares_cannot_sign_when_the_new_holder_has_not_restarted() {
     // Cosigners 1 and 3 must refuse, because 2 and 4 can sign another block at the same height.
     cluster.kill(2);
     cluster.kill(new);
-    assert_refuses(&cluster, &mut asker, 20, 1);
+    assert_refuses(&cluster, &mut mock_node, 20, 1);
 
     cluster.kill(1);
     cluster.kill(3);
-    cluster.add_validator_at(&[new], &asker.address());
+    cluster.add_validator_at(&[new], &mock_node.address());
     cluster.start(2);
     cluster.start(new);
-    assert_signs(&mut asker, 20, 2);
-    gave::assert_one_complete_content(&gave::collect(&cluster.logs()), 2);
+    assert_signs(&mut mock_node, 20, 2);
+    double_sign_oracle::assert_one_complete_content(
+        &double_sign_oracle::collect(&cluster.logs()),
+        2,
+    );
 }
 
 /// A new member and a cosigner with a restored disk both adopt the ceiling of their peers.
 #[test]
 fn new_and_restored_cosigners_adopt_the_ceiling_of_their_peers() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 99, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 99, 1);
     stop_all(&mut cluster);
     let before = cluster.directory().join("before");
     disk::copy(cluster.home(1), &before);
@@ -194,8 +197,8 @@ fn new_and_restored_cosigners_adopt_the_ceiling_of_their_peers() {
         run_state_ok(&cluster, id, &["ceiling", "--height", "100"]);
     }
     start_and_recover(&mut cluster, &[1, 2, 3]);
-    assert_signs(&mut asker, 100, 1);
-    assert_refuses(&cluster, &mut asker, 101, 1);
+    assert_signs(&mut mock_node, 100, 1);
+    assert_refuses(&cluster, &mut mock_node, 101, 1);
 
     cluster.terminate(1);
     disk::copy(&before, cluster.home(1));
@@ -205,13 +208,13 @@ fn new_and_restored_cosigners_adopt_the_ceiling_of_their_peers() {
 
     let (new, address) = admit(&mut cluster);
     all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]);
-    cluster.add_validator_at(&[new], &asker.address());
+    cluster.add_validator_at(&[new], &mock_node.address());
     cluster.terminate(new);
     start_and_recover(&mut cluster, &[new]);
     assert_eq!(ceiling(&cluster, new), 100);
 
     leave(&mut cluster, &[2]);
-    assert_refuses(&cluster, &mut asker, 101, 2);
+    assert_refuses(&cluster, &mut mock_node, 101, 2);
 
     // Clearing the ceiling on only one cosigner does not lift it.
     let rest = stop_all(&mut cluster);
@@ -225,7 +228,7 @@ fn new_and_restored_cosigners_adopt_the_ceiling_of_their_peers() {
         run_state_ok(&cluster, *id, &["ceiling", "--clear"]);
     }
     start_and_recover(&mut cluster, &rest);
-    assert_signs(&mut asker, 101, 1);
+    assert_signs(&mut mock_node, 101, 1);
 }
 
 /// Adds the chain `other-1` to a stopped standalone signer. Returns its mock node and public key.
@@ -233,21 +236,21 @@ fn add_other_chain(cluster: &Cluster) -> (MockNode, PublicKey) {
     let home = cluster.home(1);
     let file = cluster.directory().join("other.json");
     let public = PublicKey::ed25519(key::write_throwaway(&file));
-    let mut asker = MockNode::listen_for("other-1");
-    asker.verify_with(public.clone());
+    let mut mock_node = MockNode::listen_for("other-1");
+    mock_node.verify_with(public.clone());
 
     let tables = format!(
         "\n[[chain]]\nid = \"other-1\"\nkey = {{ backend = \"file\", path = \"{}\" }}\npublic_key = \"{}\"\n\n[[validator]]\n\
          chain_id = \"other-1\"\naddress = \"{}\"\n",
         file.display(),
         public.base64(),
-        asker.address()
+        mock_node.address()
     );
     let settings = fs::read_to_string(home.join("cosigner.toml")).unwrap();
     fs::write(home.join("cosigner.toml"), settings + &tables).unwrap();
 
     run_state_ok(cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
-    (asker, public)
+    (mock_node, public)
 }
 
 /// A standalone signer's rollback also applies to a chain that it has not served since the reboot.
@@ -376,17 +379,17 @@ fn rolled_back_standalone_signer_starts_only_after_every_chain_is_raised() {
     run_state_ok(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "20"]);
     cluster.start(1);
     cluster.wait_ready(1);
-    for asker in [&mut first, &mut second] {
-        assert_refuses(&cluster, asker, 13, 2);
-        assert_signs(asker, 21, 2);
+    for mock_node in [&mut first, &mut second] {
+        assert_refuses(&cluster, mock_node, 13, 2);
+        assert_signs(mock_node, 21, 2);
     }
 }
 
 /// A standalone signer refuses to recreate a watermark below the last signature in its history.
 #[test]
 fn standalone_signer_refuses_to_recreate_a_watermark_below_its_history() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 6, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 6, 1);
     cluster.terminate(1);
 
     let file = disk::watermark_file(cluster.home(1));
@@ -409,21 +412,21 @@ fn standalone_signer_refuses_to_recreate_a_watermark_below_its_history() {
 
     run_state_ok(&cluster, 1, &["init", "--height", "6"]);
     start_and_recover(&mut cluster, &[1]);
-    assert_refuses(&cluster, &mut asker, 6, 2);
-    assert_signs(&mut asker, 7, 1);
+    assert_refuses(&cluster, &mut mock_node, 6, 2);
+    assert_signs(&mut mock_node, 7, 1);
 }
 
 /// A standalone signer's history reveals a stale watermark file, even after a reboot.
 #[test]
 fn standalone_history_reveals_a_stale_watermark_after_a_reboot() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
 
     let file = disk::watermark_file(cluster.home(1));
     let older = fs::read(&file).unwrap();
     start_and_recover(&mut cluster, &[1]);
-    assert_signs(&mut asker, 6, 1);
+    assert_signs(&mut mock_node, 6, 1);
     cluster.terminate(1);
 
     cluster.reboot(1);
@@ -435,8 +438,8 @@ fn standalone_history_reveals_a_stale_watermark_after_a_reboot() {
     assert!(code == Some(3) && output.contains("the key signed at 6/0/3"), "{output}");
     run_state_ok(&cluster, 1, &["raise", "--height", "6"]);
     start_and_recover(&mut cluster, &[1]);
-    assert_refuses(&cluster, &mut asker, 6, 2);
-    assert_signs(&mut asker, 7, 1);
+    assert_refuses(&cluster, &mut mock_node, 6, 2);
+    assert_signs(&mut mock_node, 7, 1);
 
     // After a test network is reset, a watermark below the history is not a rollback.
     cluster.terminate(1);
@@ -446,13 +449,13 @@ fn standalone_history_reveals_a_stale_watermark_after_a_reboot() {
     assert_eq!(code, Some(0), "{output}");
     cluster.reboot(1);
     start_and_recover(&mut cluster, &[1]);
-    assert_signs(&mut asker, 1, 1);
+    assert_signs(&mut mock_node, 1, 1);
 }
 
 /// Commands warn about another signer if the watermark is damaged, missing or possibly stale.
 #[test]
 fn state_commands_warn_of_another_signer_if_the_watermark_is_lost_or_stale() {
-    let (mut cluster, _asker) = start_cluster(ClusterSpec::file(1));
+    let (mut cluster, _mock_node) = start_cluster(ClusterSpec::file(1));
     cluster.terminate(1);
     let file = disk::watermark_file(cluster.home(1));
     let warns = |args: &[&str]| {
@@ -477,8 +480,8 @@ fn state_commands_warn_of_another_signer_if_the_watermark_is_lost_or_stale() {
 /// by hand in a login session, and then as a service again with the disk from the first run.
 #[test]
 fn standalone_signer_detects_a_rollback_across_runtime_directories() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
 
     let home = cluster.home(1).to_owned();
@@ -493,11 +496,11 @@ fn standalone_signer_detects_a_rollback_across_runtime_directories() {
 
     let before = cluster.directory().join("before");
     start_in(&mut cluster, &service);
-    assert_signs(&mut asker, 5, 1);
+    assert_signs(&mut mock_node, 5, 1);
     cluster.terminate(1);
     disk::copy(&home, &before);
     start_in(&mut cluster, &login);
-    assert_signs(&mut asker, 8, 1);
+    assert_signs(&mut mock_node, 8, 1);
     cluster.terminate(1);
 
     disk::copy(&before, &home);
@@ -507,12 +510,12 @@ fn standalone_signer_detects_a_rollback_across_runtime_directories() {
     // The image is taken during a login session, whose runtime directory is deleted afterwards.
     run_state_ok(&cluster, 1, &["raise", "--height", "8"]);
     start_in(&mut cluster, &service);
-    assert_signs(&mut asker, 9, 1);
+    assert_signs(&mut mock_node, 9, 1);
     cluster.terminate(1);
     start_in(&mut cluster, &login);
-    assert_signs(&mut asker, 10, 1);
+    assert_signs(&mut mock_node, 10, 1);
     disk::copy(&home, &before);
-    assert_signs(&mut asker, 11, 1);
+    assert_signs(&mut mock_node, 11, 1);
     cluster.terminate(1);
 
     fs::remove_dir_all(&login).unwrap();
@@ -525,8 +528,8 @@ fn standalone_signer_detects_a_rollback_across_runtime_directories() {
 /// image does not record where the boot record is, like one from before the first start.
 #[test]
 fn rolled_back_disk_is_refused_across_environments_and_reboots_until_raised() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
 
     let home = cluster.home(1).to_owned();
@@ -551,7 +554,7 @@ fn rolled_back_disk_is_refused_across_environments_and_reboots_until_raised() {
     };
 
     start_in(&mut cluster, None, &login);
-    assert_signs(&mut asker, 8, 1);
+    assert_signs(&mut mock_node, 8, 1);
     cluster.terminate(1);
 
     disk::copy(&image, &home);
@@ -568,15 +571,15 @@ fn rolled_back_disk_is_refused_across_environments_and_reboots_until_raised() {
     let (code, output) = run_state_with(&home, &next_boot, "", &["raise", "--height", "8"]);
     assert_eq!(code, Some(0), "{output}");
     start_in(&mut cluster, None, &next_boot);
-    assert_refuses(&cluster, &mut asker, 8, 2);
-    assert_signs(&mut asker, 9, 1);
+    assert_refuses(&cluster, &mut mock_node, 8, 2);
+    assert_signs(&mut mock_node, 9, 1);
 }
 
 /// Exports are refused while a cosigner may not know what the previous share holders have signed.
 #[test]
 fn export_is_refused_while_a_change_of_holders_is_unsettled() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     stop_all(&mut cluster);
 
     let set_unsettled = |previous_holders: Option<&BTreeSet<MemberId>>| {
@@ -593,8 +596,8 @@ fn export_is_refused_while_a_change_of_holders_is_unsettled() {
 /// Exports are refused on a cosigner that knows of a later share generation than its own.
 #[test]
 fn export_is_refused_if_a_newer_share_generation_is_known() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     stop_all(&mut cluster);
 
     let dir = cluster.home(1).join("state/watermarks");
@@ -622,8 +625,8 @@ fn assert_exports_refused(cluster: &Cluster, reason: &str) {
 /// chain.
 #[test]
 fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
 
     let copy = cluster.directory().join("copy");
@@ -647,7 +650,7 @@ fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
     assert_eq!(run_state_with(&copy, &memory, "", &init).0, Some(0));
 
     cluster.start(1);
-    assert_signs(&mut asker, 4, 1);
+    assert_signs(&mut mock_node, 4, 1);
     let mut second_start = cluster.start_command(1, &copy);
     let second_start = second_start.args(["--ops-listen", ""]).output().unwrap();
     let output = String::from_utf8(second_start.stderr).unwrap();
@@ -674,10 +677,10 @@ fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
 /// boot record.
 #[test]
 fn newer_image_does_not_reactivate_a_chain_removed_from_a_standalone_signer() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
     let images = [1..=2, 3..=30].map(|heights| {
         let name = format!("at-{}", heights.end());
-        heights.for_each(|height| assert_signs(&mut asker, height, 1));
+        heights.for_each(|height| assert_signs(&mut mock_node, height, 1));
         disk::snapshot(&mut cluster, 1, ".", &name)
     });
 
@@ -718,8 +721,8 @@ fn newer_image_does_not_reactivate_a_chain_removed_from_a_standalone_signer() {
 /// keys over gRPC.
 #[test]
 fn standalone_signer_with_only_service_keys_records_the_chain_handover() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
     cluster.terminate(1);
 
@@ -745,8 +748,8 @@ fn standalone_signer_with_only_service_keys_records_the_chain_handover() {
 /// Both use the same boot record directory.
 #[test]
 fn standalone_signer_refuses_a_key_in_use_by_a_local_cluster_member() {
-    let (cluster, mut asker) = start_cluster(ClusterSpec::file(2));
-    assert_signs(&mut asker, 3, 1);
+    let (cluster, mut mock_node) = start_cluster(ClusterSpec::file(2));
+    assert_signs(&mut mock_node, 3, 1);
     let mut second_start = cluster.start_command(1, &second_home(&cluster));
     second_start.env("RUNTIME_DIRECTORY", cluster.boot_record_dir(1));
     let output = refused_start(second_start);
@@ -760,8 +763,8 @@ fn standalone_signer_refuses_a_key_in_use_by_a_local_cluster_member() {
 /// does not start without a chain, so another signer may have used the key in the meantime.
 #[test]
 fn only_chain_of_a_standalone_signer_must_be_raised_when_added_back() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
 
     let path = cluster.home(1).join("cosigner.toml");
@@ -780,12 +783,12 @@ fn only_chain_of_a_standalone_signer_must_be_raised_when_added_back() {
 
     fs::write(&path, original).unwrap();
     cluster.start(1);
-    assert_refuses(&cluster, &mut asker, 4, 2);
+    assert_refuses(&cluster, &mut mock_node, 4, 2);
 
     cluster.terminate(1);
     run_state_ok(&cluster, 1, &["raise", "--height", "4"]);
     cluster.start(1);
-    assert_signs(&mut asker, 5, 1);
+    assert_signs(&mut mock_node, 5, 1);
 }
 
 /// A disk from before a chain's removal stops counting as current before the chain is marked as
@@ -794,8 +797,8 @@ fn only_chain_of_a_standalone_signer_must_be_raised_when_added_back() {
 #[test]
 fn disk_is_invalidated_before_a_removed_chain_is_marked_as_handed_over() {
     for spec in [ClusterSpec::file(1), ClusterSpec::new(2, 3)] {
-        let (mut cluster, mut asker) = start_cluster(spec);
-        assert_signs(&mut asker, 3, 1);
+        let (mut cluster, mut mock_node) = start_cluster(spec);
+        assert_signs(&mut mock_node, 3, 1);
         let is_standalone = stop_all(&mut cluster).len() == 1;
 
         let path = cluster.home(1).join("cosigner.toml");
@@ -907,8 +910,8 @@ fn empty_settings_do_not_hand_over_the_chain_of_a_cluster_member() {
 /// After a reboot, a standalone signer exports its state only with `--disk-is-never-restored`.
 #[test]
 fn standalone_export_after_a_reboot_requires_disk_is_never_restored() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
     cluster.reboot(1);
     let (code, output) = run_state(&cluster, 1, &["export"]);
@@ -921,8 +924,8 @@ fn standalone_export_after_a_reboot_requires_disk_is_never_restored() {
 /// counts as rolled back.
 #[test]
 fn command_write_after_a_reboot_verifies_neither_the_disk_nor_an_older_image() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
     cluster.reboot(1);
     let before = cluster.directory().join("before");
@@ -941,13 +944,13 @@ fn command_write_after_a_reboot_verifies_neither_the_disk_nor_an_older_image() {
 /// image does not record where the boot record is, like one from before the first start.
 #[test]
 fn command_without_the_boot_record_does_not_hide_a_rollback() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
     let image = cluster.directory().join("image");
-    assert_signs(&mut asker, 2, 1);
+    assert_signs(&mut mock_node, 2, 1);
     cluster.terminate(1);
     disk::copy(cluster.home(1), &image);
     cluster.start(1);
-    assert_signs(&mut asker, 3, 1);
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
 
     disk::copy(&image, cluster.home(1));
@@ -970,10 +973,10 @@ fn command_without_the_boot_record_does_not_hide_a_rollback() {
 /// written more often.
 #[test]
 fn standalone_signer_refuses_a_newer_image_after_an_older_one_has_signed() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
     let images = [1..=3, 4..=20].map(|heights| {
         let name = format!("at-{}", heights.end());
-        heights.for_each(|height| assert_signs(&mut asker, height, 1));
+        heights.for_each(|height| assert_signs(&mut mock_node, height, 1));
         disk::snapshot(&mut cluster, 1, ".", &name)
     });
     cluster.terminate(1);
@@ -981,7 +984,7 @@ fn standalone_signer_refuses_a_newer_image_after_an_older_one_has_signed() {
     cluster.reboot(1);
     disk::copy(&images[0], cluster.home(1));
     cluster.start(1);
-    assert_signs(&mut asker, 26, 1);
+    assert_signs(&mut mock_node, 26, 1);
     cluster.terminate(1);
 
     disk::copy(&images[1], cluster.home(1));
@@ -994,8 +997,8 @@ fn standalone_signer_refuses_a_newer_image_after_an_older_one_has_signed() {
 /// operator passes `--disk-is-never-restored`.
 #[test]
 fn export_refuses_a_stale_or_unverified_disk() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 90, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 90, 1);
     cluster.terminate(1);
     let before = cluster.directory().join("before");
     disk::copy(cluster.home(1), &before);
@@ -1009,7 +1012,7 @@ fn export_refuses_a_stale_or_unverified_disk() {
     cluster.start(1);
     cluster.wait_all_linked();
     cluster.wait_ready(1);
-    assert_signs(&mut asker, 100, 1);
+    assert_signs(&mut mock_node, 100, 1);
     cluster.terminate(1);
 
     disk::copy(&before, cluster.home(1));
@@ -1059,8 +1062,8 @@ fn command_warns_if_it_cannot_find_the_boot_record() {
 /// `state trust-disk` is valid for one start, so restoring an image does not bring the trust back.
 #[test]
 fn restoring_an_image_does_not_reinstate_trust_disk() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     cluster.terminate(3);
 
     cluster.terminate(1);
@@ -1069,7 +1072,7 @@ fn restoring_an_image_does_not_reinstate_trust_disk() {
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);
     start_and_recover(&mut cluster, &[1]);
-    assert_signs(&mut asker, 20, 1);
+    assert_signs(&mut mock_node, 20, 1);
 
     cluster.terminate(1);
     disk::copy(&image, cluster.home(1));
@@ -1081,8 +1084,8 @@ fn restoring_an_image_does_not_reinstate_trust_disk() {
     cluster.wait_fenced_for(1, &[2]);
 
     // Ask twice, because a trusted disk waits 5 s for its peers before it signs.
-    assert_refuses(&cluster, &mut asker, 20, 2);
-    assert_refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut mock_node, 20, 2);
+    assert_refuses(&cluster, &mut mock_node, 20, 2);
 }
 
 /// `state trust-disk` on one machine invalidates the boot record on another.
@@ -1092,8 +1095,8 @@ fn restoring_an_image_does_not_reinstate_trust_disk() {
 /// image.
 #[test]
 fn trust_disk_invalidates_the_boot_record_on_another_machine() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     cluster.terminate(1);
 
     let home = cluster.home(1).to_owned();
@@ -1115,7 +1118,7 @@ fn trust_disk_invalidates_the_boot_record_on_another_machine() {
     let (code, output) = run_state_with(&home, &second, "trust\n", &["trust-disk"]);
     assert_eq!(code, Some(0), "{output}");
     start_on(&mut cluster, &second);
-    assert_signs(&mut asker, 20, 1);
+    assert_signs(&mut mock_node, 20, 1);
 
     // Cosigner 3 was offline, and learns of the new incarnation from a later start.
     cluster.terminate(1);
@@ -1130,17 +1133,17 @@ fn trust_disk_invalidates_the_boot_record_on_another_machine() {
     start_on(&mut cluster, &first);
     // Cosigner 3 may have the signature through Raft, so a refusal alone would prove nothing.
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
-    assert_refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut mock_node, 20, 2);
 }
 
 /// A command's writes do not make a rolled-back disk trustworthy. The image is so recent that the
 /// writes of one command make up the difference in the write count.
 #[test]
 fn trust_disk_refuses_a_rolled_back_disk_after_command_writes() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 2));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 2));
+    assert_signs(&mut mock_node, 10, 1);
     let image = disk::snapshot(&mut cluster, 1, "state", "image");
-    assert_signs(&mut asker, 11, 1);
+    assert_signs(&mut mock_node, 11, 1);
     cluster.terminate(1);
     disk::restore_state(&cluster, 1, &image);
 
@@ -1155,10 +1158,10 @@ fn trust_disk_refuses_a_rolled_back_disk_after_command_writes() {
 #[test]
 fn trust_disk_refuses_a_detected_rollback_after_a_reboot() {
     for first in ["trust-disk", "export"] {
-        let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 2));
-        assert_signs(&mut asker, 10, 1);
+        let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 2));
+        assert_signs(&mut mock_node, 10, 1);
         let image = disk::snapshot(&mut cluster, 1, "state", "image");
-        assert_signs(&mut asker, 11, 1);
+        assert_signs(&mut mock_node, 11, 1);
         stop_all(&mut cluster);
         disk::restore_state(&cluster, 1, &image);
 
@@ -1178,17 +1181,17 @@ fn trust_disk_refuses_a_detected_rollback_after_a_reboot() {
 /// it and makes it look newer.
 #[test]
 fn trust_disk_refuses_a_rolled_back_disk_after_repeated_starts() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
     cluster.terminate(3);
-    assert_signs(&mut asker, 10, 1);
+    assert_signs(&mut mock_node, 10, 1);
     cluster.terminate(1);
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);
 
     cluster.start(1);
     cluster.wait_ready(1);
-    assert_signs(&mut asker, 11, 1);
-    assert_signs(&mut asker, 12, 1);
+    assert_signs(&mut mock_node, 11, 1);
+    assert_signs(&mut mock_node, 12, 1);
     cluster.terminate(1);
 
     disk::copy(&image, cluster.home(1));
@@ -1207,10 +1210,10 @@ fn trust_disk_refuses_a_rolled_back_disk_after_repeated_starts() {
 /// Cosigner 2 has missed the last signature, and its two signers would otherwise prove each other.
 #[test]
 fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
     let image = disk::snapshot(&mut cluster, 1, "state", "image");
     cluster.terminate(2);
-    assert_signs(&mut asker, 10, 1);
+    assert_signs(&mut mock_node, 10, 1);
     [1, 3].into_iter().for_each(|id| cluster.terminate(id));
 
     disk::restore_state(&cluster, 1, &image);
@@ -1225,7 +1228,7 @@ fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
     for _ in 0..2 {
         cluster.wait_fenced_for(1, &[3]);
         cluster.wait_fenced_for(3, &[1]);
-        assert_refuses(&cluster, &mut asker, 10, 2);
+        assert_refuses(&cluster, &mut mock_node, 10, 2);
         cluster.terminate(1);
         cluster.reboot(1);
         cluster.start(1);
@@ -1237,7 +1240,7 @@ fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
 /// itself, and a reboot erases the boot record.
 #[test]
 fn trust_disk_refuses_a_rollback_detected_by_a_peer_until_recovery_ends() {
-    let (mut cluster, _asker) = start_cluster(ClusterSpec::new(2, 3));
+    let (mut cluster, _mock_node) = start_cluster(ClusterSpec::new(2, 3));
     let image = cluster.directory().join("image");
     let reboot = |cluster: &mut Cluster| {
         cluster.terminate(1);
@@ -1274,8 +1277,8 @@ fn trust_disk_refuses_a_rollback_detected_by_a_peer_until_recovery_ends() {
 /// later start from that directory does not trust a restored image.
 #[test]
 fn start_consumes_trust_disk_from_another_runtime_directory() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     cluster.terminate(1);
 
     let home = cluster.home(1).to_owned();
@@ -1288,7 +1291,7 @@ fn start_consumes_trust_disk_from_another_runtime_directory() {
 
     start_and_recover(&mut cluster, &[1]);
     cluster.terminate(2);
-    assert_signs(&mut asker, 20, 1);
+    assert_signs(&mut mock_node, 20, 1);
     cluster.terminate(1);
     cluster.terminate(3);
 
@@ -1298,15 +1301,15 @@ fn start_consumes_trust_disk_from_another_runtime_directory() {
     by_hand.env("XDG_RUNTIME_DIR", &login);
     cluster.start_by(1, by_hand);
     cluster.wait_fenced_for(1, &[3]);
-    assert_refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut mock_node, 20, 2);
 }
 
 /// A chain that all cosigners have removed from `cosigner.toml` and added back signs only after
 /// `state raise`, because another signer may have had the key in the meantime.
 #[test]
 fn chain_removed_by_all_cosigners_signs_again_only_after_state_raise() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 100, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 100, 1);
 
     let settings = |cluster: &Cluster, id| cluster.home(id).join("cosigner.toml");
     let strip_chains = |text: &str| {
@@ -1323,7 +1326,7 @@ fn chain_removed_by_all_cosigners_signs_again_only_after_state_raise() {
     fs::write(settings(&cluster, 3), strip_chains(&original)).unwrap();
     cluster.reboot(3);
     start_and_recover(&mut cluster, &[3]);
-    assert_signs(&mut asker, 101, 1);
+    assert_signs(&mut mock_node, 101, 1);
 
     cluster.terminate(3);
     let output = run_state_ok(&cluster, 3, &["show"]);
@@ -1350,7 +1353,7 @@ fn chain_removed_by_all_cosigners_signs_again_only_after_state_raise() {
         fs::write(settings(&cluster, *id), text).unwrap();
     }
     start_and_recover(&mut cluster, &all);
-    assert_refuses(&cluster, &mut asker, 200, 2);
+    assert_refuses(&cluster, &mut mock_node, 200, 2);
     assert!(cluster.logs().iter().any(|log| log.contains("handed over to another signer")));
 
     stop_all(&mut cluster);
@@ -1361,21 +1364,21 @@ fn chain_removed_by_all_cosigners_signs_again_only_after_state_raise() {
         run_state_ok(&cluster, *id, &["raise", "--height", "200"]);
     }
     start_and_recover(&mut cluster, &all);
-    assert_refuses(&cluster, &mut asker, 200, 2);
-    assert_signs(&mut asker, 201, 2);
+    assert_refuses(&cluster, &mut mock_node, 200, 2);
+    assert_signs(&mut mock_node, 201, 2);
 }
 
 #[test]
 fn power_cuts_do_not_stop_a_chain_that_one_cosigner_has_removed() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     cluster.terminate(3);
     remove_chains(&cluster, 3);
     start_and_recover(&mut cluster, &[3]);
 
     for height in [11, 12] {
         power_cut(&mut cluster);
-        assert_signs(&mut asker, height, 1);
+        assert_signs(&mut mock_node, height, 1);
     }
 }
 
@@ -1398,12 +1401,14 @@ fn key_state_and_ceiling(cluster: &Cluster, id: usize) -> (String, Option<i64>) 
 /// Sets a limit on all cosigners of a 2-of-3 cluster, and lifts it on cosigners 1 and 2. Only
 /// cosigner 1 has a node.
 fn cluster_with_limit_lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, MockNode) {
-    let mut asker = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator(1, asker.address()).log_level(gave::LOG_LEVEL);
+    let mut mock_node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3)
+        .validator(1, mock_node.address())
+        .log_level(double_sign_oracle::LOG_LEVEL);
     let mut cluster = Cluster::new(spec.give_up_after("never"));
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
-    assert_signs(&mut asker, 10, 1);
+    assert_signs(&mut mock_node, 10, 1);
 
     for id in stop_all(&mut cluster) {
         run_state_ok(&cluster, id, set);
@@ -1412,16 +1417,16 @@ fn cluster_with_limit_lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, Mo
         run_state_ok(&cluster, id, lift);
     }
     start_and_recover(&mut cluster, &[1, 2, 3]);
-    (cluster, asker)
+    (cluster, mock_node)
 }
 
 #[test]
 fn one_handed_over_cosigner_does_not_stop_a_reactivated_chain() {
-    let (mut cluster, mut asker) =
+    let (mut cluster, mut mock_node) =
         cluster_with_limit_lifted_on_two(&["export"], &["raise", "--height", "20"]);
-    assert_signs(&mut asker, 21, 1);
+    assert_signs(&mut mock_node, 21, 1);
     power_cut(&mut cluster);
-    assert_signs(&mut asker, 22, 1);
+    assert_signs(&mut mock_node, 22, 1);
     assert_eq!(
         key_state_and_ceiling(&cluster, 3).0,
         "handed_over",
@@ -1438,23 +1443,23 @@ fn one_handed_over_cosigner_does_not_stop_a_reactivated_chain() {
     disk::copy(&image, cluster.home(1));
     start_and_recover(&mut cluster, &[1, 2, 3]);
     assert_eq!(key_state_and_ceiling(&cluster, 1).0, "handed_over");
-    assert_refuses(&cluster, &mut asker, 23, 1);
+    assert_refuses(&cluster, &mut mock_node, 23, 1);
 }
 
 #[test]
 fn ceiling_kept_by_one_cosigner_does_not_return_to_its_peers() {
-    let (mut cluster, mut asker) =
+    let (mut cluster, mut mock_node) =
         cluster_with_limit_lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
     power_cut(&mut cluster);
     assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None, None, Some(10)]);
 
     crate::support::cli::hand_over(&cluster, 1);
-    assert_signs(&mut asker, 11, 1);
+    assert_signs(&mut mock_node, 11, 1);
 }
 
 #[test]
 fn trusted_disk_does_not_readopt_a_cleared_ceiling_from_its_only_peer() {
-    let (mut cluster, mut asker) =
+    let (mut cluster, mut mock_node) =
         cluster_with_limit_lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
     for id in [1, 2] {
         cluster.kill(id);
@@ -1467,13 +1472,13 @@ fn trusted_disk_does_not_readopt_a_cleared_ceiling_from_its_only_peer() {
     assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None, None, Some(10)]);
 
     crate::support::cli::hand_over(&cluster, 1);
-    assert_signs(&mut asker, 11, 1);
+    assert_signs(&mut mock_node, 11, 1);
 }
 
 #[test]
 fn ceiling_cleared_on_only_one_cosigner_is_restored_by_its_peers() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     for id in stop_all(&mut cluster) {
         run_state_ok(&cluster, id, &["ceiling", "--height", "10"]);
     }
@@ -1481,15 +1486,15 @@ fn ceiling_cleared_on_only_one_cosigner_is_restored_by_its_peers() {
 
     start_and_recover(&mut cluster, &[1, 2, 3]);
     assert_eq!(key_state_and_ceiling(&cluster, 1).1, Some(10));
-    assert_refuses(&cluster, &mut asker, 11, 1);
+    assert_refuses(&cluster, &mut mock_node, 11, 1);
 }
 
 /// A chain that all cosigners have removed stays handed over while their disks are restored one at
 /// a time.
 #[test]
 fn removed_chain_stays_handed_over_while_disks_are_restored_one_at_a_time() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     let all = stop_all(&mut cluster);
     let image = |id: usize| cluster.directory().join(format!("image-{id}"));
     let images: Vec<PathBuf> = all.iter().copied().map(image).collect();
@@ -1506,7 +1511,7 @@ fn removed_chain_stays_handed_over_while_disks_are_restored_one_at_a_time() {
         start_and_recover(&mut cluster, &[*id]);
         assert_eq!(cluster.status(*id)["chains"][0]["key_state"], "handed_over");
     }
-    assert_refuses(&cluster, &mut asker, 11, 1);
+    assert_refuses(&cluster, &mut mock_node, 11, 1);
 }
 
 /// Creates the home of a standalone signer with a copy of the cluster's whole key.
@@ -1542,8 +1547,8 @@ fn refused_start(mut start: Command) -> String {
 /// different directories, as when one is started by hand and the other by systemd.
 #[test]
 fn standalone_signers_with_one_key_detect_each_other_across_runtime_dirs() {
-    let (cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     let mut second_start = cluster.start_command(1, &second_home(&cluster));
     second_start.env("RUNTIME_DIRECTORY", cluster.other_boot_record_dir());
     let output = refused_start(second_start);
@@ -1551,7 +1556,7 @@ fn standalone_signers_with_one_key_detect_each_other_across_runtime_dirs() {
         output.contains("another cosigner process is already running on this machine"),
         "{output}"
     );
-    assert_signs(&mut asker, 4, 1);
+    assert_signs(&mut mock_node, 4, 1);
 }
 
 /// A standalone signer's image is refused on a machine that has since run as a cluster member, even
@@ -1578,8 +1583,8 @@ fn standalone_image_is_refused_on_a_machine_that_became_a_cluster_member() {
 
 #[test]
 fn repairing_a_watermark_does_not_reactivate_a_handed_over_chain() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
     run_state_ok(&cluster, 1, &["export"]);
 
@@ -1610,15 +1615,15 @@ fn repairing_a_watermark_does_not_reactivate_a_handed_over_chain() {
         "{output}"
     );
     cluster.start(1);
-    assert_signs(&mut asker, 12, 1);
+    assert_signs(&mut mock_node, 12, 1);
 }
 
 /// A chain must be raised if its watermark was unreadable, and so could not be marked, when the
 /// chain was removed from the settings.
 #[test]
 fn chain_removed_with_an_unreadable_watermark_must_be_raised() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
 
     let home = cluster.home(1).to_owned();
@@ -1637,15 +1642,15 @@ fn chain_removed_with_an_unreadable_watermark_must_be_raised() {
 
     run_state_ok(&cluster, 1, &["raise", "--height", "9"]);
     cluster.start(1);
-    assert_signs(&mut asker, 10, 1);
+    assert_signs(&mut mock_node, 10, 1);
 }
 
 /// A standalone signer refuses an older disk with an intact watermark if this boot has seen that
 /// watermark damaged.
 #[test]
 fn stale_disk_is_refused_if_its_watermark_was_seen_damaged_in_this_boot() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(1);
     let home = cluster.home(1).to_owned();
     let before = cluster.directory().join("before");
@@ -1671,10 +1676,10 @@ fn stale_disk_is_refused_if_its_watermark_was_seen_damaged_in_this_boot() {
 /// out, even if they have no key left by which to identify the holders.
 #[test]
 fn removed_member_does_not_reactivate_a_chain_when_no_keys_remain() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(3));
-    assert_signs(&mut asker, 3, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(3));
+    assert_signs(&mut mock_node, 3, 1);
     cluster.terminate(2);
-    assert_signs(&mut asker, 5, 1);
+    assert_signs(&mut mock_node, 5, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
 
     // The operator abandons cosigner 3, which keeps serving the chain.
@@ -1698,13 +1703,13 @@ fn removed_member_does_not_reactivate_a_chain_when_no_keys_remain() {
 /// are restarted without the chain. The disk of 1 is rolled back to before 4 and 5 joined.
 #[test]
 fn removed_members_do_not_count_toward_state_recovery() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 10, 1);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
     cluster.wait_all_ready();
 
     for leaving in [2, 3] {
-        join(&mut cluster, &asker.address());
+        join(&mut cluster, &mock_node.address());
         let mut ids = cluster.running();
         ids.sort_by_key(|id| *id != leaving);
         all_reshare(&cluster, &ids, &["--remove", &leaving.to_string()]);
@@ -1715,7 +1720,7 @@ fn removed_members_do_not_count_toward_state_recovery() {
         });
     }
 
-    assert_signs(&mut asker, 20, 1);
+    assert_signs(&mut mock_node, 20, 1);
     stop_all(&mut cluster);
 
     disk::copy(&image, cluster.home(1));
@@ -1730,6 +1735,6 @@ fn removed_members_do_not_count_toward_state_recovery() {
         cluster.try_status(1).filter(|status| status["fence"]["answered"] != serde_json::json!([]))
     };
     wait::some(TIMEOUT, || cluster.log(1), has_answers);
-    assert_refuses(&cluster, &mut asker, 20, 2);
+    assert_refuses(&cluster, &mut mock_node, 20, 2);
     assert!(cluster.fenced(1).is_some(), "{}", cluster.log(1));
 }

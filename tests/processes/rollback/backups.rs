@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::second_chain::SecondChain;
 use crate::support::secret;
 use crate::support::votes::{signs, started, while_voting};

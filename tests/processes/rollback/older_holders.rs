@@ -5,10 +5,10 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::disk;
 use crate::support::holders::{admit, all_reshare, reshare_pending, without_reload};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
 
 /// Kills all cosigners, restores `copy` on one, and asserts that it starts into state recovery.
@@ -71,11 +71,11 @@ fn disk_from_before_an_interrupted_change_of_holders_needs_recovery() {
 /// which the last recovery started. The holders do not change in this test.
 #[test]
 fn stale_watermark_with_a_higher_write_count_needs_recovery() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 2).validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 2).validator_of_all(&mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
     let mut signs = |height| {
-        let ending = asker.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), TIMEOUT);
+        let ending = mock_node.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
     };
 

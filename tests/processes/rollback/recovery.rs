@@ -6,13 +6,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::{cosigner, cosigner_with_stdin};
 use crate::support::cluster::{Cluster, ClusterSpec, trust_disk};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::Process;
 use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
-use crate::support::{disk, gave, ports, wait};
+use crate::support::{disk, double_sign_oracle, ports, wait};
 use cosigner::home::{put_proven_in, put_trusted};
 use cosigner::store::{Batch, Store};
 use cosigner::watermark::BootId;
@@ -26,25 +26,25 @@ const OTHER_BLOCK: [u8; 32] = [2; 32];
 /// A cluster with one mock node for each cosigner.
 struct Scenario {
     cluster: Cluster,
-    askers: Vec<MockNode>,
+    mock_nodes: Vec<MockNode>,
 }
 
 impl Scenario {
     fn new(spec: ClusterSpec) -> Self {
-        let mut askers: Vec<MockNode> = (0..spec.members).map(|_| MockNode::listen()).collect();
-        let spec = askers
+        let mut mock_nodes: Vec<MockNode> = (0..spec.members).map(|_| MockNode::listen()).collect();
+        let spec = mock_nodes
             .iter()
             .enumerate()
-            .fold(spec.log_level(gave::LOG_LEVEL), |spec, (index, asker)| {
-                spec.validator(index + 1, asker.address())
+            .fold(spec.log_level(double_sign_oracle::LOG_LEVEL), |spec, (index, mock_node)| {
+                spec.validator(index + 1, mock_node.address())
             });
 
         // These tests provoke refusals, which must not affect later votes.
         let cluster = Cluster::new(spec.give_up_after("never"));
-        for asker in &mut askers {
-            asker.verify_with(cluster.public_key());
+        for mock_node in &mut mock_nodes {
+            mock_node.verify_with(cluster.public_key());
         }
-        Self { cluster, askers }
+        Self { cluster, mock_nodes }
     }
 
     fn started(spec: ClusterSpec) -> Self {
@@ -56,7 +56,7 @@ impl Scenario {
     }
 
     fn ask(&mut self, id: usize, height: i64, block: [u8; 32], limit: Duration) -> SignOutcome {
-        self.askers[id - 1].ask(&NodeRequest::new(Kind::Prevote, height, block), limit)
+        self.mock_nodes[id - 1].ask(&NodeRequest::new(Kind::Prevote, height, block), limit)
     }
 
     /// Asserts that the node of cosigner `id` gets a prevote signed at each of `heights`.
@@ -72,15 +72,15 @@ impl Scenario {
     #[track_caller]
     fn assert_refuses(&mut self, id: usize, height: i64) {
         let ask = NodeRequest::new(Kind::Prevote, height, OTHER_BLOCK);
-        assert_refused(&self.cluster, &mut self.askers[id - 1], &ask);
+        assert_refused(&self.cluster, &mut self.mock_nodes[id - 1], &ask);
     }
 
     /// Checks the shares and approvals that the processes have logged for conflicts.
     fn assert_no_double_sign(&self, logs: &[String]) {
-        let releases = gave::collect(logs);
+        let releases = double_sign_oracle::collect(logs);
         assert!(!releases.is_empty());
-        gave::assert_one_content_per_member(&releases);
-        gave::assert_one_complete_content(&releases, self.cluster.quorum());
+        double_sign_oracle::assert_one_content_per_member(&releases);
+        double_sign_oracle::assert_one_complete_content(&releases, self.cluster.quorum());
     }
 }
 
@@ -579,12 +579,12 @@ fn check_only_one_copy_survives(spec: ClusterSpec) {
     // and the copy counted as one member, no two contents reach the threshold.
     let mut logs = scenario.cluster.logs();
     logs.push(log(&scenario));
-    let mut releases = gave::collect(&logs);
-    gave::assert_one_content_per_member(&releases);
+    let mut releases = double_sign_oracle::collect(&logs);
+    double_sign_oracle::assert_one_content_per_member(&releases);
     for clone_entry in releases.iter_mut().filter(|release| release.member == logs.len()) {
         clone_entry.member = 1;
     }
-    gave::assert_one_complete_content(&releases, scenario.cluster.quorum());
+    double_sign_oracle::assert_one_complete_content(&releases, scenario.cluster.quorum());
 }
 
 /// When a copy of a home starts on another machine, only one of the two processes keeps running.

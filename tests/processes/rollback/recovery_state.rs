@@ -4,36 +4,36 @@
 use std::fs;
 use std::process::Stdio;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, confirm_state_command};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
-use crate::support::{disk, gave, wait};
+use crate::support::{disk, double_sign_oracle, wait};
 
 const BLOCK: [u8; 32] = [1; 32];
 
 /// Starts a cluster in which only cosigner 1 has a node.
 fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
-    let mut asker = MockNode::listen();
-    let spec = spec.validator(1, asker.address()).log_level(gave::LOG_LEVEL);
+    let mut mock_node = MockNode::listen();
+    let spec = spec.validator(1, mock_node.address()).log_level(double_sign_oracle::LOG_LEVEL);
     let mut cluster = Cluster::new(spec.give_up_after("never"));
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();
-    (cluster, asker)
+    (cluster, mock_node)
 }
 
 #[track_caller]
-fn assert_signs(asker: &mut MockNode, heights: std::ops::RangeInclusive<i64>) {
+fn assert_signs(mock_node: &mut MockNode, heights: std::ops::RangeInclusive<i64>) {
     for height in heights {
-        let ending = asker.ask(&NodeRequest::new(Kind::Prevote, height, BLOCK), TIMEOUT);
+        let ending = mock_node.ask(&NodeRequest::new(Kind::Prevote, height, BLOCK), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
     }
 }
 
 #[track_caller]
-fn assert_refuses(cluster: &Cluster, asker: &mut MockNode, height: i64) {
-    assert_refused(cluster, asker, &NodeRequest::new(Kind::Prevote, height, [2; 32]));
+fn assert_refuses(cluster: &Cluster, mock_node: &mut MockNode, height: i64) {
+    assert_refused(cluster, mock_node, &NodeRequest::new(Kind::Prevote, height, [2; 32]));
 }
 
 /// Runs a command that must be refused with exit code 3, and returns its stderr.
@@ -68,13 +68,13 @@ fn wait_raft_caught_up(cluster: &Cluster, id: usize) {
 
 /// Starts cosigner 3 without its previous state, and checks that it recovers and works as a full
 /// member.
-fn check_full_recovery(mut cluster: Cluster, mut asker: MockNode) {
+fn check_full_recovery(mut cluster: Cluster, mut mock_node: MockNode) {
     cluster.start(3);
     cluster.wait_all_ready();
     assert!(cluster.log(3).contains("ready to sign"));
     assert_eq!(disk::watermark(cluster.home(3)).0, 5, "what the others know");
     cluster.wait_all_linked();
-    assert_signs(&mut asker, 6..=8);
+    assert_signs(&mut mock_node, 6..=8);
 
     // Cosigner 3 catches up with the Raft log before it may vote. Until then, electing a leader
     // needs both peers.
@@ -82,8 +82,8 @@ fn check_full_recovery(mut cluster: Cluster, mut asker: MockNode) {
     wait::until(TIMEOUT, || "member 3 to vote in elections".into(), is_voter);
     cluster.kill(2);
     cluster.wait_leader();
-    assert_refuses(&cluster, &mut asker, 8);
-    assert_signs(&mut asker, 9..=11);
+    assert_refuses(&cluster, &mut mock_node, 8);
+    assert_signs(&mut mock_node, 9..=11);
 
     cluster.start(2);
     cluster.wait_all_ready();
@@ -92,7 +92,7 @@ fn check_full_recovery(mut cluster: Cluster, mut asker: MockNode) {
     cluster.restart(other);
     cluster.wait_all_ready();
     cluster.wait_leader();
-    assert_signs(&mut asker, 12..=14);
+    assert_signs(&mut mock_node, 12..=14);
     wait_raft_caught_up(&cluster, 3);
 
     // Once its disk is proven, a restart needs no state recovery.
@@ -100,14 +100,14 @@ fn check_full_recovery(mut cluster: Cluster, mut asker: MockNode) {
     assert_eq!(cluster.fenced(3), None);
     cluster.wait_all_ready();
 
-    let releases = gave::collect(&cluster.logs());
-    gave::assert_one_content_per_member(&releases);
-    gave::assert_one_complete_content(&releases, cluster.quorum());
+    let releases = double_sign_oracle::collect(&cluster.logs());
+    double_sign_oracle::assert_one_content_per_member(&releases);
+    double_sign_oracle::assert_one_complete_content(&releases, cluster.quorum());
 }
 
 fn check_rejoin(spec: ClusterSpec) {
-    let (mut cluster, mut asker) = start_cluster(spec);
-    assert_signs(&mut asker, 1..=5);
+    let (mut cluster, mut mock_node) = start_cluster(spec);
+    assert_signs(&mut mock_node, 1..=5);
     let message = refused_command(&cluster, 3, &["state", "rejoin"]);
     assert!(message.contains("the state already exists"), "{message}");
 
@@ -123,7 +123,7 @@ fn check_rejoin(spec: ClusterSpec) {
     assert!(!cluster.home(3).join("state").exists());
 
     confirm_state_command(cluster.home(3), "rejoin", "rejoin");
-    check_full_recovery(cluster, asker);
+    check_full_recovery(cluster, mock_node);
 }
 
 #[test]
@@ -139,24 +139,24 @@ fn whole_key_cosigner_with_lost_state_rejoins() {
 
 #[test]
 fn a_cluster_of_two_has_a_leader_again_after_each_has_rejoined() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 2));
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 2));
     for (id, height) in [(2, 5), (1, 6), (2, 7)] {
-        assert_signs(&mut asker, height..=height);
+        assert_signs(&mut mock_node, height..=height);
         cluster.kill(id);
         fs::remove_dir_all(cluster.home(id).join("state")).unwrap();
         confirm_state_command(cluster.home(id), "rejoin", "rejoin");
         cluster.start(id);
         cluster.wait_all_ready();
         wait_raft_caught_up(&cluster, id);
-        assert_refuses(&cluster, &mut asker, height);
+        assert_refuses(&cluster, &mut mock_node, height);
     }
 }
 
 /// If a cosigner is restored to before its rejoin, the leader logs that it must rejoin again.
 #[test]
 fn leader_logs_the_remedy_for_a_cosigner_restored_to_before_its_rejoin() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 1..=5);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 1..=5);
     let before = disk::snapshot(&mut cluster, 3, "state", "before");
     let rejoin = |cluster: &mut Cluster| {
         cluster.kill(3);
@@ -177,27 +177,27 @@ fn leader_logs_the_remedy_for_a_cosigner_restored_to_before_its_rejoin() {
     wait::until(TIMEOUT, || cluster.log(1), is_logged);
 
     rejoin(&mut cluster);
-    check_full_recovery(cluster, asker);
+    check_full_recovery(cluster, mock_node);
 }
 
 #[test]
 fn cosigner_rejoins_from_a_new_machine_with_only_its_keys_and_settings() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 1..=5);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 1..=5);
     cluster.kill(3);
     disk::replace_machine(&cluster, 3);
 
     let message = refused_command(&cluster, 3, &["start"]);
     assert!(message.contains("cosigner state rejoin"), "{message}");
     confirm_state_command(cluster.home(3), "rejoin", "rejoin");
-    check_full_recovery(cluster, asker);
+    check_full_recovery(cluster, mock_node);
 }
 
 /// A rejoined cosigner waits for its offline peer, and all recover once that peer returns.
 #[test]
 fn rejoined_cosigner_waits_for_its_offline_peer_and_then_recovers() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 1..=5);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 1..=5);
 
     for id in [2, 3] {
         cluster.kill(id);
@@ -213,14 +213,14 @@ fn rejoined_cosigner_waits_for_its_offline_peer_and_then_recovers() {
     cluster.wait_ready(3);
     cluster.wait_all_ready();
     assert_eq!(disk::watermark(cluster.home(3)).0, 5);
-    assert_signs(&mut asker, 6..=8);
+    assert_signs(&mut mock_node, 6..=8);
 }
 
 /// `state trust-disk` is refused for a damaged watermark and for a newly created state.
 #[test]
 fn trust_disk_refuses_a_damaged_watermark_or_a_recreated_state() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 1..=5);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 1..=5);
 
     cluster.kill(3);
     disk::damage(&disk::watermark_file(cluster.home(3)), &[100, 4196]);
@@ -232,7 +232,7 @@ fn trust_disk_refuses_a_damaged_watermark_or_a_recreated_state() {
     let message = refused_command(&cluster, 3, &["state", "trust-disk"]);
     assert!(message.contains("there is nothing to trust"), "{message}");
 
-    check_full_recovery(cluster, asker);
+    check_full_recovery(cluster, mock_node);
 }
 
 /// A standalone signer that has lost its state cannot rejoin, and needs `--state-height`.
@@ -253,11 +253,11 @@ fn standalone_signer_cannot_rejoin() {
 /// State recovery repairs a watermark in which either slot, or both, are damaged.
 #[test]
 fn state_recovery_repairs_a_damaged_watermark() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
 
     let mut height = 1;
     for offsets in [&[100][..], &[4196], &[100, 4196]] {
-        assert_signs(&mut asker, height..=height + 2);
+        assert_signs(&mut mock_node, height..=height + 2);
         height += 3;
         cluster.kill(3);
         let file = disk::watermark_file(cluster.home(3));
@@ -271,15 +271,15 @@ fn state_recovery_repairs_a_damaged_watermark() {
     cluster.wait_all_linked();
     cluster.kill(2);
     cluster.wait_leader();
-    assert_refuses(&cluster, &mut asker, height - 1);
-    assert_signs(&mut asker, height..=height + 2);
+    assert_refuses(&cluster, &mut mock_node, height - 1);
+    assert_signs(&mut mock_node, height..=height + 2);
 }
 
 /// The first start after `state raise`, `state ceiling` or `state import` runs state recovery.
 #[test]
 fn start_after_state_raise_ceiling_or_import_runs_state_recovery() {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::new(2, 3));
-    assert_signs(&mut asker, 1..=3);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 1..=3);
     cluster.terminate(1);
 
     let file = cluster.directory().join("consensus.json");
@@ -311,19 +311,19 @@ fn start_after_state_raise_ceiling_or_import_runs_state_recovery() {
 /// A stopped standalone signer that has signed heights 1 to 5, and its watermark file as it was at
 /// height 2.
 fn stopped_standalone() -> (Cluster, MockNode, Vec<u8>) {
-    let (mut cluster, mut asker) = start_cluster(ClusterSpec::file(1));
-    assert_signs(&mut asker, 1..=2);
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(1));
+    assert_signs(&mut mock_node, 1..=2);
     let file = disk::watermark_file(cluster.home(1));
     let old = fs::read(file).unwrap();
-    assert_signs(&mut asker, 3..=5);
+    assert_signs(&mut mock_node, 3..=5);
     cluster.terminate(1);
-    (cluster, asker, old)
+    (cluster, mock_node, old)
 }
 
 /// A standalone signer refuses a watermark that is behind its boot record, until it is raised.
 #[test]
 fn standalone_signer_refuses_a_watermark_behind_its_boot_record() {
-    let (mut cluster, mut asker, old) = stopped_standalone();
+    let (mut cluster, mut mock_node, old) = stopped_standalone();
 
     // With the current watermark, it starts.
     cluster.start(1);
@@ -354,20 +354,20 @@ fn standalone_signer_refuses_a_watermark_behind_its_boot_record() {
     run_state_ok(&cluster, 1, &["raise", "--height", "7"]);
     cluster.start(1);
     cluster.wait_ready(1);
-    assert_refuses(&cluster, &mut asker, 7);
-    assert_signs(&mut asker, 8..=9);
+    assert_refuses(&cluster, &mut mock_node, 7);
+    assert_signs(&mut mock_node, 8..=9);
 }
 
 /// After a reboot, a standalone signer trusts its disk, because nothing contradicts it. A single
 /// machine cannot do better.
 #[test]
 fn standalone_signer_trusts_its_disk_after_a_reboot() {
-    let (mut cluster, mut asker, _) = stopped_standalone();
+    let (mut cluster, mut mock_node, _) = stopped_standalone();
     cluster.reboot(1);
     cluster.start(1);
     cluster.wait_ready(1);
-    assert_refuses(&cluster, &mut asker, 5);
-    assert_signs(&mut asker, 6..=7);
+    assert_refuses(&cluster, &mut mock_node, 5);
+    assert_signs(&mut mock_node, 6..=7);
 }
 
 #[test]

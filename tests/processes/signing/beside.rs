@@ -5,8 +5,8 @@ use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
 
 /// More log lines than the pipe and the log queue hold together.
@@ -16,15 +16,15 @@ const LINES: i64 = 1500;
 /// pipe.
 #[test]
 fn standalone_signer_keeps_signing_when_its_log_pipe_is_full_or_closed() {
-    let mut asker = MockNode::listen();
-    let cluster = Cluster::new(ClusterSpec::file(1).validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let cluster = Cluster::new(ClusterSpec::file(1).validator_of_all(&mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
 
     let mut start = cluster.start_command(1, cluster.home(1));
     start.args(["--ends-with-parent", &std::process::id().to_string()]);
     let mut process = start.stderr(Stdio::piped()).spawn().unwrap();
     let mut signs = |height| {
-        let ending = asker.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+        let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
     };
 

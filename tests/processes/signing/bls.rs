@@ -8,10 +8,10 @@ use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::types::{Algorithm, ChainId, Signature, Verifier};
 use serde_json::Value;
 
-use crate::support::asker::MockNode;
 use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, ClusterSpec};
 use crate::support::holders::{join, leave, reload, reshare};
+use crate::support::mock_node::MockNode;
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::{key, wait};
 
@@ -25,18 +25,19 @@ fn json(path: &std::path::Path) -> Value {
 /// into the original key file.
 #[test]
 fn bls_key_survives_split_reshare_membership_changes_and_combine() {
-    let (mut cluster, mut asker) = started(ClusterSpec::new(2, 3).algorithm(Algorithm::Bls12381));
+    let (mut cluster, mut mock_node) =
+        started(ClusterSpec::new(2, 3).algorithm(Algorithm::Bls12381));
     let key = cluster.public_key();
-    let validator = asker.address();
+    let validator = mock_node.address();
     assert!(run_ok(cluster.home(2), &["address"], "").contains(&key.base64()));
 
-    let next = while_voting(&mut asker, || {
+    let next = while_voting(&mut mock_node, || {
         assert!(reshare(&cluster, 2, &[]).unwrap().contains("generation 2"));
         join(&mut cluster, &validator);
         leave(&mut cluster, &[1]);
     });
     cluster.kill(2);
-    signs(&mut asker, next);
+    signs(&mut mock_node, next);
 
     let whole = cluster.directory().join("whole.json");
     let keys = [3, 4].map(|id| {
@@ -65,8 +66,8 @@ fn bls_key_survives_split_reshare_membership_changes_and_combine() {
 #[test]
 fn ed25519_cluster_creates_a_berachain_bls_key_by_dkg() {
     let (cluster, mut first) = started(ClusterSpec::new(2, 3));
-    let mut asker = MockNode::listen_for(BERACHAIN);
-    asker.use_vote_encoding(VoteEncoding::NoTimestamp);
+    let mut mock_node = MockNode::listen_for(BERACHAIN);
+    mock_node.use_vote_encoding(VoteEncoding::NoTimestamp);
 
     while_voting(&mut first, || {
         let keygen =
@@ -93,15 +94,15 @@ fn ed25519_cluster_creates_a_berachain_bls_key_by_dkg() {
         let settings = cluster.home(3).join("cosigner.toml");
         let table = format!(
             "\n[[validator]]\nchain_id = \"{BERACHAIN}\"\naddress = \"{}\"\n",
-            asker.address()
+            mock_node.address()
         );
         fs::write(&settings, fs::read_to_string(&settings).unwrap() + &table).unwrap();
         reload(&cluster, 3);
-        asker.verify_with(key.clone());
-        signs(&mut asker, 7);
+        mock_node.verify_with(key.clone());
+        signs(&mut mock_node, 7);
 
         let request = SignBytesRequest { value: vec![9; 32], ..SignBytesRequest::default() };
-        let Sum::SignBytesResponse(response) = asker.exchange(&Sum::SignBytesRequest(request))
+        let Sum::SignBytesResponse(response) = mock_node.exchange(&Sum::SignBytesRequest(request))
         else {
             panic!()
         };
@@ -116,9 +117,9 @@ fn ed25519_cluster_creates_a_berachain_bls_key_by_dkg() {
 fn importing_berachain_shares_into_a_running_cluster_enables_raw_bytes() {
     let (cluster, _first) = started(ClusterSpec::new(2, 3));
     let path = |name: &str| cluster.directory().join(name).display().to_string();
-    let mut asker = MockNode::listen_for(BERACHAIN);
-    asker.use_vote_encoding(VoteEncoding::NoTimestamp);
-    asker.verify_with(key::write_throwaway_of(Algorithm::Bls12381, path("bera.json").as_ref()));
+    let mut mock_node = MockNode::listen_for(BERACHAIN);
+    mock_node.use_vote_encoding(VoteEncoding::NoTimestamp);
+    mock_node.verify_with(key::write_throwaway_of(Algorithm::Bls12381, path("bera.json").as_ref()));
 
     crate::support::secret::write(cluster.directory().join("passphrase"), "eight or more letters");
     let list = cluster.home(1).join("cluster.toml");
@@ -140,7 +141,7 @@ fn importing_berachain_shares_into_a_running_cluster_enables_raw_bytes() {
         "--out",
         &path("bera"),
         "--validator",
-        &asker.address(),
+        &mock_node.address(),
     ];
     run_ok(cluster.home(1), &[&split[..], &more, &passphrase].concat(), "");
 
@@ -149,7 +150,7 @@ fn importing_berachain_shares_into_a_running_cluster_enables_raw_bytes() {
         run_ok(cluster.home(id), &[&["share", "import", &file][..], &passphrase].concat(), "");
     }
 
-    signs(&mut asker, 6);
+    signs(&mut mock_node, 6);
     let settings = fs::read_to_string(cluster.home(2).join("cosigner.toml")).unwrap();
     assert!(settings.contains("\nraw_bytes = \"sign_bytes\""), "{settings}");
 }

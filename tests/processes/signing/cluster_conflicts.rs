@@ -7,9 +7,9 @@ use std::sync::{Arc, Barrier, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::gave;
+use crate::support::double_sign_oracle;
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rng::Rng;
 
 /// The number of heights to request: `COSIGNER_TEST_HEIGHTS`, or 60 by default.
@@ -32,11 +32,11 @@ fn ask(number: u8, height: i64, kind: Kind) -> NodeRequest {
 }
 
 /// Runs one node through all heights and kinds, in lockstep with the other two.
-fn run_node(mut asker: MockNode, number: u8, start: &Barrier, endings: &OutcomesByStep) {
+fn run_node(mut mock_node: MockNode, number: u8, start: &Barrier, endings: &OutcomesByStep) {
     for height in (1..).take(heights()) {
         for kind in KINDS {
             start.wait();
-            let ending = asker.ask(&ask(number, height, kind), REPLY_TIMEOUT);
+            let ending = mock_node.ask(&ask(number, height, kind), REPLY_TIMEOUT);
             endings.lock().unwrap().entry((height, kind)).or_default().push((number, ending));
         }
     }
@@ -138,24 +138,26 @@ type InjectFaults = fn(&mut Cluster, &mut Rng, &Barrier) -> usize;
 
 fn never_signs_two_blocks(spec: ClusterSpec, inject_faults: InjectFaults) {
     let mut rng = Rng::from_environment();
-    let askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
-    let spec =
-        askers.iter().enumerate().fold(spec.log_level(gave::LOG_LEVEL), |spec, (index, asker)| {
-            spec.validator(index + 1, asker.address())
+    let mock_nodes: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
+    let spec = mock_nodes
+        .iter()
+        .enumerate()
+        .fold(spec.log_level(double_sign_oracle::LOG_LEVEL), |spec, (index, mock_node)| {
+            spec.validator(index + 1, mock_node.address())
         });
     let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
     let endings: Arc<OutcomesByStep> = Arc::default();
-    let start = Arc::new(Barrier::new(askers.len() + 1));
-    let validators: Vec<_> = askers
+    let start = Arc::new(Barrier::new(mock_nodes.len() + 1));
+    let validators: Vec<_> = mock_nodes
         .into_iter()
         .zip(1..)
-        .map(|(mut asker, number)| {
-            asker.verify_with(cluster.public_key());
+        .map(|(mut mock_node, number)| {
+            mock_node.verify_with(cluster.public_key());
             let start = Arc::clone(&start);
             let endings = Arc::clone(&endings);
-            thread::spawn(move || run_node(asker, number, &start, &endings))
+            thread::spawn(move || run_node(mock_node, number, &start, &endings))
         })
         .collect();
     let fault_count = inject_faults(&mut cluster, &mut rng, &start);
@@ -163,12 +165,12 @@ fn never_signs_two_blocks(spec: ClusterSpec, inject_faults: InjectFaults) {
         validator.join().unwrap();
     }
 
-    let releases = gave::collect(&cluster.logs());
-    gave::assert_one_content_per_member(&releases);
-    gave::assert_one_complete_content(&releases, cluster.quorum());
+    let releases = double_sign_oracle::collect(&cluster.logs());
+    double_sign_oracle::assert_one_content_per_member(&releases);
+    double_sign_oracle::assert_one_complete_content(&releases, cluster.quorum());
     let signed = check_outcomes(&endings.lock().unwrap());
     for hrs in &signed {
-        let signers = gave::count_signers_at(&releases, hrs);
+        let signers = double_sign_oracle::count_signers_at(&releases, hrs);
         assert!(signers >= cluster.quorum(), "the oracle missed a signature at {hrs}");
     }
 

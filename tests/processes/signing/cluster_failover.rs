@@ -4,8 +4,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rng::Rng;
 
 /// The time between votes, as on a chain with very fast blocks.
@@ -34,12 +34,12 @@ const VOTES_AFTER: i64 = 20;
 
 /// Both nodes request the same vote concurrently, and both must get a signature. Returns the time
 /// of the later reply.
-fn vote(askers: &mut [&mut MockNode], height: i64) -> Instant {
+fn vote(mock_nodes: &mut [&mut MockNode], height: i64) -> Instant {
     let ask = NodeRequest::new(Kind::Prevote, height, [7; 32]);
     thread::scope(|scope| {
-        let threads: Vec<_> = askers
+        let threads: Vec<_> = mock_nodes
             .iter_mut()
-            .map(|asker| scope.spawn(|| (asker.ask(&ask, VOTE_TIMEOUT), Instant::now())))
+            .map(|mock_node| scope.spawn(|| (mock_node.ask(&ask, VOTE_TIMEOUT), Instant::now())))
             .collect();
         threads
             .into_iter()
@@ -60,16 +60,16 @@ fn vote(askers: &mut [&mut MockNode], height: i64) -> Instant {
 /// `phase`. Returns the longest gap between two signatures.
 fn fail_over(
     cluster: &mut Cluster,
-    askers: &mut [MockNode],
+    mock_nodes: &mut [MockNode],
     height: &mut i64,
     (failure, phase): (LeaderFailure, Duration),
 ) -> Duration {
     let leader = cluster.wait_leader();
     let mut followers = Vec::new();
     let mut longest_gap = Duration::ZERO;
-    for (index, asker) in askers.iter_mut().enumerate() {
+    for (index, mock_node) in mock_nodes.iter_mut().enumerate() {
         if index + 1 != leader {
-            followers.push(asker);
+            followers.push(mock_node);
         }
     }
 
@@ -103,22 +103,22 @@ fn fail_over(
 
 fn assert_failovers_within(spec: ClusterSpec, failure: LeaderFailure, limit: Duration) {
     let mut rng = Rng::from_environment();
-    let mut askers: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
-    let spec = askers
+    let mut mock_nodes: Vec<MockNode> = (0..3).map(|_| MockNode::listen()).collect();
+    let spec = mock_nodes
         .iter()
         .enumerate()
-        .fold(spec, |spec, (index, asker)| spec.validator(index + 1, asker.address()));
+        .fold(spec, |spec, (index, mock_node)| spec.validator(index + 1, mock_node.address()));
     let mut cluster = Cluster::new(spec);
     cluster.start_all();
-    for asker in &mut askers {
-        asker.verify_with(cluster.public_key());
+    for mock_node in &mut mock_nodes {
+        mock_node.verify_with(cluster.public_key());
     }
 
     let mut height = 1;
     let mut gaps = Vec::new();
     for _ in 0..FAILOVERS {
         let phase = Duration::from_millis(rng.below(50));
-        gaps.push(fail_over(&mut cluster, &mut askers, &mut height, (failure, phase)));
+        gaps.push(fail_over(&mut cluster, &mut mock_nodes, &mut height, (failure, phase)));
     }
 
     gaps.sort();

@@ -1,16 +1,16 @@
 //! Clusters of several sizes start, sign, and keep signing with n − t cosigners offline.
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::refusal::assert_refused;
 use crate::support::rng::Rng;
 use crate::support::wait::TIMEOUT;
 
 /// Requests ten heights. Every proposal and vote must be signed.
-fn make_blocks(asker: &mut MockNode, height: &mut i64) {
+fn make_blocks(mock_node: &mut MockNode, height: &mut i64) {
     for _ in 0..10 {
         for kind in KINDS {
-            let ending = asker.ask(&NodeRequest::new(kind, *height, [3; 32]), TIMEOUT);
+            let ending = mock_node.ask(&NodeRequest::new(kind, *height, [3; 32]), TIMEOUT);
             assert!(
                 matches!(ending, SignOutcome::Signed(_)),
                 "height {height}, {kind:?}: {ending:?}"
@@ -22,16 +22,16 @@ fn make_blocks(asker: &mut MockNode, height: &mut i64) {
 
 fn assert_signs_down_to_threshold(threshold: usize, members: usize) {
     let mut rng = Rng::from_environment();
-    let mut asker = MockNode::listen();
+    let mut mock_node = MockNode::listen();
     // Every cosigner dials the node, so that any survivor can take over the connection.
-    let spec = ClusterSpec::new(threshold, members).validator_of_all(&asker.address());
+    let spec = ClusterSpec::new(threshold, members).validator_of_all(&mock_node.address());
     let mut cluster = Cluster::new(spec.give_up_after("never"));
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
     cluster.wait_leader();
 
     let mut height = 1;
-    make_blocks(&mut asker, &mut height);
+    make_blocks(&mut mock_node, &mut height);
 
     let mut dead = Vec::new();
     while dead.len() < members - threshold {
@@ -40,24 +40,24 @@ fn assert_signs_down_to_threshold(threshold: usize, members: usize) {
         dead.push(victim);
     }
     println!("{threshold}-of-{members}: killed {dead:?}");
-    make_blocks(&mut asker, &mut height);
+    make_blocks(&mut mock_node, &mut height);
 
     // One more failure leaves fewer cosigners than the threshold.
     let victim = rng.pick(&cluster.running());
     cluster.kill(victim);
     dead.push(victim);
     let ask = NodeRequest::new(Kind::Prevote, height, [3; 32]);
-    assert_refused(&cluster, &mut asker, &ask);
+    assert_refused(&cluster, &mut mock_node, &ask);
 
     for id in dead {
         cluster.start(id);
     }
     cluster.wait_all_ready();
     // Some cosigners may have recorded the refused vote. Repeating the same vote is still allowed.
-    let ending = asker.ask(&ask, TIMEOUT);
+    let ending = mock_node.ask(&ask, TIMEOUT);
     assert!(matches!(ending, SignOutcome::Signed(_)), "after all came back: {ending:?}");
     height += 1;
-    make_blocks(&mut asker, &mut height);
+    make_blocks(&mut mock_node, &mut height);
 
     for id in cluster.ids() {
         cluster.terminate(id);

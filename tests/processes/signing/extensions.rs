@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
 
 const MEGABYTE: usize = 1 << 20;
@@ -13,22 +13,22 @@ const MAX_MEMORY_KIB: u64 = 120 * 1024;
 
 /// Creates nodes on Unix sockets, which are unencrypted. An unoptimised build takes seconds to
 /// encrypt a megabyte.
-fn fast_askers(directory: &Path, members: usize) -> Vec<MockNode> {
+fn fast_mock_nodes(directory: &Path, members: usize) -> Vec<MockNode> {
     let address = |id: usize| format!("unix://{}", directory.join(id.to_string()).display());
     (0..members).map(|id| MockNode::listen_on(&address(id))).collect()
 }
 
 /// Starts a cluster in which each cosigner has its own node.
-fn cluster(spec: ClusterSpec, mut askers: Vec<MockNode>) -> (Cluster, Vec<MockNode>) {
-    let addresses: Vec<String> = askers.iter().map(MockNode::address).collect();
+fn cluster(spec: ClusterSpec, mut mock_nodes: Vec<MockNode>) -> (Cluster, Vec<MockNode>) {
+    let addresses: Vec<String> = mock_nodes.iter().map(MockNode::address).collect();
     let spec = addresses
         .iter()
         .zip(1..)
         .fold(spec, |spec, (address, id)| spec.validator(id, address.as_str()));
     let mut cluster = Cluster::new(spec.give_up_after("never"));
-    askers.iter_mut().for_each(|asker| asker.verify_with(cluster.public_key()));
+    mock_nodes.iter_mut().for_each(|mock_node| mock_node.verify_with(cluster.public_key()));
     cluster.start_all();
-    (cluster, askers)
+    (cluster, mock_nodes)
 }
 
 fn precommit(height: i64, extension: &[u8], non_rp: Option<&[u8]>) -> NodeRequest {
@@ -38,14 +38,14 @@ fn precommit(height: i64, extension: &[u8], non_rp: Option<&[u8]>) -> NodeReques
     ask
 }
 
-fn assert_signed(asker: &mut MockNode, ask: &NodeRequest) {
-    let ending = asker.ask(ask, TIMEOUT);
+fn assert_signed(mock_node: &mut MockNode, ask: &NodeRequest) {
+    let ending = mock_node.ask(ask, TIMEOUT);
     assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
 }
 
 #[test]
 fn one_megabyte_extension_is_signed_through_the_leader_and_a_follower() {
-    let (mut cluster, mut askers) =
+    let (mut cluster, mut mock_nodes) =
         cluster(ClusterSpec::new(2, 3), (0..3).map(|_| MockNode::listen()).collect());
     let leader = cluster.wait_leader();
     let follower = if leader == 1 { 2 } else { 1 };
@@ -53,22 +53,22 @@ fn one_megabyte_extension_is_signed_through_the_leader_and_a_follower() {
     let extension = vec![0xe7; MEGABYTE];
     for (height, at) in [(1, leader), (2, follower), (3, leader), (4, follower)] {
         // The mock node rejects replies over 10 KiB, so the reply cannot echo the extension.
-        assert_signed(&mut askers[at - 1], &precommit(height, &extension, None));
-        println!("height {height} at member {at}: {:?}", askers[at - 1].took());
+        assert_signed(&mut mock_nodes[at - 1], &precommit(height, &extension, None));
+        println!("height {height} at member {at}: {:?}", mock_nodes[at - 1].took());
     }
 
     // The same vote may be signed with another extension, through another cosigner.
     let ask = precommit(4, &vec![0xe8; MEGABYTE], None);
-    assert_signed(&mut askers[leader - 1], &ask);
+    assert_signed(&mut mock_nodes[leader - 1], &ask);
 
     let long = precommit(5, &vec![0; MEGABYTE + 1], None);
-    let refused = askers[follower - 1].ask(&long, TIMEOUT);
+    let refused = mock_nodes[follower - 1].ask(&long, TIMEOUT);
     assert!(
         matches!(&refused, SignOutcome::Refused(reason) if reason.contains("the limit is 1048576"))
     );
 
     // Extensions without replay protection are refused unless the settings enable them.
-    let refused = askers[follower - 1].ask(&precommit(5, b"", Some(b"raw")), TIMEOUT);
+    let refused = mock_nodes[follower - 1].ask(&precommit(5, b"", Some(b"raw")), TIMEOUT);
     let names_setting = |reason: &str| reason.contains("non_rp_extensions = true");
     assert!(
         matches!(&refused, SignOutcome::Refused(reason) if names_setting(reason)),
@@ -86,21 +86,21 @@ fn one_megabyte_extension_is_signed_through_the_leader_and_a_follower() {
 #[ignore = "needs minutes; step: large"]
 fn repeated_large_v2_extensions_stay_within_the_memory_limit() {
     let sockets = tempfile::tempdir().unwrap();
-    let askers = fast_askers(sockets.path(), 3);
-    let (mut cluster, mut askers) = cluster(ClusterSpec::new(2, 3).v2(), askers);
+    let mock_nodes = fast_mock_nodes(sockets.path(), 3);
+    let (mut cluster, mut mock_nodes) = cluster(ClusterSpec::new(2, 3).v2(), mock_nodes);
     let leader = cluster.wait_leader();
     let follower = if leader == 1 { 2 } else { 1 };
 
     for (height, at, raw) in [(1, leader, b"".as_slice()), (2, follower, b""), (3, leader, b"raw")]
     {
-        assert_signed(&mut askers[at - 1], &precommit(height, b"", Some(raw)));
+        assert_signed(&mut mock_nodes[at - 1], &precommit(height, b"", Some(raw)));
     }
 
     for height in 4..64 {
         let at = if height % 2 == 0 { leader } else { follower };
         let bytes = vec![0xe7; MEGABYTE];
         let raw = vec![0x5a; MEGABYTE];
-        assert_signed(&mut askers[at - 1], &precommit(height, &bytes, Some(&raw)));
+        assert_signed(&mut mock_nodes[at - 1], &precommit(height, &bytes, Some(&raw)));
     }
 
     for id in cluster.ids() {
@@ -113,9 +113,9 @@ fn repeated_large_v2_extensions_stay_within_the_memory_limit() {
     // An extension without replay protection is refused if it could be read as a canonical vote.
     // Bytes that only begin like a vote are signed.
     let vote = b"\x76\x08\x02\x11\x39\x30\0\0\0\0\0\0";
-    let refused = askers[leader - 1].ask(&precommit(64, b"", Some(&[0])), TIMEOUT);
+    let refused = mock_nodes[leader - 1].ask(&precommit(64, b"", Some(&[0])), TIMEOUT);
     assert!(matches!(&refused, SignOutcome::Refused(reason) if reason.contains("canonical vote")));
-    assert_signed(&mut askers[leader - 1], &precommit(64, b"", Some(vote)));
+    assert_signed(&mut mock_nodes[leader - 1], &precommit(64, b"", Some(vote)));
 
     for id in cluster.ids() {
         cluster.terminate(id);
@@ -127,8 +127,8 @@ fn repeated_large_v2_extensions_stay_within_the_memory_limit() {
 fn whole_key_signs_both_large_extensions_standalone_and_in_a_cluster() {
     for members in [1, 3] {
         let sockets = tempfile::tempdir().unwrap();
-        let askers = fast_askers(sockets.path(), members);
-        let (mut cluster, mut askers) = cluster(ClusterSpec::file(members).v2(), askers);
+        let mock_nodes = fast_mock_nodes(sockets.path(), members);
+        let (mut cluster, mut mock_nodes) = cluster(ClusterSpec::file(members).v2(), mock_nodes);
         if members > 1 {
             cluster.wait_leader();
         }
@@ -137,7 +137,7 @@ fn whole_key_signs_both_large_extensions_standalone_and_in_a_cluster() {
             let at = usize::try_from(height).unwrap() % members;
             let bytes = vec![1; MEGABYTE];
             let raw = vec![2; MEGABYTE];
-            assert_signed(&mut askers[at], &precommit(height, &bytes, Some(&raw)));
+            assert_signed(&mut mock_nodes[at], &precommit(height, &bytes, Some(&raw)));
         }
 
         for id in cluster.ids() {

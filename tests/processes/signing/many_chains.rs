@@ -18,8 +18,8 @@ use std::sync::{Arc, Barrier};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec, command};
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::{key, secret, wait};
 use cosigner::types::PublicKey;
 
@@ -46,7 +46,7 @@ struct BackgroundResults {
 }
 
 impl BackgroundChain {
-    fn start(mut asker: MockNode) -> Self {
+    fn start(mut mock_node: MockNode) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
@@ -54,9 +54,11 @@ impl BackgroundChain {
             while !stopped.load(Ordering::Relaxed) {
                 results.heights += 1;
                 for kind in KINDS {
-                    match asker.ask(&NodeRequest::new(kind, results.heights, BLOCK), VOTE_TIMEOUT) {
+                    match mock_node
+                        .ask(&NodeRequest::new(kind, results.heights, BLOCK), VOTE_TIMEOUT)
+                    {
                         SignOutcome::Signed(_) => {
-                            results.slowest = results.slowest.max(asker.took())
+                            results.slowest = results.slowest.max(mock_node.took())
                         }
                         other => {
                             results.lost.push(format!("{kind:?} {}: {other:?}", results.heights))
@@ -85,10 +87,10 @@ impl BackgroundChain {
 
 /// Creates a 2-of-3 cluster and the node of the background chain, which every cosigner dials.
 fn cluster() -> (Cluster, MockNode) {
-    let mut asker = MockNode::listen();
-    let cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
-    asker.verify_with(cluster.public_key());
-    (cluster, asker)
+    let mut mock_node = MockNode::listen();
+    let cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
+    (cluster, mock_node)
 }
 
 fn assert_success(output: &Output, what: &str) {
@@ -101,31 +103,31 @@ fn assert_success(output: &Output, what: &str) {
 fn new_chain(cluster: &Cluster, chain: &str, validators: usize) -> (Vec<String>, Vec<MockNode>) {
     let file = cluster.directory().join(format!("{chain}.json"));
     let public = key::write_throwaway(&file);
-    let asker = |_| {
-        let mut asker = MockNode::listen_for(chain);
-        asker.verify_with(PublicKey::ed25519(public));
-        asker
+    let mock_node = |_| {
+        let mut mock_node = MockNode::listen_for(chain);
+        mock_node.verify_with(PublicKey::ed25519(public));
+        mock_node
     };
-    let askers: Vec<MockNode> = (0..validators).map(asker).collect();
+    let mock_nodes: Vec<MockNode> = (0..validators).map(mock_node).collect();
 
     let mut args: Vec<String> =
         ["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"]
             .map(str::to_owned)
             .to_vec();
     args.extend(["--key-file".to_owned(), file.display().to_string()]);
-    for asker in &askers {
-        args.extend(["--validator".to_owned(), asker.address()]);
+    for mock_node in &mock_nodes {
+        args.extend(["--validator".to_owned(), mock_node.address()]);
     }
-    (args, askers)
+    (args, mock_nodes)
 }
 
 /// Adds a chain to the home directories of a stopped cluster.
 fn join(cluster: &Cluster, chain: &str, validators: usize) -> Vec<MockNode> {
-    let (args, askers) = new_chain(cluster, chain, validators);
+    let (args, mock_nodes) = new_chain(cluster, chain, validators);
     let homes = cluster.ids().into_iter().map(|id| cluster.home(id).to_owned());
     let output = command().args(args).arg("--join").args(homes).output().unwrap();
     assert_success(&output, "split-key --join");
-    askers
+    mock_nodes
 }
 
 fn settings_path(cluster: &Cluster, id: usize) -> std::path::PathBuf {
@@ -164,17 +166,17 @@ fn run_in_home(cluster: &Cluster, id: usize, args: &[&str]) {
 }
 
 #[track_caller]
-fn sign(asker: &mut MockNode, height: i64) -> Duration {
+fn sign(mock_node: &mut MockNode, height: i64) -> Duration {
     for kind in KINDS {
-        let ending = asker.ask(&NodeRequest::new(kind, height, BLOCK), VOTE_TIMEOUT);
+        let ending = mock_node.ask(&NodeRequest::new(kind, height, BLOCK), VOTE_TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{kind:?} {height}: {ending:?}");
     }
-    asker.took()
+    mock_node.took()
 }
 
 #[track_caller]
-fn refused(asker: &mut MockNode, ask: &NodeRequest) -> String {
-    match asker.ask(ask, VOTE_TIMEOUT) {
+fn refused(mock_node: &mut MockNode, ask: &NodeRequest) -> String {
+    match mock_node.ask(ask, VOTE_TIMEOUT) {
         SignOutcome::Refused(reason) => reason,
         other => panic!("{other:?}"),
     }
@@ -223,7 +225,7 @@ fn make_leader(cluster: &mut Cluster, id: usize) {
 
 #[test]
 fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
-    let (mut cluster, asker) = cluster();
+    let (mut cluster, mock_node) = cluster();
     let mut capped = join(&cluster, "capped-1", 1).remove(0);
     let mut partly = join(&cluster, "partly-1", 1).remove(0);
     let flooding = join(&cluster, "flooded-1", 2);
@@ -241,16 +243,16 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
     let missed = String::from_utf8(missed.output().unwrap().stdout).unwrap();
     assert!(missed.contains("capped-1:\n") && missed.contains("flooded-1:\n"), "{missed}");
 
-    let steady = BackgroundChain::start(asker);
+    let steady = BackgroundChain::start(mock_node);
     // Do this first, because a cosigner that has reached a ceiling is not ready.
     make_leader(&mut cluster, 1);
 
     let stop = Arc::new(AtomicBool::new(false));
     let floods: Vec<_> = (1..)
         .zip(flooding)
-        .map(|(number, asker)| {
+        .map(|(number, mock_node)| {
             let stop = Arc::clone(&stop);
-            thread::spawn(move || flood(asker, number, &stop))
+            thread::spawn(move || flood(mock_node, number, &stop))
         })
         .collect();
 
@@ -299,14 +301,14 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
 }
 
 /// Requests this node's own block as fast as the replies arrive. Returns the number of signatures.
-fn flood(mut asker: MockNode, number: u8, stop: &AtomicBool) -> usize {
+fn flood(mut mock_node: MockNode, number: u8, stop: &AtomicBool) -> usize {
     let mut signed = 0;
     let started_at = Instant::now();
     while !stop.load(Ordering::Relaxed) {
         // Derive the height from the clock, so that both nodes request the same heights together.
         let height = 1 + i64::try_from(started_at.elapsed().as_millis() / 100).unwrap();
         for kind in KINDS {
-            match asker.ask(&NodeRequest::new(kind, height, [number; 32]), VOTE_TIMEOUT) {
+            match mock_node.ask(&NodeRequest::new(kind, height, [number; 32]), VOTE_TIMEOUT) {
                 SignOutcome::Signed(_) => signed += 1,
                 SignOutcome::Refused(_) => {}
                 other => panic!("{other:?}"),
@@ -318,10 +320,10 @@ fn flood(mut asker: MockNode, number: u8, stop: &AtomicBool) -> usize {
 
 #[test]
 fn two_nodes_with_conflicting_votes_get_at_most_one_signed_and_stay_connected() {
-    let (mut cluster, asker) = cluster();
+    let (mut cluster, mock_node) = cluster();
     let mut two = join(&cluster, "two-nodes-1", 2);
     cluster.start_all();
-    let steady = BackgroundChain::start(asker);
+    let steady = BackgroundChain::start(mock_node);
 
     let mut second = two.remove(1);
     let mut first = two.remove(0);
@@ -369,9 +371,9 @@ fn ask_concurrently(
     asks: &[NodeRequest; 2],
 ) -> [SignOutcome; 2] {
     let barrier = Barrier::new(2);
-    let ask = |asker: &mut MockNode, ask: &NodeRequest| {
+    let ask = |mock_node: &mut MockNode, ask: &NodeRequest| {
         barrier.wait();
-        asker.ask(ask, VOTE_TIMEOUT)
+        mock_node.ask(ask, VOTE_TIMEOUT)
     };
     thread::scope(|scope| {
         let other = scope.spawn(|| ask(second, &asks[1]));
@@ -381,13 +383,13 @@ fn ask_concurrently(
 
 #[test]
 fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
-    let (mut cluster, asker) = cluster();
+    let (mut cluster, mock_node) = cluster();
     cluster.start_all();
-    let steady = BackgroundChain::start(asker);
+    let steady = BackgroundChain::start(mock_node);
 
     let passphrase = cluster.directory().join("passphrase");
     secret::write(&passphrase, "correct horse");
-    let (args, mut askers) = new_chain(&cluster, "added-1", 1);
+    let (args, mut mock_nodes) = new_chain(&cluster, "added-1", 1);
     let out = cluster.directory().join("files");
     let list = cluster.home(2).join("cluster.toml");
     let output = command()
@@ -399,7 +401,7 @@ fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
         .unwrap();
     assert_success(&output, "split-key --members");
 
-    let mut added = askers.remove(0);
+    let mut added = mock_nodes.remove(0);
     let passphrase = passphrase.display().to_string();
     for (index, id) in cluster.ids().into_iter().enumerate() {
         let file = out.join(format!("cosigner-{id}.share")).display().to_string();
@@ -429,7 +431,7 @@ fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
 /// another signer may have used the key meanwhile.
 #[test]
 fn chain_removed_before_its_first_start_is_handed_over_when_added_back() {
-    let (mut cluster, _asker) = cluster();
+    let (mut cluster, _mock_node) = cluster();
     let mut removed = join(&cluster, "removed-1", 1).remove(0);
     let before: Vec<String> =
         cluster.ids().into_iter().map(|id| unconfigure_chain(&cluster, id, "removed-1")).collect();
@@ -455,10 +457,10 @@ fn chain_removed_before_its_first_start_is_handed_over_when_added_back() {
 
 #[test]
 fn chain_is_removed_and_added_back_one_cosigner_at_a_time_while_another_signs() {
-    let (mut cluster, asker) = cluster();
+    let (mut cluster, mock_node) = cluster();
     let mut removed = join(&cluster, "removed-1", 1).remove(0);
     cluster.start_all();
-    let steady = BackgroundChain::start(asker);
+    let steady = BackgroundChain::start(mock_node);
     sign(&mut removed, 5);
 
     let mut before = Vec::new();

@@ -13,12 +13,12 @@ use prost::Message as _;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::{Ceremony, and, cosigner, run, with};
 use crate::support::cli::run_ok;
 use crate::support::cluster::{Cluster, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, all_reshare, reload};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::votes::signs;
 use crate::support::wait::TIMEOUT;
 use crate::support::{secret, wait};

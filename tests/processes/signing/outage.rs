@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait;
 
 /// Longer than one signing attempt, and longer than a node's delay between retries.
@@ -12,13 +12,14 @@ const OUTAGE: Duration = Duration::from_millis(2500);
 
 #[test]
 fn vote_waits_for_the_quorum_and_is_signed_when_it_returns() {
-    let mut asker = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator(1, asker.address()).give_up_after("never");
+    let mut mock_node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3).validator(1, mock_node.address()).give_up_after("never");
     let mut cluster = Cluster::new(spec);
-    asker.verify_with(cluster.public_key());
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
 
-    let first = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [1; 32]), Duration::from_secs(30));
+    let first =
+        mock_node.ask(&NodeRequest::new(Kind::Prevote, 1, [1; 32]), Duration::from_secs(30));
     assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
 
     for id in [2, 3] {
@@ -31,13 +32,13 @@ fn vote_waits_for_the_quorum_and_is_signed_when_it_returns() {
             thread::sleep(OUTAGE);
             cluster.start(2);
         });
-        asker.ask(&next, Duration::from_secs(60))
+        mock_node.ask(&next, Duration::from_secs(60))
     });
     assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
     assert!(started_at.elapsed() >= OUTAGE);
 
     // A node has only 50 tries, so each must last about 4 s rather than a tenth of a second.
-    let tries = u64::from(asker.retries());
+    let tries = u64::from(mock_node.retries());
     let seconds = started_at.elapsed().as_secs();
     assert!(tries <= 1 + seconds / 4, "{tries} more tries in {seconds} s");
 

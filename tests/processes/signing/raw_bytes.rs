@@ -11,9 +11,9 @@ use cosigner::types::{ChainId, PublicKey};
 use ed25519_dalek::{Signature, VerifyingKey};
 use sha2::{Digest as _, Sha256};
 
-use crate::support::asker::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::gave::LOG_LEVEL;
+use crate::support::double_sign_oracle::LOG_LEVEL;
+use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
 
 /// A payload that must never appear in a log.
@@ -43,8 +43,8 @@ fn celestia_bytes(raw_bytes: &[u8], unique_id: &str) -> Vec<u8> {
     [b"COMET::RAW_BYTES::SIGN".as_slice(), &length, &request].concat()
 }
 
-fn ask(asker: &mut MockNode, request: SignBytesRequest) -> SignBytesResponse {
-    match asker.exchange(&Sum::SignBytesRequest(request)) {
+fn ask(mock_node: &mut MockNode, request: SignBytesRequest) -> SignBytesResponse {
+    match mock_node.exchange(&Sum::SignBytesRequest(request)) {
         Sum::SignBytesResponse(response) => response,
         other => panic!("{other:?}"),
     }
@@ -62,10 +62,10 @@ fn refusal(response: &SignBytesResponse) -> &str {
     &response.error.as_ref().unwrap().description
 }
 
-fn assert_votes(asker: &mut MockNode, heights: std::ops::Range<i64>) {
+fn assert_votes(mock_node: &mut MockNode, heights: std::ops::Range<i64>) {
     for height in heights {
         for kind in KINDS {
-            let ending = asker.ask(&NodeRequest::new(kind, height, [3; 32]), TIMEOUT);
+            let ending = mock_node.ask(&NodeRequest::new(kind, height, [3; 32]), TIMEOUT);
             assert!(
                 matches!(ending, SignOutcome::Signed(_)),
                 "height {height}, {kind:?}: {ending:?}"
@@ -80,9 +80,9 @@ fn conflicting_vote(height: i64) -> Vec<u8> {
     sign_bytes(&ChainId::new(CHAIN).unwrap(), &fields)
 }
 
-fn started(spec: ClusterSpec, askers: &mut [&mut MockNode]) -> Cluster {
+fn started(spec: ClusterSpec, mock_nodes: &mut [&mut MockNode]) -> Cluster {
     let mut cluster = Cluster::new(spec.give_up_after("never").log_level(LOG_LEVEL));
-    askers.iter_mut().for_each(|asker| asker.verify_with(cluster.public_key()));
+    mock_nodes.iter_mut().for_each(|mock_node| mock_node.verify_with(cluster.public_key()));
     cluster.start_all();
     cluster.wait_leader();
     cluster
@@ -91,9 +91,9 @@ fn started(spec: ClusterSpec, askers: &mut [&mut MockNode]) -> Cluster {
 /// One cosigner serves votes while another receives a continuous stream of raw bytes requests.
 fn sign_concurrently_with_votes(spec: ClusterSpec) -> Cluster {
     let mut voter = MockNode::listen();
-    let mut asker = MockNode::listen();
-    let spec = spec.validator(1, voter.address()).validator(2, asker.address());
-    let cluster = started(spec, &mut [&mut voter, &mut asker]);
+    let mut mock_node = MockNode::listen();
+    let spec = spec.validator(1, voter.address()).validator(2, mock_node.address());
+    let cluster = started(spec, &mut [&mut voter, &mut mock_node]);
     let public_key = cluster.public_key();
     assert_votes(&mut voter, 1..2);
 
@@ -104,12 +104,12 @@ fn sign_concurrently_with_votes(spec: ClusterSpec) -> Cluster {
             let mut signed = 0_u64;
             while signed < 20 || !done.load(Ordering::Relaxed) {
                 let bytes = [SECRET, &signed.to_be_bytes()].concat();
-                assert_signed(&ask(&mut asker, plain(&bytes)), public_key.clone(), &bytes);
-                let vote = ask(&mut asker, plain(&conflicting_vote(1)));
+                assert_signed(&ask(&mut mock_node, plain(&bytes)), public_key.clone(), &bytes);
+                let vote = ask(&mut mock_node, plain(&conflicting_vote(1)));
                 assert!(refusal(&vote).contains("canonical vote"), "{vote:?}");
                 signed += 1;
             }
-            assert_eq!(asker.accepted(), 1);
+            assert_eq!(mock_node.accepted(), 1);
             signed
         })
     };
@@ -176,61 +176,65 @@ fn whole_key_cluster_signs_v1_raw_bytes_concurrently_with_votes() {
 
 #[test]
 fn celestia_raw_bytes_are_signed_although_one_cosigner_disables_them() {
-    let mut asker = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).raw_bytes(&[1, 2], "celestia").validator(1, asker.address());
-    let cluster = started(spec, &mut [&mut asker]);
+    let mut mock_node = MockNode::listen();
+    let spec =
+        ClusterSpec::new(2, 3).raw_bytes(&[1, 2], "celestia").validator(1, mock_node.address());
+    let cluster = started(spec, &mut [&mut mock_node]);
 
     for number in 0..6 {
         let id = format!("job {number}");
-        let response = ask(&mut asker, celestia(SECRET, &id));
+        let response = ask(&mut mock_node, celestia(SECRET, &id));
         assert_signed(&response, cluster.public_key(), &celestia_bytes(SECRET, &id));
     }
     assert_logged(&cluster, 1, &celestia_bytes(SECRET, "job 0"));
 
     let like_a_vote = b"\x04\x0a\x02ab";
-    let response = ask(&mut asker, celestia(like_a_vote, "compactBlock"));
+    let response = ask(&mut mock_node, celestia(like_a_vote, "compactBlock"));
     let expected = celestia_bytes(like_a_vote, "compactBlock");
     assert_signed(&response, cluster.public_key(), &expected);
 
-    assert_refuses_everything_else(&mut asker);
-    assert_votes(&mut asker, 1..3);
-    assert_eq!(asker.accepted(), 1, "the connection stays");
+    assert_refuses_everything_else(&mut mock_node);
+    assert_votes(&mut mock_node, 1..3);
+    assert_eq!(mock_node.accepted(), 1, "the connection stays");
     stop(cluster);
 }
 
-fn assert_refuses_everything_else(asker: &mut MockNode) {
-    let response = ask(asker, plain(SECRET));
+fn assert_refuses_everything_else(mock_node: &mut MockNode) {
+    let response = ask(mock_node, plain(SECRET));
     assert!(refusal(&response).contains("raw_bytes = \"celestia\""), "{response:?}");
-    let response = ask(asker, celestia(SECRET, ""));
+    let response = ask(mock_node, celestia(SECRET, ""));
     assert_eq!(refusal(&response), "error signing bytes: uniqueID cannot be empty");
     let other = SignBytesRequest { value: b"another-chain".to_vec(), ..celestia(SECRET, "job") };
-    assert!(refusal(&ask(asker, other)).contains("this signer is configured for chain"));
+    assert!(refusal(&ask(mock_node, other)).contains("this signer is configured for chain"));
     let garbled = SignBytesRequest { unique_id: vec![0xff], ..celestia(SECRET, "job") };
-    assert_eq!(refusal(&ask(asker, garbled)), "error signing bytes: the unique ID is not UTF-8");
+    assert_eq!(
+        refusal(&ask(mock_node, garbled)),
+        "error signing bytes: the unique ID is not UTF-8"
+    );
 }
 
 /// A standalone signer signs raw bytes in the configured form, for each of the two forms.
 #[test]
 #[ignore = "needs a core to itself; step: heavy"]
 fn standalone_signer_signs_both_forms_of_raw_bytes() {
-    let mut asker = MockNode::listen();
-    let spec = ClusterSpec::file(1).raw_bytes(&[1], "sign_bytes").validator(1, asker.address());
-    let cluster = started(spec, &mut [&mut asker]);
+    let mut mock_node = MockNode::listen();
+    let spec = ClusterSpec::file(1).raw_bytes(&[1], "sign_bytes").validator(1, mock_node.address());
+    let cluster = started(spec, &mut [&mut mock_node]);
 
-    assert_signed(&ask(&mut asker, plain(SECRET)), cluster.public_key(), SECRET);
-    assert_signed(&ask(&mut asker, plain(b"")), cluster.public_key(), b"");
+    assert_signed(&ask(&mut mock_node, plain(SECRET)), cluster.public_key(), SECRET);
+    assert_signed(&ask(&mut mock_node, plain(b"")), cluster.public_key(), b"");
     let long = vec![b'x'; 1024 * 1024];
-    assert_signed(&ask(&mut asker, plain(&long)), cluster.public_key(), &long);
-    assert!(refusal(&ask(&mut asker, plain(&conflicting_vote(9)))).contains("canonical vote"));
-    assert!(refusal(&ask(&mut asker, celestia(SECRET, "job"))).contains("\"sign_bytes\""));
-    assert_votes(&mut asker, 1..3);
+    assert_signed(&ask(&mut mock_node, plain(&long)), cluster.public_key(), &long);
+    assert!(refusal(&ask(&mut mock_node, plain(&conflicting_vote(9)))).contains("canonical vote"));
+    assert!(refusal(&ask(&mut mock_node, celestia(SECRET, "job"))).contains("\"sign_bytes\""));
+    assert_votes(&mut mock_node, 1..3);
     assert_logged(&cluster, 1, SECRET);
     stop(cluster);
 
-    let mut asker = MockNode::listen();
-    let spec = ClusterSpec::file(1).raw_bytes(&[1], "celestia").validator(1, asker.address());
-    let cluster = started(spec, &mut [&mut asker]);
-    let response = ask(&mut asker, celestia(SECRET, "job"));
+    let mut mock_node = MockNode::listen();
+    let spec = ClusterSpec::file(1).raw_bytes(&[1], "celestia").validator(1, mock_node.address());
+    let cluster = started(spec, &mut [&mut mock_node]);
+    let response = ask(&mut mock_node, celestia(SECRET, "job"));
     assert_signed(&response, cluster.public_key(), &celestia_bytes(SECRET, "job"));
     stop(cluster);
 }
@@ -238,29 +242,30 @@ fn standalone_signer_signs_both_forms_of_raw_bytes() {
 #[test]
 #[ignore = "needs a core to itself; step: heavy"]
 fn cluster_signs_a_mebibyte_of_raw_bytes() {
-    let mut asker = MockNode::listen();
-    let spec =
-        ClusterSpec::new(2, 3).raw_bytes(&[1, 2, 3], "sign_bytes").validator(3, asker.address());
-    let cluster = started(spec, &mut [&mut asker]);
+    let mut mock_node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3)
+        .raw_bytes(&[1, 2, 3], "sign_bytes")
+        .validator(3, mock_node.address());
+    let cluster = started(spec, &mut [&mut mock_node]);
     let long = vec![b'x'; 1024 * 1024];
-    assert_signed(&ask(&mut asker, plain(&long)), cluster.public_key(), &long);
+    assert_signed(&ask(&mut mock_node, plain(&long)), cluster.public_key(), &long);
     stop(cluster);
 }
 
 #[test]
 fn raw_bytes_are_refused_by_default_without_closing_the_connection() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
-        let mut asker = MockNode::listen();
-        let cluster = started(spec.validator(1, asker.address()), &mut [&mut asker]);
+        let mut mock_node = MockNode::listen();
+        let cluster = started(spec.validator(1, mock_node.address()), &mut [&mut mock_node]);
         for request in [plain(SECRET), celestia(SECRET, "job")] {
-            let response = ask(&mut asker, request);
+            let response = ask(&mut mock_node, request);
             let expected = "error signing bytes: raw bytes are not signed, because they could encode a \
                             conflicting vote (raw_bytes = \"off\" for this chain)";
             assert_eq!(refusal(&response), expected);
         }
 
-        assert_votes(&mut asker, 1..3);
-        assert_eq!(asker.accepted(), 1);
+        assert_votes(&mut mock_node, 1..3);
+        assert_eq!(mock_node.accepted(), 1);
         let refused = cluster.logs()[0].matches("request refused").count();
         assert_eq!(refused, 1, "said once");
         stop(cluster);

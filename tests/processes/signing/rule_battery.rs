@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::conformance::{CHAIN, run_conformance};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ports;
 use cosigner::types::Algorithm;
 
@@ -53,27 +53,27 @@ fn assert_conforms(spec: ClusterSpec) {
 }
 
 fn started(spec: ClusterSpec) -> (Cluster, MockNode) {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(spec.validator(1, asker.address()));
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(spec.validator(1, mock_node.address()));
     cluster.start_all();
-    asker.verify_with(cluster.public_key());
-    (cluster, asker)
+    mock_node.verify_with(cluster.public_key());
+    (cluster, mock_node)
 }
 
-fn prevote(asker: &mut MockNode, height: i64) -> SignOutcome {
-    asker.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), VOTE_TIMEOUT)
+fn prevote(mock_node: &mut MockNode, height: i64) -> SignOutcome {
+    mock_node.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), VOTE_TIMEOUT)
 }
 
 /// FilePV has no height jump limit, so the conformance rules do not cover it.
 #[test]
 fn a_height_too_far_ahead_is_refused_and_changes_nothing() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1), ClusterSpec::file(3)] {
-        let (_cluster, mut asker) = started(spec);
-        assert!(matches!(prevote(&mut asker, 30), SignOutcome::Signed(_)));
+        let (_cluster, mut mock_node) = started(spec);
+        assert!(matches!(prevote(&mut mock_node, 30), SignOutcome::Signed(_)));
         assert!(
-            matches!(prevote(&mut asker, 5_000_000), SignOutcome::Refused(reason) if reason.contains("too far ahead"))
+            matches!(prevote(&mut mock_node, 5_000_000), SignOutcome::Refused(reason) if reason.contains("too far ahead"))
         );
-        assert!(matches!(prevote(&mut asker, 31), SignOutcome::Signed(_)));
+        assert!(matches!(prevote(&mut mock_node, 31), SignOutcome::Signed(_)));
     }
 }
 
@@ -132,13 +132,13 @@ fn v1_and_v2_nodes_read_the_public_key_of_every_algorithm() {
     for algorithm in Algorithm::ALL {
         for version in ["v1", "v2"] {
             let spec = ClusterSpec::file(1).algorithm(algorithm).privval_version(version);
-            let (cluster, mut asker) = started(spec);
+            let (cluster, mut mock_node) = started(spec);
             assert_eq!(
-                asker.ask_public_key(VOTE_TIMEOUT),
+                mock_node.ask_public_key(VOTE_TIMEOUT),
                 Some(cluster.public_key()),
                 "{algorithm} {version}"
             );
-            assert!(matches!(prevote(&mut asker, 7), SignOutcome::Signed(_)));
+            assert!(matches!(prevote(&mut mock_node, 7), SignOutcome::Signed(_)));
         }
     }
 }

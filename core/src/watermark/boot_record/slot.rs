@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use super::file::BootRecordFile;
 use super::format::{EncodedName, entry};
-use super::kept::BootRecordFile;
 
 /// Notes the writes to one file. Only [`super::BootRecord::begin`] creates it.
 #[derive(Debug)]

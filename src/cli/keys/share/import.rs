@@ -10,7 +10,7 @@ use crate::cli::address::chain_id;
 use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::add_chain::{Addition, Floor, LockedHome, already_added, write_all};
-use crate::cli::keys::bring_key::{IMPORT_PENDING, NewChainKey, RunningMember};
+use crate::cli::keys::live_import::{IMPORT_PENDING, NewChainKey, RunningMember};
 use crate::cli::membership::reshare::describe_shares;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, common::network};

@@ -1,7 +1,7 @@
 //! `member add`, `member join` and `member remove`: change the member list on one cosigner at a
 //! time.
 
-use super::lines::{JoinRequest, parse_join_requests};
+use super::join_request::{JoinRequest, parse_join_requests};
 use super::replace::{CONNECT_NODES_STEP, listed_cosigner, read_copied_list};
 use super::{describe_list, read_arguments, read_pending_identity};
 use crate::cli::common::running::request_change;

@@ -337,14 +337,14 @@ impl World {
             }
             Effect::Compute(task) => cosigner.tasks.push_back(*task),
             Effect::Reply(reply) => {
-                let (asker, asked) = self.asked.remove(&reply.ticket).expect("one answer each");
-                assert_eq!(asker, at);
+                let (requester, asked) = self.asked.remove(&reply.ticket).expect("one answer each");
+                assert_eq!(requester, at);
                 self.oracle.check_reply(&asked, &reply.verdict);
                 self.verdicts.insert(reply.ticket, reply.verdict);
             }
             Effect::RawReply(reply) => {
-                let (asker, asked) = self.asked.remove(&reply.ticket).expect("one answer each");
-                assert_eq!(asker, at);
+                let (requester, asked) = self.asked.remove(&reply.ticket).expect("one answer each");
+                assert_eq!(requester, at);
                 self.oracle.check_raw_reply(&asked, &reply.verdict);
             }
             Effect::Replicate(settled) => {

@@ -95,7 +95,8 @@ impl Model for AnotherSigner {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let List { members, .. } = self.lists[state.list];
         let is_up = |member: Member| state.is_back || state.exported & 1 << member == 0;
-        let is_asking = |member: Member| state.recovering.is_some_and(|(asker, _)| asker == member);
+        let is_asking =
+            |member: Member| state.recovering.is_some_and(|(requester, _)| requester == member);
         let honest = || members.iter().copied().filter(|member| Some(*member) != self.liar);
 
         for member in honest().filter(|member| !is_asking(*member) && is_up(*member)) {

@@ -116,9 +116,9 @@ fn hanging_rpc_endpoint_is_reported_and_delays_no_vote() {
 
     // The mock node sends no pings, so its connection may have been closed in the meantime.
     scenario.sign_next();
-    let retries = scenario.asker.retries();
+    let retries = scenario.mock_node.retries();
     scenario.sign_next();
-    assert_eq!(scenario.asker.retries(), retries);
+    assert_eq!(scenario.mock_node.retries(), retries);
 
     chain.lock().unwrap().hangs = false;
     scenario.assert_healthy();

@@ -6,10 +6,10 @@ use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use super::{Scenario, TIMEOUT, get, wait_finding};
-use crate::support::asker::MockNode;
 use crate::support::cli::run_ok;
 use crate::support::cluster::ClusterSpec;
 use crate::support::holders::admit;
+use crate::support::mock_node::MockNode;
 use crate::support::{disk, wait};
 
 #[test]

@@ -5,8 +5,8 @@ use std::fs;
 use cosigner::types::PublicKey;
 
 use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, run_state_command};
-use crate::support::asker::MockNode;
 use crate::support::cluster::{Cluster, ClusterSpec};
+use crate::support::mock_node::MockNode;
 use crate::support::rng::Rng;
 use crate::support::{key, wait};
 
@@ -230,18 +230,18 @@ impl ServedChain {
     fn new(cluster: &Cluster, id: &'static str) -> Self {
         let file = cluster.directory().join(format!("{id}.json"));
         let public = PublicKey::ed25519(key::write_throwaway(&file));
-        let mut asker = MockNode::listen_for(id);
-        asker.verify_with(public.clone());
+        let mut mock_node = MockNode::listen_for(id);
+        mock_node.verify_with(public.clone());
 
         let tables = format!(
             "\n[[chain]]\nid = \"{id}\"\nkey = {{ backend = \"file\", path = \"{}\" }}\npublic_key = \"{}\"\n\n\
              [[validator]]\nchain_id = \"{id}\"\naddress = \"{}\"\n",
             file.display(),
             public.base64(),
-            asker.address()
+            mock_node.address()
         );
 
-        Self { chain: Chain::new(id, asker), tables, is_handed_over: false }
+        Self { chain: Chain::new(id, mock_node), tables, is_handed_over: false }
     }
 
     /// Simulates another signer that takes over the chain and signs two more heights.

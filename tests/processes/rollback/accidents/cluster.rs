@@ -2,8 +2,8 @@
 //! the state is exported for another signer.
 
 use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, run_state_command};
-use crate::support::asker::MockNode;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
+use crate::support::mock_node::MockNode;
 use crate::support::rng::Rng;
 use crate::support::wait;
 
@@ -57,10 +57,10 @@ pub fn schedule(rng: &mut Rng) -> Outcome {
 
 impl ClusterScenario {
     fn new(victim: usize) -> Self {
-        let mut asker = MockNode::listen();
-        let cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&asker.address()));
-        asker.verify_with(cluster.public_key());
-        let chain = Chain::new(CHAIN, asker);
+        let mut mock_node = MockNode::listen();
+        let cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+        mock_node.verify_with(cluster.public_key());
+        let chain = Chain::new(CHAIN, mock_node);
         let images = Images::default();
         Self { cluster, chain, victim, images, is_restored: false, votes: 0 }
     }

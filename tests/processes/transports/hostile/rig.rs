@@ -12,8 +12,8 @@ use prost::Message as _;
 
 use super::line::{IO_TIMEOUT, Listener, NodeConnection, Socket};
 use super::wire::{bare_vote, block, prevote_with, time, vote_message};
-use crate::support::asker::{KINDS, MockNode, NodeRequest, SignOutcome};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
+use crate::support::mock_node::{KINDS, MockNode, NodeRequest, SignOutcome};
 use crate::support::node::{Outcome, content};
 use crate::support::wait;
 
@@ -154,7 +154,7 @@ struct HonestNode {
 }
 
 impl HonestNode {
-    fn start(mut asker: MockNode, heights: Heights) -> Self {
+    fn start(mut mock_node: MockNode, heights: Heights) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let signed = Arc::new(AtomicU64::new(0));
         let stopped = Arc::clone(&stop);
@@ -168,15 +168,21 @@ impl HonestNode {
                 }
 
                 let turn = heights.reserve();
-                match asker.ask(&NodeRequest::new(kind, turn.height(), [7; 32]), IO_TIMEOUT) {
-                    SignOutcome::Signed(_) => results.slowest = results.slowest.max(asker.took()),
+                match mock_node.ask(&NodeRequest::new(kind, turn.height(), [7; 32]), IO_TIMEOUT) {
+                    SignOutcome::Signed(_) => {
+                        results.slowest = results.slowest.max(mock_node.took())
+                    }
                     other => results.fault = Some(format!("{kind:?}: {other:?}")),
                 }
                 drop(turn);
                 counter.fetch_add(1, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(10));
             }
-            HonestResults { retries: asker.retries(), connections: asker.accepted(), ..results }
+            HonestResults {
+                retries: mock_node.retries(),
+                connections: mock_node.accepted(),
+                ..results
+            }
         });
         Self { thread: Some(thread), stop, signed }
     }

@@ -99,7 +99,7 @@ impl World {
         }
 
         let from = self.conns[conn].ends[side].pid;
-        self.trace.log(self.now, from, || format!("spoils: {}", super::story::summarize(&message)));
+        self.trace.log(self.now, from, || format!("spoils: {}", super::trace::summarize(&message)));
         Some(match message {
             Message::Answer(answer) => Message::Answer(self.corrupt_answer(answer)),
             Message::Commitments(list) => Message::Commitments(self.corrupt_commitments(list)),

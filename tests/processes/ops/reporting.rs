@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::asker::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ceremony::cosigner;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
+use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,9 +38,9 @@ fn every_cosigner_reports_both_chain_ids_if_a_node_is_on_the_wrong_chain() {
 /// home.
 #[test]
 fn config_check_needs_no_lock_and_status_needs_no_home() {
-    let mut asker = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, asker.address()));
-    asker.verify_with(cluster.public_key());
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, mock_node.address()));
+    mock_node.verify_with(cluster.public_key());
     cluster.start_all();
 
     let home = cluster.home(1).display().to_string();
@@ -49,7 +49,7 @@ fn config_check_needs_no_lock_and_status_needs_no_home() {
         checked.contains("ready for the next start") && checked.contains("The cosigner is running")
     );
 
-    let signed = asker.ask(&NodeRequest::new(Kind::Prevote, 1, [1; 32]), REPORT_TIMEOUT);
+    let signed = mock_node.ask(&NodeRequest::new(Kind::Prevote, 1, [1; 32]), REPORT_TIMEOUT);
     assert!(matches!(signed, SignOutcome::Signed(_)), "{signed:?}");
     let ops = cluster.ops(1).to_string();
     let nowhere = ["--home", "/nonexistent", "--ops-listen", &ops];

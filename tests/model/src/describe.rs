@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use crate::boot_record::WriteTarget;
 use crate::protocol::Fault;
 use crate::state::{Answer, Incarnation, MAX_MEMBERS, Mark, Member, Names, Slot};
 use crate::steps::{Files, Step};
-use crate::witness::WriteTarget;
 
 impl Step {
     /// Describes the step with the members' original IDs. `copy` is the slot of the clone.

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::support::asker::{Kind, NodeRequest, SignOutcome};
 use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, ClusterSpec, edit};
 use crate::support::disk;
 use crate::support::findings::wait_finding;
+use crate::support::mock_node::{Kind, NodeRequest, SignOutcome};
 use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, set_rpc};
 use crate::support::wait::{self, TIMEOUT};
@@ -95,7 +95,7 @@ fn lost_vote_at_the_open_height_blocks_only_that_height() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut rig = Rig::new(spec).started();
         restore_after(&mut rig, |rig| {
-            let ending = rig.asker.ask(&NodeRequest::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
+            let ending = rig.mock_node.ask(&NodeRequest::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
             assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
         });
         rig.chain().open_prevote = Some((4, 0));
@@ -152,7 +152,7 @@ fn first_cosigner_to_start_waits_for_peers_to_evaluate_a_lost_vote() {
     });
 
     // The node requests a vote, but the cosigner cannot sign yet.
-    assert!(rig.asker.is_asked_to_retry(&NodeRequest::new(Kind::Prevote, 2, [2; 32])));
+    assert!(rig.mock_node.is_asked_to_retry(&NodeRequest::new(Kind::Prevote, 2, [2; 32])));
     assert_eq!(rig.status(1)["chain_check"]["is_waiting"], true);
     [2, 3].into_iter().for_each(|id| rig.cluster.start(id));
     assert!(rig.refuses(2).contains("not signing at height 2:"));
@@ -189,7 +189,7 @@ fn halted_chain_with_current_state_resumes_after_a_power_cut() {
     // Cosigner 3 takes no part, so its watermark lags.
     rig.cluster.kill(3);
     let prevote = NodeRequest::new(Kind::Prevote, 4, [1; 32]);
-    assert!(matches!(rig.asker.ask(&prevote, TIMEOUT), SignOutcome::Signed(_)));
+    assert!(matches!(rig.mock_node.ask(&prevote, TIMEOUT), SignOutcome::Signed(_)));
     rig.chain().open_prevote = Some((4, 0));
 
     [1, 2].into_iter().for_each(|id| rig.cluster.kill(id));
@@ -238,9 +238,9 @@ fn required_chain_check_blocks_votes_but_not_public_key_requests() {
     let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "required"));
     rig.chain().fails_with = Some(503);
     rig.start_all();
-    assert_eq!(rig.asker.ask_public_key(TIMEOUT), Some(rig.cluster.public_key()));
+    assert_eq!(rig.mock_node.ask_public_key(TIMEOUT), Some(rig.cluster.public_key()));
 
-    assert!(rig.asker.is_asked_to_retry(&NodeRequest::new(Kind::Prevote, 2, [1; 32])));
+    assert!(rig.mock_node.is_asked_to_retry(&NodeRequest::new(Kind::Prevote, 2, [1; 32])));
     assert!(wait_finding(&rig.cluster, 1, "chain_unchecked").contains("is not signing"));
 
     rig.chain().fails_with = None;

@@ -167,8 +167,11 @@ fn show(home: &Home, known: &KnownMembers, args: &ShowArgs) -> Result<String, Fa
 
     let mut text = String::new();
     for (member, certificates) in known.certificates.iter() {
-        let (next, marker) =
-            if member == known.me { (own_next, " (this one)") } else { (certificates.next, "") };
+        let (next, marker) = if member == known.me {
+            (own_next, " (this cosigner)")
+        } else {
+            (certificates.next, "")
+        };
         // Writing to a String does not fail.
         let _ = writeln!(text, "member {member}{marker}  {}", certificates.current);
         if let Some(next) = next {

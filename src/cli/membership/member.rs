@@ -281,7 +281,7 @@ fn join_requests_of(list: &Cluster) -> Vec<JoinRequest> {
 fn describe_list(list: &Cluster, me: Option<MemberId>) -> Result<String, Failure> {
     let mut text = String::new();
     for Member { id, address, certificate } in list.members().values() {
-        let marker = if me == Some(*id) { "  (this one)" } else { "" };
+        let marker = if me == Some(*id) { "  (this cosigner)" } else { "" };
         text += &format!("member {id:<2} {address}  {certificate}{marker}\n");
     }
     for key in list.keys().values() {

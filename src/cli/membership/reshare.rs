@@ -43,14 +43,10 @@ pub(in crate::cli) const RESHARE_FAILURE_HINT: &str =
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  cosigner reshare --home /var/lib/cosigner
-  cosigner reshare --chain-id cosmoshub-4
+  cosigner reshare                           reshare all split keys
+  cosigner reshare --chain-id cosmoshub-4    reshare one chain's key
 
-Advanced (run on every cosigner):
-  cosigner reshare --chain-id cosmoshub-4 --threshold 3     set the threshold of one chain to 3
-  cosigner reshare --add 4                                  give a share to cosigner 4
-  cosigner reshare --remove 4 --remove 5                    revoke the shares of cosigners 4 and 5
-  cosigner reshare --replace 3=10.0.0.14:2222               move cosigner 3's share to 10.0.0.14")]
+To add, remove or replace a cosigner, or to change the threshold, see `cosigner propose --help`.")]
 pub(in crate::cli) struct Args {
     /// Reshare only this chain's key [default: all split keys of the cluster]
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]

@@ -50,7 +50,7 @@ impl CertificateKeeper {
             Err(reason) => return ControlReply::Rejected { why: reason },
         };
 
-        info!(?change, changed, "certificates changed by a command");
+        info!(change = describe(change).as_str(), changed, "certificates changed by a command");
         match self.store().await {
             Ok(()) => ControlReply::Changed { changed },
             Err(error) => {
@@ -73,6 +73,18 @@ impl CertificateKeeper {
             write_certificates(home, &cluster, &newest)
         });
         stored.await.map_err(io::Error::other)?
+    }
+}
+
+/// Describes a change for the log.
+fn describe(change: &CertificateChange) -> String {
+    match change {
+        CertificateChange::Accept { member, certificate } => {
+            format!("accept {certificate} for cosigner {member}")
+        }
+        CertificateChange::Cancel { member } => {
+            format!("cancel the next certificate of cosigner {member}")
+        }
     }
 }
 

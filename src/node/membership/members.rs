@@ -9,6 +9,7 @@ use crate::home::MemberChange;
 use crate::node::control::ControlReply;
 use crate::node::shares::maker::ShareMaker;
 use crate::peer::Setup;
+use crate::types::name_members;
 
 /// Changes the member list, both on disk and in this process.
 #[derive(Clone)]
@@ -26,7 +27,7 @@ impl MemberKeeper {
     /// Applies a change, and replies when it is on disk and active.
     pub(in crate::node) async fn change(&self, change: MemberChange) -> ControlReply {
         let setup = self.setup.lock().await;
-        info!(?change, "member list change requested");
+        info!(change = describe(&change).as_str(), "member list change requested");
 
         let next = match self.shares.vault().change_members(change).await {
             Ok(next) => next,
@@ -55,5 +56,18 @@ impl MemberKeeper {
         }
 
         ControlReply::Changed { changed }
+    }
+}
+
+/// Describes a change for the log.
+fn describe(change: &MemberChange) -> String {
+    match change {
+        MemberChange::Add(members) => {
+            let requests: Vec<String> =
+                members.iter().map(|new| format!("{} {}", new.address, new.certificate)).collect();
+            format!("add {}", requests.join(", "))
+        }
+        MemberChange::Remove(members) => format!("remove {}", name_members(members)),
+        MemberChange::Move(member, address) => format!("move cosigner {member} to {address}"),
     }
 }

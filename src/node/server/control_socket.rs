@@ -29,7 +29,7 @@ use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leade
 use crate::node::shares::maker::run_share_request;
 use crate::node::status::source::StatusSource;
 use crate::raft::RaftError;
-use crate::types::MemberId;
+use crate::types::{Algorithm, MemberId, name_members};
 use crate::validator::{Connection, ConnectionState};
 use crate::wire_text;
 
@@ -249,9 +249,9 @@ impl ControlHandler {
                 {
                     return ControlReply::Rejected { why: reason };
                 }
-                info!(order = "AdoptShard", chain = %shard.chain(), "new shares requested")
+                info!(order = "import a shard", chain = %shard.chain(), "new shares requested")
             }
-            _ => info!(order = ?request, "new shares requested"),
+            _ => info!(order = describe_share_request(&request).as_str(), "new shares requested"),
         }
 
         let (replies, mut queue) = unbounded_channel();
@@ -355,5 +355,32 @@ impl ControlHandler {
             RaftError::NotAVoter { .. } => ControlReply::Rejected { why: error.to_string() },
             _ => ControlReply::Failed { why: error.to_string() },
         }
+    }
+}
+
+/// Describes a DKG or a reshare for the log. It omits RPC URLs, which can contain passwords.
+fn describe_share_request(request: &ControlRequest) -> String {
+    match request {
+        ControlRequest::NewKey { chain, threshold, is_bls, .. } => {
+            let algorithm = if *is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
+            format!("generate a new {algorithm} key for chain {chain}; threshold {threshold}")
+        }
+        ControlRequest::RenewShares { chain, threshold, with, without } => {
+            let mut parts = vec![match chain {
+                Some(chain) => format!("reshare chain {chain}"),
+                None => "reshare all split keys".to_owned(),
+            }];
+            if let Some(threshold) = threshold {
+                parts.push(format!("threshold {threshold}"));
+            }
+            if !with.is_empty() {
+                parts.push(format!("add {}", name_members(with)));
+            }
+            if !without.is_empty() {
+                parts.push(format!("remove {}", name_members(without)));
+            }
+            parts.join("; ")
+        }
+        _ => "other".to_owned(),
     }
 }

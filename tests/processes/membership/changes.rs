@@ -87,7 +87,7 @@ fn assert_incarnation_far_ahead(cluster: &Cluster, id: usize) {
 
 /// The output of `member list`, without the marker that differs between cosigners.
 fn member_list(cluster: &Cluster, id: usize) -> String {
-    run_ok(cluster.home(id), &["member", "list"], "").replace("  (this one)", "")
+    run_ok(cluster.home(id), &["member", "list"], "").replace("  (this cosigner)", "")
 }
 
 #[test]

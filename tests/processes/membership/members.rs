@@ -266,7 +266,10 @@ fn separate_owners_build_the_same_member_list_from_join_requests() {
     assert!(!members.home(0).join("member.key").exists());
 
     let shown = list(1, &[]).assert_success();
-    assert!(output[1].starts_with(&shown) && shown.matches("(this one)").count() == 1, "{shown}");
+    assert!(
+        output[1].starts_with(&shown) && shown.matches("(this cosigner)").count() == 1,
+        "{shown}"
+    );
     assert_eq!(list(1, &[b, a, c]).assert_success(), shown);
     list(1, &[a, b]).assert_fails(3, &["already has a member list"]);
     new(1, "127.0.0.1:1").assert_fails(3, &["already exists"]);

@@ -15,7 +15,7 @@ use crate::support::wait::TIMEOUT;
 
 /// Asserts that no peer accepts a cosigner that presents its previous certificate.
 fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {
-    let message = format!("former certificate of member {id}");
+    let message = format!("previous certificate of member {id}");
     let key = cluster.home(id).join("certificate.key");
     let moved = cluster.home(id).join("away");
 
@@ -24,7 +24,7 @@ fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {
     cluster.start(id);
 
     let refused = || others(id).all(|other| cluster.log(other).contains(&message));
-    wait::until(TIMEOUT, || "the former certificate to be refused".into(), refused);
+    wait::until(TIMEOUT, || "the previous certificate to be refused".into(), refused);
     let linked = cluster.status(id)["members"]
         .as_array()
         .unwrap()

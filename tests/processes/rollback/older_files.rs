@@ -117,7 +117,7 @@ fn files_from_before_a_join_produce_documented_errors_and_remedies() {
 /// remedies work.
 #[test]
 fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
-    const SHARES: &str = "a renewal of the shares";
+    const SHARES: &str = "a reshare";
     let mut cluster = Cluster::split(2, 3);
     cluster.start_all();
     cluster.wait_all_linked();
@@ -139,7 +139,7 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     renew(&mut cluster, RESTORED);
     let renewed = backup(&mut cluster, "renewed");
     renew(&mut cluster, RESTORED);
-    let own = "a renewal of this member's certificate";
+    let own = "this cosigner's certificate rotation";
     let expected = restore(&mut cluster, &renewed, own, &["certificate.key"]);
     start_and_wait_for_log(&mut cluster, 2, &format!("{expected} 1"));
     renew(&mut cluster, RESTORED);
@@ -147,7 +147,7 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     // A file from before the rotation of a peer's certificate.
     let before = backup(&mut cluster, "before-another");
     renew(&mut cluster, 2);
-    let another = "a renewal of another member's certificate";
+    let another = "a peer's certificate rotation";
     let expected = restore(&mut cluster, &before, another, &["certificates.toml"]);
     start_and_wait_for_log(&mut cluster, RESTORED, &expected);
     let shown = run_ok(cluster.home(3), &["certificate", "show"], "");
@@ -203,7 +203,7 @@ fn other_pairs_of_stale_files_need_only_the_remedy_for_each_file() {
         }
 
         if pair.contains(&"certificate.key") {
-            start_and_wait_for_log(&mut cluster, 2, "former certificate of member 1");
+            start_and_wait_for_log(&mut cluster, 2, "previous certificate of member 1");
             let next = run_ok(cluster.home(RESTORED), &["certificate", "renew"], "");
             let next = next.lines().next().unwrap().split_whitespace().last().unwrap();
             for other in [2, 3, new] {

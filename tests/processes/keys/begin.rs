@@ -228,6 +228,14 @@ fn key_stays_staged_until_a_threshold_approves_the_same_state() {
         withdraw(&migration.cluster, leader).1.contains("no other signer"),
         "it has only followed"
     );
+
+    // The finished cutover does not fail the withdrawal of an unrelated proposal.
+    for proposal in [&["chain", "pause"][..], &["propose", "--threshold", "3", "--yes"]] {
+        run_ok(migration.cluster.home(first), proposal, "");
+        let (code, output) = withdraw(&migration.cluster, first);
+        assert!(code == 0 && output.contains("approval withdrawn"), "{output}");
+        assert!(output.contains("no other signer may use its key"), "{output}");
+    }
 }
 
 #[test]

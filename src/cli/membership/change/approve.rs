@@ -100,16 +100,23 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     approve(home, &known, change, &args.answers)
 }
 
+/// Withdraws this cosigner's approvals of key activations and `chain` commands. If no activation
+/// was approved, it also withdraws a membership change. Fails if a cutover cannot be aborted.
 fn withdraw(home: &Home) -> Result<(), Failure> {
-    let Withdrawal { changed, concerned, abort_checks } = begin::withdraw(home)?;
+    let Withdrawal { changed: withdrew_activation, concerned: mut cutovers, abort_checks } = begin::withdraw(home)?;
     let actions = proposal::withdraw(home);
 
     // A standalone signer has no membership change to withdraw.
-    let may_be_change = !changed && home.cluster_toml().exists();
-    let was_change = may_be_change
+    let withdrew_change = !withdrew_activation
+        && home.cluster_toml().exists()
         && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
 
-    let summary = match (changed, was_change) {
+    // An operator who withdraws another kind of proposal is not aborting a finished cutover.
+    if !withdrew_activation && (withdrew_change || !actions.is_empty()) {
+        cutovers.retain(|chain| abort_checks.get(chain).is_none_or(|check| check.begun.is_empty()));
+    }
+
+    let summary = match (withdrew_activation, withdrew_change) {
         (true, _) => "approval withdrawn on this cosigner",
         (_, true) => {
             "approval withdrawn. Steps that were already applied are not undone. Check them with \
@@ -123,16 +130,16 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
     };
 
     let line = |(chain, check)| {
-        if concerned.contains(chain) {
+        if cutovers.contains(chain) {
             begin::describe_abort(chain, check)
         } else {
-            format!("chain {chain} is active here: no other signer may use its key\n")
+            format!("chain {chain} is active: no other signer may use its key\n")
         }
     };
     let lines: String = [actions].into_iter().chain(abort_checks.iter().map(line)).collect();
 
     let cannot_abort =
-        abort_checks.iter().any(|(chain, check)| concerned.contains(chain) && !check.is_safe());
+        abort_checks.iter().any(|(chain, check)| cutovers.contains(chain) && !check.is_safe());
     if cannot_abort {
         Err(Failure::refused(format!("{summary}\n{}", lines.trim_end())))
     } else {

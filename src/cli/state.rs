@@ -5,6 +5,10 @@
 //! cosigner is running. It then writes through [`StoppedDisk`], which checks the disk for a
 //! rollback before the write can hide one. These commands contact neither peers nor other signers,
 //! so they rely on the operator to stop every other signer of the key.
+//!
+//! A key signs only while it is active. Otherwise it is *staged* (waiting for the old signer's
+//! state), *handed over* to another signer, *left out* of `cosigner.toml`, or *suspended* after a
+//! vote that the cosigners have no record of. To *take back* a chain is to activate its key again.
 
 mod ceiling;
 mod export;
@@ -258,6 +262,7 @@ fn select_key<'c>(
 
     keys.get_key_value(chain).ok_or_else(|| {
         let mut unknown = unknown_chain(chain, keys.keys());
+        // Only a standalone signer has no state database.
         if locked.state.is_none() {
             unknown.message.push_str(
                 ". If the chain was removed, first add its [[chain]] table back to cosigner.toml",

@@ -74,6 +74,7 @@ pub enum SigningHistory {
     Staged,
 }
 
+/// The outcome of one cosigner's import.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Adoption {
     /// These cosigners have no shard yet or did not answer, for the given reasons.
@@ -102,12 +103,13 @@ impl SigningHistory {
         !record.state().is_active() || Self::from_record(record) >= self
     }
 
-    /// The key's initial watermark record. `known` may supply the content of the last signature.
-    pub fn record(self, known: Option<Mark>, now: UnixMillis) -> Record {
+    /// The key's initial watermark record. `last_mark` may supply the content of the last
+    /// signature.
+    pub fn record(self, last_mark: Option<Mark>, now: UnixMillis) -> Record {
         match self {
             Self::Nothing => Record::never_signed(now),
             Self::UpTo(hrs) => Record::imported(
-                known.filter(|mark| mark.hrs() == hrs).unwrap_or(Mark::bytes_unknown(hrs)),
+                last_mark.filter(|mark| mark.hrs() == hrs).unwrap_or(Mark::bytes_unknown(hrs)),
                 now,
             ),
             Self::Staged => Record::staged(now),
@@ -165,6 +167,7 @@ impl Shard {
         Self { own: Some(own), ..self }
     }
 
+    /// Checks that the shard is meant for `me`, and derives its verifying share from the secret.
     pub(super) fn open(
         self,
         me: MemberId,
@@ -187,6 +190,7 @@ impl Shard {
 }
 
 impl PublicShard {
+    /// The signing history, which the wire format spreads over two fields.
     pub(super) fn past(&self) -> Option<SigningHistory> {
         self.past.max(self.last_signed.map(SigningHistory::UpTo))
     }
@@ -277,8 +281,11 @@ pub(super) fn check_shards(
             threshold_of(&public_key, &others).is_some()
         };
         let mut culprits = shares.keys().filter(is_consistent_without);
-        let only = culprits.next().filter(|_| culprits.next().is_none());
-        CustodyError::MismatchedShard(only.copied())
+        let sole_culprit = match (culprits.next(), culprits.next()) {
+            (Some(culprit), None) => Some(culprit),
+            _ => None,
+        };
+        CustodyError::MismatchedShard(sole_culprit.copied())
     })?;
 
     let mismatched = thresholds.iter().filter(|(_, specified)| *specified != t);
@@ -306,13 +313,13 @@ mod tests {
     #[test]
     fn existing_watermark_covers_no_later_or_pending_history_unless_staged() {
         let floor = |height| Record::floor(Height::new(height).unwrap(), UnixMillis(1));
-        let pasts = [
+        let histories = [
             SigningHistory::Nothing,
             SigningHistory::from_record(&floor(9)),
             SigningHistory::from_record(&floor(10)),
             SigningHistory::Staged,
         ];
-        assert_eq!(pasts.map(|past| past.is_covered_by(&floor(9))), [true, true, false, false]);
-        assert!(pasts.iter().all(|past| past.is_covered_by(&Record::staged(UnixMillis(1)))));
+        assert_eq!(histories.map(|past| past.is_covered_by(&floor(9))), [true, true, false, false]);
+        assert!(histories.iter().all(|past| past.is_covered_by(&Record::staged(UnixMillis(1)))));
     }
 }

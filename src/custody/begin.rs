@@ -8,6 +8,13 @@
 //!
 //! The approved state is only the operators' claim. The checks here reject a state that is known to
 //! be stale, but cannot prove that the old signer has stopped.
+//!
+//! A *staged* key signs nothing until it gets that state, and has *begun* once it is active. A
+//! *mark* is a height, round and step, with the signed content if known. A *floor* is a mark that
+//! covers a whole height. Throughout, `own` is this cosigner's watermark record, and `last` is the
+//! old signer's final state.
+//!
+//! Invariant I2 is defined in `docs/internals/design.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,6 +45,7 @@ pub struct BeginReply {
 }
 
 impl BeginReply {
+    /// The decoded watermark, if the peer is signing.
     fn stored(&self) -> Option<Stored> {
         Stored::from_bytes(&self.signs.as_ref()?.0)
     }
@@ -203,13 +211,13 @@ impl BeginReplies {
     pub fn active_below(&self, last: &Mark) -> Vec<MemberId> {
         let signed =
             self.0.values().filter(|reply| reply.has_begun).filter_map(|reply| reply.last_known);
-        let is_past = signed.filter(|hrs| !is_floor(*hrs)).any(|hrs| hrs > last.hrs());
+        let has_signed_later = signed.filter(|hrs| !is_floor(*hrs)).any(|hrs| hrs > last.hrs());
         let is_below = |reply: &BeginReply| match reply.stored() {
             Some(stored) => !covers(&stored.record, last),
             None => reply.last_known < Some(last.hrs()),
         };
         self.members(|reply| {
-            reply.has_begun && is_below(reply) && !is_past && !is_floor(last.hrs())
+            reply.has_begun && is_below(reply) && !has_signed_later && !is_floor(last.hrs())
         })
     }
 
@@ -308,12 +316,12 @@ impl ApprovedStates {
         approved
     }
 
-    /// Builds the reply for a peer. `is_able` means that only the record could prevent this
-    /// cosigner from signing.
-    pub fn reply(&self, chain: &ChainId, key: KeyId, own: Record, is_able: bool) -> BeginReply {
+    /// Builds the reply for a peer. `is_ready_to_sign` means that only the record could prevent
+    /// this cosigner from signing.
+    pub fn reply(&self, chain: &ChainId, key: KeyId, own: Record, is_ready_to_sign: bool) -> BeginReply {
         let has_begun = own.state().is_active();
         let last_known = last_known(Some(&own));
-        let signs = is_able && has_begun;
+        let signs = is_ready_to_sign && has_begun;
         let approved = self.0.get(chain).filter(|approval| signs || !approval.is_used);
         let stored = Stored { chain: chain.clone(), key, seq: 0, record: own };
 
@@ -471,15 +479,15 @@ mod tests {
 
     #[test]
     fn abort_is_safe_only_if_all_keys_are_staged_unapproved_and_unused() {
-        let waiting = Record::staged(NOW);
+        let staged_record = Record::staged(NOW);
         let signed = Record::floor(Height::new(9).unwrap(), NOW);
         let none = ApprovedStates::default();
         let mut approved = ApprovedStates::default();
         approved.approve(&chain(), up_to(9), None, &replies([])).unwrap();
 
-        assert!(abort_check(Some((&none, waiting.clone()))).is_safe());
+        assert!(abort_check(Some((&none, staged_record.clone()))).is_safe());
         assert!(!abort_check(None).is_safe());
-        assert!(!abort_check(Some((&approved, waiting))).is_safe());
+        assert!(!abort_check(Some((&approved, staged_record))).is_safe());
         assert!(!abort_check(Some((&none, Record::never_signed(NOW)))).is_safe());
         assert!(
             !abort_check(Some((&none, signed.with_inactive_reason(Some(InactiveReason::LeftOut)))))

@@ -1,4 +1,10 @@
 //! The JSON messages that cosigners exchange while they create shares.
+//!
+//! One such exchange is a *run*, and creates a new *generation* of shares. Each *dealer* publishes
+//! a *dealing* (its commitments) and gives each holder a secret *part*. A holder's share is the sum
+//! of its parts. A *shard* is an imported share that was dealt outside the cluster.
+//!
+//! Invariant I8 is defined in `docs/internals/design.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,8 @@
 //!
 //! A *dealing* is a dealer's public contribution. A *part* is the secret value that the dealer
 //! sends to one holder. A dealer releases a part only to a holder that has seen the same dealings.
+//!
+//! A *run* is one DKG, reshare or import. Its *transcript* is the set of all dealings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +61,7 @@ struct CurveDealings<C: Curve> {
     generation: u32,
     plan: PlanIn<C>,
     /// This cosigner's dealing and its secret parts, if it is a dealer.
-    dealt: Option<(DealingIn<C>, Parts<C>)>,
+    own_contribution: Option<(DealingIn<C>, Parts<C>)>,
     transcript: Option<TranscriptIn<C>>,
 }
 
@@ -78,18 +80,18 @@ impl Ceremony {
         let imported = proposal.shards.as_ref();
         let imported =
             imported.map(|shards| check_shards(&chain, &holders.members, shards)).transpose()?;
-        let listed = match (&imported, cluster.keys().get(&chain)) {
+        let existing_key = match (&imported, cluster.keys().get(&chain)) {
             (Some(_), Some(_)) => return Err(CustodyError::HasKey(chain)),
             (Some((key, _)), None) => Some(key),
-            (None, listed) => listed,
+            (None, existing_key) => existing_key,
         };
 
         let is_bls =
-            listed.map_or(proposal.is_bls, |key| key.public_key.algorithm() == Algorithm::Bls12381);
+            existing_key.map_or(proposal.is_bls, |key| key.public_key.algorithm() == Algorithm::Bls12381);
         let dealings: Box<dyn Dealings> = if is_bls {
-            Box::new(CurveDealings::<Bls12381>::new(me, proposal, listed, share)?)
+            Box::new(CurveDealings::<Bls12381>::new(me, proposal, existing_key, share)?)
         } else {
-            Box::new(CurveDealings::<Ed25519>::new(me, proposal, listed, share)?)
+            Box::new(CurveDealings::<Ed25519>::new(me, proposal, existing_key, share)?)
         };
 
         let past = imported.map_or(SigningHistory::Nothing, |(_, past)| past);
@@ -101,7 +103,7 @@ impl<C: Curve> CurveDealings<C> {
     fn new(
         me: MemberId,
         proposal: &Proposal,
-        listed: Option<&ClusterKey>,
+        existing_key: Option<&ClusterKey>,
         share: Option<&KeyShare>,
     ) -> Result<Self, CustodyError> {
         let chain = proposal.chain.clone();
@@ -111,29 +113,29 @@ impl<C: Curve> CurveDealings<C> {
         // Bind the transcript to the proposal, so that another proposal's dealings hash
         // differently.
         let context = Sha256::digest(serde_json::to_vec(proposal).unwrap_or_default()).into();
-        let plan = match (&proposal.dealers, listed) {
+        let plan = match (&proposal.dealers, existing_key) {
             (None, None) => PlanIn::new_key(context, threshold, receivers)?,
             (None, Some(_)) => return Err(CustodyError::HasKey(chain)),
             (Some(_), None) => return Err(CustodyError::NoSplitKey(chain)),
-            (Some(_), Some(listed)) if listed.threshold.is_none() => {
+            (Some(_), Some(existing_key)) if existing_key.threshold.is_none() => {
                 return Err(CustodyError::NoSplitKey(chain));
             }
-            (Some(dealers), Some(listed)) => {
+            (Some(dealers), Some(existing_key)) => {
                 let shares = decode_verifying_shares::<C>(dealers)?;
-                let key = C::point_of(&listed.public_key)?;
+                let key = C::point_of(&existing_key.public_key)?;
                 PlanIn::from_key(context, threshold, receivers, &key, &shares)?
             }
         };
 
         let is_dealer = plan.dealers().contains(&me);
-        let dealt = is_dealer.then(|| plan.deal(me, share.as_ref(), &mut SysRng)).transpose()?;
+        let own_contribution = is_dealer.then(|| plan.deal(me, share.as_ref(), &mut SysRng)).transpose()?;
         Ok(Self {
             me,
             chain,
             threshold,
             generation: proposal.generation,
             plan,
-            dealt,
+            own_contribution,
             transcript: None,
         })
     }
@@ -141,7 +143,7 @@ impl<C: Curve> CurveDealings<C> {
 
 impl<C: Curve> Dealings for CurveDealings<C> {
     fn own(&self) -> Option<Bytes> {
-        self.dealt.as_ref().map(|(dealing, _)| Bytes(dealing.to_bytes()))
+        self.own_contribution.as_ref().map(|(dealing, _)| Bytes(dealing.to_bytes()))
     }
 
     fn agree(&mut self, dealings: &BTreeMap<MemberId, Bytes>) -> Result<Bytes, CustodyError> {
@@ -158,7 +160,7 @@ impl<C: Curve> Dealings for CurveDealings<C> {
         }
 
         // This cosigner's own dealing must have come back unchanged.
-        let own = self.dealt.as_ref().map(|(dealing, _)| dealing);
+        let own = self.own_contribution.as_ref().map(|(dealing, _)| dealing);
         if own.is_some_and(|own| decoded.get(&self.me) != Some(own)) {
             return Err(CustodyError::DifferentDealings);
         }
@@ -178,7 +180,7 @@ impl<C: Curve> Dealings for CurveDealings<C> {
         if self.agreed()?.0 != *transcript {
             return Err(CustodyError::DifferentDealings);
         }
-        let parts = self.dealt.as_ref().map(|(_, parts)| parts);
+        let parts = self.own_contribution.as_ref().map(|(_, parts)| parts);
         let part = parts.and_then(|parts| parts.get(&member));
         Ok(Secret::new(&part.ok_or(DkgError::NotADealer(self.me))?.to_bytes()))
     }

@@ -5,6 +5,8 @@
 //! A cosigner executes a proposal once it has itself heard from a threshold of holders that their
 //! operators approve it. That many holders could already stop the chain or sign without it.
 //! Approvals are kept only in memory and expire, so a stale one cannot reappear.
+//!
+//! Invariant I2 is defined in `docs/internals/design.md`.
 
 #[cfg(test)]
 mod tests;
@@ -119,10 +121,14 @@ impl ChainApprovals {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HolderState {
+    /// The key is waiting for the old signer's final state.
     Staged,
     Active,
+    /// The key is inactive because its chain was removed from `cosigner.toml`.
     LeftOut,
+    /// The key was released to another signer.
     HandedOver,
+    /// The chain has a vote from the key that the cosigners have no record of.
     Suspended,
 }
 
@@ -144,7 +150,8 @@ pub struct HolderReport {
     pub state: HolderState,
     pub ceiling: Option<i64>,
     pub watermark: Option<Hrs>,
-    /// The hash of its shares' setup, or `None` while the holders are changing.
+    /// The hash of the members and the key in its share generation, or `None` while the holders are
+    /// changing.
     pub setup: Option<[u8; 32]>,
     /// Its operator has approved a `begin`, so the key can become active by itself.
     pub may_begin: bool,

@@ -134,8 +134,8 @@ impl Change {
         let extended_list = change.with_joining(list)?;
         let request = change.request_with_threshold(threshold);
         for (chain, current) in split_keys(list) {
-            let is_kept = |member: &&MemberId| !change.is_new(**member);
-            if current.members.iter().filter(is_kept).count() < current.threshold.t().into() {
+            let keeps_machine = |member: &&MemberId| !change.is_new(**member);
+            if current.members.iter().filter(keeps_machine).count() < current.threshold.t().into() {
                 return Err(ChangeError::TooFewStay(chain.clone()));
             }
             change
@@ -158,6 +158,7 @@ impl Change {
         for (chain, current) in split_keys(list) {
             let wanted = current.wanted(&extended_list, &self.reshare_request(chain))?;
             let leaving = current.members.difference(&wanted.members).copied().collect();
+            // A safe sequence of reshares must exist, with the leaving members online or offline.
             if !current.can_reach(&wanted, &BTreeSet::new())
                 && !current.can_reach(&wanted, &leaving)
             {
@@ -185,18 +186,18 @@ impl Change {
     }
 
     fn check_members(&self) -> Result<(), ChangeError> {
-        let mut named = self.leaving.clone();
+        let mut affected_members = self.leaving.clone();
         for Machine { member, role, address, .. } in &self.machines {
             address.parse::<HostPort>()?;
             let is_listed = self.before.members.contains_key(member);
-            if !named.insert(*member) || (is_listed && *role == Role::Joins) {
+            if !affected_members.insert(*member) || (is_listed && *role == Role::Joins) {
                 return Err(ChangeError::DuplicateMember(*member));
             }
         }
 
         let is_unknown =
             |id: &&MemberId| !self.before.members.contains_key(id) && !self.joining().contains(id);
-        if let Some(unknown) = named.iter().find(is_unknown) {
+        if let Some(unknown) = affected_members.iter().find(is_unknown) {
             return Err(ChangeError::NoSuchMember(*unknown));
         }
 
@@ -205,7 +206,7 @@ impl Change {
         {
             return Err(ChangeError::ReplacesAndLeaves);
         }
-        if self.is_rotation() && named.len() > 1 {
+        if self.is_rotation() && affected_members.len() > 1 {
             Err(ChangeError::RotationNotAlone)
         } else {
             Ok(())
@@ -397,8 +398,8 @@ mod tests {
         let all_new = [4, 5, 6].map(|number| machine(number, Role::Joins)).to_vec();
         assert!(refused(all_new, &[1, 2, 3]).contains("no cosigner with a share would remain"));
 
-        let unreadable = Machine { address: "\u{1b}[2J".to_owned(), ..machine(4, Role::Joins) };
-        assert!(matches!(change((2, 3), vec![unreadable], &[]), Err(ChangeError::Address(_))));
+        let invalid_address = Machine { address: "\u{1b}[2J".to_owned(), ..machine(4, Role::Joins) };
+        assert!(matches!(change((2, 3), vec![invalid_address], &[]), Err(ChangeError::Address(_))));
     }
 
     #[test]

@@ -1,4 +1,9 @@
 //! The errors of key creation, import and resharing.
+//!
+//! A *run* is one attempt at any of these, led by the cosigner on which the command runs. It
+//! creates a new *generation* of shares. A *shard* is an imported share.
+//!
+//! Invariant I6 is defined in `docs/internals/design.md`.
 
 use crate::frost::FrostError;
 use crate::frost::dkg::DkgError;

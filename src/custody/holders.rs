@@ -113,10 +113,10 @@ impl Holders {
         let mut members = self.members.clone();
         let leaving = self.members.difference(&wanted.members);
 
-        let lost: Vec<MemberId> =
+        let offline_leavers: Vec<MemberId> =
             leaving.clone().filter(|id| offline.contains(id)).copied().collect();
-        if !lost.is_empty() {
-            members.retain(|member| !lost.contains(member));
+        if !offline_leavers.is_empty() {
+            members.retain(|member| !offline_leavers.contains(member));
             return Self::new(members, t).ok();
         }
 
@@ -129,9 +129,10 @@ impl Holders {
             };
         }
 
-        let lowest = (n + wanted.max_faulty()) / 2 + 1;
-        if t > lowest {
-            return Self::new(members, lowest).ok();
+        // The smallest t with 2t > n + f, where f is what `wanted` tolerates.
+        let min_threshold = (n + wanted.max_faulty()) / 2 + 1;
+        if t > min_threshold {
+            return Self::new(members, min_threshold).ok();
         }
 
         members.remove(leaving.clone().next()?);
@@ -193,7 +194,7 @@ mod tests {
 
         while at != *to {
             let next =
-                at.next(to, &offline).unwrap_or_else(|| panic!("no way from {at:?} to {to:?}"));
+                at.next(to, &offline).unwrap_or_else(|| panic!("no safe step from {at:?} to {to:?}"));
             assert!(next.may_follow(&at, to), "{at:?} {next:?}");
             at = next;
             path.push((at.members.iter().map(|id| id.get()).collect(), at.threshold.t()));
@@ -264,7 +265,7 @@ mod tests {
         let three = holders(&[1, 2, 3], 2);
         let four = [1, 2, 3, 4];
         assert_eq!(path(&two, &three, &[]), [(vec![1, 2, 3], 2)]);
-        assert!(!two.can_reach(&holders(&four, 3), &BTreeSet::new()), "one after the other");
+        assert!(!two.can_reach(&holders(&four, 3), &BTreeSet::new()), "2-of-2 must grow in separate changes");
         assert!(three.can_reach(&holders(&four, 3), &BTreeSet::new()));
     }
 
@@ -276,11 +277,11 @@ mod tests {
             for wanted in lists() {
                 let leaving: Vec<MemberId> =
                     present.members.difference(&wanted.members).copied().collect();
-                for chosen in 0..1_u32 << leaving.len() {
-                    let is_away = |(bit, _): &(usize, &MemberId)| chosen & (1 << bit) != 0;
-                    let away =
-                        leaving.iter().enumerate().filter(is_away).map(|(_, member)| *member);
-                    let Some(next) = present.next(&wanted, &away.collect()) else { continue };
+                for offline_mask in 0..1_u32 << leaving.len() {
+                    let is_offline = |(bit, _): &(usize, &MemberId)| offline_mask & (1 << bit) != 0;
+                    let offline_members =
+                        leaving.iter().enumerate().filter(is_offline).map(|(_, member)| *member);
+                    let Some(next) = present.next(&wanted, &offline_members.collect()) else { continue };
                     // The exception for n-of-n keys, which tolerate no malicious member.
                     if next.members.len() > present.members.len()
                         && next.threshold.t() == present.threshold.t()

@@ -3,6 +3,13 @@
 //! The leader of a run is not trusted. Before a cosigner stores, activates or wipes shares, it
 //! checks its own operator's approval or asks the other holders directly, as the step requires. The
 //! rules are described in the parent module, and `lead` contains the leader's side.
+//!
+//! A *run* is one DKG, reshare or import, and creates a new *generation* of shares. A cosigner
+//! first *holds* (stores) a generation, then *activates* it, and then wipes the earlier ones. After
+//! a change of holders, it is *settled* once its watermark covers everything that the retired
+//! shares signed. It is *proven* if its disk is known not to be rolled back.
+//!
+//! Invariants I1 and I8 are defined in `docs/internals/design.md`.
 
 mod adopt;
 mod lead;
@@ -312,13 +319,13 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let local = self.local_state(chain).await?;
         let mut request = request.clone();
 
-        let before = lock(&self.approvals).get(chain).map(|approval| approval.request.clone());
+        let previous_request = lock(&self.approvals).get(chain).map(|approval| approval.request.clone());
         let changes_holders = request.changes_holders();
         let is_same = |earlier: &ReshareRequest| {
             changes_holders && earlier.add == request.add && earlier.remove == request.remove
         };
-        if let Some(before) = before.filter(is_same) {
-            request.threshold = request.threshold.or(before.threshold);
+        if let Some(previous_request) = previous_request.filter(is_same) {
+            request.threshold = request.threshold.or(previous_request.threshold);
         }
 
         let current = local.cluster.keys().get(chain).and_then(Holders::from_key);
@@ -345,8 +352,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         proposal: &Proposal,
     ) -> Result<(), CustodyError> {
         let proposed = Holders::from_proposal(proposal)?;
-        let listed = local.cluster.keys().get(chain);
-        let Some(current) = listed.and_then(Holders::from_key) else {
+        let cluster_key = local.cluster.keys().get(chain);
+        let Some(current) = cluster_key.and_then(Holders::from_key) else {
             return local.check_covers_all_signers(&proposed);
         };
 
@@ -402,8 +409,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Ok(());
         };
 
-        let is_change = current.members != holders.members;
-        if !is_change && holders.threshold.t() >= current.threshold.t() {
+        let holders_differ = current.members != holders.members;
+        if !holders_differ && holders.threshold.t() >= current.threshold.t() {
             if holders.members.contains(&self.me) && local.held.is_empty() {
                 // This machine replaces a lost one. The chain may have been handed over since the
                 // machine started.
@@ -415,14 +422,14 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let is_settled = |holding: &Holding| {
             let has_earlier = holding.held.iter().any(|held| Some(*held) < local.active);
             let is_current = holding.active == local.active && !has_earlier;
-            holding.is_settled && (!is_change || (holding.is_proven && is_current))
+            holding.is_settled && (!holders_differ || (holding.is_proven && is_current))
         };
         let unsettled = self.failing_peers(chain, &holders.members, is_settled).await;
         if !unsettled.is_empty() {
             return Err(CustodyError::Unsettled(unsettled));
         }
 
-        if !is_change || current.members.contains(&self.me) {
+        if !holders_differ || current.members.contains(&self.me) {
             return Ok(());
         }
         let min_generation = local.active.map_or(0, |generation| generation.number);
@@ -503,8 +510,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         let holds = |holding: &Holding| holding.held.contains(&generation);
         self.check_others(chain, &next, holds).await?;
-        let is_own = next.members.contains(&self.me);
-        if is_own && !local.held.contains_key(&generation) {
+        let is_next_holder = next.members.contains(&self.me);
+        if is_next_holder && !local.held.contains_key(&generation) {
             return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
 
@@ -536,16 +543,16 @@ impl<P: Peers, V: Vault> Member<P, V> {
         key: &ClusterKey,
         next: &Holders,
     ) -> Result<(), CustodyError> {
-        let Some(listed) = local.cluster.keys().get(chain) else {
+        let Some(cluster_key) = local.cluster.keys().get(chain) else {
             return local.check_covers_all_signers(next);
         };
         let current =
-            Holders::from_key(listed).ok_or_else(|| CustodyError::HasKey(chain.clone()))?;
+            Holders::from_key(cluster_key).ok_or_else(|| CustodyError::HasKey(chain.clone()))?;
 
         let lost = self.lost_members(chain);
         let staying = current.members.intersection(&next.members);
         let staying = staying.filter(|member| !lost.contains(member)).count();
-        if listed.public_key != key.public_key || staying < current.threshold.t().into() {
+        if cluster_key.public_key != key.public_key || staying < current.threshold.t().into() {
             return Err(CustodyError::NotApproved);
         }
 
@@ -683,13 +690,13 @@ impl LocalKeyState {
     /// I1: retired shares are never reshared. The new generation would be above `min_generation`,
     /// so it could sign alongside the shares of the current holders.
     fn check_not_retired(&self, chain: &ChainId, proposal: &Proposal) -> Result<(), CustodyError> {
-        let is_dealt = |key: &&ClusterKey| {
+        let is_being_reshared = |key: &&ClusterKey| {
             let mut dealers = proposal.dealers.iter().flatten();
             dealers.any(|(dealer, share)| key.verifying_shares.get(dealer) == Some(&share.0))
         };
 
-        let mut dealt = self.held.values().chain(self.cluster.keys().get(chain)).filter(is_dealt);
-        match dealt.find(|key| key.generation < self.min_generation) {
+        let mut reshared_keys = self.held.values().chain(self.cluster.keys().get(chain)).filter(is_being_reshared);
+        match reshared_keys.find(|key| key.generation < self.min_generation) {
             Some(key) => Err(CustodyError::RetiredGeneration(key.generation)),
             None => Ok(()),
         }
@@ -703,8 +710,8 @@ impl LocalKeyState {
 
     /// The holders and the threshold of the active generation.
     fn current_holders(&self, chain: &ChainId) -> Result<Holders, CustodyError> {
-        let listed = self.cluster.keys().get(chain).and_then(Holders::from_key);
-        listed.ok_or_else(|| CustodyError::NoSplitKey(chain.clone()))
+        let cluster_key = self.cluster.keys().get(chain).and_then(Holders::from_key);
+        cluster_key.ok_or_else(|| CustodyError::NoSplitKey(chain.clone()))
     }
 }
 

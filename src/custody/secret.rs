@@ -84,10 +84,10 @@ impl SecretJson {
     pub fn encode(message: &impl Serialize, end: &[u8]) -> Self {
         // Count the length first, because reallocation would leave unwiped copies.
         let mut length = ByteCounter(end.len());
-        let counted = serde_json::to_writer(&mut length, message);
+        let count_result = serde_json::to_writer(&mut length, message);
 
         let mut json = Zeroizing::new(Vec::with_capacity(length.0));
-        if counted.and_then(|()| serde_json::to_writer(&mut *json, message)).is_ok() {
+        if count_result.and_then(|()| serde_json::to_writer(&mut *json, message)).is_ok() {
             json.extend_from_slice(end);
         }
         Self(json)
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(serde_json::from_slice::<Secret>(json.as_ref()).unwrap(), secret);
         assert_eq!(format!("{secret:?}"), "secret");
 
-        let cut = serde_json::from_str::<Secret>("\"abab\"").unwrap_err();
-        assert!(!cut.to_string().contains("abab"), "{cut}");
+        let error = serde_json::from_str::<Secret>("\"abab\"").unwrap_err();
+        assert!(!error.to_string().contains("abab"), "{error}");
     }
 }

@@ -1,5 +1,9 @@
 //! A single-threaded simulation of cosigners whose processes, disks and network can fail at any
 //! step.
+//!
+//! Each DKG or reshare creates a *generation* of shares. Nothing is signed here: a simulated
+//! watermark is the set of generations that could no longer sign when it was read. A cosigner is
+//! *settled* once it has merged its peers' watermarks after a change of holders.
 
 mod adopt;
 
@@ -32,16 +36,16 @@ struct World {
     processes: Mutex<BTreeMap<MemberId, Arc<Process>>>,
     /// The number of steps until a crash. The cosigner that takes the last step crashes.
     steps_until_crash: Mutex<Option<u32>>,
-    dead: Mutex<BTreeSet<MemberId>>,
+    crashed: Mutex<BTreeSet<MemberId>>,
     /// Whether the test has removed shares, which disables `check`.
     has_lost_shares: Mutex<bool>,
     /// A cosigner that always reports that it does not yet know what was signed.
     never_settles: Mutex<Option<MemberId>>,
     /// For each generation, the cosigners that know everything that it has signed, because it could
     /// no longer sign when they asked.
-    known: Mutex<BTreeMap<u32, BTreeSet<MemberId>>>,
+    informed_members: Mutex<BTreeMap<u32, BTreeSet<MemberId>>>,
     /// Every generation that was ever held.
-    made: Mutex<BTreeMap<Generation, ClusterKey>>,
+    all_generations: Mutex<BTreeMap<Generation, ClusterKey>>,
     /// The cosigners that have ever held a share of each generation.
     holders_ever: Mutex<BTreeMap<Generation, BTreeSet<MemberId>>>,
     rng: Mutex<TestRng>,
@@ -59,7 +63,7 @@ struct DiskState {
     /// Its watermark says that earlier generations are retired.
     min_generation: u32,
     /// The initial watermark of an imported key.
-    begins_above: Option<SigningHistory>,
+    initial_history: Option<SigningHistory>,
 }
 
 struct Net(MemberId, Weak<World>);
@@ -147,7 +151,7 @@ impl World {
                 is_idle: false,
                 is_unproven: false,
                 min_generation: 0,
-                begins_above: None,
+                initial_history: None,
             };
             (*me, Arc::new(Mutex::new(state)))
         };
@@ -158,11 +162,11 @@ impl World {
             disks,
             processes: Mutex::default(),
             steps_until_crash: Mutex::new(None),
-            dead: Mutex::default(),
+            crashed: Mutex::default(),
             has_lost_shares: Mutex::default(),
             never_settles: Mutex::default(),
-            known: Mutex::default(),
-            made: Mutex::default(),
+            informed_members: Mutex::default(),
+            all_generations: Mutex::default(),
             holders_ever: Mutex::default(),
             rng: Mutex::new(TestRng(seed, 1)),
         });
@@ -173,7 +177,7 @@ impl World {
     /// Restarts every cosigner, so that it knows only what is on its disk.
     fn start_all(&self) {
         *self.steps_until_crash.lock().unwrap() = None;
-        self.dead.lock().unwrap().clear();
+        self.crashed.lock().unwrap().clear();
         let process = |&me: &MemberId| {
             let net = Net(me, self.me.clone());
             let disk = Disk(me, self.me.clone());
@@ -188,16 +192,16 @@ impl World {
 
     /// Counts one step of a cosigner. Returns `false` if it has crashed, or crashes in this step.
     fn step(&self, member: MemberId) -> bool {
-        let mut dead = self.dead.lock().unwrap();
-        let mut fuse = self.steps_until_crash.lock().unwrap();
-        if let Some(left) = fuse.as_mut() {
+        let mut crashed = self.crashed.lock().unwrap();
+        let mut countdown = self.steps_until_crash.lock().unwrap();
+        if let Some(left) = countdown.as_mut() {
             *left = left.saturating_sub(1);
             if *left == 0 {
-                *fuse = None;
-                dead.insert(member);
+                *countdown = None;
+                crashed.insert(member);
             }
         }
-        !dead.contains(&member)
+        !crashed.contains(&member)
     }
 
     fn random(&self, below: u32) -> u32 {
@@ -213,20 +217,20 @@ impl World {
         }
 
         let mut holders: BTreeMap<Generation, BTreeSet<MemberId>> = BTreeMap::new();
-        let mut made = self.made.lock().unwrap();
+        let mut all_generations = self.all_generations.lock().unwrap();
         for (member, disk) in &self.disks {
             for (generation, (key, _)) in &disk.lock().unwrap().held {
                 holders.entry(*generation).or_default().insert(*member);
-                made.insert(*generation, key.clone());
+                all_generations.insert(*generation, key.clone());
             }
         }
 
         let active = |disk: &Arc<Mutex<DiskState>>| generation(&disk.lock().unwrap().cluster);
         let newest = self.disks.values().filter_map(active).max();
-        let newest = newest.and_then(|newest| made.get(&newest));
+        let newest = newest.and_then(|newest| all_generations.get(&newest));
         for (member, disk) in &self.disks {
             let Some(active) = active(disk) else { continue };
-            let Some(key) = made.get(&active) else { continue };
+            let Some(key) = all_generations.get(&active) else { continue };
             // A cosigner that has been removed leaves the coordination to the others.
             if !newest.is_some_and(|newest| newest.verifying_shares.contains_key(member)) {
                 continue;
@@ -242,33 +246,35 @@ impl World {
             holders_ever.entry(*generation).or_default().extend(holders);
         }
 
-        let known = self.known.lock().unwrap();
-        let t = |generation: &Generation| made[generation].threshold.unwrap().t();
+        // No quorum that ever held one generation may be disjoint from a quorum that holds another
+        // and does not know what the first has signed.
+        let informed_members = self.informed_members.lock().unwrap();
+        let t = |generation: &Generation| all_generations[generation].threshold.unwrap().t();
         for (one, signers) in holders_ever.iter() {
             for (other, others) in holders.iter().filter(|(other, _)| *other != one) {
                 let knows = |member: &&MemberId| {
-                    known.get(&one.number).is_some_and(|all| all.contains(member))
+                    informed_members.get(&one.number).is_some_and(|all| all.contains(member))
                 };
                 let others: BTreeSet<MemberId> =
                     others.iter().filter(|member| !knows(member)).copied().collect();
-                let can_both = signers.len() >= t(one).into()
+                let has_disjoint_quorums = signers.len() >= t(one).into()
                     && others.len() >= t(other).into()
                     && signers.union(&others).count() >= usize::from(t(one) + t(other));
-                assert!(!can_both, "{one:?} of {signers:?} and {other:?} of {others:?}");
+                assert!(!has_disjoint_quorums, "disjoint quorums: {one:?} of {signers:?}, {other:?} of {others:?}");
             }
         }
     }
 
     /// The generations that can no longer sign.
     fn retired_generations(&self) -> BTreeSet<u32> {
-        let made = self.made.lock().unwrap().clone();
-        let is_gone = |(generation, key): &(&Generation, &ClusterKey)| {
+        let all_generations = self.all_generations.lock().unwrap().clone();
+        let is_retired = |(generation, key): &(&Generation, &ClusterKey)| {
             let holds = |member: &&MemberId| {
                 self.disks[*member].lock().unwrap().held.contains_key(generation)
             };
             key.verifying_shares.keys().filter(holds).count() < key.threshold.unwrap().t().into()
         };
-        made.iter().filter(is_gone).map(|(generation, _)| generation.number).collect()
+        all_generations.iter().filter(is_retired).map(|(generation, _)| generation.number).collect()
     }
 
     /// Returns the key, after checking that a random threshold of the active shares reconstructs
@@ -279,9 +285,9 @@ impl World {
         let mut shares = BTreeMap::new();
         for (member, disk) in &self.disks {
             let disk = disk.lock().unwrap();
-            assert_eq!(disk.cluster.keys()[&chain()], key, "all have the same");
+            assert_eq!(disk.cluster.keys()[&chain()], key, "all member lists must have the same key");
             if !key.verifying_shares.contains_key(member) {
-                assert!(disk.held.is_empty(), "{member} has a share still");
+                assert!(disk.held.is_empty(), "removed member {member} still has a share");
                 continue;
             }
             let held = &disk.held[&generation(&disk.cluster).unwrap()];
@@ -292,7 +298,7 @@ impl World {
             let left_out = *shares.keys().nth(self.random(shares.len() as u32) as usize).unwrap();
             shares.remove(&left_out);
         }
-        assert!(combine(&shares, &key.public_key).is_some(), "these shares are not the key");
+        assert!(combine(&shares, &key.public_key).is_some(), "the shares must reconstruct the key");
         key
     }
 }
@@ -320,15 +326,15 @@ impl Peers for Net {
                 tokio::task::yield_now().await;
             }
 
-            let gone = || "is gone".to_owned();
+            let crash_error = || "is gone".to_owned();
             if !world.step(from) || !world.step(to) {
-                return Err(gone());
+                return Err(crash_error());
             }
 
             let text = serde_json::to_vec(&call).unwrap();
             let reply =
                 world.process(to).answer(from, serde_json::from_slice(&text).unwrap()).await;
-            if world.step(to) && world.step(from) { Ok(reply) } else { Err(gone()) }
+            if world.step(to) && world.step(from) { Ok(reply) } else { Err(crash_error()) }
         });
         answered
     }
@@ -337,15 +343,15 @@ impl Peers for Net {
 impl Disk {
     fn with<T>(&self, action: impl FnOnce(&mut DiskState) -> T) -> Result<T, String> {
         let world = self.1.upgrade().unwrap();
-        let gone = || "is gone".to_owned();
+        let crash_error = || "is gone".to_owned();
         if !world.step(self.0) {
-            return Err(gone());
+            return Err(crash_error());
         }
 
         let done = action(&mut world.disks[&self.0].lock().unwrap());
         world.check();
         // The cosigner may crash before it can report the result.
-        if world.step(self.0) { Ok(done) } else { Err(gone()) }
+        if world.step(self.0) { Ok(done) } else { Err(crash_error()) }
     }
 }
 
@@ -377,14 +383,14 @@ impl Vault for Disk {
         past: SigningHistory,
     ) -> Result<Generation, String> {
         self.with(|state| {
-            state.begins_above = state.begins_above.max(Some(past));
+            state.initial_history = state.initial_history.max(Some(past));
 
             let next = signers(&key);
-            let meets = |(held, _): &(ClusterKey, _)| {
+            let quorums_overlap = |(held, _): &(ClusterKey, _)| {
                 let held = signers(held);
                 types::quorums_intersect((&next.0, next.1), (&held.0, held.1))
             };
-            if !state.held.values().all(meets) {
+            if !state.held.values().all(quorums_overlap) {
                 return Err("has shares that could sign beside these".to_owned());
             }
 
@@ -403,7 +409,7 @@ impl Vault for Disk {
     ) -> Result<Option<String>, String> {
         self.with(|state| {
             if self::generation(&state.cluster) > Some(generation) {
-                return Err("later shares are in force".to_owned());
+                return Err("newer shares are active".to_owned());
             }
 
             let present = state.cluster.keys().get(&chain()).map(|key| signers(key).0);
@@ -418,7 +424,7 @@ impl Vault for Disk {
     async fn forget(&self, _: &ChainId, generation: Generation) -> Result<Option<String>, String> {
         self.with(|state| {
             if self::generation(&state.cluster) != Some(generation) {
-                return Err("later shares are in force".to_owned());
+                return Err("newer shares are active".to_owned());
             }
 
             let key = &state.cluster.keys()[&chain()];
@@ -430,12 +436,12 @@ impl Vault for Disk {
     }
 
     async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, String> {
-        let gone = self.1.upgrade().unwrap().retired_generations();
-        self.with(|_| Some(Bytes(serde_json::to_vec(&gone).unwrap())))
+        let retired = self.1.upgrade().unwrap().retired_generations();
+        self.with(|_| Some(Bytes(serde_json::to_vec(&retired).unwrap())))
     }
 
     async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, String> {
-        self.with(|state| Some(state.begins_above?.record(None, types::UnixMillis(1))))
+        self.with(|state| Some(state.initial_history?.record(None, types::UnixMillis(1))))
     }
 
     async fn merge_watermarks(
@@ -446,15 +452,15 @@ impl Vault for Disk {
     ) -> Result<(), String> {
         let world = self.1.upgrade().unwrap();
         // Only the generations that were already retired when the first peer answered become known.
-        let gone = records
+        let retired = records
             .iter()
             .map(|record| serde_json::from_slice::<BTreeSet<u32>>(&record.0).unwrap());
-        let gone = gone.reduce(|one, other| &one & &other).unwrap_or_default();
+        let retired = retired.reduce(|one, other| &one & &other).unwrap_or_default();
 
         self.with(|_| ())?;
-        let mut known = world.known.lock().unwrap();
-        for generation in gone {
-            known.entry(generation).or_default().insert(self.0);
+        let mut informed_members = world.informed_members.lock().unwrap();
+        for generation in retired {
+            informed_members.entry(generation).or_default().insert(self.0);
         }
         Ok(())
     }
@@ -465,7 +471,7 @@ impl Vault for Disk {
     }
 }
 
-fn quiet(_: String) {}
+fn ignore_progress(_: String) {}
 
 /// A request for this threshold.
 fn with_threshold(threshold: u16) -> ReshareRequest {
@@ -490,10 +496,10 @@ async fn cosigners_create_a_key_with_dkg_and_reshare_it() {
 
 async fn create_and_reshare(algorithm: Algorithm) {
     let world = World::new(None, 3, 1);
-    let made = world.process(id(2)).new_key(&chain(), (2, algorithm), &quiet).await.unwrap();
-    assert_eq!((world.key(), made.public_key.algorithm()), (made.clone(), algorithm));
+    let created_key = world.process(id(2)).new_key(&chain(), (2, algorithm), &ignore_progress).await.unwrap();
+    assert_eq!((world.key(), created_key.public_key.algorithm()), (created_key.clone(), algorithm));
 
-    let refused = world.process(id(1)).new_key(&chain(), (2, algorithm), &quiet).await;
+    let refused = world.process(id(1)).new_key(&chain(), (2, algorithm), &ignore_progress).await;
     assert_eq!(refused, Err(CustodyError::HasKey(chain())));
 
     for (threshold, t) in [(None, 2), (Some(3), 3), (None, 3), (Some(2), 2)] {
@@ -502,16 +508,16 @@ async fn create_and_reshare(algorithm: Algorithm) {
         if threshold.is_some() {
             // Each cosigner waits for its own operator.
             for member in [1, 2] {
-                let refused = world.process(id(member)).reshare(&chain(), &request, &quiet).await;
+                let refused = world.process(id(member)).reshare(&chain(), &request, &ignore_progress).await;
                 let refused = refused.unwrap_err().to_string();
                 let expected = "cosigner 3 refused: waits for its own operator";
                 assert!(refused.contains(expected), "{refused}");
             }
         }
 
-        let reshared = world.process(id(3)).reshare(&chain(), &request, &quiet).await.unwrap();
+        let reshared = world.process(id(3)).reshare(&chain(), &request, &ignore_progress).await.unwrap();
         assert_eq!(world.key(), reshared);
-        assert_eq!(reshared.public_key, made.public_key);
+        assert_eq!(reshared.public_key, created_key.public_key);
         assert_eq!(
             (reshared.generation, reshared.threshold.unwrap().t()),
             (before.generation + 1, t)
@@ -520,7 +526,7 @@ async fn create_and_reshare(algorithm: Algorithm) {
             assert_ne!(reshared.verifying_shares[member], *share);
         }
         for disk in world.disks.values() {
-            assert_eq!(disk.lock().unwrap().held.len(), 1, "the former share is wiped");
+            assert_eq!(disk.lock().unwrap().held.len(), 1, "the previous share must be wiped");
         }
     }
 }
@@ -530,19 +536,19 @@ async fn reshare_refuses_unsafe_thresholds_offline_peers_and_mismatched_lists() 
     let world = World::new(Some(2), 3, 1);
     let one = world.process(id(1));
     let key = world.key();
-    let refused = one.reshare(&chain(), &with_threshold(1), &quiet).await.unwrap_err().to_string();
+    let refused = one.reshare(&chain(), &with_threshold(1), &ignore_progress).await.unwrap_err().to_string();
     assert!(refused.contains("1-of-3 threshold is unsafe"), "{refused}");
 
     let other = ChainId::new("other-1").unwrap();
-    world.dead.lock().unwrap().extend([id(2), id(3)]);
+    world.crashed.lock().unwrap().extend([id(2), id(3)]);
     let refused =
-        one.reshare(&chain(), &ReshareRequest::default(), &quiet).await.unwrap_err().to_string();
+        one.reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await.unwrap_err().to_string();
     assert_eq!(refused, "cosigner 2 is gone; cosigner 3 is gone");
 
     world.start_all();
     let refused = World::new(None, 3, 1)
         .process(id(1))
-        .reshare(&other, &ReshareRequest::default(), &quiet)
+        .reshare(&other, &ReshareRequest::default(), &ignore_progress)
         .await;
     assert_eq!(refused, Err(CustodyError::NoSplitKey(other)));
     assert_eq!(world.key(), key);
@@ -554,7 +560,7 @@ async fn reshare_refuses_unsafe_thresholds_offline_peers_and_mismatched_lists() 
         .cluster
         .with_key(ClusterKey { chain: ChainId::new("other-1").unwrap(), ..key });
     world.disks[&id(3)].lock().unwrap().cluster = more.unwrap();
-    let refused = world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &quiet).await;
+    let refused = world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await;
     assert_eq!(refused, Err(CustodyError::DifferentLists(vec![id(3)])));
 }
 
@@ -562,12 +568,12 @@ async fn reshare_refuses_unsafe_thresholds_offline_peers_and_mismatched_lists() 
 async fn stored_but_inactive() -> (Arc<World>, Generation) {
     let world = World::new(Some(2), 3, 1);
     // The leader crashes before it can activate the shares.
-    let dies = |message: String| {
+    let crash_on_progress = |message: String| {
         if message.contains("stored") {
-            world.dead.lock().unwrap().insert(id(1));
+            world.crashed.lock().unwrap().insert(id(1));
         }
     };
-    world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &dies).await.unwrap_err();
+    world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &crash_on_progress).await.unwrap_err();
 
     world.start_all();
     let held = world.disks[&id(1)].lock().unwrap().held.keys().next_back().copied().unwrap();
@@ -608,7 +614,7 @@ async fn leaving_holder_must_confirm_shares_unless_offline_at_approval() {
     let leave = ReshareRequest { threshold: Some(2), ..removing(&[3]) };
     one.approve_reshare(&chain(), &leave).await.unwrap();
     assert_refused(ask().await, "cosigner 3 has not confirmed having these shares");
-    world.dead.lock().unwrap().insert(id(3));
+    world.crashed.lock().unwrap().insert(id(3));
     assert_refused(ask().await, "cosigner 3 has not confirmed having these shares");
 
     // It counts as lost only if it was offline at the time of the approval.
@@ -623,11 +629,11 @@ async fn reshare_ends_as_unfinished_if_a_member_never_settles() {
     *world.never_settles.lock().unwrap() = Some(id(3));
     let join = adding(&[4]);
     world.approve_on_all(&join).await;
-    let made = world.process(id(1)).reshare(&chain(), &join, &quiet).await;
-    assert_eq!(made, Err(CustodyError::Unfinished));
+    let result = world.process(id(1)).reshare(&chain(), &join, &ignore_progress).await;
+    assert_eq!(result, Err(CustodyError::Unfinished));
 
     *world.never_settles.lock().unwrap() = None;
-    let reshared = world.process(id(1)).reshare(&chain(), &join, &quiet).await.unwrap();
+    let reshared = world.process(id(1)).reshare(&chain(), &join, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3, 4]), Threshold::new(3, 4).unwrap()));
 }
 
@@ -665,12 +671,12 @@ async fn membership_change_waits_for_a_new_holder_to_serve_the_key() {
 
     let join = adding(&[4, 5]);
     world.approve_on_all(&join).await;
-    let idle = world.process(id(1)).reshare(&chain(), &join, &quiet).await;
+    let idle = world.process(id(1)).reshare(&chain(), &join, &ignore_progress).await;
     assert_eq!(idle, Err(CustodyError::NotServing(vec![id(4), id(5)])));
     assert_eq!(signers(&world.key()), (ids(&[1, 2, 3, 4]), Threshold::new(3, 4).unwrap()));
 
     world.disks[&id(4)].lock().unwrap().is_idle = false;
-    let reshared = world.process(id(1)).reshare(&chain(), &join, &quiet).await.unwrap();
+    let reshared = world.process(id(1)).reshare(&chain(), &join, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3, 4, 5]), Threshold::new(3, 5).unwrap()));
 }
 
@@ -680,7 +686,7 @@ async fn reshare_of_an_unserved_key_does_not_wait_for_holders_to_serve_it() {
     world.disks.values().for_each(|disk| disk.lock().unwrap().is_idle = true);
     let leave = removing(&[4, 5]);
     world.approve_on_all(&leave).await;
-    let reshared = world.process(id(1)).reshare(&chain(), &leave, &quiet).await.unwrap();
+    let reshared = world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3]), Threshold::new(2, 3).unwrap()));
 }
 
@@ -690,23 +696,23 @@ async fn interrupted_change_resumes_to_the_intended_threshold() {
     let leave = removing(&[4, 5]);
     world.approve_on_all(&leave).await;
 
-    let stops = |message: String| {
+    let crash_leader = |message: String| {
         if message.contains("are active") {
-            world.dead.lock().unwrap().insert(id(1));
+            world.crashed.lock().unwrap().insert(id(1));
         }
     };
-    world.process(id(1)).reshare(&chain(), &leave, &stops).await.unwrap_err();
+    world.process(id(1)).reshare(&chain(), &leave, &crash_leader).await.unwrap_err();
 
-    world.dead.lock().unwrap().clear();
+    world.crashed.lock().unwrap().clear();
     world.approve_on_all(&leave).await;
-    let reshared = world.process(id(1)).reshare(&chain(), &leave, &quiet).await.unwrap();
+    let reshared = world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3]), Threshold::new(2, 3).unwrap()));
 
     // If no cosigner remembers the request, the threshold must be specified.
     let world = World::new(Some(3), 3, 1);
-    let refused = world.process(id(1)).reshare(&chain(), &leave, &quiet).await.unwrap_err();
+    let refused = world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await.unwrap_err();
     assert!(refused.to_string().contains("the threshold is currently 3-of-3"), "{refused}");
-    let unknown = world.process(id(1)).reshare(&chain(), &adding(&[7]), &quiet).await;
+    let unknown = world.process(id(1)).reshare(&chain(), &adding(&[7]), &ignore_progress).await;
     assert_eq!(unknown, Err(CustodyError::Unlisted(vec![id(7)])));
 }
 
@@ -772,10 +778,10 @@ async fn key_not_held_by_the_current_holders_cannot_be_activated() {
     let dealt = deal(&[4; 32], Threshold::new(2, 3).unwrap(), &mut TestRng(2, 0)).unwrap();
     let other = ClusterKey { generation: 9, public_key: dealt.public_key, ..key.clone() };
 
-    for made in [own, other] {
-        let list = members(3).with_key(made.clone()).unwrap();
+    for created_key in [own, other] {
+        let list = members(3).with_key(created_key.clone()).unwrap();
         let generation = generation(&list).unwrap();
-        let key = SplitKey::from_key(&made);
+        let key = SplitKey::from_key(&created_key);
         let call = Call::Use { chain: chain(), generation, serial: 3, key };
         assert_refused(
             world.process(id(1)).answer(id(3), call).await,
@@ -789,16 +795,16 @@ async fn key_not_held_by_the_current_holders_cannot_be_activated() {
 #[tokio::test]
 async fn leaving_cosigner_does_not_count_as_a_holder_of_new_shares() {
     let world = World::new(Some(3), 5, 1);
-    world.dead.lock().unwrap().insert(id(4));
+    world.crashed.lock().unwrap().insert(id(4));
     world.approve_on_all(&removing(&[4])).await;
 
-    let mut made = world.key();
-    made.generation = 9;
-    made.verifying_shares.retain(|member, _| ids(&[2, 3, 4]).contains(member));
-    made.threshold = Threshold::new(2, 3).ok();
+    let mut created_key = world.key();
+    created_key.generation = 9;
+    created_key.verifying_shares.retain(|member, _| ids(&[2, 3, 4]).contains(member));
+    created_key.threshold = Threshold::new(2, 3).ok();
 
-    let generation = generation(&members(5).with_key(made.clone()).unwrap()).unwrap();
-    let key = SplitKey::from_key(&made);
+    let generation = generation(&members(5).with_key(created_key.clone()).unwrap()).unwrap();
+    let key = SplitKey::from_key(&created_key);
     let call = Call::Use { chain: chain(), generation, serial: 3, key };
     assert_refused(world.process(id(1)).answer(id(3), call).await, "waits for its own operator");
 }
@@ -810,13 +816,13 @@ async fn shares_lost_by_a_joining_cosigner_are_not_activated() {
     let join = adding(&[4]);
     world.approve_on_all(&join).await;
 
-    let dies = |message: String| {
+    let crash_on_progress = |message: String| {
         if message.contains("stored") {
             world.disks[&id(4)].lock().unwrap().held.clear();
-            world.dead.lock().unwrap().insert(id(4));
+            world.crashed.lock().unwrap().insert(id(4));
         }
     };
-    world.process(id(1)).reshare(&chain(), &join, &dies).await.unwrap_err();
+    world.process(id(1)).reshare(&chain(), &join, &crash_on_progress).await.unwrap_err();
 
     *world.has_lost_shares.lock().unwrap() = true;
     let leave = removing(&[4]);
@@ -833,11 +839,11 @@ async fn shares_lost_by_a_joining_cosigner_are_not_activated() {
 #[tokio::test]
 async fn removing_two_lost_holders_turns_3_of_5_into_2_of_3() {
     let world = World::new(Some(3), 5, 1);
-    world.dead.lock().unwrap().extend(ids(&[4, 5]));
+    world.crashed.lock().unwrap().extend(ids(&[4, 5]));
     *world.has_lost_shares.lock().unwrap() = true;
     let leave = removing(&[4, 5]);
     world.approve_on_all(&leave).await;
-    let reshared = world.process(id(1)).reshare(&chain(), &leave, &quiet).await.unwrap();
+    let reshared = world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3]), Threshold::new(2, 3).unwrap()));
 }
 
@@ -849,17 +855,17 @@ async fn a_holder_that_is_lost_in_the_middle_of_a_change_can_be_removed() {
     let join = adding(&[4]);
     world.approve_on_all(&join).await;
 
-    let dies = |message: String| {
+    let crash_on_progress = |message: String| {
         if message.contains("are active") {
-            world.dead.lock().unwrap().insert(id(4));
+            world.crashed.lock().unwrap().insert(id(4));
         }
     };
-    world.process(id(1)).reshare(&chain(), &join, &dies).await.unwrap_err();
+    world.process(id(1)).reshare(&chain(), &join, &crash_on_progress).await.unwrap_err();
 
     *world.has_lost_shares.lock().unwrap() = true;
     let leave = removing(&[4]);
     world.approve_on_all(&leave).await;
-    let reshared = world.process(id(1)).reshare(&chain(), &leave, &quiet).await.unwrap();
+    let reshared = world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3]), Threshold::new(2, 3).unwrap()));
 }
 
@@ -877,12 +883,12 @@ async fn earlier_share_generation_cannot_be_reactivated() {
 
 #[tokio::test]
 async fn reshare_is_refused_if_any_cosigner_knows_the_generation_is_retired() {
-    for knows in [1, 2, 3] {
+    for informed_member in [1, 2, 3] {
         let world = World::new(Some(2), 3, 1);
         let key = world.key();
-        world.disks[&id(knows)].lock().unwrap().min_generation = 3;
+        world.disks[&id(informed_member)].lock().unwrap().min_generation = 3;
         let refused =
-            world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &quiet).await;
+            world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await;
         assert_eq!(refused, Err(CustodyError::RetiredGeneration(1)));
 
         // A malicious leader may skip that check. Member 3 is not a dealer, and only receives.
@@ -898,7 +904,7 @@ async fn reshare_is_refused_if_any_cosigner_knows_the_generation_is_retired() {
             is_bls: false,
             shards: None,
         };
-        let reply = world.process(id(knows)).answer(id(1), Call::Deal(proposal)).await;
+        let reply = world.process(id(informed_member)).answer(id(1), Call::Deal(proposal)).await;
         assert_eq!(reply, CallReply::Refused(CustodyError::RetiredGeneration(1).to_string()));
     }
 }
@@ -940,7 +946,7 @@ async fn reshare_repairs_a_missing_or_stale_share() {
     *world.has_lost_shares.lock().unwrap() = true;
     let first = world.disks[&id(3)].lock().unwrap().held.clone();
     let list = world.disks[&id(3)].lock().unwrap().cluster.clone();
-    world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &quiet).await.unwrap();
+    world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await.unwrap();
 
     for lost in [BTreeMap::new(), first] {
         let is_restored = !lost.is_empty();
@@ -948,12 +954,12 @@ async fn reshare_repairs_a_missing_or_stale_share() {
         if is_restored {
             world.disks[&id(3)].lock().unwrap().cluster = list.clone();
             let refused =
-                world.process(id(3)).reshare(&chain(), &ReshareRequest::default(), &quiet).await;
+                world.process(id(3)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await;
             assert_eq!(refused, Err(CustodyError::Outdated(vec![id(1), id(2)])));
         }
         let reshared = world
             .process(id(2))
-            .reshare(&chain(), &ReshareRequest::default(), &quiet)
+            .reshare(&chain(), &ReshareRequest::default(), &ignore_progress)
             .await
             .unwrap();
         assert_eq!(world.key(), reshared);
@@ -963,7 +969,7 @@ async fn reshare_repairs_a_missing_or_stale_share() {
     world.disks[&id(2)].lock().unwrap().held.clear();
     let refused = world
         .process(id(1))
-        .reshare(&chain(), &ReshareRequest::default(), &quiet)
+        .reshare(&chain(), &ReshareRequest::default(), &ignore_progress)
         .await
         .unwrap_err()
         .to_string();
@@ -980,12 +986,12 @@ async fn adding_and_removing_holders_preserves_the_public_key() {
         world.disks[&id(1)].lock().unwrap().cluster.keys()[&chain()].public_key.clone();
 
     let reshared =
-        world.process(id(2)).reshare(&chain(), &ReshareRequest::default(), &quiet).await.unwrap();
-    assert_eq!(signers(&reshared).0, ids(&[1, 2, 3]), "nobody gets a share unasked");
+        world.process(id(2)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await.unwrap();
+    assert_eq!(signers(&reshared).0, ids(&[1, 2, 3]), "a plain reshare must not add holders");
 
     // No cosigner can add or remove a holder on behalf of its peers.
     let join = adding(&[4, 5]);
-    let refused = world.process(id(2)).reshare(&chain(), &join, &quiet).await.unwrap_err();
+    let refused = world.process(id(2)).reshare(&chain(), &join, &ignore_progress).await.unwrap_err();
     assert!(
         refused.to_string().contains("cosigner 3 refused: waits for its own operator"),
         "{refused}"
@@ -994,17 +1000,17 @@ async fn adding_and_removing_holders_preserves_the_public_key() {
     for member in [1, 3, 4, 5] {
         world.process(id(member)).approve_reshare(&chain(), &join).await.unwrap();
     }
-    let reshared = world.process(id(2)).reshare(&chain(), &join, &quiet).await.unwrap();
+    let reshared = world.process(id(2)).reshare(&chain(), &join, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[1, 2, 3, 4, 5]), Threshold::new(3, 5).unwrap()));
     assert_eq!(world.key(), reshared);
 
     let leave = removing(&[1, 5]);
-    let refused = world.process(id(2)).reshare(&chain(), &leave, &quiet).await.unwrap_err();
+    let refused = world.process(id(2)).reshare(&chain(), &leave, &ignore_progress).await.unwrap_err();
     assert!(
         refused.to_string().contains("cosigner 3 refused: waits for its own operator"),
         "{refused}"
     );
-    let own = world.process(id(1)).reshare(&chain(), &leave, &quiet).await;
+    let own = world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await;
     assert_eq!(own, Err(CustodyError::LeaderHasNoShare));
 
     for member in [1, 3, 4, 5] {
@@ -1012,9 +1018,9 @@ async fn adding_and_removing_holders_preserves_the_public_key() {
     }
 
     // One of the leaving cosigners is already lost.
-    world.dead.lock().unwrap().insert(id(5));
+    world.crashed.lock().unwrap().insert(id(5));
     *world.has_lost_shares.lock().unwrap() = true;
-    let reshared = world.process(id(2)).reshare(&chain(), &leave, &quiet).await.unwrap();
+    let reshared = world.process(id(2)).reshare(&chain(), &leave, &ignore_progress).await.unwrap();
     assert_eq!(signers(&reshared), (ids(&[2, 3, 4]), Threshold::new(2, 3).unwrap()));
     assert_eq!(reshared.public_key, public_key);
     assert!(world.disks[&id(1)].lock().unwrap().held.is_empty());
@@ -1030,22 +1036,22 @@ async fn reshare_to_all(
     process: &Process,
     all: u16,
 ) -> Result<ClusterKey, CustodyError> {
-    let renew = async |request: ReshareRequest| {
+    let approve_and_reshare = async |request: ReshareRequest| {
         world.approve_on_all(&request).await;
-        process.reshare(&chain(), &request, &quiet).await
+        process.reshare(&chain(), &request, &ignore_progress).await
     };
 
-    let mut key = renew(ReshareRequest::default()).await?;
+    let mut key = approve_and_reshare(ReshareRequest::default()).await?;
     while key.verifying_shares.len() < all.into() {
         let (holders, t) = signers(&key);
         // Lower an n-of-n threshold first.
         if t.t() == t.n() && t.n() > 2 {
-            renew(with_threshold(t.n() / 2 + 1)).await?;
+            approve_and_reshare(with_threshold(t.n() / 2 + 1)).await?;
         }
 
         let joining = (1..=all).find(|member| !holders.contains(&id(*member))).unwrap();
         let threshold = Some(t.n().div_ceil(2) + 1);
-        key = renew(ReshareRequest { threshold, ..adding(&[joining]) }).await?;
+        key = approve_and_reshare(ReshareRequest { threshold, ..adding(&[joining]) }).await?;
     }
     Ok(key)
 }
@@ -1069,19 +1075,19 @@ async fn schedule(seed: u64) {
 
     for _ in 0..=world.random(4) {
         *world.steps_until_crash.lock().unwrap() = Some(1 + world.random(150 * u32::from(all)));
-        let lead = |member: MemberId, wanted: u32| {
+        let lead = |member: MemberId, request_kind: u32| {
             let process = world.process(member);
-            let everybody: Vec<_> = world.disks.keys().map(|id| world.process(*id)).collect();
-            let leaves = any();
+            let all_processes: Vec<_> = world.disks.keys().map(|id| world.process(*id)).collect();
+            let target_member = any();
             async move {
                 if is_new {
-                    return process.new_key(&chain(), (t, algorithm), &quiet).await;
+                    return process.new_key(&chain(), (t, algorithm), &ignore_progress).await;
                 }
 
-                let mut request = match wanted {
+                let mut request = match request_kind {
                     0 => with_threshold(t + 1),
-                    1 if others > 0 => removing(&[leaves.get()]),
-                    2 if others > 0 => adding(&[leaves.get()]),
+                    1 if others > 0 => removing(&[target_member.get()]),
+                    2 if others > 0 => adding(&[target_member.get()]),
                     _ => ReshareRequest::default(),
                 };
                 // An explicit threshold also works after an interrupted change.
@@ -1089,11 +1095,11 @@ async fn schedule(seed: u64) {
                     request.threshold = Some(all / 2 + 1);
                 }
 
-                for process in everybody {
+                for process in all_processes {
                     // The cosigner may have no key yet, or may have crashed.
                     drop(process.approve_reshare(&chain(), &request).await);
                 }
-                process.reshare(&chain(), &request, &quiet).await
+                process.reshare(&chain(), &request, &ignore_progress).await
             }
         };
 
@@ -1115,7 +1121,7 @@ async fn schedule(seed: u64) {
     for member in 1..=all {
         let process = world.process(id(member));
         done = if is_new {
-            process.new_key(&chain(), (t, algorithm), &quiet).await
+            process.new_key(&chain(), (t, algorithm), &ignore_progress).await
         } else {
             Err(CustodyError::HasKey(chain()))
         };

@@ -8,6 +8,10 @@
 //!
 //! The chain check needs an RPC, and cannot prove that the old signer has stopped. That remains the
 //! operator's responsibility.
+//!
+//! A *staged* key was set up without a sign state, and a *handed-over* key was released to another
+//! signer. Neither signs. A *mark* is a height, round and step, with the signed content if known. A
+//! *floor* is a mark that covers a whole height, as `--state-height` creates.
 
 mod search;
 
@@ -127,16 +131,16 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let last = LastSigned::from_mark(&chain, &args.highest_mark(home, &chain, &key, floor)?);
     let is_from_height = floor.is_some();
     let options =
-        Options { is_given_height: args.state_height.is_some(), may_be_far: args.far_ahead };
+        Options { is_from_height_flag: args.state_height.is_some(), allow_far_ahead: args.far_ahead };
     let rpc_to_watch = check_chain(rpc.as_ref(), last.hrs, options)?;
 
     let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|stored| stored.record);
-    let exported =
+    let handed_over_record =
         record.filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
     // The running cosigner assumes that the operator chose every floor. Only this command knows
     // whether the floor came from a file, which may be the cosigner's own export.
     let is_own_floor = |own: &Record| is_floor(last.hrs) && own.hrs() == Some(last.hrs);
-    if !is_from_height && exported.as_ref().is_some_and(is_own_floor) {
+    if !is_from_height && handed_over_record.as_ref().is_some_and(is_own_floor) {
         return Err(Failure::usage(format!(
             "state {} was not approved: {}",
             last.hrs,
@@ -144,7 +148,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         )));
     }
 
-    if exported.is_some() && home.cluster_toml().exists() {
+    if handed_over_record.is_some() && home.cluster_toml().exists() {
         note(format_args!(
             "this chain was handed over, so you must approve on ALL other cosigners, even after \
              the key becomes active. They will not activate it automatically"
@@ -169,11 +173,11 @@ impl Args {
         let read = |path: &PathBuf| {
             read_state_file(home, path, self.from.into(), chain, key, REJECTED_FILE_ADVICE)
         };
-        let in_files: Vec<Option<Mark>> =
+        let file_marks: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-        let given = floor.map(|height| Record::floor(height, now()).mark().cloned());
+        let floor_mark = floor.map(|height| Record::floor(height, now()).mark().cloned());
 
-        highest(in_files.into_iter().chain(given)).ok_or_else(|| {
+        highest(file_marks.into_iter().chain(floor_mark)).ok_or_else(|| {
             Failure::refused(format!(
                 "this state says that the key has never signed. It may be the unused file of a \
                  node that has a remote signer. If so, use the remote signer's state file. \
@@ -223,6 +227,7 @@ pub(in crate::cli) fn approve_proposed(
     warn_of_unresponsive(&unresponsive);
 
     let (chain, key) = chosen_key(home, Some(&chain))?;
+    // If peers are already signing, the later votes on the chain are the cluster's own.
     let rpc_to_watch = if has_begun {
         None
     } else {
@@ -298,11 +303,11 @@ fn approve(
 
 /// Asks the running cosigner to keep checking the chain for later votes until the key is active.
 fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Result<(), Failure> {
-    let is_wanted = rpc.is_some();
+    let expects_watch = rpc.is_some();
     let request = ControlRequest::Begin(BeginRequest::Watch(chain.clone(), rpc));
     let reply =
         ask_cosigner(home, &request).map_err(|error| no_reply(home, &error, NO_REPLY_ADVICE))?;
-    if is_wanted && !matches!(reply, ControlReply::Changed { .. }) {
+    if expects_watch && !matches!(reply, ControlReply::Changed { .. }) {
         note(format_args!(
             "WARNING: the running cosigner will not keep checking the chain for later votes. It \
              may be running an older release"
@@ -332,6 +337,8 @@ fn report_late_state(progress: ActivationProgress) -> Result<(), Failure> {
         last.hrs
     ))?;
 
+    // `below` lists the active peers whose watermark does not cover this state. An unresponsive
+    // peer may be one of them.
     below.extend(unresponsive);
     below.sort_unstable();
     if below.is_empty() {

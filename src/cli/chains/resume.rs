@@ -176,7 +176,7 @@ async fn check_height(rpc: &ChainRpc, height: Height) -> Result<i64, Failure> {
 
 /// Prints the outcome, and fails if fewer than the threshold number of cosigners are active.
 fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure> {
-    let lists = [
+    let warnings = [
         (
             holders_where(after, |report| report.is_none()),
             "no answer from",
@@ -198,7 +198,7 @@ fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), 
              If too few are active, run `cosigner begin --from-chain`",
         ),
     ];
-    for (members, problem, remedy) in lists.iter().filter(|(members, ..)| !members.is_empty()) {
+    for (members, problem, remedy) in warnings.iter().filter(|(members, ..)| !members.is_empty()) {
         note(format_args!("WARNING: {problem} {}: {remedy}", name_members(members)));
     }
 

@@ -8,7 +8,7 @@
 mod home;
 mod lists;
 
-pub(in crate::cli) use home::{Addition, Change, Floor, LockedHome};
+pub(in crate::cli) use home::{Addition, Change, InitialWatermark, LockedHome};
 pub(in crate::cli) use lists::{check_unused, extended};
 
 use std::collections::BTreeMap;
@@ -23,18 +23,18 @@ use lists::{AdditionProgress, addition_progress};
 
 /// Adds a key's chain to the home directories of all members. Returns one output line for each.
 ///
-/// `make` creates the key's entry in the member list and each member's share. It is not called if
-/// an interrupted run has already listed the key. That addition is completed instead.
+/// `create_shares` creates the key's entry in the member list and each member's share. It is not
+/// called if an interrupted run has already listed the key. That addition is completed instead.
 pub(in crate::cli) fn add_to_all(
     homes: &[LockedHome],
     key: &NewKey<'_>,
     threshold: Option<Threshold>,
     warnings: &[String],
-    make: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure>,
+    create_shares: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure>,
 ) -> Result<String, Failure> {
     let chain = &key.args.chain_id;
     let is_same_key =
-        |listed: &ClusterKey| listed.public_key == key.public_key && listed.threshold == threshold;
+        |cluster_key: &ClusterKey| cluster_key.public_key == key.public_key && cluster_key.threshold == threshold;
     let progress = addition_progress(homes, chain, is_same_key)?;
     crate::cli::warn(warnings);
 
@@ -46,8 +46,8 @@ pub(in crate::cli) fn add_to_all(
             for home in homes {
                 home.keystore.check_finished(&home.list).map_err(Failure::refused)?;
             }
-            let (listed, shares) = make()?;
-            let list = extended(&home.list, listed)?;
+            let (cluster_key, shares) = create_shares()?;
+            let list = extended(&home.list, cluster_key)?;
             let text = render_cluster(&list);
             (list, text, shares)
         }
@@ -62,7 +62,7 @@ pub(in crate::cli) fn add_to_all(
             list_text: &list_text,
             settings: &settings,
             share: shares.remove(&home.me),
-            floor: Floor::Initial(key.record.clone()),
+            floor: InitialWatermark::Initial(key.record.clone()),
         })?);
     }
 

@@ -75,7 +75,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let passphrase = args.passphrase.read_new()?;
 
     let (record, entries) = read_home(home, &settings)?;
-    let left_out =
+    let omissions =
         [external_requirements(home, &settings), other_entries(home, &settings)].concat();
     let file = seal_backup(&entries, &passphrase).map_err(Failure::failed)?;
     write_new(&args.out, &file).map_err(Failure::could_not("write", &args.out))?;
@@ -92,7 +92,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
          backups.\n",
         args.out.display()
     ))?;
-    left_out.iter().try_for_each(|item| print(&format!("Not in the backup: {item}\n")))
+    omissions.iter().try_for_each(|item| print(&format!("Not in the backup: {item}\n")))
 }
 
 fn read_home(
@@ -251,11 +251,11 @@ fn file_entry(path: &Path, name: &Path) -> Result<BackupEntry, Failure> {
 fn external_requirements(home: &Home, settings: &Settings) -> Vec<String> {
     let outside =
         files(home, settings).into_iter().filter(|path| name_in_home(home, path).is_none());
-    let mut left_out: Vec<String> =
+    let mut omissions: Vec<String> =
         outside.map(|path| format!("{} (outside the home directory)", path.display())).collect();
 
     for source in whole_keys(settings) {
-        left_out.extend(match source {
+        omissions.extend(match source {
             Source::File(_) => None,
             Source::Pkcs11(token) if matches!(token.pin, Pin::Inline(_)) => {
                 Some("the key in the PKCS#11 token".to_owned())
@@ -266,12 +266,12 @@ fn external_requirements(home: &Home, settings: &Settings) -> Vec<String> {
     }
 
     let secret = settings.node.as_ref().and_then(|node| node.keys_secret.as_ref());
-    left_out.extend(secret.map(|secret| {
+    omissions.extend(secret.map(|secret| {
         format!("the secret that encrypts keys/ ({secret}). The backup is useless without it")
     }));
 
-    left_out.dedup();
-    left_out
+    omissions.dedup();
+    omissions
 }
 
 #[cfg(test)]

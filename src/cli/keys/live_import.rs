@@ -1,7 +1,12 @@
 //! Adds a chain to a running cosigner, for `share import` and `init --join`.
 //!
-//! The members adopt the key once each has received it from its own operator (`custody`). They then
-//! restart with it, one at a time.
+//! Each operator submits a [`Shard`]: either this member's piece of a key that was split elsewhere,
+//! or only the public key if the key stays whole. After the last submission, the members reshare
+//! the pieces into fresh *shares*, and store only those (see [`crate::custody`]). They then restart
+//! with the key, one at a time.
+//!
+//! A key that is imported with `--state-later` is *staged*: it signs nothing until `cosigner begin`
+//! supplies the old signer's final state.
 
 use crate::cli::keys::add_chain::{check_unused, would_be_invalid};
 use crate::cli::membership::reshare::run_share_request;
@@ -44,16 +49,17 @@ impl<'h> RunningMember<'h> {
         Ok(known_members(home)?.map(|known| Self { home, known }))
     }
 
-    /// Sends the shard to the running cosigner. Returns the key if all members now have their
-    /// shards.
+    /// Sends the shard to the running cosigner. Returns a description of the created shares, or
+    /// `None` while other members still have to import theirs.
     pub(in crate::cli) fn submit(
         &self,
         key: &NewChainKey<'_>,
         shard: Shard,
     ) -> Result<Option<CreatedShares>, Failure> {
         self.check_settings(key)?;
-        self.check_covered(key)?;
+        self.check_not_above_watermark(key)?;
 
+        // The initial watermark records the old signer's last signature.
         let last =
             key.first.and_then(Record::mark).map(|mark| LastSigned::from_mark(key.chain, mark));
         let shard = match key.tables {
@@ -62,7 +68,7 @@ impl<'h> RunningMember<'h> {
         };
 
         let is_staged = key.first.is_some_and(Record::is_staged);
-        let after_failure = if is_staged && !self.may_sign(key) {
+        let failure_advice = if is_staged && !self.may_sign(key) {
             "The cosigners will not sign with this key before `cosigner begin`, unless an \
                  earlier run provided its state. Fix the problem, then run the same command again"
         } else {
@@ -71,7 +77,7 @@ impl<'h> RunningMember<'h> {
         };
 
         let created =
-            run_share_request(self.home, &ControlRequest::AdoptShard(shard), after_failure)?.pop();
+            run_share_request(self.home, &ControlRequest::AdoptShard(shard), failure_advice)?.pop();
         if created.is_some() && is_staged {
             note(format_args!(
                 "the key is staged. When you are ready for the cutover, stop the old signer \
@@ -92,7 +98,7 @@ impl<'h> RunningMember<'h> {
         let chain = key.chain;
         let text = self.home.settings_text()?;
         let settings = self.home.settings_in(&text, &Overrides::default())?;
-        let serves = |listed: &ChainId| settings.chains.iter().any(|served| served.id == *listed);
+        let serves = |id: &ChainId| settings.chains.iter().any(|served| served.id == *id);
         check_unused(self.home.root(), &self.known.cluster, serves, chain, key.public_key)?;
 
         let Some(tables) = key.tables else { return Ok(()) };
@@ -104,12 +110,12 @@ impl<'h> RunningMember<'h> {
         next.map(drop).map_err(|error| would_be_invalid(chain, &error))
     }
 
-    /// Refuses a state that the cluster's existing watermark for this key does not cover. Adding a
-    /// listed key leaves its watermark unchanged, so a higher state would be lost.
-    fn check_covered(&self, key: &NewChainKey<'_>) -> Result<(), Failure> {
+    /// Refuses a state that the existing watermark does not cover. Importing a key that is already
+    /// in `cluster.toml` leaves its watermark unchanged, so a higher state would be lost.
+    fn check_not_above_watermark(&self, key: &NewChainKey<'_>) -> Result<(), Failure> {
         let chain = key.chain;
-        let Some(listed) = self.known.cluster.keys().get(chain) else { return Ok(()) };
-        if listed.public_key != *key.public_key {
+        let Some(cluster_key) = self.known.cluster.keys().get(chain) else { return Ok(()) };
+        if cluster_key.public_key != *key.public_key {
             return Err(Failure::refused(format!(
                 "the member list has a different key for chain {chain}. If the validator has a new \
                  key, first remove the chain with `cosigner chain remove --chain-id {chain}`. \
@@ -118,18 +124,18 @@ impl<'h> RunningMember<'h> {
             )));
         }
 
-        let recorded = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
-        let given = key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
-        let is_state_later = given == SigningHistory::Staged;
-        if is_state_later && recorded.is_staged() {
+        let stored_record = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
+        let imported_history = key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
+        let is_staged_import = imported_history == SigningHistory::Staged;
+        if is_staged_import && stored_record.is_staged() {
             return Ok(());
         }
 
-        if is_state_later || recorded.is_staged() {
-            let advice = if recorded.is_staged() {
+        if is_staged_import || stored_record.is_staged() {
+            let advice = if stored_record.is_staged() {
                 "the key is staged. To activate it, pass the old signer's final state to \
                  `cosigner begin`"
-            } else if recorded.state().is_active() {
+            } else if stored_record.state().is_active() {
                 "the key is active, so no other signer may use it. Run `cosigner state show` to \
                  see its watermark"
             } else {
@@ -142,7 +148,7 @@ impl<'h> RunningMember<'h> {
             )));
         }
 
-        if given <= SigningHistory::from_record(&recorded) && recorded.state().is_active() {
+        if imported_history <= SigningHistory::from_record(&stored_record) && stored_record.state().is_active() {
             return Ok(());
         }
 
@@ -154,7 +160,7 @@ impl<'h> RunningMember<'h> {
              with a height that the chain has not reached. Put the [[chain]] and [[validator]] \
              tables back into cosigner.toml if they are missing. Then start the cosigners",
             describe_hrs(key.first.and_then(Record::hrs)),
-            describe_hrs(recorded.hrs()),
+            describe_hrs(stored_record.hrs()),
         )))
     }
 }

@@ -138,9 +138,9 @@ pub(in crate::cli) fn create_pending_identity(home: &Home) -> Result<Identity, F
     Ok(identity)
 }
 
-fn list(home: &Home, given: &[String]) -> Result<(), Failure> {
+fn list(home: &Home, arguments: &[String]) -> Result<(), Failure> {
     let requests =
-        if given.is_empty() { Vec::new() } else { parse_join_requests(&read_arguments(given)?)? };
+        if arguments.is_empty() { Vec::new() } else { parse_join_requests(&read_arguments(arguments)?)? };
     let text = match home.cluster_toml().symlink_metadata() {
         Ok(_) => show_existing_list(home, requests)?,
         Err(_) => create_list(home, requests)?,
@@ -150,9 +150,9 @@ fn list(home: &Home, given: &[String]) -> Result<(), Failure> {
 
 /// Concatenates the arguments. Each is a join request, a file of join requests, or `-` for standard
 /// input.
-pub(in crate::cli) fn read_arguments(given: &[String]) -> Result<String, Failure> {
+pub(in crate::cli) fn read_arguments(arguments: &[String]) -> Result<String, Failure> {
     let mut text = String::new();
-    for argument in given {
+    for argument in arguments {
         let path = Path::new(argument);
         if argument == "-" {
             let read = io::stdin().take(MAX_INPUT_BYTES).read_to_string(&mut text);

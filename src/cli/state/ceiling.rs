@@ -76,9 +76,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     check_unambiguous_chain(home, args.chain_id.as_ref(), chain, has_ceiling)?;
 
     // No ceiling (`None`) counts as higher than any ceiling.
-    let is_lifted =
+    let is_raised_or_removed =
         record.configured_ceiling().is_some_and(|old| args.height.is_none_or(|new| new > old));
-    if is_lifted {
+    if is_raised_or_removed {
         let ceiling = record
             .configured_ceiling()
             .and_then(|old_ceiling| Record::floor(old_ceiling, now()).hrs());
@@ -94,8 +94,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         describe_ceiling(args.height),
     );
 
-    let signed = record.hrs().map(|hrs| hrs.height);
-    if args.height.is_some_and(|ceiling| signed > Some(ceiling)) {
+    let watermark_height = record.hrs().map(|hrs| hrs.height);
+    if args.height.is_some_and(|ceiling| watermark_height > Some(ceiling)) {
         text.push_str(
             "WARNING: the watermark is already above this ceiling, so this cosigner will sign \
              nothing for this chain. Do NOT start the new signer just above the ceiling, because \
@@ -111,7 +111,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 
     text.push_str(if_in_cluster(&locked, STATE_RECOVERY_NOTE));
-    if is_lifted {
+    if is_raised_or_removed {
         text.push_str(
             "WARNING: any signer that was set up to start above the previous ceiling would now \
              sign the same heights, which is a DOUBLE SIGN. Stop it permanently before you start \
@@ -121,7 +121,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     text.push_str(if_in_cluster(
         &locked,
-        if is_lifted {
+        if is_raised_or_removed {
             "Run this command on every cosigner of the cluster. Change at least the threshold \
                  number of cosigners before you start any of them, or the others will restore the \
                  lower ceiling.\n"

@@ -6,6 +6,11 @@
 //!
 //! A single cosigner may have missed signatures while it was offline. The operator must export from
 //! the other cosigners too, and use the highest state.
+//!
+//! A disk is *proven* current by the boot record, a file in memory that holds each watermark's
+//! write count. A [`SettledSignature`] is one that Raft has replicated to this disk.
+//!
+//! Invariants I2 and I8 are defined in `docs/internals/design.md`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -169,12 +174,12 @@ pub(in crate::cli) fn open_current<'t>(
 /// Refuses a cosigner without a share of a split key, because only holders learn of signatures.
 fn check_holder(home: &Home, locked: &LockedState, chain: &ChainId) -> Result<(), Failure> {
     let cluster = home.cluster()?;
-    let listed = cluster.keys().get(chain).filter(|listed| listed.threshold.is_some());
+    let cluster_key = cluster.keys().get(chain).filter(|cluster_key| cluster_key.threshold.is_some());
     let me = locked.settings.node.as_ref().map(|node| node.id);
 
-    match listed.zip(me) {
-        Some((listed, me)) if !listed.verifying_shares.contains_key(&me) => {
-            let holders = name_members(listed.verifying_shares.keys());
+    match cluster_key.zip(me) {
+        Some((cluster_key, me)) if !cluster_key.verifying_shares.contains_key(&me) => {
+            let holders = name_members(cluster_key.verifying_shares.keys());
             Err(Failure::refused(format!(
                 "chain {chain}: this cosigner has no share of the key, so it does not know what \
                  was signed. Export from {holders}"
@@ -466,15 +471,15 @@ mod tests {
     fn export_includes_only_a_valid_signature_over_the_recorded_bytes() {
         let own = prevote(5, 1);
         let older = settled(&prevote(4, 1));
-        let right = settled(&own);
-        let found = [older.clone(), forged(&own), right.clone()];
+        let matching = settled(&own);
+        let signatures = [older.clone(), forged(&own), matching.clone()];
 
-        assert_eq!(export(&record(own.clone()), &found), (5, Some(right.clone())));
+        assert_eq!(export(&record(own.clone()), &signatures), (5, Some(matching.clone())));
         for other in [forged(&own), settled(&prevote(5, 2)), older] {
             assert_eq!(export(&record(own.clone()), &[other]), (5, None));
         }
         assert_eq!(
-            export(&Record::floor(Height::new(5).unwrap(), UnixMillis(0)), &[right]),
+            export(&Record::floor(Height::new(5).unwrap(), UnixMillis(0)), &[matching]),
             (5, None)
         );
     }
@@ -483,9 +488,9 @@ mod tests {
     fn export_prefers_a_valid_signature_above_the_watermark() {
         let above = settled(&prevote(7, 1));
         let below = settled(&prevote(6, 1));
-        let found = [below, above.clone(), forged(&prevote(9, 1))];
-        assert_eq!(export(&record(prevote(5, 1)), &found), (7, Some(above.clone())));
-        assert_eq!(export(&Record::never_signed(UnixMillis(0)), &found), (7, Some(above.clone())));
+        let signatures = [below, above.clone(), forged(&prevote(9, 1))];
+        assert_eq!(export(&record(prevote(5, 1)), &signatures), (7, Some(above.clone())));
+        assert_eq!(export(&Record::never_signed(UnixMillis(0)), &signatures), (7, Some(above.clone())));
         assert_eq!(export(&record(prevote(5, 1)), &[forged(&prevote(9, 1))]), (5, None));
     }
 }

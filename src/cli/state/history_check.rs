@@ -2,6 +2,9 @@
 //!
 //! The history may lack the newest votes. It can therefore show that a state is too low, but never
 //! that a state is high enough.
+//!
+//! The *history* is the log in `state/history-*` of what this cosigner has signed and which blocks
+//! it has seen.
 
 use super::export::last_replicated;
 use crate::cli::Failure;
@@ -16,9 +19,10 @@ pub(super) fn check_not_below_history(
     home: &Home,
     locked: &LockedState,
     (chain, key): (&ChainId, &KeyId),
-    new: Option<Hrs>,
+    new_watermark: Option<Hrs>,
 ) -> Result<(), Failure> {
-    match history_of(home, chain, key)?.written_above(chain, new) {
+    match history_of(home, chain, key)?.written_above(chain, new_watermark) {
+        // Only a standalone signer has no state database.
         Some(Event { height, round, step, .. }) if locked.state.is_none() => {
             Err(refusal(home, chain, &format!("the key signed at {height}/{round}/{step}")))
         }

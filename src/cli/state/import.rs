@@ -2,6 +2,11 @@
 //!
 //! An import never lowers the watermark (I2), but it can activate a key that was staged or handed
 //! over. The files cannot show that their signer has stopped, so the operator must ensure that.
+//!
+//! A *staged* key is waiting for its first state, and a *handed-over* key was released to another
+//! signer. A [`Mark`] is a height, round and step, with the signed content if known.
+//!
+//! Invariant I2 is defined in `docs/internals/design.md`.
 
 use std::fmt::Write as _;
 use std::io::{self, Read as _};
@@ -101,9 +106,9 @@ impl From<Program> for Dialect {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
-    let takes_back = peek(&home.watermarks(), chain, &key.id())
+    let activates_key = peek(&home.watermarks(), chain, &key.id())
         .is_ok_and(|stored| !stored.record.state().is_active());
-    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
+    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| activates_key)?;
 
     let mut text = String::new();
     let mut marks = Vec::new();
@@ -174,7 +179,7 @@ fn import(
     locked: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
-    imported: Option<Mark>,
+    imported_mark: Option<Mark>,
 ) -> Result<String, Failure> {
     let dir = home.watermarks();
     let id = key.id();
@@ -182,16 +187,16 @@ fn import(
 
     // The home directory's lock keeps other processes from writing between this read and the write.
     // Reading changes nothing, so a refusal leaves the disk untouched.
-    let recorded = match peek(&dir, chain, &id) {
+    let stored_record = match peek(&dir, chain, &id) {
         Ok(stored) => stored.record,
         Err(error) if matches!(error.fault, Fault::Missing) => {
-            return create(home, locked, chain, key, imported);
+            return create(home, locked, chain, key, imported_mark);
         }
         Err(error) => return Err(refused(error)),
     };
 
-    let imported_hrs = imported.as_ref().map(Mark::hrs);
-    let next = match transition(Some(&recorded), Event::Import(imported.as_ref()), now()) {
+    let imported_hrs = imported_mark.as_ref().map(Mark::hrs);
+    let next = match transition(Some(&stored_record), Event::Import(imported_mark.as_ref()), now()) {
         Err(Refusal::NotHigher(hrs)) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: this cosigner ({}) is ahead of the state files ({}). A watermark \
@@ -211,19 +216,19 @@ fn import(
         next => next?,
     };
 
-    let unchanged = format!("nothing to raise: {}", describe_mark(recorded.mark()));
-    if *next.record() == recorded {
-        return Ok(unchanged);
+    let unchanged_message = format!("nothing to raise: {}", describe_mark(stored_record.mark()));
+    if *next.record() == stored_record {
+        return Ok(unchanged_message);
     }
 
-    if !recorded.state().is_active() {
+    if !stored_record.state().is_active() {
         check_votes_seen(home, locked, (chain, &id), imported_hrs)?;
     }
     open_disk(home, locked)?.commit(chain, &id, &next)?;
 
-    if next.record().mark() == recorded.mark() {
+    if next.record().mark() == stored_record.mark() {
         return Ok(format!(
-            "{unchanged}\n\
+            "{unchanged_message}\n\
              This cosigner will sign again above this watermark. According to the files, nothing \
              was signed since the handover.\n\
              WARNING: if another signer has signed since, do NOT start this cosigner. Import that \
@@ -234,7 +239,7 @@ fn import(
     }
 
     let after = describe_mark(next.record().mark());
-    let before = describe_mark(recorded.mark());
+    let before = describe_mark(stored_record.mark());
     Ok(format!("raised\nbefore: {before}\nnow: {after}{}", recovery_note(locked)))
 }
 
@@ -244,9 +249,9 @@ fn create(
     locked: &LockedState,
     chain: &ChainId,
     key: &PublicKey,
-    imported: Option<Mark>,
+    imported_mark: Option<Mark>,
 ) -> Result<String, Failure> {
-    let Some(mark) = imported else {
+    let Some(mark) = imported_mark else {
         return Err(Failure::refused(format!(
             "chain {chain}: the files say that this key has never signed. If the key has signed, \
              these files were reset and you must find the real ones. If it really has never \

@@ -2,6 +2,9 @@
 //!
 //! The command does not query the chain. It checks the height only against what this disk records,
 //! so the operator must choose one that the chain has not reached.
+//!
+//! A raise can also activate an inactive key, such as one that was handed over to another signer. A
+//! watermark file has two copies (*slots*), so a damaged file may still have a readable record.
 
 use std::io::{self, IsTerminal as _};
 
@@ -67,17 +70,17 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         next => next?,
     };
 
-    let stays_handed_over = !next.record().state().is_active();
+    let stays_inactive = !next.record().state().is_active();
     let was_inactive = before.record.is_some_and(|record| !record.state().is_active());
-    let takes_back = was_inactive && !stays_handed_over;
-    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
+    let activates_key = was_inactive && !stays_inactive;
+    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| activates_key)?;
     if matches!(file, FileCondition::Damaged | FileCondition::RolledBack) {
         check_not_below_history(home, &locked, (chain, &key), next.record().hrs())?;
-    } else if takes_back {
+    } else if activates_key {
         check_votes_seen(home, &locked, (chain, &key), next.record().hrs())?;
     }
 
-    if takes_back && io::stdin().is_terminal() {
+    if activates_key && io::stdin().is_terminal() {
         let warning = "is not active here (handed over, staged or suspended), and this command \
              activates it.\n\
              If both signers run, the validator can DOUBLE SIGN";
@@ -91,19 +94,20 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     disk.raise(chain, &key, &next)?;
 
-    let signs = format!("This cosigner signs again once the chain passes height {height}.");
-    let outcome = match (stays_handed_over, takes_back) {
+    let resume_note = format!("This cosigner signs again once the chain passes height {height}.");
+    let outcome = match (stays_inactive, activates_key) {
         (true, _) => STILL_INACTIVE_NOTE.to_owned(),
-        (_, true) => format!("{TAKEN_BACK_WARNING}\n{signs}"),
+        (_, true) => format!("{TAKEN_BACK_WARNING}\n{resume_note}"),
         _ if file != FileCondition::Current => {
-            format!("{OTHER_SIGNER_WARNING}\n{signs}")
+            format!("{OTHER_SIGNER_WARNING}\n{resume_note}")
         }
-        _ => signs,
+        _ => resume_note,
     };
 
+    // Only a standalone signer has no state database.
     let next_steps = match locked.state {
         None => format!("\n{SET_CEILING_NOTE}"),
-        Some(_) if stays_handed_over => {
+        Some(_) if stays_inactive => {
             format!(" Do not change the other cosigners.\n{STATE_RECOVERY_NOTE}")
         }
         Some(_) => {
@@ -129,16 +133,16 @@ fn key_to_raise(
     locked: &LockedState,
     named: Option<&ChainId>,
 ) -> Result<(ChainId, KeyId), Failure> {
-    let unknown = match select_key(locked, named) {
+    let selection_error = match select_key(locked, named) {
         Ok((chain, key)) => return Ok((chain.clone(), key.id())),
-        Err(unknown) => unknown,
+        Err(selection_error) => selection_error,
     };
 
     let readable = list(&home.watermarks())?.into_iter().filter_map(Result::ok);
     let mut matching = readable.filter(|file| Some(&file.chain) == named);
     match (matching.next(), matching.next()) {
         (Some(only), None) => Ok((only.chain, only.key)),
-        _ => Err(unknown),
+        _ => Err(selection_error),
     }
 }
 

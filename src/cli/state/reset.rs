@@ -1,5 +1,7 @@
 //! `state reset`: erases the watermark for a test network that is restarting. No other command
 //! lowers a watermark (I2).
+//!
+//! Invariant I2 is defined in `docs/internals/design.md`.
 
 use super::{confirm, describe_hrs, now, open_disk, select_key};
 use crate::cli::Failure;
@@ -43,8 +45,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let id = key.id();
 
     let stored = peek(&dir, chain, &id);
-    let own = stored.as_ref().ok().map(|stored| &stored.record);
-    let next = match transition(own, Event::Reset, now()) {
+    let current_record = stored.as_ref().ok().map(|stored| &stored.record);
+    let next = match transition(current_record, Event::Reset, now()) {
         Err(Refusal::Staged) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: there is nothing to reset, because the key is staged and has not \
@@ -55,7 +57,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     };
 
     let activation_warning =
-        if own.is_some_and(|own| !own.state().is_active()) { ACTIVATION_WARNING } else { "" };
+        if current_record.is_some_and(|current_record| !current_record.state().is_active()) { ACTIVATION_WARNING } else { "" };
     let before = match stored {
         Ok(stored) => describe_hrs(stored.record.hrs()),
         Err(error) => error.fault.to_string(),

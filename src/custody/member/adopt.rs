@@ -1,4 +1,10 @@
 //! Imports a key on running cosigners, from one shard per cosigner or as a whole key.
+//!
+//! A *shard* is a share that was dealt outside the cluster. It is kept only in memory, until a
+//! *run* reshares all shards into the first *generation* of stored shares. `past` is what the key
+//! signed before the import. A *staged* key gets that state later, and signs nothing until then.
+//!
+//! Invariant I2 is defined in `docs/internals/design.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,15 +50,15 @@ impl<P: Peers, V: Vault> Member<P, V> {
         };
 
         let local = self.local_state(&chain).await?;
-        let listed = local.cluster.keys().get(&chain);
-        if listed.is_some_and(|key| !is_same_key(key)) {
+        let existing_key = local.cluster.keys().get(&chain);
+        if existing_key.is_some_and(|key| !is_same_key(key)) {
             return Err(CustodyError::HasKey(chain));
         }
 
         if let Some(extras) = extras {
             self.vault.keep(&chain, public_key.clone(), extras);
         }
-        if listed.is_none() || is_whole {
+        if existing_key.is_none() || is_whole {
             lock(&self.shards).insert(chain.clone(), kept);
         }
         if is_whole {
@@ -61,9 +67,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         let view_result = match self.cluster_view(&chain, &BTreeSet::new()).await {
             // These cosigners are reported below, together with those that have no shard.
-            Err(CustodyError::Members(missing)) if listed.is_none() => Err(missing),
+            Err(CustodyError::Members(missing)) if existing_key.is_none() => Err(missing),
             view => Ok(view?),
         };
+        // Some cosigner already has active shares, so this repeats an earlier import.
         if let Ok(view) = &view_result
             && view.holdings.values().any(|holding| holding.active.is_some())
         {

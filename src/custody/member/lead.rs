@@ -1,5 +1,10 @@
 //! The leader's side of a run. The leader is the cosigner on which the command runs, not
 //! necessarily the Raft leader.
+//!
+//! A *run* is one DKG, reshare or import. The holders store a new *generation* of shares, activate
+//! it, and wipe the earlier ones. If the holders have changed, they then *settle*: they merge their
+//! watermarks to cover what the retired shares signed. A [`Holding`] is one cosigner's report of
+//! how far it has come.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,16 +49,16 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         // A generation that no cosigner has activated may have a different threshold. It is
         // ignored, and wiped at the end.
-        let is_used = all.holdings.values().any(|holding| holding.active.is_some());
-        let started = if is_used { all.latest() } else { None };
-        if is_used && started.is_none_or(|started| all.is_finished(started)) {
+        let is_activated = all.holdings.values().any(|holding| holding.active.is_some());
+        let interrupted_generation = if is_activated { all.latest() } else { None };
+        if is_activated && interrupted_generation.is_none_or(|interrupted_generation| all.is_finished(interrupted_generation)) {
             return Err(CustodyError::HasKey(chain.clone()));
         }
 
-        let generation = match started {
-            Some(started) => {
+        let generation = match interrupted_generation {
+            Some(interrupted_generation) => {
                 progress(RESUMING_MESSAGE.to_owned());
-                started
+                interrupted_generation
             }
             None => {
                 let holders = Holders::new(all.local.cluster.signers(), threshold)?;
@@ -90,17 +95,20 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
 
         let mut is_reshared = false;
-        let mut finished = None;
-        let mut is_repaired = false;
+        let mut last_resumed = None;
+        let mut has_tried_repair = false;
         loop {
             let all = self.cluster_view(chain, &request.remove).await?;
             let no_key = || CustodyError::NoSplitKey(chain.clone());
             let active = all.holdings.values().filter_map(|holding| holding.active);
             let newest = active.max().ok_or_else(no_key)?;
 
+            // `newest` is active on some cosigner, while `latest` is stored by all its holders.
             let latest = all.latest().filter(|latest| *latest >= newest);
             if let Some(latest) = latest.filter(|latest| !all.is_finished(*latest)) {
-                if finished.replace(latest) == Some(latest) {
+                // Resume each generation only once, so that a stuck peer cannot cause an endless
+                // loop.
+                if last_resumed.replace(latest) == Some(latest) {
                     return Err(CustodyError::Unfinished);
                 }
                 progress(RESUMING_MESSAGE.to_owned());
@@ -109,11 +117,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
             }
 
             // The holders change by one step in each iteration.
-            let listed = all.local.cluster.keys().get(chain).ok_or_else(no_key)?;
-            let current = Holders::from_key(listed).ok_or_else(no_key)?;
+            let cluster_key = all.local.cluster.keys().get(chain).ok_or_else(no_key)?;
+            let current = Holders::from_key(cluster_key).ok_or_else(no_key)?;
             let wanted = current.wanted(&all.local.cluster, request)?;
             if is_reshared && current == wanted {
-                return Ok(listed.clone());
+                return Ok(cluster_key.clone());
             }
 
             let leaving = current.members.difference(&wanted.members);
@@ -124,12 +132,12 @@ impl<P: Peers, V: Vault> Member<P, V> {
             }
 
             // Replace lost or stale shares first, before any cosigner joins or leaves.
-            let next = if all.is_held(listed, newest) {
+            let next = if all.is_held(cluster_key, newest) {
                 current.next(&wanted, &offline).ok_or(CustodyError::NoSafePath)?
-            } else if is_repaired {
+            } else if has_tried_repair {
                 return Err(CustodyError::Unfinished);
             } else {
-                is_repaired = true;
+                has_tried_repair = true;
                 current.clone()
             };
             if !next.members.contains(&self.me) {
@@ -139,7 +147,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 all.check_serving(&current, &next)?;
             }
 
-            let dealers = choose_dealers(listed, newest, &next, &all)?;
+            let dealers = choose_dealers(cluster_key, newest, &next, &all)?;
             let proposal = self.proposal(chain, &next, &all)?;
             let proposal = Proposal { dealers: Some(dealers), ..proposal };
             let generation = self.run_ceremony(proposal, progress).await?;
@@ -230,13 +238,12 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         let serials = holdings.values().map(|holding| holding.serial);
         let serial = serials.max().unwrap_or(0).saturating_add(1);
-        let name = chain.clone();
         let call =
-            Call::Use { chain: name.clone(), generation, serial, key: SplitKey::from_key(&key) };
+            Call::Use { chain: chain.clone(), generation, serial, key: SplitKey::from_key(&key) };
         report_follow_ups(self.ask_all(holdings.keys(), call).await?, progress);
         progress("the new shares are active".to_owned());
 
-        let call = Call::Forget { chain: name.clone(), generation };
+        let call = Call::Forget { chain: chain.clone(), generation };
         report_follow_ups(self.ask_all(holdings.keys(), call).await?, progress);
 
         self.copy_settings_to_new_holders(&key, &holdings, progress).await;
@@ -249,7 +256,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             let holders =
                 key.verifying_shares.keys().filter(|member| holdings.contains_key(member));
             let holders: Vec<MemberId> = holders.copied().collect();
-            self.ask_all(&holders, Call::Settle { chain: name, generation }).await?;
+            self.ask_all(&holders, Call::Settle { chain: chain.clone(), generation }).await?;
         }
         Ok(key)
     }
@@ -394,12 +401,12 @@ impl ClusterView {
         let is_held = |(generation, key): &(&Generation, &ClusterKey)| {
             // An offline holder must have stored its share if any cosigner has activated the
             // generation.
-            let is_used =
+            let is_activated =
                 self.holdings.values().any(|holding| holding.active == Some(**generation));
             let holds = |holder| {
                 self.holdings
                     .get(holder)
-                    .map_or(is_used, |holding| holding.held.contains(generation))
+                    .map_or(is_activated, |holding| holding.held.contains(generation))
             };
             key.verifying_shares.keys().all(holds)
         };
@@ -422,9 +429,9 @@ impl ClusterView {
     }
 
     /// Whether every holder of the listed key that answered has this generation.
-    fn is_held(&self, listed: &ClusterKey, generation: Generation) -> bool {
+    fn is_held(&self, cluster_key: &ClusterKey, generation: Generation) -> bool {
         let mut holders =
-            listed.verifying_shares.keys().filter_map(|holder| self.holdings.get(holder));
+            cluster_key.verifying_shares.keys().filter_map(|holder| self.holdings.get(holder));
         holders.all(|holding| holding.held.contains(&generation))
     }
 
@@ -450,7 +457,7 @@ impl ClusterView {
 /// Chooses a threshold of dealers among the cosigners that have a current share and remain holders.
 /// Returns their verifying shares.
 fn choose_dealers(
-    listed: &ClusterKey,
+    cluster_key: &ClusterKey,
     current: Generation,
     next: &Holders,
     all: &ClusterView,
@@ -466,13 +473,13 @@ fn choose_dealers(
         return Err(CustodyError::RetiredGeneration(current.number));
     }
 
-    let needed = listed.threshold.map_or(0, Threshold::t);
+    let needed = cluster_key.threshold.map_or(0, Threshold::t);
     if holders.len() < usize::from(needed) {
         return Err(CustodyError::TooFewHolders { needed, holders });
     }
 
     let share =
-        |member: &MemberId| Some((*member, Bytes(listed.verifying_shares.get(member)?.clone())));
+        |member: &MemberId| Some((*member, Bytes(cluster_key.verifying_shares.get(member)?.clone())));
     Ok(holders.iter().filter_map(share).take(needed.into()).collect())
 }
 

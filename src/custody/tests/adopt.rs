@@ -1,4 +1,7 @@
 //! Tests of importing shards that another program has dealt.
+//!
+//! A *shard* is one cosigner's piece of that key. After the last import, the cosigners reshare the
+//! shards into fresh shares. A *staged* import leaves the sign state for later.
 
 use super::*;
 use crate::custody::{Adoption, Shard};
@@ -10,39 +13,39 @@ fn dealt(seed: u8, t: u16, n: u16) -> Dealt {
     deal(&[seed; 32], Threshold::new(t, n).unwrap(), &mut TestRng(seed.into(), 0)).unwrap()
 }
 
-fn at(height: i64) -> Option<SigningHistory> {
+fn signed_up_to(height: i64) -> Option<SigningHistory> {
     let height = Height::new(height).unwrap();
     let round = Round::new(0).unwrap();
     Some(SigningHistory::UpTo(Hrs { height, round, step: Step::Prevote }))
 }
 
-/// The shard of member `of`, addressed to member `to`.
-fn shard(dealt: &Dealt, of: u16, to: u16, t: u16, last_signed: Option<SigningHistory>) -> Shard {
+/// The shard of member `owner`, addressed to member `recipient`.
+fn shard(dealt: &Dealt, owner: u16, recipient: u16, t: u16, last_signed: Option<SigningHistory>) -> Shard {
     Shard::new(
         &chain(),
-        id(to),
+        id(recipient),
         t,
         &dealt.public_key,
-        &(&dealt.shares[&id(of)]).into(),
+        &(&dealt.shares[&id(owner)]).into(),
         last_signed,
     )
 }
 
-fn public(dealt: &Dealt, of: u16) -> Bytes {
-    Bytes(dealt.verifying_shares[&id(of)].to_bytes().to_vec())
+fn public(dealt: &Dealt, owner: u16) -> Bytes {
+    Bytes(dealt.verifying_shares[&id(owner)].to_bytes().to_vec())
 }
 
-async fn import(world: &World, to: u16, shard: Shard) -> Result<Adoption, CustodyError> {
-    world.process(id(to)).adopt(shard, &quiet).await
+async fn import(world: &World, recipient: u16, shard: Shard) -> Result<Adoption, CustodyError> {
+    world.process(id(recipient)).adopt(shard, &ignore_progress).await
 }
 
 /// Imports a shard on each of three cosigners, and returns the last result.
 async fn import_all(shards: [Shard; 3]) -> (Arc<World>, Result<Adoption, CustodyError>) {
     let world = World::new(None, 3, 1);
     let mut last = Ok(Adoption::Waiting(Vec::new()));
-    for (to, shard) in (1..).zip(shards) {
+    for (recipient, shard) in (1..).zip(shards) {
         assert!(matches!(last, Ok(Adoption::Waiting(_))), "{last:?}");
-        last = import(&world, to, shard).await;
+        last = import(&world, recipient, shard).await;
     }
     (world, last)
 }
@@ -52,16 +55,16 @@ async fn last_shard_import_creates_fresh_shares_of_the_same_key() {
     let dealt = dealt(7, 2, 3);
     let world = World::new(None, 3, 1);
 
-    world.dead.lock().unwrap().insert(id(3));
-    let waits = import(&world, 2, shard(&dealt, 2, 2, 2, at(40))).await;
+    world.crashed.lock().unwrap().insert(id(3));
+    let outcome = import(&world, 2, shard(&dealt, 2, 2, 2, signed_up_to(40))).await;
     let missing =
         vec![(id(1), "has not imported the key yet".to_owned()), (id(3), "is gone".to_owned())];
-    assert_eq!(waits, Ok(Adoption::Waiting(missing)));
+    assert_eq!(outcome, Ok(Adoption::Waiting(missing)));
 
-    world.dead.lock().unwrap().clear();
-    let waits = import(&world, 1, shard(&dealt, 1, 1, 2, at(41))).await;
+    world.crashed.lock().unwrap().clear();
+    let outcome = import(&world, 1, shard(&dealt, 1, 1, 2, signed_up_to(41))).await;
     assert_eq!(
-        waits,
+        outcome,
         Ok(Adoption::Waiting(vec![(id(3), "has not imported the key yet".to_owned())]))
     );
 
@@ -72,7 +75,7 @@ async fn last_shard_import_creates_fresh_shares_of_the_same_key() {
 
     for (member, disk) in &world.disks {
         let disk = disk.lock().unwrap();
-        assert_eq!(disk.begins_above, at(41), "the highest of all");
+        assert_eq!(disk.initial_history, signed_up_to(41), "the highest imported state must apply");
         let shard = dealt.verifying_shares[member].to_bytes();
         assert_ne!(key.verifying_shares[member], shard);
         assert!(disk.held.values().all(|(key, _)| key.verifying_shares[member] != shard));
@@ -92,7 +95,7 @@ async fn last_shard_import_creates_fresh_shares_of_the_same_key() {
 #[tokio::test]
 async fn key_imported_with_a_state_cannot_be_reimported_as_staged() {
     let dealt = dealt(7, 2, 3);
-    let (world, _) = import_all([1, 2, 3].map(|of| shard(&dealt, of, of, 2, at(5)))).await;
+    let (world, _) = import_all([1, 2, 3].map(|owner| shard(&dealt, owner, owner, 2, signed_up_to(5)))).await;
     let again = import(&world, 3, shard(&dealt, 3, 3, 2, Some(SigningHistory::Staged))).await;
     assert_eq!(again, Err(CustodyError::NotStaged(chain())));
 }
@@ -101,59 +104,59 @@ async fn key_imported_with_a_state_cannot_be_reimported_as_staged() {
 #[tokio::test]
 async fn interrupted_import_refuses_a_later_state_or_another_key() {
     let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
-    let own = |of: u16, past| shard(&dealt, of, of, 2, past);
-    let mut tried = 0;
+    let own = |owner: u16, past| shard(&dealt, owner, owner, 2, past);
+    let mut partial_activations = 0;
     for steps in 0.. {
         let world = World::new(None, 3, 1);
-        for of in 1..=2 {
-            import(&world, of, own(of, at(5))).await.unwrap();
+        for owner in 1..=2 {
+            import(&world, owner, own(owner, signed_up_to(5))).await.unwrap();
         }
 
         *world.steps_until_crash.lock().unwrap() = Some(steps);
-        if matches!(import(&world, 3, own(3, at(5))).await, Ok(Adoption::Done(_))) {
+        if matches!(import(&world, 3, own(3, signed_up_to(5))).await, Ok(Adoption::Done(_))) {
             break;
         }
         world.start_all();
 
-        let lists = |member: &MemberId| generation(&world.disks[member].lock().unwrap().cluster);
-        let behind = || world.disks.keys().filter(|id| lists(id).is_none()).count();
-        let before = behind();
+        let active_generation = |member: &MemberId| generation(&world.disks[member].lock().unwrap().cluster);
+        let count_inactive = || world.disks.keys().filter(|id| active_generation(id).is_none()).count();
+        let before = count_inactive();
         if before == 0 || before == 3 {
             continue;
         }
 
-        tried += 1;
-        for of in 1..=3 {
-            for later in [at(6), Some(SigningHistory::Staged)] {
-                let refused = import(&world, of, own(of, later)).await;
+        partial_activations += 1;
+        for owner in 1..=3 {
+            for later in [signed_up_to(6), Some(SigningHistory::Staged)] {
+                let refused = import(&world, owner, own(owner, later)).await;
                 assert_eq!(refused, Err(CustodyError::EarlierState(chain())));
             }
-            let refused = import(&world, of, shard(&other, of, of, 2, at(5))).await;
+            let refused = import(&world, owner, shard(&other, owner, owner, 2, signed_up_to(5))).await;
             assert_eq!(refused, Err(CustodyError::HasKey(chain())));
         }
 
-        assert_eq!(behind(), before);
-        assert!(matches!(import(&world, 1, own(1, at(5))).await, Ok(Adoption::Done(_))));
-        assert_eq!(behind(), 0);
+        assert_eq!(count_inactive(), before);
+        assert!(matches!(import(&world, 1, own(1, signed_up_to(5))).await, Ok(Adoption::Done(_))));
+        assert_eq!(count_inactive(), 0);
     }
-    assert!(tried > 0);
+    assert!(partial_activations > 0);
 }
 
 #[tokio::test]
 async fn mismatched_shards_are_refused_before_anything_is_stored() {
     let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
-    let own = |of: u16| shard(&dealt, of, of, 2, at(5));
-    let with_threshold = |of: u16, t: u16| shard(&dealt, of, of, t, at(5));
+    let own = |owner: u16| shard(&dealt, owner, owner, 2, signed_up_to(5));
+    let with_threshold = |owner: u16, t: u16| shard(&dealt, owner, owner, t, signed_up_to(5));
     // Another chain's shard, whose public key was edited.
     let foreign =
-        Shard::new(&chain(), id(2), 2, &dealt.public_key, &(&other.shares[&id(2)]).into(), at(5));
-    let never = |of: u16| shard(&dealt, of, of, 2, None);
+        Shard::new(&chain(), id(2), 2, &dealt.public_key, &(&other.shares[&id(2)]).into(), signed_up_to(5));
+    let never = |owner: u16| shard(&dealt, owner, owner, 2, None);
     let three = self::dealt(9, 3, 3);
-    let of_three = |of: u16| shard(&three, of, of, 2, at(5));
+    let of_three = |owner: u16| shard(&three, owner, owner, 2, signed_up_to(5));
 
     for (shards, expected) in [
         (
-            [own(1), own(2), shard(&other, 3, 3, 2, at(5))],
+            [own(1), own(2), shard(&other, 3, 3, 2, signed_up_to(5))],
             "belong to different keys: cosigner 1 has",
         ),
         (
@@ -161,7 +164,7 @@ async fn mismatched_shards_are_refused_before_anything_is_stored() {
             "do not match: cosigner 2 has the shard of another chain or cosigner",
         ),
         (
-            [shard(&dealt, 2, 1, 2, at(5)), shard(&dealt, 1, 2, 2, at(5)), own(3)],
+            [shard(&dealt, 2, 1, 2, signed_up_to(5)), shard(&dealt, 1, 2, 2, signed_up_to(5)), own(3)],
             "at least one cosigner has",
         ),
         (
@@ -189,19 +192,19 @@ async fn cosigner_deals_its_shard_only_if_the_description_matches() {
     let dealt = dealt(7, 2, 3);
     let world = World::new(None, 3, 1);
     let mut shards = BTreeMap::new();
-    for of in 1..=2 {
-        import(&world, of, shard(&dealt, of, of, 2, at(9))).await.unwrap();
+    for owner in 1..=2 {
+        import(&world, owner, shard(&dealt, owner, owner, 2, signed_up_to(9))).await.unwrap();
     }
 
     // Import the last shard in a separate cluster, so that it does not complete the import.
     let three = World::new(None, 3, 1);
-    import(&three, 3, shard(&dealt, 3, 3, 2, at(9))).await.unwrap();
-    for (world, of) in [(&world, 1), (&world, 2), (&three, 3)] {
+    import(&three, 3, shard(&dealt, 3, 3, 2, signed_up_to(9))).await.unwrap();
+    for (world, owner) in [(&world, 1), (&world, 2), (&three, 3)] {
         let call = Call::Shard { chain: chain() };
-        let CallReply::Shard(Some(shard)) = world.process(id(of)).answer(id(1), call).await else {
+        let CallReply::Shard(Some(shard)) = world.process(id(owner)).answer(id(1), call).await else {
             panic!()
         };
-        shards.insert(id(of), shard);
+        shards.insert(id(owner), shard);
     }
 
     let proposal = |shards| Proposal {
@@ -212,14 +215,14 @@ async fn cosigner_deals_its_shard_only_if_the_description_matches() {
         generation: 1,
         list: members(3).hash_excluding(&chain()),
         is_bls: false,
-        dealers: Some([1, 2].map(|of| (id(of), public(&dealt, of))).into()),
+        dealers: Some([1, 2].map(|owner| (id(owner), public(&dealt, owner))).into()),
         shards: Some(shards),
     };
 
     let one = world.process(id(1));
     let deal = |shards| one.answer(id(2), Call::Deal(proposal(shards)));
     assert!(matches!(deal(shards.clone()).await, CallReply::Dealt(Some(_))));
-    import(&world, 1, shard(&dealt, 1, 1, 2, at(10))).await.unwrap();
+    import(&world, 1, shard(&dealt, 1, 1, 2, signed_up_to(10))).await.unwrap();
     assert_refused(deal(shards).await, "Import its shard again");
 }
 
@@ -228,27 +231,27 @@ async fn schedule(seed: u64) {
     let (t, n) = [(2, 3), (3, 4), (3, 5)][usize::try_from(seed % 3).unwrap()];
     let dealt = dealt(7, t, n);
     let world = World::new(None, n, seed);
-    let last = |of: u16| at(100 + i64::from(of));
+    let last = |owner: u16| signed_up_to(100 + i64::from(owner));
 
     for _ in 0..=world.random(3) {
         *world.steps_until_crash.lock().unwrap() = Some(1 + world.random(200 * u32::from(n)));
-        for of in 1..=n {
-            let _ = import(&world, of, shard(&dealt, of, of, t, last(of))).await;
+        for owner in 1..=n {
+            let _ = import(&world, owner, shard(&dealt, owner, owner, t, last(owner))).await;
             world.check();
         }
         world.start_all();
     }
 
-    let mut made = None;
-    for of in 1..=n {
-        let done = import(&world, of, shard(&dealt, of, of, t, last(of))).await;
-        made = Some(done.unwrap_or_else(|error| panic!("schedule {seed}: {error}")));
+    let mut last_outcome = None;
+    for owner in 1..=n {
+        let done = import(&world, owner, shard(&dealt, owner, owner, t, last(owner))).await;
+        last_outcome = Some(done.unwrap_or_else(|error| panic!("schedule {seed}: {error}")));
     }
 
-    assert_eq!(made, Some(Adoption::Done(world.key())), "schedule {seed}");
+    assert_eq!(last_outcome, Some(Adoption::Done(world.key())), "schedule {seed}");
     assert_eq!(world.key().public_key, dealt.public_key);
     for disk in world.disks.values() {
-        assert_eq!(disk.lock().unwrap().begins_above, last(n), "schedule {seed}");
+        assert_eq!(disk.lock().unwrap().initial_history, last(n), "schedule {seed}");
     }
 }
 

@@ -3,6 +3,9 @@
 //! A later vote from the validator shows that the state is outdated or that the old signer is still
 //! running. The check is skipped with a message if there is no RPC, or if the configured RPC is
 //! unreachable. An RPC that was passed with `--rpc` must answer.
+//!
+//! The *open height* is the one that is still being decided. A *floor* is a state that covers a
+//! whole height instead of one signed step.
 
 use crate::cli::common::rpc::{ChainRpc, check_near, check_unreached, run_requests, warn_if_stuck};
 use crate::cli::{Failure, note};
@@ -14,9 +17,9 @@ use crate::watermark::is_floor;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Options {
     /// The state is a `--state-height`, which the chain must not have reached.
-    pub(super) is_given_height: bool,
+    pub(super) is_from_height_flag: bool,
     /// The height may be far ahead of the chain (`--far-ahead`).
-    pub(super) may_be_far: bool,
+    pub(super) allow_far_ahead: bool,
 }
 
 /// Refuses a state that the chain contradicts. Returns the RPC that the running cosigner should
@@ -34,7 +37,7 @@ pub(super) fn check_chain(
     };
     note(format_args!("checking the state against the chain at {}", rpc.urls));
 
-    let watched = |searched| {
+    let watch_after_height = |searched| {
         Some(CutoverRpc { urls: rpc.urls.clone(), is_named: rpc.is_from_flag, searched })
     };
     let Search { status, found } =
@@ -45,13 +48,13 @@ pub(super) fn check_chain(
                     "WARNING: the state was not checked against the chain: {}: {error}",
                     rpc.urls
                 ));
-                return Ok(watched(0));
+                return Ok(watch_after_height(0));
             }
             search => search.map_err(|error| rpc_failure(rpc, error))?,
         };
 
     warn_if_stuck(&status);
-    if options.is_given_height {
+    if options.is_from_height_flag {
         check_unreached("--state-height", last.height, &status)?;
     }
 
@@ -62,14 +65,14 @@ pub(super) fn check_chain(
     };
     refuse_later_vote(&found, last)?;
 
-    if is_floor(last) && !options.may_be_far {
+    if is_floor(last) && !options.allow_far_ahead {
         let remedy = format!("run `cosigner begin --state-height {} --far-ahead`", last.height);
         check_near(last.height, &status, &remedy)?;
     }
 
     note(format_args!("found no later vote from this validator up to height {}", status.latest));
     // The newest commit is not final, and may still gain a vote.
-    Ok(watched(status.latest - 1))
+    Ok(watch_after_height(status.latest - 1))
 }
 
 fn refuse_later_vote(found: &LaterVote, last: Hrs) -> Result<(), Failure> {

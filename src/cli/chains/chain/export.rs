@@ -3,11 +3,13 @@
 //! The state file is written only when every share holder reports the handover, and it covers the
 //! highest of their watermarks. If the chain was already paused or handed over, another signer may
 //! have signed since. Only an RPC can reveal that, so the command also prints a warning.
+//!
+//! To *hand over* a key is to record durably that this cosigner no longer signs with it.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::proposal::{LastSigned, confirm_own, is_applied, propose, reports, waiting_message};
+use super::proposal::{LastSignature, confirm_own, is_applied, propose, reports, waiting_message};
 use super::remove::remove_on_all;
 use super::search::vote_after;
 use crate::cli::address::chain_id;
@@ -65,23 +67,24 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         )));
     }
 
-    let (before, _) = reports(home, &chain)?;
-    before.check_complete().map_err(|error| export_failure(&chain, &error))?;
-    let was_signing = before
+    let (initial_reports, _) = reports(home, &chain)?;
+    initial_reports.check_complete().map_err(|error| export_failure(&chain, &error))?;
+    let was_signing = initial_reports
         .reports()
         .any(|report| report.state == HolderState::Active && report.ceiling.is_none());
 
-    if before.final_state().is_err() {
+    // No new approval is needed if an earlier run has completed the handover.
+    if initial_reports.final_state().is_err() {
         confirm_own(&chain, ChainAction::Export)?;
-        let (proposal, after) = propose(home, &chain, ChainAction::Export)?;
-        wait_for_handover(home, &proposal, after)?;
+        let (proposal, updated_reports) = propose(home, &chain, ChainAction::Export)?;
+        wait_for_handover(home, &proposal, updated_reports)?;
     }
 
     let (holders, last_signed) = reports(home, &chain)?;
     let highest = holders.final_state().map_err(|error| export_failure(&chain, &error))?;
     let (hrs, text) = state_file(&chain, &key, highest, &last_signed);
     if !was_signing {
-        check_still_last(&chain, hrs, ChainRpc::find(home, &chain, &key, &[])?.as_ref())?;
+        check_no_later_vote(&chain, hrs, ChainRpc::find(home, &chain, &key, &[])?.as_ref())?;
     }
 
     match &args.out {
@@ -112,7 +115,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 /// Refuses the export if the chain shows a later vote. Another signer may have used the key since
 /// it was paused or handed over, and that signer's state is then the final one.
-fn check_still_last(
+fn check_no_later_vote(
     chain: &ChainId,
     exported: Option<Hrs>,
     rpc: Option<&ChainRpc>,
@@ -168,7 +171,7 @@ fn state_file(
     chain: &ChainId,
     key: &PublicKey,
     highest: Option<Hrs>,
-    last_signed: &LastSigned,
+    last_signed: &LastSignature,
 ) -> (Option<Hrs>, String) {
     let signed = last_signed.as_ref().and_then(|(sign_bytes, signature)| {
         let (signed_chain, fields) = VoteEncoding::parse_any(&sign_bytes.0).ok()?;

@@ -17,7 +17,7 @@ use crate::node::{ChainReply, ChainRequest, ControlReply, ControlRequest, ask_co
 use crate::types::{ChainId, members_and_verb};
 
 /// The sign bytes and the signature of a vote, not verified.
-pub(super) type LastSigned = Option<(Bytes, Bytes)>;
+pub(super) type LastSignature = Option<(Bytes, Bytes)>;
 
 pub(super) fn request(home: &Home, request: ChainRequest) -> Result<ChainReply, Failure> {
     match ask(home, &ControlRequest::Chain(request))? {
@@ -34,12 +34,12 @@ pub(super) fn unexpected(reply: &dyn std::fmt::Debug) -> Failure {
 pub(super) fn reports(
     home: &Home,
     chain: &ChainId,
-) -> Result<(HolderReports, LastSigned), Failure> {
-    reports_after(home, ChainRequest::Report(chain.clone()))
+) -> Result<(HolderReports, LastSignature), Failure> {
+    request_reports(home, ChainRequest::Report(chain.clone()))
 }
 
-fn reports_after(home: &Home, asked: ChainRequest) -> Result<(HolderReports, LastSigned), Failure> {
-    match request(home, asked)? {
+fn request_reports(home: &Home, chain_request: ChainRequest) -> Result<(HolderReports, LastSignature), Failure> {
+    match request(home, chain_request)? {
         ChainReply::Reports { holders, last_signed } => Ok((holders, last_signed)),
         other => Err(unexpected(&other)),
     }
@@ -47,8 +47,8 @@ fn reports_after(home: &Home, asked: ChainRequest) -> Result<(HolderReports, Las
 
 /// Sends a request that returns proposals. Any other reply counts as an empty list, because an
 /// older release does not support proposals.
-fn proposals(home: &Home, asked: ChainRequest) -> Vec<ChainProposal> {
-    match ask_cosigner(home, &ControlRequest::Chain(asked)) {
+fn proposals(home: &Home, chain_request: ChainRequest) -> Vec<ChainProposal> {
+    match ask_cosigner(home, &ControlRequest::Chain(chain_request)) {
         Ok(ControlReply::Chain(ChainReply::Proposals(proposals))) => proposals,
         _ => Vec::new(),
     }
@@ -81,18 +81,18 @@ pub(super) fn propose(
         open.map(|open| open.id).min().map_or_else(getrandom::u64, Ok).map_err(Failure::failed)?;
 
     let proposal = ChainProposal { id, chain: chain.clone(), action };
-    let (after, _) = reports_after(home, ChainRequest::Approve(proposal.clone()))?;
+    let (after, _) = request_reports(home, ChainRequest::Approve(proposal.clone()))?;
     Ok((proposal, after))
 }
 
 /// Approves another operator's proposal, for `cosigner approve`. Returns whether there was one.
 pub(in crate::cli) fn approve_proposed(
     home: &Home,
-    only: Option<&ChainId>,
+    chain_filter: Option<&ChainId>,
     yes: bool,
 ) -> Result<bool, Failure> {
     let mut open = proposals(home, ChainRequest::Proposals);
-    open.retain(|proposal| only.is_none_or(|chain| *chain == proposal.chain));
+    open.retain(|proposal| chain_filter.is_none_or(|chain| *chain == proposal.chain));
     let Some(proposal) = open.first() else { return Ok(false) };
     if open.iter().any(|other| other.chain == proposal.chain && other.action != proposal.action) {
         return Err(Failure::usage(format!(
@@ -118,7 +118,7 @@ pub(in crate::cli) fn approve_proposed(
         )?;
     }
 
-    let (after, _) = reports_after(home, ChainRequest::Approve(proposal.clone()))?;
+    let (after, _) = request_reports(home, ChainRequest::Approve(proposal.clone()))?;
     conclude(home, proposal, &after).map(|()| true)
 }
 

@@ -58,17 +58,17 @@ pub(in crate::cli) fn run(
 
     // Each operator would read a different height from the chain, so later operators reuse the
     // height that was proposed first.
-    let proposed = open_proposals(&before).find_map(|proposal| match proposal.action {
+    let proposed_height = open_proposals(&before).find_map(|proposal| match proposal.action {
         ChainAction::Resume(above) => above,
         _ => None,
     });
-    let confirmed = |above| confirm_own(chain, ChainAction::Resume(above)).map(|()| above);
-    let above = match (since, proposed, rpc) {
-        (SignedSince::Nothing, ..) => confirmed(None)?,
+    let confirm_resume = |above| confirm_own(chain, ChainAction::Resume(above)).map(|()| above);
+    let above = match (since, proposed_height, rpc) {
+        (SignedSince::Nothing, ..) => confirm_resume(None)?,
         (SignedSince::UpTo(height), ..) | (SignedSince::Unknown, Some(height), _) => {
-            confirmed(Some(height))?
+            confirm_resume(Some(height))?
         }
-        (SignedSince::Unknown, None, _) if is_signing(&before) => confirmed(None)?,
+        (SignedSince::Unknown, None, _) if is_signing(&before) => confirm_resume(None)?,
         (SignedSince::Unknown, None, Some(rpc)) => Some(wait_until_unused(chain, rpc, ceiling)?),
         (SignedSince::Unknown, None, None) => {
             return Err(Failure::usage(format!(

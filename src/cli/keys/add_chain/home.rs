@@ -3,6 +3,12 @@
 //! Planning runs every check and writes nothing. It never lowers an existing watermark (I2), and it
 //! refuses to add a dropped key again where old backups could sign alongside the current cosigners
 //! (I1, I6). These checks can use only what this home directory still records.
+//!
+//! The *member list* is `cluster.toml`, which names the members and their keys. A key is *dropped*
+//! when it is removed from that list. A chain is *served* while it is in `cosigner.toml`. Each
+//! reshare of a key creates a new *generation* of shares.
+//!
+//! Invariants I1, I2 and I6 are defined in `docs/internals/design.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -51,11 +57,11 @@ pub(in crate::cli) struct Addition<'a> {
     /// This member's share. `None` for a whole key, or if the share is already stored.
     pub(in crate::cli) share: Option<KeyShare>,
     /// The initial watermark. An existing watermark is only ever raised to it.
-    pub(in crate::cli) floor: Floor,
+    pub(in crate::cli) floor: InitialWatermark,
 }
 
 /// The initial watermark of an added chain.
-pub(in crate::cli) enum Floor {
+pub(in crate::cli) enum InitialWatermark {
     /// No state was provided, so a watermark must already exist.
     Unknown,
     /// The state for a chain that this cosigner has never served. It never replaces the lost
@@ -106,20 +112,20 @@ impl LockedHome {
 
         // Check that the members match the ones that the keystore is sealed to, and that every
         // served chain with a split key has its share.
-        let split = locked_state.settings.chains.iter().map(|chain| &chain.id).filter(|chain| {
-            list.keys().get(chain).is_some_and(|listed| listed.threshold.is_some())
+        let split_chains = locked_state.settings.chains.iter().map(|chain| &chain.id).filter(|chain| {
+            list.keys().get(chain).is_some_and(|cluster_key| cluster_key.threshold.is_some())
         });
-        keystore.keys(&list, split)?;
+        keystore.keys(&list, split_chains)?;
 
         Ok(Self { home, me, list, list_text, settings_text, locked_state, keystore })
     }
 
     /// Locks the home directories that `--join` names. Refuses duplicates.
     pub(in crate::cli) fn lock_all(paths: &[PathBuf]) -> Result<Vec<Self>, Failure> {
-        let mut seen = BTreeSet::new();
+        let mut canonical_paths = BTreeSet::new();
         for path in paths {
             // A path that does not exist is reported below.
-            if !seen.insert(fs::canonicalize(path).unwrap_or_else(|_| path.clone())) {
+            if !canonical_paths.insert(fs::canonicalize(path).unwrap_or_else(|_| path.clone())) {
                 return Err(Failure::usage(format!(
                     "{} is listed twice. List each cosigner's home directory once",
                     path.display()
@@ -170,7 +176,7 @@ impl LockedHome {
         let adopts_list = adopts_list(self, list, chain)?;
         let effective_list = if adopts_list { list } else { &self.list };
         let settings = self.with_settings(chain, settings, effective_list)?;
-        let Some(listed) = effective_list.keys().get(chain) else {
+        let Some(cluster_key) = effective_list.keys().get(chain) else {
             return Err(self.other_cluster());
         };
 
@@ -179,11 +185,11 @@ impl LockedHome {
             &self.list,
             |chain| self.serves(chain),
             chain,
-            &listed.public_key,
+            &cluster_key.public_key,
         )?;
 
-        let key = listed.public_key.id();
-        let is_whole = listed.threshold.is_none();
+        let key = cluster_key.public_key.id();
+        let is_whole = cluster_key.threshold.is_none();
         let has_share = self.keystore.keys(effective_list, [chain]).is_ok();
         let share = match share {
             _ if is_whole || has_share => None,
@@ -198,23 +204,23 @@ impl LockedHome {
             }
         };
 
-        let has_key = self.keystore.has_ever_held(chain, &listed.public_key)?;
+        let has_ever_held_share = self.keystore.has_ever_held(chain, &cluster_key.public_key)?;
         let was_served = if is_whole {
             // I6: the next start would refuse a whole key that was split here, and the other chains
             // would stop too.
-            if has_key {
+            if has_ever_held_share {
                 let path = self.home.keys();
                 return Err(LoadError::IsSplit { path, chain: chain.clone() }.into());
             }
             let own = self.list.keys().get(chain);
-            own.is_some_and(|own| own.public_key == listed.public_key)
+            own.is_some_and(|own| own.public_key == cluster_key.public_key)
         } else {
-            has_key
+            has_ever_held_share
         };
 
-        self.check_not_dropped(chain, listed, has_key && !has_share)?;
+        self.check_not_dropped(chain, cluster_key, has_ever_held_share && !has_share)?;
         if share.is_some() {
-            self.check_generation(chain, listed)?;
+            self.check_generation(chain, cluster_key)?;
         }
 
         let watermark = self.plan_watermark(
@@ -222,7 +228,7 @@ impl LockedHome {
             &key,
             floor,
             was_served,
-            min_generation_for_first_share(&self.list, listed),
+            min_generation_for_first_share(&self.list, cluster_key),
         )?;
 
         let list = adopts_list.then(|| list_text.to_owned());
@@ -246,6 +252,7 @@ impl LockedHome {
         let was_used =
             |file: Stored| !file.record.state().is_active() || file.seq > NEW_WATERMARK_WRITES;
         let had_key = has_other_share || (key.threshold.is_none() && stored.is_ok_and(was_used));
+        // `name()` is `None` until the first membership change.
         if is_listed || !had_key || self.list.name().is_none() {
             return Ok(());
         }
@@ -296,19 +303,20 @@ impl LockedHome {
         Ok(Some(text))
     }
 
-    /// Plans the watermark write. I2: an existing watermark is never lowered.
+    /// Plans the watermark write. An existing watermark is never lowered (I2). `was_served` means
+    /// that this cosigner has had the key before, so a missing watermark was lost.
     fn plan_watermark(
         &self,
         chain: &ChainId,
         key: &KeyId,
-        floor: Floor,
+        floor: InitialWatermark,
         was_served: bool,
         min_generation: u32,
     ) -> Result<Option<WatermarkWrite>, Failure> {
         let (floor, may_create) = match floor {
-            Floor::Unknown => (None, false),
-            Floor::Initial(record) => (Some(record), !was_served),
-            Floor::Given(record) => (Some(record), true),
+            InitialWatermark::Unknown => (None, false),
+            InitialWatermark::Initial(record) => (Some(record), !was_served),
+            InitialWatermark::Given(record) => (Some(record), true),
         };
 
         match (peek(&self.home.watermarks(), chain, key), floor) {

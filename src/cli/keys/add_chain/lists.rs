@@ -1,4 +1,7 @@
 //! Adds a key to a member list, and checks that home directories and member lists belong together.
+//!
+//! The *member list* is `cluster.toml`, and its *serial* is its version number. A cosigner *serves*
+//! the chains in its `cosigner.toml`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -177,32 +180,32 @@ pub(super) fn adopts_list(
     }
 
     if next.serial() > own.serial() {
-        let is_kept = |known: &&ChainId| *known != chain || home.serves(chain);
-        let mut kept = own.keys().keys().filter(is_kept);
-        let lost = kept.find(|known| own.key_hash(known) != next.key_hash(known));
-        return match lost {
+        let must_stay_unchanged = |known: &&ChainId| *known != chain || home.serves(chain);
+        let mut protected_chains = own.keys().keys().filter(must_stay_unchanged);
+        let changed_chain = protected_chains.find(|known| own.key_hash(known) != next.key_hash(known));
+        return match changed_chain {
             None => Ok(true),
-            Some(lost) => Err(Failure::refused(format!(
+            Some(changed_chain) => Err(Failure::refused(format!(
                 "{root}: the new member list (membership version {}) does not match the current \
-                 one for chain {lost}, because it was created from an outdated cluster.toml. Split \
+                 one for chain {changed_chain}, because it was created from an outdated cluster.toml. Split \
                  the key again with the current cluster.toml",
                 next.serial()
             ))),
         };
     }
 
-    let present = own.key_hash(chain);
-    if present.is_some() && present == next.key_hash(chain) {
+    let own_key_hash = own.key_hash(chain);
+    if own_key_hash.is_some() && own_key_hash == next.key_hash(chain) {
         return Ok(false);
     }
 
-    let present = match present {
+    let difference = match own_key_hash {
         Some(_) => "has a different key or different shares for",
         None => "does not have",
     };
     Err(Failure::refused(format!(
         "{root}: the key was prepared for membership version {}, but this cosigner has version {}, \
-         which {present} chain {chain}. Split the key again with the current cluster.toml",
+         which {difference} chain {chain}. Split the key again with the current cluster.toml",
         next.serial(),
         own.serial()
     )))

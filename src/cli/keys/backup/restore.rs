@@ -2,10 +2,12 @@
 //!
 //! A backup has no signing state, and none is ever assumed (I2). A member of a cluster gets an
 //! empty state, which it recovers from its peers. For a standalone signer, the operator must give a
-//! height for each chain or stage its key.
+//! height for each chain, or *stage* its key, which then signs nothing until `cosigner begin`.
 //!
 //! The command cannot verify that the previous machine is permanently stopped, so the operator must
 //! confirm that.
+//!
+//! Invariant I2 is defined in `docs/internals/design.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -86,7 +88,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     check_home_unused(home)?;
     let (manifest, entries) = read(args)?;
     let watermarks = match &manifest.standalone_keys {
-        Some(keys) => first_watermarks(keys, args)?,
+        Some(keys) => initial_watermarks(keys, args)?,
         None if args.state_later || !args.state_heights.is_empty() => {
             return Err(Failure::usage(
                 "this backup is from a cosigner in a cluster, which recovers its state from its \
@@ -156,16 +158,16 @@ fn files(entries: &[BackupEntry]) -> impl Iterator<Item = (&Path, &[u8])> {
 
 /// Builds the initial watermarks of a standalone signer. Every chain needs an explicit height or
 /// `--state-later` from the operator (I2).
-fn first_watermarks(
+fn initial_watermarks(
     keys: &BTreeMap<ChainId, [u8; 32]>,
     args: &Args,
 ) -> Result<Vec<(ChainId, KeyId, Record)>, Failure> {
     let names = || keys.keys().map(ChainId::as_str).collect::<Vec<_>>().join(", ");
-    let only = if keys.len() == 1 { keys.keys().next() } else { None };
+    let only_chain = if keys.len() == 1 { keys.keys().next() } else { None };
 
     let mut heights = BTreeMap::new();
     for (chain, height) in &args.state_heights {
-        let chain = chain.as_ref().or(only).filter(|chain| keys.contains_key(*chain));
+        let chain = chain.as_ref().or(only_chain).filter(|chain| keys.contains_key(*chain));
         let chain = chain.ok_or_else(|| {
             Failure::usage(format!(
                 "use --state-height CHAIN=H, where CHAIN is one of the chains in the backup: {}",
@@ -217,9 +219,9 @@ fn write_home(
 
     match unfinished.settings(&Overrides::default())?.node {
         Some(node) => {
-            let listed =
+            let listed_certificate =
                 unfinished.cluster()?.members().get(&node.id).map(|member| member.certificate);
-            let certificate = listed.ok_or_else(|| {
+            let certificate = listed_certificate.ok_or_else(|| {
                 Failure::usage(format!("the backup's cluster.toml has no cosigner {}", node.id))
             })?;
             StoredKeys::restore(&unfinished.keys(), entries).map_err(Failure::failed)?;

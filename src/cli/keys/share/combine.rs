@@ -60,28 +60,28 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
 
     // Read the shares, which must all have the same key, threshold and generation.
     let mut shares = BTreeMap::new();
-    let mut first = None;
+    let mut first_parameters = None;
     for path in &args.keys {
         let with_path = |reason: &dyn Display| format!("{}: {reason}", path.display());
         let keystore = open_keystore(path, &args.keys_secret)?;
         let member = keystore.me();
-        let held = keystore.current_share(chain)?;
-        let held = held.ok_or_else(|| {
+        let held_share = keystore.current_share(chain)?;
+        let held_share = held_share.ok_or_else(|| {
             Failure::usage(with_path(&format_args!("no share for chain {chain}")))
         })?;
 
-        let split = (held.public_key, held.threshold, held.generation);
-        if *first.get_or_insert_with(|| split.clone()) != split {
+        let parameters = (held_share.public_key, held_share.threshold, held_share.generation);
+        if *first_parameters.get_or_insert_with(|| parameters.clone()) != parameters {
             return Err(Failure::refused(with_path(
                 &"this share belongs to a different key or share generation than the first share",
             )));
         }
-        if shares.insert(member, held.share).is_some() {
+        if shares.insert(member, held_share.share).is_some() {
             return Err(Failure::usage(with_path(&format_args!("duplicate of cosigner {member}"))));
         }
     }
 
-    let Some((public_key, threshold, _)) = first else { return Ok(()) };
+    let Some((public_key, threshold, _)) = first_parameters else { return Ok(()) };
     let needed = usize::from(threshold.t());
     if shares.len() < needed {
         return Err(Failure::usage(format!(

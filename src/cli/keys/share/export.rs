@@ -1,4 +1,6 @@
 //! `share export`: writes this cosigner's share to an encrypted file, or as a Horcrux shard.
+//!
+//! An export to Horcrux also *hands over* the chain: this cosigner durably stops signing for it.
 
 use std::path::PathBuf;
 
@@ -55,10 +57,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     // Check the share and the output path first, so that a refusal does not hand the chain over.
     let (locked, out) = prepare(home, args, chain)?;
     locked.list.keys().get(chain).map_or(Ok(()), horcrux::check_compatible)?;
-    let held = locked.keystore.keys(&locked.list, [chain])?;
-    let held = held.get(chain).ok_or_else(|| no_share(chain, ""))?;
+    let held_share = locked.keystore.keys(&locked.list, [chain])?;
+    let held_share = held_share.get(chain).ok_or_else(|| no_share(chain, ""))?;
     let me = locked.me;
-    let record = peek(&home.watermarks(), chain, &held.public_key.id())?.record;
+    let record = peek(&home.watermarks(), chain, &held_share.public_key.id())?.record;
     drop(locked);
 
     // Horcrux signs with this share next, so record the handover before the shard is written.
@@ -68,7 +70,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         hand_over(home, disk, chain, key)?;
     }
 
-    horcrux::export(me, chain, held, &record, &out)
+    horcrux::export(me, chain, held_share, &record, &out)
 }
 
 fn output_path(args: &Args, chain: &ChainId) -> PathBuf {
@@ -83,10 +85,10 @@ fn no_share(chain: &ChainId, detail: &str) -> Failure {
 /// path, which must not exist.
 fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(LockedHome, PathBuf), Failure> {
     let locked = LockedHome::lock(home.root())?;
-    let listed = locked.list.keys().get(chain);
-    let listed =
-        listed.ok_or_else(|| no_share(chain, ": cluster.toml does not list this chain"))?;
-    if listed.threshold.is_none() {
+    let cluster_key = locked.list.keys().get(chain);
+    let cluster_key =
+        cluster_key.ok_or_else(|| no_share(chain, ": cluster.toml does not list this chain"))?;
+    if cluster_key.threshold.is_none() {
         return Err(no_share(chain, ": it uses a whole key. See cosigner.toml for its location"));
     }
     if !locked.keystore.has_share(chain)? {
@@ -109,8 +111,8 @@ fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Fai
              is exported with the share",
         )
     })?;
-    let held = locked.keystore.keys(&locked.list, [chain])?;
-    let held = held.get(chain).ok_or_else(|| no_share(""))?;
+    let held_share = locked.keystore.keys(&locked.list, [chain])?;
+    let held_share = held_share.get(chain).ok_or_else(|| no_share(""))?;
 
     let passphrase = args.passphrase.read_new()?;
     let head = ShareHead {
@@ -120,7 +122,7 @@ fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Fai
         chain: chain.clone(),
     };
     let content = ShareContent {
-        share: held.share.to_bytes(),
+        share: held_share.share.to_bytes(),
         floor: Vec::new(),
         list: locked.list_text.clone(),
         settings,

@@ -57,7 +57,7 @@ pub(super) struct Import<'a> {
     pub(super) threshold: u16,
     pub(super) state_files: &'a [PathBuf],
     /// The record from `--state-height` or `--state-later`, which replaces the state files.
-    pub(super) given: Option<Record>,
+    pub(super) watermark_from_flags: Option<Record>,
     pub(super) rpc: Option<RpcUrls>,
 }
 
@@ -68,14 +68,14 @@ impl Import<'_> {
         network::warn_of_algorithm(self.chain, public_key.algorithm());
 
         let chain = self.chain;
-        let first = self.first_record(home, &public_key)?;
+        let initial_watermark = self.initial_record(home, &public_key)?;
         let shard = Shard::new(
             chain,
             member,
             self.threshold,
             &public_key,
             &share,
-            first.as_ref().map(SigningHistory::from_record),
+            initial_watermark.as_ref().map(SigningHistory::from_record),
         );
 
         let running = RunningMember::from_home(home)?;
@@ -91,7 +91,7 @@ impl Import<'_> {
             .clone()
             .map(|urls| NewChain { rpc: Some(urls), ..NewChain::split(chain) }.render());
         let tables = tables.as_ref().map(|tables| tables.as_str());
-        let new = NewChainKey { chain, public_key: &public_key, first: first.as_ref(), tables };
+        let new = NewChainKey { chain, public_key: &public_key, first: initial_watermark.as_ref(), tables };
         let Some(created) = running.submit(&new, shard)? else {
             return crate::cli::print(IMPORT_PENDING);
         };
@@ -107,14 +107,14 @@ impl Import<'_> {
 
     /// Returns the initial watermark, which covers everything that Horcrux may have signed. Returns
     /// `None` if no record was given and the state files show no signature.
-    fn first_record(&self, home: &Home, key: &PublicKey) -> Result<Option<Record>, Failure> {
+    fn initial_record(&self, home: &Home, key: &PublicKey) -> Result<Option<Record>, Failure> {
         let hint = "To continue without the files, use `--state-height H` with a height a few \
                          blocks above the chain's latest block";
         let read =
             |path: &PathBuf| read_state_file(home, path, Dialect::Horcrux, self.chain, key, hint);
         let marks: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-        Ok(self.given.clone().or_else(|| Some(Record::at_mark(highest(marks)?, now()))))
+        Ok(self.watermark_from_flags.clone().or_else(|| Some(Record::at_mark(highest(marks)?, now()))))
     }
 }
 
@@ -146,15 +146,15 @@ fn read_shard(path: &Path) -> Result<(MemberId, PublicKey, KeyShare), Failure> {
 }
 
 /// Refuses what Horcrux cannot use: a key that is not Ed25519, or member IDs that are not 1 to n.
-pub(super) fn check_compatible(listed: &ClusterKey) -> Result<(), Failure> {
-    let algorithm = listed.public_key.algorithm();
+pub(super) fn check_compatible(cluster_key: &ClusterKey) -> Result<(), Failure> {
+    let algorithm = cluster_key.public_key.algorithm();
     if algorithm != Algorithm::Ed25519 {
         return Err(Failure::refused(format!(
             "Horcrux supports only ed25519 keys, but this key is {algorithm}. Nothing was written"
         )));
     }
 
-    let holders: Vec<u16> = listed.verifying_shares.keys().map(|member| member.get()).collect();
+    let holders: Vec<u16> = cluster_key.verifying_shares.keys().map(|member| member.get()).collect();
     if (1..).zip(&holders).all(|(number, holder)| number == *holder) {
         return Ok(());
     }
@@ -162,7 +162,7 @@ pub(super) fn check_compatible(listed: &ClusterKey) -> Result<(), Failure> {
         "Horcrux needs consecutive IDs starting at 1, but the shares of chain {} belong to member \
          IDs {holders:?}. Use `cosigner propose` to remove the cosigners above the gap, then to \
          add new cosigners. They get the IDs after the highest remaining ID. Nothing was written",
-        listed.chain
+        cluster_key.chain
     )))
 }
 
@@ -184,7 +184,7 @@ pub(super) fn export(
 
     // Horcrux signs at the height that its state is set to, so report the height above the
     // watermark.
-    let next = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
+    let next_height = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
     write_secret(out, &text)?;
     crate::cli::print(&format!(
         "Wrote the share of cosigner {me} for chain {chain} to {out}, in plaintext. Any {t} such \
@@ -195,7 +195,7 @@ pub(super) fn export(
          1. Stop and disable all cosigners. They do not know what Horcrux signs, so running both \
          causes a double sign.\n\
          2. Set the state of every Horcrux instance to the highest height that any cosigner's \
-         export reports. This cosigner reports {next}:\n    horcrux state set {chain} {next}\n\
+         export reports. This cosigner reports {next_height}:\n    horcrux state set {chain} {next_height}\n\
          {warning}",
         warning = stale_export_warning(record),
         out = out.display(),

@@ -1,4 +1,10 @@
 //! `share import`: adds a share from an encrypted file or a Horcrux shard to this cosigner.
+//!
+//! A share file also carries the member list (`cluster.toml`), whose version number is its
+//! *serial*. Its watermark may mark the key as *staged*, so that it signs nothing until `cosigner
+//! begin`.
+//!
+//! Invariant I2 is defined in `docs/internals/design.md`.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -9,7 +15,7 @@ use super::{PassphraseArgs, share_file_failure};
 use crate::cli::address::chain_id;
 use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::common::values::{now, parse_height};
-use crate::cli::keys::add_chain::{Addition, Floor, LockedHome, already_added, write_all};
+use crate::cli::keys::add_chain::{Addition, InitialWatermark, LockedHome, already_added, write_all};
 use crate::cli::keys::live_import::{IMPORT_PENDING, NewChainKey, RunningMember};
 use crate::cli::membership::reshare::describe_shares;
 use crate::cli::state::describe_hrs;
@@ -74,12 +80,12 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let given = args.state_height.map(|height| Record::floor(height, now()));
+    let watermark_from_flags = args.state_height.map(|height| Record::floor(height, now()));
     // clap ensures that `--from` comes with `--chain-id` and `--threshold`.
     if let (Some(Program::Horcrux), Some(chain), Some(threshold)) =
         (args.from, &args.chain_id, args.threshold)
     {
-        let given = given.or_else(|| args.state_later.then(|| Record::staged(now())));
+        let watermark_from_flags = watermark_from_flags.or_else(|| args.state_later.then(|| Record::staged(now())));
         let file = &args.file;
         let state_files = &args.state_files;
         return horcrux::Import {
@@ -87,15 +93,15 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             chain,
             threshold,
             state_files,
-            given,
+            watermark_from_flags,
             rpc: args.rpc.urls()?,
         }
         .run(home);
     }
 
     match RunningMember::from_home(home)? {
-        Some(running) => import_while_running(&running, args, given),
-        None => import_while_stopped(home, args, given),
+        Some(running) => import_while_running(&running, args, watermark_from_flags),
+        None => import_while_stopped(home, args, watermark_from_flags),
     }
 }
 
@@ -107,14 +113,14 @@ struct OpenedShareFile {
     key: ClusterKey,
     share: KeyShare,
     /// The initial watermark. Files from `share export` have none.
-    first: Option<Record>,
+    initial_watermark: Option<Record>,
 }
 
 /// Decrypts and validates the share file. `check` verifies that the file is meant for this home
 /// directory.
 fn open(
     args: &Args,
-    given: Option<&Record>,
+    watermark_from_flags: Option<&Record>,
     check: impl Fn(&ShareHead) -> Result<(), Failure>,
 ) -> Result<OpenedShareFile, Failure> {
     let file = read(&args.file)?;
@@ -141,15 +147,15 @@ fn open(
     let key = key.ok_or_else(|| inconsistent("its member list does not include its chain"))?;
     let share = KeyShare::from_bytes(key.public_key.algorithm(), &content.share)
         .map_err(|_| inconsistent("its share is invalid"))?;
-    let first = parse_watermark(&head, &key.public_key.id(), &content.floor)
+    let initial_watermark = parse_watermark(&head, &key.public_key.id(), &content.floor)
         .ok_or_else(|| inconsistent("its watermark does not match its chain and key"))?;
 
-    if let (Some(given), Some(in_file)) =
-        (given.and_then(Record::hrs), first.as_ref().and_then(Record::hrs))
-        && in_file > given
+    if let (Some(watermark_from_flags), Some(in_file)) =
+        (watermark_from_flags.and_then(Record::hrs), initial_watermark.as_ref().and_then(Record::hrs))
+        && in_file > watermark_from_flags
     {
         return Err(Failure::refused(format!(
-            "--state-height is below the watermark in {} ({given} is below {in_file}). Use a \
+            "--state-height is below the watermark in {} ({watermark_from_flags} is below {in_file}). Use a \
              height that the chain has not reached",
             args.file.display()
         )));
@@ -158,31 +164,33 @@ fn open(
     network::warn_of_limits(&head.chain);
     // A file from `share export` carries a cosigner's settings. Leave those unchanged, because they
     // must match the settings of the other cosigners.
-    if first.is_some() {
+    if initial_watermark.is_some() {
         content.settings = with_required_settings(&content.settings, &head.chain);
     }
     if let Some(urls) = args.rpc.urls()? {
         content.settings = with_rpc(&content.settings, &head.chain, &urls);
     }
-    Ok(OpenedShareFile { head, content, list, key, share, first })
+    Ok(OpenedShareFile { head, content, list, key, share, initial_watermark })
 }
 
 fn import_while_running(
     running: &RunningMember<'_>,
     args: &Args,
-    given: Option<Record>,
+    watermark_from_flags: Option<Record>,
 ) -> Result<(), Failure> {
     let KnownMembers { me, cluster, .. } = &running.known;
     let file = args.file.display();
-    let OpenedShareFile { head, content, key, share, first, .. } =
-        open(args, given.as_ref(), |head| check_member(cluster, *me, head, &args.file))?;
+    let OpenedShareFile { head, content, key, share, initial_watermark, .. } =
+        open(args, watermark_from_flags.as_ref(), |head| check_member(cluster, *me, head, &args.file))?;
 
     let chain = &head.chain;
-    let listed = cluster.keys().get(&head.chain);
-    let is_split_again = listed.is_some_and(|listed| {
-        listed.public_key == key.public_key && listed.threshold != key.threshold
+    let existing_key = cluster.keys().get(&head.chain);
+    let changes_threshold = existing_key.is_some_and(|existing_key| {
+        existing_key.public_key == key.public_key && existing_key.threshold != key.threshold
     });
-    let (Some(first), Some(threshold), false) = (first, key.threshold, is_split_again) else {
+    // A running cosigner cannot import a file from `share export`, which has no watermark, or a new
+    // split of an existing key with a different threshold.
+    let (Some(initial_watermark), Some(threshold), false) = (initial_watermark, key.threshold, changes_threshold) else {
         return Err(Failure::refused(format!(
             "{file} is for a key that the cluster already has. Stop this cosigner, then import the \
              file"
@@ -191,7 +199,7 @@ fn import_while_running(
 
     // I2: a file this old may predate a period in which the cluster served the chain and then
     // removed it. Its watermark would then be stale.
-    if listed.is_none() && head.serial <= cluster.serial() {
+    if existing_key.is_none() && head.serial <= cluster.serial() {
         return Err(Failure::refused(format!(
             "{file} was created for membership version {}, but this home directory has version \
              {}. Create the file again from the current cluster.toml",
@@ -200,7 +208,7 @@ fn import_while_running(
         )));
     }
 
-    let first = given.unwrap_or(first);
+    let initial_watermark = watermark_from_flags.unwrap_or(initial_watermark);
     let public_key = &key.public_key;
     let shard = Shard::new(
         chain,
@@ -208,10 +216,10 @@ fn import_while_running(
         threshold.t(),
         public_key,
         &share,
-        Some(SigningHistory::from_record(&first)),
+        Some(SigningHistory::from_record(&initial_watermark)),
     );
     let new =
-        NewChainKey { chain, public_key, first: Some(&first), tables: Some(&content.settings) };
+        NewChainKey { chain, public_key, first: Some(&initial_watermark), tables: Some(&content.settings) };
     crate::cli::print(&match running.submit(&new, shard)? {
         Some(created) => format!(
             "{}Now delete all copies of the share files, and run `cosigner backup` on each \
@@ -222,7 +230,7 @@ fn import_while_running(
     })
 }
 
-fn import_while_stopped(home: &Home, args: &Args, given: Option<Record>) -> Result<(), Failure> {
+fn import_while_stopped(home: &Home, args: &Args, watermark_from_flags: Option<Record>) -> Result<(), Failure> {
     let locked = LockedHome::lock(home.root())?;
     let check = |head: &ShareHead| {
         check_member(&locked.list, locked.me, head, &args.file)?;
@@ -232,18 +240,18 @@ fn import_while_stopped(home: &Home, args: &Args, given: Option<Record>) -> Resu
             Ok(())
         }
     };
-    let OpenedShareFile { head, content, list, key, share, first } =
-        open(args, given.as_ref(), check)?;
+    let OpenedShareFile { head, content, list, key, share, initial_watermark } =
+        open(args, watermark_from_flags.as_ref(), check)?;
 
     // A single cosigner must not activate a staged key by itself.
-    if given.is_some() && first.as_ref().is_some_and(Record::is_staged) {
+    if watermark_from_flags.is_some() && initial_watermark.as_ref().is_some_and(Record::is_staged) {
         return Err(Failure::usage(
             "this key is staged, so leave out --state-height. Pass the height to `cosigner begin` \
              instead",
         ));
     }
 
-    let floor = given.map(Floor::Given).or(first.map(Floor::Initial)).unwrap_or(Floor::Unknown);
+    let floor = watermark_from_flags.map(InitialWatermark::Given).or(initial_watermark.map(InitialWatermark::Initial)).unwrap_or(InitialWatermark::Unknown);
     let change = locked.plan(Addition {
         chain: &head.chain,
         list: &list,

@@ -3,6 +3,9 @@
 //! A new certificate is approved only if the operator enters the verification code that its machine
 //! displays. This protects against an altered join request or invitation, provided that the
 //! operator reads the code from that machine's own screen.
+//!
+//! A *cutover* is the switch from an old signer to these cosigners. It ends when `cosigner begin`
+//! *activates* the key, after which the old signer must not start again.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -71,6 +74,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 
     let known = members(home)?;
+    // Verification codes (`--number`) apply only to membership changes. Without them, a pending
+    // activation comes first.
     if args.answers.number.is_empty()
         && begin::approve_proposed(home, args.chain_id.as_ref(), args.answers.yes)?
     {
@@ -103,26 +108,29 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 /// Withdraws this cosigner's approvals of key activations and `chain` commands. If no activation
 /// was approved, it also withdraws a membership change. Fails if a cutover cannot be aborted.
 fn withdraw(home: &Home) -> Result<(), Failure> {
-    let Withdrawal { changed: withdrew_activation, concerned: mut cutovers, abort_checks } = begin::withdraw(home)?;
-    let actions = proposal::withdraw(home);
+    // `cutover_chains` have an inactive key here, or had an approved activation. `abort_checks`
+    // says for each configured chain whether its old signer may start again.
+    let Withdrawal { changed: withdrew_activation, concerned: mut cutover_chains, abort_checks } = begin::withdraw(home)?;
+    let chain_command_report = proposal::withdraw(home);
 
     // A standalone signer has no membership change to withdraw.
-    let withdrew_change = !withdrew_activation
+    let withdrew_membership_change = !withdrew_activation
         && home.cluster_toml().exists()
         && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
 
-    // An operator who withdraws another kind of proposal is not aborting a finished cutover.
-    if !withdrew_activation && (withdrew_change || !actions.is_empty()) {
-        cutovers.retain(|chain| abort_checks.get(chain).is_none_or(|check| check.begun.is_empty()));
+    // An operator who withdraws another kind of proposal is not aborting a finished cutover. So
+    // ignore the chains whose key is already active on some cosigner (`begun`).
+    if !withdrew_activation && (withdrew_membership_change || !chain_command_report.is_empty()) {
+        cutover_chains.retain(|chain| abort_checks.get(chain).is_none_or(|check| check.begun.is_empty()));
     }
 
-    let summary = match (withdrew_activation, withdrew_change) {
+    let summary = match (withdrew_activation, withdrew_membership_change) {
         (true, _) => "approval withdrawn on this cosigner",
         (_, true) => {
             "approval withdrawn. Steps that were already applied are not undone. Check them with \
              `cosigner member list` and `cosigner certificate show`"
         }
-        _ if !actions.is_empty() => {
+        _ if !chain_command_report.is_empty() => {
             "approval withdrawn on this cosigner. Run `cosigner chain list` to see whether the \
              action was already applied"
         }
@@ -130,16 +138,16 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
     };
 
     let line = |(chain, check)| {
-        if cutovers.contains(chain) {
+        if cutover_chains.contains(chain) {
             begin::describe_abort(chain, check)
         } else {
             format!("chain {chain} is active: no other signer may use its key\n")
         }
     };
-    let lines: String = [actions].into_iter().chain(abort_checks.iter().map(line)).collect();
+    let lines: String = [chain_command_report].into_iter().chain(abort_checks.iter().map(line)).collect();
 
     let cannot_abort =
-        abort_checks.iter().any(|(chain, check)| cutovers.contains(chain) && !check.is_safe());
+        abort_checks.iter().any(|(chain, check)| cutover_chains.contains(chain) && !check.is_safe());
     if cannot_abort {
         Err(Failure::refused(format!("{summary}\n{}", lines.trim_end())))
     } else {
@@ -160,34 +168,34 @@ pub(super) fn approve(
         machine.member != known.me
             && !known.certificates.accepts(machine.member, machine.certificate)
     };
-    let unknown: Vec<&Machine> = change.machines.iter().filter(is_unknown).collect();
-    unknown
+    let unverified_machines: Vec<&Machine> = change.machines.iter().filter(is_unknown).collect();
+    unverified_machines
         .iter()
         .try_for_each(|machine| check_verification_code(&change, machine, &answers.number))?;
-    if unknown.is_empty() && !answers.yes && !is_confirmed("Approve this change?")? {
+    if unverified_machines.is_empty() && !answers.yes && !is_confirmed("Approve this change?")? {
         return Err(Failure::refused("nothing was approved"));
     }
 
-    let mut missing = change.approvers(&known.cluster, &BTreeSet::new());
-    missing.retain(|member| *member != known.me && !change.is_new(*member));
-    // Ask before approving, because this approval may complete the change at once.
+    let mut missing_approvers = change.approvers(&known.cluster, &BTreeSet::new());
+    missing_approvers.retain(|member| *member != known.me && !change.is_new(*member));
+    // Query the existing approvals first, because this approval may complete the change at once.
     if let Ok(ControlReply::Proposed { change: proposed, by }) = ask(home, ChangeRequest::Show)
         && proposed == change
     {
-        missing.retain(|member| !by.contains(member));
+        missing_approvers.retain(|member| !by.contains(member));
     }
 
     ask(home, ChangeRequest::Approve(change))?;
-    print(&approval_message(&missing))
+    print(&approval_message(&missing_approvers))
 }
 
-fn approval_message(missing: &BTreeSet<MemberId>) -> String {
-    if missing.is_empty() {
+fn approval_message(missing_approvers: &BTreeSet<MemberId>) -> String {
+    if missing_approvers.is_empty() {
         return "approved by all cosigners. The change is starting. Run `cosigner status` to see \
             its progress\n"
             .to_owned();
     }
-    format!("approved. Waiting for {}. Run `cosigner approve` there\n", name_members(missing))
+    format!("approved. Waiting for {}. Run `cosigner approve` there\n", name_members(missing_approvers))
 }
 
 /// Checks the verification code of a new machine.
@@ -197,7 +205,7 @@ fn approval_message(missing: &BTreeSet<MemberId>) -> String {
 fn check_verification_code(
     change: &Change,
     machine: &Machine,
-    given: &[String],
+    codes: &[String],
 ) -> Result<(), Failure> {
     let Machine { address, certificate, .. } = machine;
     let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
@@ -209,15 +217,15 @@ fn check_verification_code(
             .to_string(),
     );
 
-    let given = if given.is_empty() {
+    let codes = if codes.is_empty() {
         &[prompt(&format!(
             "Type the verification code (`number`) that {address} shows on its own screen: "
         ))?][..]
     } else {
-        given
+        codes
     };
 
-    if given.iter().any(|code| digits(code) == expected) {
+    if codes.iter().any(|code| digits(code) == expected) {
         return Ok(());
     }
     Err(Failure::refused(format!(

@@ -61,7 +61,7 @@ pub(in crate::cli) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Encodes the name of the member list, then each member's ID, certificate fingerprint and
+/// Encodes the cluster's identifier, then each member's ID, certificate fingerprint and
 /// newline-terminated address, and finally the checksum.
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

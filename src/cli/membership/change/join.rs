@@ -3,6 +3,9 @@
 //! The machine polls the members in its invitation. It accepts a member list only if more than half
 //! of them report the same one, so a single malicious member cannot substitute its own. The
 //! invitation itself is protected only by the verification code that the operators enter.
+//!
+//! A *welcome* is a member's reply to an approved machine. It contains the change, the new member
+//! list, the certificates and the settings to copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -107,7 +110,7 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
         )),
     }
 
-    let validators = common_validators(&welcomes, address);
+    let validators = common_node_addresses(&welcomes, address);
     write_joining(
         home,
         &listed_cosigner(&admission.list, admission.me)?,
@@ -138,7 +141,7 @@ fn wait_for_members(
     identity: &Identity,
 ) -> Result<(Admission, BTreeMap<MemberId, Welcome>), Failure> {
     let (list, me) = list_to_dial(invitation, request)?;
-    let mut announced = BTreeSet::new();
+    let mut reported_members = BTreeSet::new();
     let mut polls_after_majority = 0;
     let mut last_progress = Instant::now();
 
@@ -158,10 +161,10 @@ fn wait_for_members(
 
         let welcomes: BTreeMap<MemberId, Welcome> =
             replies.into_iter().filter_map(|(member, reply)| Some((member, reply.ok()?))).collect();
-        let answered: BTreeSet<MemberId> = welcomes.keys().copied().collect();
-        if answered != announced && !answered.is_empty() {
-            note(format_args!("accepted by {}", name_members(&answered)));
-            announced = answered;
+        let accepting_members: BTreeSet<MemberId> = welcomes.keys().copied().collect();
+        if accepting_members != reported_members && !accepting_members.is_empty() {
+            note(format_args!("accepted by {}", name_members(&accepting_members)));
+            reported_members = accepting_members;
         }
 
         if let Some((admission, agreeing)) = majority_admission(invitation, request, welcomes) {
@@ -255,13 +258,13 @@ fn unanimous<T: PartialEq>(mut all: impl Iterator<Item = T>) -> Option<T> {
 
 /// Returns the node addresses that all members dial. Local addresses, such as a Unix socket, are
 /// excluded, because they lead to a different node on each machine. Prints the excluded addresses.
-fn common_validators(welcomes: &BTreeMap<MemberId, Welcome>, own: &HostPort) -> Validators {
+fn common_node_addresses(welcomes: &BTreeMap<MemberId, Welcome>, own_address: &HostPort) -> Validators {
     let is_local = |address: &str| match address
         .rsplit_once(['/', '@'])
         .map(|(_, endpoint)| endpoint.parse::<HostPort>())
     {
         Some(Ok(endpoint)) if !address.starts_with("unix:") => {
-            endpoint.loopback().is_some() && own.loopback().is_none()
+            endpoint.loopback().is_some() && own_address.loopback().is_none()
         }
         _ => true,
     };

@@ -69,15 +69,15 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let next_certificate = home.next_certificate_key();
     let creates_certificate = args.certificate && !next_certificate.exists();
 
-    let proposed = propose(home, args);
+    let result = propose(home, args);
     // Delete the new certificate only after a definite rejection. After any other failure, the
     // running cosigner may have recorded the approval.
-    let is_rejected = proposed.as_ref().is_err_and(|failure| failure.exit != Exit::Failed);
+    let is_rejected = result.as_ref().is_err_and(|failure| failure.exit != Exit::Failed);
     if creates_certificate && is_rejected {
         remove_secret(&next_certificate)
             .map_err(Failure::could_not("remove", &next_certificate))?;
     }
-    proposed
+    result
 }
 
 fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
@@ -121,15 +121,15 @@ fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
 /// Assigns member IDs to the joining machines. The join requests are sorted first, so that the same
 /// command on another member proposes the same change.
 fn joining_machines(
-    given: &[String],
+    arguments: &[String],
     list: &Cluster,
     known: &KnownMembers,
 ) -> Result<Vec<Machine>, Failure> {
-    if given.is_empty() {
+    if arguments.is_empty() {
         return Ok(Vec::new());
     }
 
-    let mut requests = parse_join_requests(&read_arguments(given)?)?;
+    let mut requests = parse_join_requests(&read_arguments(arguments)?)?;
     requests.sort_by_key(JoinRequest::sort_key);
     if let Some((request, member)) = requests
         .iter()
@@ -150,14 +150,14 @@ fn joining_machines(
         .apply(list, &known.certificates, known.me)
         .map_err(Failure::usage)?;
 
-    let numbered = |request: &JoinRequest| {
+    let with_member_id = |request: &JoinRequest| {
         Some(machine(
             extended_list.as_ref()?.member_by_pin(request.certificate)?,
             Role::Joins,
             request,
         ))
     };
-    Ok(requests.iter().filter_map(numbered).collect())
+    Ok(requests.iter().filter_map(with_member_id).collect())
 }
 
 fn machine(member: MemberId, role: Role, request: &JoinRequest) -> Machine {

@@ -10,6 +10,8 @@ use crate::types::CertificatePin;
 const FINGERPRINT_PREFIX: &str = "sha256:";
 /// The length of a certificate fingerprint, without its prefix.
 const FINGERPRINT_HEX_DIGITS: usize = 64;
+/// A word this long could be an encoded key.
+const MIN_SECRET_LENGTH: usize = 32;
 
 /// A cosigner's address and certificate fingerprint, as its operator sends them to the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,9 +107,9 @@ fn without_prose<'w>(words: &'w [&'w str]) -> impl Iterator<Item = &'w str> {
         }
 
         let port = word.rsplit_once(':').map(|(_, port)| port);
-        !has_fingerprint
-            || port.is_some_and(|port| port.starts_with(|c: char| c.is_ascii_digit()))
-                && !is_time(word)
+        let has_port = port.is_some_and(|port| port.starts_with(|c: char| c.is_ascii_digit()));
+        // Without any fingerprint, keep every word, so that the error names the first invalid one.
+        !has_fingerprint || (has_port && !is_time(word))
     })
 }
 
@@ -123,7 +125,7 @@ fn without_link(word: &str) -> &str {
 
 fn invalid_address_failure(word: &str) -> Failure {
     // The operator may have passed a key file by mistake, so do not echo what could be a secret.
-    let may_be_secret = word.len() >= 32 && !word.contains(['.', ':']);
+    let may_be_secret = word.len() >= MIN_SECRET_LENGTH && !word.contains(['.', ':']);
     let word = if may_be_secret { "a long word".to_owned() } else { format!("{word:?}") };
     Failure::usage(format!(
         "{word} is not an address. A join request has the form `HOST:PORT sha256:…`, as printed by \

@@ -716,8 +716,21 @@ fn share_combine_rebuilds_a_usable_key_file_from_a_threshold_of_shares() {
     combine("", CHAIN, &[&first]).assert_fails(2, &["2-of-3", "of 2 cosigners, but got 1"]);
     combine("", CHAIN, &[&first, &first]).assert_fails(2, &["duplicate of cosigner 1"]);
     combine("", "other-1", &both).assert_fails(2, &[&first, "no share for chain other-1"]);
-    let stranger = split().home(2).join("keys").display().to_string();
-    combine("", CHAIN, &[&first, &stranger]).assert_fails(3, &["keys"]);
+
+    // Shares from two independent splits of the same key cannot be combined.
+    let other_split = split();
+    let other_split_keys = other_split.home(2).join("keys").display().to_string();
+    combine("", CHAIN, &[&first, &other_split_keys])
+        .assert_fails(3, &["the shares do not reconstruct the key"]);
+
+    let other_validator = Ceremony::new();
+    let other_key_file = other_validator.path("other.json");
+    key::write_throwaway(Path::new(&other_key_file));
+    other_validator.split_with("--key-file", &other_key_file).assert_success();
+    let other_validator_keys = other_validator.home(2).join("keys").display().to_string();
+    combine("", CHAIN, &[&first, &other_validator_keys])
+        .assert_fails(3, &[&other_validator_keys, "belongs to a different key"]);
+
     combine("yes\n", CHAIN, &both)
         .assert_fails(3, &["on an offline machine", "Nothing was changed"]);
     assert!(!Path::new(&ceremony.path("whole.key")).exists());

@@ -75,7 +75,7 @@ impl Store {
     }
 
     pub(crate) fn create_with(path: &Path, sync: SyncFile) -> Result<Self, StoreError> {
-        directory::make_empty(path)?;
+        directory::create_empty(path)?;
         let store = Self::start(path, Box::new(File::sync_data))?;
         store.commit_blocking(Batch::new().put(FORMAT_NAMESPACE, FORMAT_KEY, FORMAT))?;
         drop(store);
@@ -202,7 +202,7 @@ impl Store {
         let poison = self.shared.writer.poison.clone();
         async move {
             queued?;
-            receiver.await.unwrap_or_else(|_| Err(poison.first()))
+            receiver.await.unwrap_or_else(|_| Err(poison.error()))
         }
     }
 
@@ -215,7 +215,7 @@ impl Store {
                 let _ = sender.send(result);
             }),
         )?;
-        receiver.recv().unwrap_or_else(|_| Err(self.shared.writer.poison.first()))
+        receiver.recv().unwrap_or_else(|_| Err(self.shared.writer.poison.error()))
     }
 }
 
@@ -235,7 +235,7 @@ fn open_db(path: &Path) -> Result<Db, StoreError> {
 
     let started = Instant::now();
     loop {
-        directory::remove_unfinished(path)?;
+        directory::remove_unfinished_snapshots(path)?;
         match config.open() {
             Ok(db) => return Ok(db),
             Err(error) if is_lock_error(&error) => {

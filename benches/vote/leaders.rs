@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::load::{Load, VOTE_INTERVAL, longest_gap, lost, signed};
+use crate::load::{Load, VOTE_INTERVAL, longest_gap, lost, signed_latencies};
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
 use crate::site::{Site, with_lost};
@@ -88,7 +88,11 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
 
     let longest = milliseconds(gaps.into_iter().max().unwrap());
     let label = format!("longest time without a signature, of {FAIL_OVERS}");
-    let row =
-        Row::from_votes(fault.name(), &signed(&votes)).figure(label, longest, "ms", fault.goal());
+    let row = Row::from_votes(fault.name(), &signed_latencies(&votes)).figure(
+        label,
+        longest,
+        "ms",
+        fault.goal(),
+    );
     run.add(with_lost(row, lost(&votes)));
 }

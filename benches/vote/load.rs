@@ -78,26 +78,28 @@ impl Load {
     }
 
     fn vote(&self) -> VoteResult {
-        let ask = nth_vote(self.next.fetch_add(1, Ordering::Relaxed));
-        let asked = self.active_members.lock().unwrap();
+        let request = nth_vote(self.next.fetch_add(1, Ordering::Relaxed));
+        let members = self.active_members.lock().unwrap();
 
-        let took = thread::scope(|scope| {
-            let ask_at = |member: &usize| {
+        let latencies = thread::scope(|scope| {
+            let spawn_vote = |member: &usize| {
                 let node = &self.nodes[*member - 1];
-                let ask = &ask;
-                scope.spawn(move || vote(&mut node.lock().unwrap(), ask))
+                let request = &request;
+                scope.spawn(move || vote(&mut node.lock().unwrap(), request))
             };
-            let waiting: Vec<_> = asked.iter().map(ask_at).collect();
-            let took: Vec<_> = waiting.into_iter().map(|handle| handle.join().unwrap()).collect();
-            took.into_iter().collect::<Option<Vec<Duration>>>()
+            let waiting: Vec<_> = members.iter().map(spawn_vote).collect();
+            let results: Vec<_> =
+                waiting.into_iter().map(|handle| handle.join().unwrap()).collect();
+            results.into_iter().collect::<Option<Vec<Duration>>>()
         });
 
-        VoteResult { at: Instant::now(), took: took.and_then(|took| took.into_iter().max()) }
+        let slowest = latencies.and_then(|latencies| latencies.into_iter().max());
+        VoteResult { at: Instant::now(), took: slowest }
     }
 }
 
 /// The latencies of the signed votes.
-pub(crate) fn signed(votes: &[VoteResult]) -> Vec<Duration> {
+pub(crate) fn signed_latencies(votes: &[VoteResult]) -> Vec<Duration> {
     votes.iter().filter_map(|vote| vote.took).collect()
 }
 

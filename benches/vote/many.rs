@@ -24,6 +24,8 @@ const FEWER_CHAINS: usize = 25;
 /// The number of chains of a typical provider. They vote at a realistic pace.
 const PACED_CHAINS: usize = 20;
 
+const NODES_PER_CHAIN: usize = 1;
+
 /// The time between a paced chain's votes. Together, they request 100 signatures per second.
 const VOTE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -51,13 +53,32 @@ struct VoteStats {
     lost: u32,
 }
 
+/// Goals for signatures per second, CPU milliseconds per signature, and memory in MiB.
+struct Goals {
+    rate: Goal,
+    cpu: Goal,
+    memory: Goal,
+}
+
 pub(crate) fn measure(run: &mut Run) {
-    let some = sign_for(PACED_CHAINS, Some(VOTE_INTERVAL));
-    run.add(some.row([Goal::Informational, Goal::AtMost(1.2), Goal::AtMost(35.0)]));
-    let fewer = sign_for(FEWER_CHAINS, None);
-    run.add(fewer.row([Goal::Informational; 3]));
-    let many = sign_for(MANY_CHAINS, None);
-    run.add(many.row([Goal::AtLeast(1000.0), Goal::AtMost(0.6), Goal::AtMost(80.0)]));
+    let paced = measure_throughput(PACED_CHAINS, Some(VOTE_INTERVAL));
+    run.add(paced.row(&Goals {
+        rate: Goal::Informational,
+        cpu: Goal::AtMost(1.2),
+        memory: Goal::AtMost(35.0),
+    }));
+    let fewer = measure_throughput(FEWER_CHAINS, None);
+    run.add(fewer.row(&Goals {
+        rate: Goal::Informational,
+        cpu: Goal::Informational,
+        memory: Goal::Informational,
+    }));
+    let many = measure_throughput(MANY_CHAINS, None);
+    run.add(many.row(&Goals {
+        rate: Goal::AtLeast(1000.0),
+        cpu: Goal::AtMost(0.6),
+        memory: Goal::AtMost(80.0),
+    }));
 }
 
 /// The result of one throughput measurement.
@@ -72,8 +93,7 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// Takes the goals for the rate, the CPU time and the memory.
-    fn row(&self, [rate, cpu, memory]: [Goal; 3]) -> Row {
+    fn row(&self, &Goals { rate, cpu, memory }: &Goals) -> Row {
         let signatures = self.votes.took.len() as f64;
         let per_second = signatures / self.elapsed.as_secs_f64();
         let cpu_per_signature = milliseconds(self.cpu) / signatures;
@@ -92,24 +112,24 @@ impl Measurement {
 }
 
 /// `pace` is the time between a chain's votes. With `None`, each vote follows the last response.
-fn sign_for(count: usize, pace: Option<Duration>) -> Measurement {
+fn measure_throughput(count: usize, pace: Option<Duration>) -> Measurement {
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
-    let chains = runtime.block_on(make_chains::<1>(&cluster, count));
+    let chains = runtime.block_on(make_chains::<NODES_PER_CHAIN>(&cluster, count));
     configure(&cluster, &chains);
     cluster.start_all();
 
     let (chains, _) = ask_all(&runtime, chains, 1, WARM_UP, pace);
     let cpu_before = cpu_time(&cluster);
     let started = Instant::now();
-    let (_chains, seen) = ask_all(&runtime, chains, FIRST_HEIGHT, MEASUREMENT_TIME, pace);
-    let lasted = started.elapsed();
+    let (_chains, stats) = ask_all(&runtime, chains, FIRST_HEIGHT, MEASUREMENT_TIME, pace);
+    let elapsed = started.elapsed();
     let cpu = cpu_time(&cluster) - cpu_before;
     Measurement {
         chains: count,
         pace,
-        votes: seen,
-        elapsed: lasted,
+        votes: stats,
+        elapsed,
         cpu,
         memory: max_memory_mib(&cluster),
     }
@@ -118,11 +138,11 @@ fn sign_for(count: usize, pace: Option<Duration>) -> Measurement {
 /// Runs all nodes at once, starting at height `first`.
 fn ask_all(
     runtime: &Runtime,
-    chains: Vec<Chain<1>>,
+    chains: Vec<Chain<NODES_PER_CHAIN>>,
     first: i64,
     duration: Duration,
     pace: Option<Duration>,
-) -> (Vec<Chain<1>>, VoteStats) {
+) -> (Vec<Chain<NODES_PER_CHAIN>>, VoteStats) {
     runtime.block_on(async {
         let end = Instant::now() + duration;
         let count = u32::try_from(chains.len()).unwrap();
@@ -140,10 +160,10 @@ fn ask_all(
         let mut chains = Vec::new();
         let mut all = VoteStats::default();
         while let Some(done) = asking.join_next().await {
-            let (chain, seen) = done.unwrap();
+            let (chain, stats) = done.unwrap();
             chains.push(chain);
-            all.took.extend(seen.took);
-            all.lost += seen.lost;
+            all.took.extend(stats.took);
+            all.lost += stats.lost;
         }
         (chains, all)
     })
@@ -151,27 +171,27 @@ fn ask_all(
 
 /// Runs one node until `end`.
 async fn ask_until(
-    mut chain: Chain<1>,
+    mut chain: Chain<NODES_PER_CHAIN>,
     first: i64,
     end: Instant,
     pace: Option<Duration>,
-) -> (Chain<1>, VoteStats) {
-    let mut seen = VoteStats::default();
+) -> (Chain<NODES_PER_CHAIN>, VoteStats) {
+    let mut stats = VoteStats::default();
     let started = Instant::now();
     let [node] = chain.nodes.as_mut().unwrap();
     let mut number = 0;
 
     while Instant::now() < end {
         let fields = vote(first, number);
-        let asked = node.ask(&fields, None).await;
-        match asked.outcome {
+        let response = node.ask(&fields, None).await;
+        match response.outcome {
             Outcome::Signed(signed) => {
                 if number.is_multiple_of(VERIFY_ONE_IN) {
                     content::verify(node.chain(), &chain.key, &fields, None, &signed).unwrap();
                 }
-                seen.took.push(asked.took);
+                stats.took.push(response.took);
             }
-            Outcome::Refused { .. } | Outcome::Unanswered(_) => seen.lost += 1,
+            Outcome::Refused { .. } | Outcome::Unanswered(_) => stats.lost += 1,
         }
 
         number += 1;
@@ -180,7 +200,7 @@ async fn ask_until(
         }
     }
 
-    (chain, seen)
+    (chain, stats)
 }
 
 /// The total CPU time of all cosigners since they started.

@@ -6,7 +6,7 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::load::{Load, VOTE_INTERVAL, VoteResult, lost, signed};
+use crate::load::{Load, VOTE_INTERVAL, VoteResult, lost, signed_latencies};
 use crate::row::percentile;
 use crate::row::{Row, milliseconds};
 use crate::run::{Run, at_most_ms, report_skipped};
@@ -28,7 +28,7 @@ pub(crate) fn measure(run: &mut Run) {
     load.set_active_members(&followers(&cluster));
     let healthy =
         load.during(|| thread::sleep(VOTE_INTERVAL * u32::try_from(run.heights).unwrap()));
-    let limit = percentile(&signed(&healthy), 50) + MAX_EXTRA_MS;
+    let limit = percentile(&signed_latencies(&healthy), 50) + MAX_EXTRA_MS;
 
     match transfer_leadership(&cluster) {
         Ok(()) => {
@@ -62,7 +62,7 @@ pub(crate) fn measure(run: &mut Run) {
 }
 
 fn row(name: &str, votes: &[VoteResult], limit: f64) -> Row {
-    let took = signed(votes);
+    let took = signed_latencies(votes);
     let worst = milliseconds(took.iter().max().copied().unwrap());
     let row = Row::from_votes(name, &took).figure("worst vote", worst, "ms", at_most_ms(limit));
     with_lost(row, lost(votes))

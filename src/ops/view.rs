@@ -50,7 +50,8 @@ impl View {
         })
     }
 
-    /// The cosigner whose turn it is to poll a chain's RPC. All cosigners compute the same result.
+    /// The cosigner that polls a chain's RPC: the one that reports the lowest rank (`turn`), with
+    /// ties broken by member ID. All cosigners compute the same result.
     pub fn rpc_caller(&self, chain: &str) -> Option<u16> {
         let turns = self
             .chain_statuses(chain)
@@ -58,9 +59,10 @@ impl View {
         turns.min().map(|(_, id)| id)
     }
 
-    /// The cosigner that checks the blocks for foreign votes. This is the RPC caller, unless that
-    /// cosigner has the check disabled or runs an older release.
+    /// The cosigner that checks the blocks for votes with our key that this cluster did not sign.
+    /// This is the RPC caller, unless it has the check disabled or runs an older release.
     pub fn chain_checker(&self, chain: &str) -> Option<u16> {
+        // Settings are reported in serialized form, so a string includes its quotes.
         let is_enabled = |status: &ChainStatus| {
             status.settings.get("chain_check").is_some_and(|mode| mode != "\"off\"")
         };

@@ -1,4 +1,7 @@
 //! Tests of the peer transport on real loopback sockets, and their shared helpers.
+//!
+//! A *link* is the message stream between two cosigners. Each side starts it with a *hello*, which
+//! names its protocol version and member list.
 
 mod black_hole;
 mod faults;
@@ -41,14 +44,14 @@ struct TestNetwork {
 
 impl TestNetwork {
     async fn new(members: usize) -> Self {
-        let mut world = Self { identities: vec![], listeners: vec![], addresses: vec![] };
+        let mut network = Self { identities: vec![], listeners: vec![], addresses: vec![] };
         for _ in 0..members {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            world.identities.push(Identity::generate().unwrap());
-            world.addresses.push(listener.local_addr().unwrap().to_string());
-            world.listeners.push(Some(listener));
+            network.identities.push(Identity::generate().unwrap());
+            network.addresses.push(listener.local_addr().unwrap().to_string());
+            network.listeners.push(Some(listener));
         }
-        world
+        network
     }
 
     /// A cluster of the first `members` cosigners.
@@ -140,7 +143,7 @@ impl TestCosigner {
 
     async fn next(&mut self) -> Event {
         loop {
-            let event = timeout(TEST_TIMEOUT, self.events.recv()).await.expect("an event in time");
+            let event = timeout(TEST_TIMEOUT, self.events.recv()).await.expect("event timed out");
             match event.unwrap() {
                 Event::Fault { peer, kind } => self.faults.push((peer, kind)),
                 event => return event,
@@ -148,24 +151,26 @@ impl TestCosigner {
         }
     }
 
+    /// Expects the next event to be a new link.
     async fn up(&mut self) -> (Link, Hello) {
         match self.next().await {
             Event::Up { link, hello } => (link, hello),
-            other => panic!("up, not {other:?}"),
+            other => panic!("expected Up, got {other:?}"),
         }
     }
 
     async fn message(&mut self) -> (MemberId, LinkId, Message, Permit) {
         match self.next().await {
             Event::Message { peer, link, message, permit } => (peer, link, *message, permit),
-            other => panic!("a message, not {other:?}"),
+            other => panic!("expected Message, got {other:?}"),
         }
     }
 
+    /// Expects the next event to be a closed link. The string is the reason.
     async fn down(&mut self) -> (MemberId, LinkId, String) {
         match self.next().await {
             Event::Down { peer, link, reason } => (peer, link, reason),
-            other => panic!("down, not {other:?}"),
+            other => panic!("expected Down, got {other:?}"),
         }
     }
 }
@@ -196,9 +201,9 @@ impl MockPeer {
     /// Connects to `peer`, and exchanges valid hellos.
     async fn greet(setup: &Setup, peer: usize) -> Self {
         let first = vec![wire::encode_hello(&setup.hello)];
-        let mut puppet = Self::connect(setup, peer, first).await.unwrap();
-        wire::decode_hello(puppet.inbound.message().await.unwrap().unwrap()).unwrap();
-        puppet
+        let mut mock_peer = Self::connect(setup, peer, first).await.unwrap();
+        wire::decode_hello(mock_peer.inbound.message().await.unwrap().unwrap()).unwrap();
+        mock_peer
     }
 
     async fn send(&self, message: Message) {
@@ -208,10 +213,10 @@ impl MockPeer {
     /// Discards messages until the peer ends the stream, and returns its status.
     async fn end(&mut self) -> Status {
         loop {
-            let next = timeout(TEST_TIMEOUT, self.inbound.message()).await.expect("an end in time");
+            let next = timeout(TEST_TIMEOUT, self.inbound.message()).await.expect("timed out");
             match next {
                 Ok(Some(_)) => {}
-                Ok(None) => panic!("an end with a status"),
+                Ok(None) => panic!("the stream ended without a status"),
                 Err(status) => return status,
             }
         }

@@ -56,7 +56,7 @@ impl Batch {
     }
 
     /// Returns the batch, or the error of its first invalid change.
-    pub(super) fn checked(mut self) -> Result<Self, StoreError> {
+    pub(super) fn validate(mut self) -> Result<Self, StoreError> {
         match self.fault.take() {
             Some(fault) => Err(fault),
             None => Ok(self),
@@ -65,7 +65,7 @@ impl Batch {
 
     /// Reduces the changes to one per key. `db` must not change meanwhile, so only the writer
     /// thread may call this.
-    pub(super) fn resolve(self, db: &Db) -> Result<sled::Batch, StoreError> {
+    pub(super) fn into_sled_batch(self, db: &Db) -> Result<sled::Batch, StoreError> {
         let mut outcome: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
         for change in self.changes {
             match change {

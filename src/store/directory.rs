@@ -17,7 +17,7 @@ fn database_file(path: &Path) -> PathBuf {
 }
 
 /// Creates the directory, or accepts an existing empty one.
-pub(super) fn make_empty(path: &Path) -> Result<(), StoreError> {
+pub(super) fn create_empty(path: &Path) -> Result<(), StoreError> {
     match DirBuilder::new().mode(OWNER_ONLY).create(path) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -63,7 +63,7 @@ pub(super) fn check(path: &Path) -> Result<(), StoreError> {
 /// damaged. The previous snapshot exists for as long as the new one has its temporary name.
 ///
 /// Removes nothing while another process has the store open.
-pub(super) fn remove_unfinished(path: &Path) -> Result<(), StoreError> {
+pub(super) fn remove_unfinished_snapshots(path: &Path) -> Result<(), StoreError> {
     let unfinished =
         unfinished_snapshots(path).map_err(|error| StoreError::io("list", path, error))?;
     if unfinished.is_empty() {
@@ -98,7 +98,7 @@ fn unfinished_snapshots(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Syncs the files of a new store, its directory and the parent directory.
+/// Sets a new store's files to mode 0600, and syncs them, their directory and its parent.
 pub(super) fn sync_new(path: &Path) -> Result<(), StoreError> {
     let sync_all = || {
         for name in ["db", "conf"] {

@@ -39,7 +39,7 @@ impl Poison {
     }
 
     /// Returns the first error. If none was recorded, the writer thread has died.
-    pub(super) fn first(&self) -> StoreError {
+    pub(super) fn error(&self) -> StoreError {
         self.0.get_or_init(|| StoreError::WriterDied).clone()
     }
 
@@ -68,9 +68,9 @@ impl Writer {
     /// Queues a batch. Batches are written in call order.
     pub(super) fn submit(&self, batch: Batch, callback: CommitCallback) -> Result<(), StoreError> {
         self.poison.check()?;
-        let batch = batch.checked()?;
-        let queue = self.queue.as_ref().ok_or_else(|| self.poison.first())?;
-        queue.send((batch, callback)).map_err(|_| self.poison.first())
+        let batch = batch.validate()?;
+        let queue = self.queue.as_ref().ok_or_else(|| self.poison.error())?;
+        queue.send((batch, callback)).map_err(|_| self.poison.error())
     }
 }
 
@@ -98,7 +98,7 @@ impl Disk {
 
     /// Makes a commit durable: applies it, flushes it to the kernel, then syncs it to the drive.
     fn write(&mut self, batch: Batch) -> Result<(), StoreError> {
-        let batch = batch.resolve(&self.db)?;
+        let batch = batch.into_sled_batch(&self.db)?;
         self.db.apply_batch(batch).map_err(|error| StoreError::engine("write", &error))?;
         self.db.flush().map_err(|error| StoreError::engine("flush", &error))?;
         (self.sync)(&self.file)

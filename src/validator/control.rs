@@ -14,7 +14,7 @@ use crate::types::{ChainId, UnixMillis};
 #[derive(Clone, Debug, Default)]
 pub struct Control {
     /// For each chain, a counter of disconnect requests. Its connections watch it for changes.
-    disconnect_validators: Arc<Mutex<BTreeMap<ChainId, watch::Sender<u64>>>>,
+    disconnect_requests: Arc<Mutex<BTreeMap<ChainId, watch::Sender<u64>>>>,
     shutdown: watch::Sender<bool>,
     table: Arc<Mutex<Table>>,
 }
@@ -51,7 +51,7 @@ pub struct Connection {
 pub enum ConnectionState {
     /// No node answers at the address.
     Dialling,
-    /// The connection is in the node's backlog, while the node uses another signer.
+    /// The connection is in the node's accept backlog, while the node uses another signer.
     Waiting,
     Connected,
 }
@@ -66,13 +66,13 @@ impl Control {
     /// place there costs the node up to 5 s. Connections that are accepted after this call also
     /// stay open.
     pub fn disconnect_validators(&self) {
-        self.chains().values().for_each(close);
+        self.chains().values().for_each(request_disconnect);
     }
 
     /// Like [`Self::disconnect_validators`], for the nodes of one chain.
     pub fn disconnect_validators_of(&self, chain: &ChainId) {
         if let Some(connections) = self.chains().get(chain) {
-            close(connections);
+            request_disconnect(connections);
         }
     }
 
@@ -127,7 +127,7 @@ impl Control {
     }
 
     fn chains(&self) -> MutexGuard<'_, BTreeMap<ChainId, watch::Sender<u64>>> {
-        self.disconnect_validators.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disconnect_requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Every change leaves a valid table, so a poisoned lock can be used.
@@ -136,7 +136,7 @@ impl Control {
     }
 }
 
-fn close(connections: &watch::Sender<u64>) {
+fn request_disconnect(connections: &watch::Sender<u64>) {
     connections.send_modify(|calls| *calls = calls.wrapping_add(1));
 }
 

@@ -32,9 +32,9 @@ pub struct VoteCost {
     /// The messages that were sent until the node had its reply.
     pub messages: Vec<String>,
     /// Allocations in the leader's engine.
-    pub leader: u64,
+    pub leader_allocations: u64,
     /// Allocations in the other engines.
-    pub others: u64,
+    pub follower_allocations: u64,
 }
 
 struct EngineHost {
@@ -69,9 +69,9 @@ fn incarnation(member: MemberId) -> Incarnation {
     Incarnation { number: 1, id: [u8::try_from(member.get()).unwrap(); 16] }
 }
 
-/// The ID of the link from `at` to `to`. Each end has its own ID, whose last digit is the peer.
-fn link(at: MemberId, to: MemberId) -> LinkId {
-    LinkId(u64::from(at.get()) * 10 + u64::from(to.get()))
+/// The ID of the link from `member` to `to`. Each end has its own ID, whose last digit is the peer.
+fn link(member: MemberId, to: MemberId) -> LinkId {
+    LinkId(u64::from(member.get()) * 10 + u64::from(to.get()))
 }
 
 impl Engines {
@@ -80,7 +80,7 @@ impl Engines {
         let threshold = Threshold::new(2, 3).unwrap();
         let mut dealt = deal(&[3; 32], threshold, &mut SysRng).unwrap();
         let shares = dealt.verifying_shares.iter();
-        let listed = ClusterKey {
+        let cluster_key = ClusterKey {
             chain: chain(),
             public_key: dealt.public_key.clone(),
             threshold: Some(threshold),
@@ -94,7 +94,7 @@ impl Engines {
         let mut hosts = BTreeMap::new();
         for &me in &members {
             let share = dealt.shares.remove(&me).unwrap();
-            let key = ChainKey::new(me, &listed, SetupHash([1; 32]), share).unwrap();
+            let key = ChainKey::new(me, &cluster_key, SetupHash([1; 32]), share).unwrap();
             let home = directory.path().join(me.to_string());
             hosts.insert(me, EngineHost::new(me, &members, key, &home, now));
         }
@@ -103,22 +103,22 @@ impl Engines {
         let sent = Vec::new();
         let mut engines = Self { hosts, wire, sent, verdict: None, now, _directory: directory };
 
-        for &at in &members {
-            for &peer in members.iter().filter(|peer| **peer != at) {
+        for &member in &members {
+            for &peer in members.iter().filter(|peer| **peer != member) {
                 let incarnation = incarnation(peer);
-                engines.input(at, Input::Up { peer, link: link(at, peer), incarnation });
+                engines.input(member, Input::Up { peer, link: link(member, peer), incarnation });
             }
         }
         engines.settle();
 
-        for &at in &members {
-            engines.input(at, Input::Leader(Some(id(LEADER))));
+        for &member in &members {
+            engines.input(member, Input::Leader(Some(id(LEADER))));
         }
         engines
     }
 
-    /// Has the node of member `at` request a prevote.
-    pub fn vote(&mut self, at: u64, height: i64) -> VoteCost {
+    /// Has the node of `member` request a prevote.
+    pub fn vote(&mut self, member: u64, height: i64) -> VoteCost {
         self.settle();
         self.sent.clear();
         self.verdict = None;
@@ -127,13 +127,17 @@ impl Engines {
         }
 
         let fields = NodeRequest::new(Kind::Prevote, height, [9; 32]).fields;
-        self.input(id(at), Input::Ask { ticket: 0, chain: chain(), fields, extension: None });
+        self.input(id(member), Input::Ask { ticket: 0, chain: chain(), fields, extension: None });
         while self.verdict.is_none() && self.deliver() {}
         assert!(matches!(self.verdict, Some(Verdict::Signed(_))), "{:?}", self.verdict);
 
         let total: u64 = self.hosts.values().map(|host| host.allocations).sum();
-        let leader = self.hosts[&id(LEADER)].allocations;
-        VoteCost { messages: self.sent.clone(), leader, others: total - leader }
+        let leader_allocations = self.hosts[&id(LEADER)].allocations;
+        VoteCost {
+            messages: self.sent.clone(),
+            leader_allocations,
+            follower_allocations: total - leader_allocations,
+        }
     }
 
     /// Delivers all messages, and lets every engine prepare its nonces and fetch its peers'
@@ -145,8 +149,8 @@ impl Engines {
         while is_busy {
             while self.deliver() {}
             is_busy = false;
-            for &at in &members {
-                is_busy |= self.run(at, |engine| engine.idle(now));
+            for &member in &members {
+                is_busy |= self.run(member, |engine| engine.idle(now));
             }
         }
     }
@@ -159,19 +163,19 @@ impl Engines {
         true
     }
 
-    fn input(&mut self, at: MemberId, input: Input) {
+    fn input(&mut self, member: MemberId, input: Input) {
         let now = self.now;
-        self.run(at, |engine| engine.handle(input, now, WALL_CLOCK));
+        self.run(member, |engine| engine.handle(input, now, WALL_CLOCK));
         // Shares are computed while the watermark is being written.
-        while self.run(at, |engine| engine.work(now)) {}
-        while let Some(receipt) = self.hosts.get_mut(&at).unwrap().written.pop_front() {
-            self.input(at, Input::Written { chain: chain(), receipt });
+        while self.run(member, |engine| engine.work(now)) {}
+        while let Some(receipt) = self.hosts.get_mut(&member).unwrap().written.pop_front() {
+            self.input(member, Input::Written { chain: chain(), receipt });
         }
     }
 
     /// Runs `action` on an engine, counts its allocations, and carries out its effects.
-    fn run<T>(&mut self, at: MemberId, action: impl FnOnce(&mut Engine<SysRng>) -> T) -> T {
-        let host = self.hosts.get_mut(&at).unwrap();
+    fn run<T>(&mut self, member: MemberId, action: impl FnOnce(&mut Engine<SysRng>) -> T) -> T {
+        let host = self.hosts.get_mut(&member).unwrap();
         let mut outcome = None;
         let counted = measure(|| {
             let result = action(&mut host.engine);
@@ -186,7 +190,7 @@ impl Engines {
                     if self.verdict.is_none() {
                         self.sent.push(name(&message));
                     }
-                    self.wire.push_back((at, link, message));
+                    self.wire.push_back((member, link, message));
                 }
                 Effect::Write { transition, .. } => {
                     host.written.push_back(host.file.commit(&transition).unwrap());
@@ -226,6 +230,7 @@ impl EngineHost {
                 incarnation(me),
             )
             .unwrap(),
+            // Skips state recovery, as if the disk were known not to be rolled back.
             start: crate::support::starts::proven(),
             announces_incarnation: false,
             keep_open: cosigner::signing::KEEP_OPEN,

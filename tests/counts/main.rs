@@ -120,8 +120,8 @@ fn allocations_per_vote_stay_within_the_limit() {
     let votes: Vec<VoteCost> = (1..=VOTES).map(|height| engines.vote(LEADER, height)).collect();
     // Take the minimum, because some reused collections grow during an occasional vote.
     let minimum = |count: fn(&VoteCost) -> u64| votes.iter().map(count).min().unwrap();
-    let leader = minimum(|vote| vote.leader);
-    let other = minimum(|vote| vote.others);
+    let leader = minimum(|vote| vote.leader_allocations);
+    let other = minimum(|vote| vote.follower_allocations);
     assert!(leader <= MAX_LEADER_ALLOCATIONS, "the leader allocates {leader} times for a vote");
     assert!(other <= MAX_SIGNER_ALLOCATIONS, "the other signer allocates {other} times for a vote");
 }

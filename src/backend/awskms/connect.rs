@@ -242,7 +242,7 @@ fn validate_key(
     }
 
     let der = found.public_key().map(Blob::as_ref).unwrap_or_default();
-    Ok((arn.to_owned(), kind.public_key(der)?))
+    Ok((arn.to_owned(), kind.parse_public_key(der)?))
 }
 
 fn wrong_arn_fault(expected: &str, found: &str) -> KeyFault {

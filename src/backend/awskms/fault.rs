@@ -22,7 +22,7 @@ const ENDPOINT_CONFLICT_MESSAGE: &str = "conflicting settings: AWS_USE_FIPS_ENDP
 
 pub(super) fn from_sdk_error<E>(
     error: &SdkError<E>,
-    call: &str,
+    operation: &str,
     started: Instant,
     credentials_cache: &CredentialsCache,
 ) -> KeyFault
@@ -30,40 +30,42 @@ where
     E: Error + ProvideErrorMetadata + 'static,
 {
     let error_chain = causes(error);
-    let causes = || one_line(&credentials_cache.redact(&error_chain));
+    let redacted_causes = || one_line(&credentials_cache.redact(&error_chain));
 
     match error {
         SdkError::TimeoutError(_) => KeyFault::NoAnswer { waited: started.elapsed() },
         SdkError::DispatchFailure(_) if error_chain.contains(SDK_ENDPOINT_CONFLICT) => {
             KeyFault::Other(ENDPOINT_CONFLICT_MESSAGE.to_owned())
         }
-        SdkError::DispatchFailure(failure) if failure.is_timeout() => {
-            KeyFault::Unreachable(format!("{call}: the connection timed out ({})", causes()))
+        SdkError::DispatchFailure(failure) if failure.is_timeout() => KeyFault::Unreachable(
+            format!("{operation}: the connection timed out ({})", redacted_causes()),
+        ),
+        SdkError::DispatchFailure(_) => {
+            KeyFault::Unreachable(format!("{operation}: {}", redacted_causes()))
         }
-        SdkError::DispatchFailure(_) => KeyFault::Unreachable(format!("{call}: {}", causes())),
         SdkError::ServiceError(service_error) => {
             let code = service_error.err().code().map(one_line);
             let message =
                 credentials_cache.redact(service_error.err().message().unwrap_or_default());
             let status = service_error.raw().status().as_u16();
-            from_service_error(call, status, code.as_deref(), &one_line(&message))
+            from_service_error(operation, status, code.as_deref(), &one_line(&message))
         }
         SdkError::ResponseError(response) => {
             let status = response.raw().status().as_u16();
             let text = format!(
-                "{call}: received HTTP {status}, but not a valid KMS response ({})",
-                causes()
+                "{operation}: received HTTP {status}, but not a valid KMS response ({})",
+                redacted_causes()
             );
             KeyFault::Other(text)
         }
-        _ => KeyFault::Other(format!("{call}: {}", causes())),
+        _ => KeyFault::Other(format!("{operation}: {}", redacted_causes())),
     }
 }
 
-fn from_service_error(call: &str, status: u16, code: Option<&str>, message: &str) -> KeyFault {
+fn from_service_error(operation: &str, status: u16, code: Option<&str>, message: &str) -> KeyFault {
     let (fault, advice) = classify(status, code.unwrap_or_default());
     let code = code.unwrap_or("no error code");
-    let mut text = format!("{call}: {code} (HTTP {status})");
+    let mut text = format!("{operation}: {code} (HTTP {status})");
     if !advice.is_empty() {
         text = format!("{text}: {advice}");
     }

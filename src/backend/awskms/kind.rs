@@ -24,7 +24,7 @@ pub(super) struct KeyKind {
     pub(super) signing: SigningAlgorithmSpec,
     /// The DER prefix of the public key, and the number of bytes that follow it.
     prefix: &'static [u8],
-    bytes: usize,
+    key_len: usize,
 }
 
 impl KeyKind {
@@ -36,14 +36,14 @@ impl KeyKind {
                 spec: KeySpec::EccNistEdwards25519,
                 signing: SigningAlgorithmSpec::Ed25519Sha512,
                 prefix: ED25519_DER_PREFIX,
-                bytes: 32,
+                key_len: 32,
             }),
             Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => Ok(Self {
                 algorithm,
                 spec: KeySpec::EccSecgP256K1,
                 signing: SigningAlgorithmSpec::EcdsaSha256,
                 prefix: SECP256K1_DER_PREFIX,
-                bytes: 65,
+                key_len: 65,
             }),
             // The settings do not allow these algorithms with KMS.
             Algorithm::MlDsa65 | Algorithm::Bls12381 => Err(KeyFault::Unusable(format!(
@@ -53,15 +53,15 @@ impl KeyKind {
     }
 
     /// Parses the public key. Only the exact encoding is accepted.
-    pub(super) fn public_key(&self, der: &[u8]) -> Result<PublicKey, KeyFault> {
+    pub(super) fn parse_public_key(&self, der: &[u8]) -> Result<PublicKey, KeyFault> {
         let algorithm = self.algorithm;
-        let bytes = der.strip_prefix(self.prefix).filter(|bytes| bytes.len() == self.bytes);
+        let bytes = der.strip_prefix(self.prefix).filter(|bytes| bytes.len() == self.key_len);
         let key = bytes.and_then(|bytes| PublicKey::from_encoding(algorithm, bytes).ok());
 
         // Also refuse a weak key, for which a signature can be valid for any message.
         let key = key.filter(|key| verifier(key).is_ok());
         key.ok_or_else(|| {
-            let length = self.prefix.len() + self.bytes;
+            let length = self.prefix.len() + self.key_len;
             let found = der.len();
             KeyFault::Unusable(format!(
                 "the public key is not a valid {algorithm} key (expected {length} bytes of DER, \
@@ -93,7 +93,7 @@ mod tests {
             let point = key.uncompressed().unwrap();
             let der = [SECP256K1_DER_PREFIX, &point].concat();
             assert_eq!(der.len(), 88);
-            assert_eq!(kind.public_key(&der).as_ref(), Ok(&key));
+            assert_eq!(kind.parse_public_key(&der).as_ref(), Ok(&key));
 
             let mut off_curve = der.clone();
             off_curve[87] ^= 1;
@@ -108,7 +108,7 @@ mod tests {
                 &p256,
                 &[],
             ] {
-                let refused = kind.public_key(wrong);
+                let refused = kind.parse_public_key(wrong);
                 assert!(matches!(refused, Err(KeyFault::Unusable(_))), "{}", hex::encode(wrong));
             }
         }

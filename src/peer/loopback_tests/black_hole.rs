@@ -38,21 +38,21 @@ async fn forward(from: TcpStream, to: String, mut swallow: watch::Receiver<bool>
 
 #[tokio::test]
 async fn both_sides_detect_a_black_holed_connection_and_reconnect() {
-    let mut world = TestNetwork::new(2).await;
+    let mut network = TestNetwork::new(2).await;
     let hole = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let one = world.default_setup(1);
+    let one = network.default_setup(1);
     set_addresses(&one, &[(2, &hole.local_addr().unwrap().to_string())]);
 
     let (swallow, swallowing) = watch::channel(false);
-    let address = world.addresses[1].clone();
+    let address = network.addresses[1].clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = hole.accept().await {
             tokio::spawn(forward(stream, address.clone(), swallowing.clone()));
         }
     });
 
-    let mut one = world.start_with(one);
-    let mut two = world.start(2);
+    let mut one = network.start_with(one);
+    let mut two = network.start(2);
     let (link, _) = one.up().await;
     two.up().await;
     link.send(Message::Ping(1)).unwrap();

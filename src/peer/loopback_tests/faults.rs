@@ -18,9 +18,9 @@ async fn faults(cosigner: &mut TestCosigner) -> Vec<(MemberId, Misbehaviour)> {
 
 #[tokio::test]
 async fn malformed_messages_are_attributed_to_their_sender() {
-    let mut world = TestNetwork::new(2).await;
-    let setup = world.default_setup(1);
-    let mut two = world.start(2);
+    let mut network = TestNetwork::new(2).await;
+    let setup = network.default_setup(1);
+    let mut two = network.start(2);
 
     for malformed in [
         wire::encode_hello(&setup.hello),
@@ -38,13 +38,13 @@ async fn malformed_messages_are_attributed_to_their_sender() {
 
 #[tokio::test]
 async fn forged_incarnation_is_attributed_to_its_sender() {
-    let mut world = TestNetwork::new(3).await;
-    let setup = world.default_setup(1);
-    let mut two = world.start(2);
+    let mut network = TestNetwork::new(3).await;
+    let setup = network.default_setup(1);
+    let mut two = network.start(2);
 
     let incarnation = Incarnation { number: 9, id: [9; 16] };
     let signed_by = |signer: usize, member| {
-        SignedIncarnation::sign(&world.identities[signer - 1], id(member), incarnation).unwrap()
+        SignedIncarnation::sign(&network.identities[signer - 1], id(member), incarnation).unwrap()
     };
 
     for forged in [
@@ -63,9 +63,9 @@ async fn forged_incarnation_is_attributed_to_its_sender() {
 
 #[tokio::test]
 async fn flooding_peer_is_reported_while_other_peers_are_served() {
-    let mut world = TestNetwork::new(3).await;
-    let mut three = world.start(3);
-    let one = MockPeer::greet(&world.default_setup(1), 3).await;
+    let mut network = TestNetwork::new(3).await;
+    let mut three = network.start(3);
+    let one = MockPeer::greet(&network.default_setup(1), 3).await;
     three.up().await;
 
     for number in 0..1000 {
@@ -76,7 +76,7 @@ async fn flooding_peer_is_reported_while_other_peers_are_served() {
         held.push(three.message().await.3);
     }
 
-    let two = MockPeer::greet(&world.default_setup(2), 3).await;
+    let two = MockPeer::greet(&network.default_setup(2), 3).await;
     three.up().await;
     two.send(Message::Ping(7)).await;
     assert_eq!(three.message().await.0, id(2));
@@ -85,9 +85,9 @@ async fn flooding_peer_is_reported_while_other_peers_are_served() {
 
 #[tokio::test]
 async fn peer_that_stops_reading_is_reported() {
-    let mut world = TestNetwork::new(2).await;
-    let mut two = world.start(2);
-    let _one = MockPeer::greet(&world.default_setup(1), 2).await;
+    let mut network = TestNetwork::new(2).await;
+    let mut two = network.start(2);
+    let _one = MockPeer::greet(&network.default_setup(1), 2).await;
     let (link, _) = two.up().await;
     let commitments = vec![RawCommitment([1; 64]); MAX_COMMITMENTS];
     while link.send(Message::Commitments(commitments.clone())).is_ok() {}
@@ -96,17 +96,17 @@ async fn peer_that_stops_reading_is_reported() {
 
 #[tokio::test]
 async fn rapidly_reconnecting_peer_is_rate_limited_and_reported() {
-    let mut world = TestNetwork::new(3).await;
-    let mut three = world.start(3);
-    let setup = world.default_setup(1);
+    let mut network = TestNetwork::new(3).await;
+    let mut three = network.start(3);
+    let setup = network.default_setup(1);
 
     let started = Instant::now();
-    let mut puppets = Vec::new();
+    let mut mock_peers = Vec::new();
     let mut refused = 0;
     for _ in 0..60 {
         let hello = vec![wire::encode_hello(&setup.hello)];
         match MockPeer::connect(&setup, 3, hello).await {
-            Ok(puppet) => puppets.push(puppet),
+            Ok(mock_peer) => mock_peers.push(mock_peer),
             Err(status) => {
                 assert_eq!(status.code(), tonic::Code::ResourceExhausted);
                 refused += 1;
@@ -115,7 +115,7 @@ async fn rapidly_reconnecting_peer_is_rate_limited_and_reported() {
     }
 
     // Cosigner 2 is admitted immediately, regardless of what cosigner 1 does.
-    let two = MockPeer::greet(&world.default_setup(2), 3).await;
+    let two = MockPeer::greet(&network.default_setup(2), 3).await;
     two.send(Message::Ping(1)).await;
 
     let mut ups = 0;
@@ -138,9 +138,9 @@ async fn rapidly_reconnecting_peer_is_rate_limited_and_reported() {
 
 #[tokio::test]
 async fn repeated_malformed_messages_delay_reconnection() {
-    let mut world = TestNetwork::new(2).await;
-    let setup = world.default_setup(1);
-    let mut two = world.start(2);
+    let mut network = TestNetwork::new(2).await;
+    let setup = network.default_setup(1);
+    let mut two = network.start(2);
 
     let mut waited = Vec::new();
     for _ in 0..4 {

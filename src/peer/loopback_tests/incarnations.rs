@@ -1,4 +1,8 @@
 //! Tests that send valid and forged incarnations between cosigners.
+//!
+//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
+//! its older processes. It is signed with the key of the cosigner's certificate, because a forged
+//! one could stop that cosigner.
 
 use std::collections::BTreeMap;
 
@@ -12,32 +16,33 @@ fn incarnation(number: u64) -> Incarnation {
 
 /// An incarnation of `member`, signed with the key of `signer`.
 fn signed_incarnation(
-    world: &TestNetwork,
+    network: &TestNetwork,
     signer: usize,
     member: usize,
     number: u64,
 ) -> SignedIncarnation {
-    SignedIncarnation::sign(&world.identities[signer - 1], id(member), incarnation(number)).unwrap()
+    SignedIncarnation::sign(&network.identities[signer - 1], id(member), incarnation(number))
+        .unwrap()
 }
 
 #[tokio::test]
 async fn recovery_request_and_answers_are_delivered_over_a_link() {
-    let mut world = TestNetwork::new(3).await;
-    let mut one = world.start(1);
-    let mut two = world.start(2);
+    let mut network = TestNetwork::new(3).await;
+    let mut one = network.start(1);
+    let mut two = network.start(2);
     let (to_two, _) = one.up().await;
     let (to_one, _) = two.up().await;
 
-    let ask = Message::AskRecovery(signed_incarnation(&world, 1, 1, 7));
+    let ask = Message::AskRecovery(signed_incarnation(&network, 1, 1, 7));
     to_two.send(ask.clone()).unwrap();
     let (peer, _, message, _) = two.message().await;
     assert_eq!((peer, message), (id(1), ask));
 
     // The incarnation that cosigner 2 has forged for cosigner 3 is ignored.
     let incarnations = vec![
-        signed_incarnation(&world, 1, 1, 7),
-        signed_incarnation(&world, 2, 3, 9),
-        signed_incarnation(&world, 2, 2, 4),
+        signed_incarnation(&network, 1, 1, 7),
+        signed_incarnation(&network, 2, 3, 9),
+        signed_incarnation(&network, 2, 2, 4),
     ];
     let answer = |incarnations| {
         let body = RecoveryBody::Given {
@@ -57,7 +62,7 @@ async fn recovery_request_and_answers_are_delivered_over_a_link() {
         (id(2), answer(vec![incarnations[0].clone(), incarnations[2].clone()]))
     );
 
-    let body = RecoveryBody::Refused(signed_incarnation(&world, 1, 1, 8));
+    let body = RecoveryBody::Refused(signed_incarnation(&network, 1, 1, 8));
     let refused = Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body });
     to_one.send(refused.clone()).unwrap();
     assert_eq!(one.message().await.2, refused);
@@ -65,19 +70,19 @@ async fn recovery_request_and_answers_are_delivered_over_a_link() {
 
 #[tokio::test]
 async fn a_forged_incarnation_ends_the_stream() {
-    let mut world = TestNetwork::new(3).await;
+    let mut network = TestNetwork::new(3).await;
     let refusal = |signed_incarnation| {
         let body = RecoveryBody::Refused(signed_incarnation);
         Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(1), body })
     };
-    let forged = signed_incarnation(&world, 1, 3, 9);
-    let not_its_own = Message::AskRecovery(signed_incarnation(&world, 2, 2, 9));
-    let stranger = Message::Superseded(signed_incarnation(&world, 3, 4, 9));
+    let forged = signed_incarnation(&network, 1, 3, 9);
+    let not_its_own = Message::AskRecovery(signed_incarnation(&network, 2, 2, 9));
+    let stranger = Message::Superseded(signed_incarnation(&network, 3, 4, 9));
 
-    let mut two = world.start(2);
+    let mut two = network.start(2);
     for (message, reason) in [
         (
-            Message::AskRecovery(signed_incarnation(&world, 3, 1, 9)),
+            Message::AskRecovery(signed_incarnation(&network, 3, 1, 9)),
             "is signed with the unknown certificate",
         ),
         (not_its_own, "cosigner 1 requested state recovery for cosigner 2"),
@@ -85,7 +90,7 @@ async fn a_forged_incarnation_ends_the_stream() {
         (refusal(forged), "is signed with the unknown certificate"),
         (stranger, "which is not in the member list"),
     ] {
-        let mut one = MockPeer::greet(&world.default_setup(1), 2).await;
+        let mut one = MockPeer::greet(&network.default_setup(1), 2).await;
         two.up().await;
         one.send(message).await;
         let (peer, _, found) = two.down().await;

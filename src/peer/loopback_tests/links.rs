@@ -1,4 +1,7 @@
 //! Tests of a link's lifecycle: coming up, going down and reconnecting.
+//!
+//! A *link* is the message stream between two cosigners, and starts with a *hello* from each side.
+//! Each received message holds a *permit*. A link is not read while 256 of its permits are held.
 
 use tonic::Code;
 
@@ -13,13 +16,13 @@ fn sink() -> (EventSink, mpsc::UnboundedReceiver<Event>) {
 
 #[tokio::test]
 async fn two_cosigners_exchange_messages_in_both_directions() {
-    let mut world = TestNetwork::new(2).await;
-    let mut one = world.start(1);
-    let mut two = world.start(2);
+    let mut network = TestNetwork::new(2).await;
+    let mut one = network.start(1);
+    let mut two = network.start(2);
     let (to_two, hello) = one.up().await;
-    assert_eq!((to_two.peer, hello), (id(2), world.default_setup(2).hello));
+    assert_eq!((to_two.peer, hello), (id(2), network.default_setup(2).hello));
     let (to_one, hello) = two.up().await;
-    assert_eq!((to_one.peer, hello), (id(1), world.default_setup(1).hello));
+    assert_eq!((to_one.peer, hello), (id(1), network.default_setup(1).hello));
 
     for number in 0..500 {
         to_two.send(Message::Ping(number)).unwrap();
@@ -40,9 +43,9 @@ async fn two_cosigners_exchange_messages_in_both_directions() {
 
 #[tokio::test]
 async fn link_is_restored_after_a_peer_restarts() {
-    let mut world = TestNetwork::new(2).await;
-    let mut one = world.start(1);
-    let mut two = world.start(2);
+    let mut network = TestNetwork::new(2).await;
+    let mut one = network.start(1);
+    let mut two = network.start(2);
     let (before, _) = one.up().await;
     two.up().await;
 
@@ -50,8 +53,8 @@ async fn link_is_restored_after_a_peer_restarts() {
     assert_eq!(one.down().await.1, before.id);
     assert_eq!(before.send(Message::Ping(1)), Err(LinkError::Closed(id(2))));
 
-    let listener = TcpListener::bind(&world.addresses[1]).await.unwrap();
-    let mut two = TestCosigner::start(listener, world.default_setup(2));
+    let listener = TcpListener::bind(&network.addresses[1]).await.unwrap();
+    let mut two = TestCosigner::start(listener, network.default_setup(2));
     let (after, _) = one.up().await;
     assert!(after.id > before.id);
     two.up().await;
@@ -61,9 +64,9 @@ async fn link_is_restored_after_a_peer_restarts() {
 
 #[tokio::test]
 async fn new_stream_replaces_the_old_one_after_closing_it() {
-    let mut world = TestNetwork::new(2).await;
-    let mut two = world.start(2);
-    let setup = world.default_setup(1);
+    let mut network = TestNetwork::new(2).await;
+    let mut two = network.start(2);
+    let setup = network.default_setup(1);
     let mut first = MockPeer::greet(&setup, 2).await;
     let (old, _) = two.up().await;
 
@@ -80,54 +83,54 @@ async fn new_stream_replaces_the_old_one_after_closing_it() {
 
 /// Dials cosigner 2 as cosigner 1. Returns the mismatch that cosigner 1 finds, and the status that
 /// cosigner 2 sends.
-async fn mismatch(one: Setup, two: Setup, world: &mut TestNetwork) -> (String, Status) {
-    let mut called = world.start_with(two);
-    let (events, mut seen) = sink();
+async fn mismatch(one: Setup, two: Setup, network: &mut TestNetwork) -> (String, Status) {
+    let mut server = network.start_with(two);
+    let (events, mut dialer_events) = sink();
     let dialer = dialer(&one, 2);
     let reason =
         dial::connect_once(&dialer, &one, &events, &mut ConnectionLog::default()).await.unwrap();
-    let CloseReason::Handshake(text) = reason else { panic!("a mismatch, not {reason:?}") };
+    let CloseReason::Handshake(text) = reason else { panic!("expected a mismatch: {reason:?}") };
 
     let first = vec![wire::encode_hello(&one.hello)];
     let status = MockPeer::connect(&one, 2, first).await.unwrap().end().await;
-    assert!(seen.try_recv().is_err() && called.events.try_recv().is_err(), "no event");
+    assert!(dialer_events.try_recv().is_err() && server.events.try_recv().is_err(), "no event");
     (text, status)
 }
 
 #[tokio::test]
 async fn membership_mismatch_error_names_the_outdated_cosigner() {
-    let mut world = TestNetwork::new(3).await;
-    let one = world.cluster(1, 2);
-    let two = world.cluster(2, 3);
-    let one = world.setup(1, one);
-    let two = world.setup(2, two);
+    let mut network = TestNetwork::new(3).await;
+    let one = network.cluster(1, 2);
+    let two = network.cluster(2, 3);
+    let one = network.setup(1, one);
+    let two = network.setup(2, two);
 
-    let (text, status) = mismatch(one, two, &mut world).await;
+    let (text, status) = mismatch(one, two, &mut network).await;
     assert!(text.starts_with("cosigner 1 is out of date: it has membership version 1,"), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
 }
 
 #[tokio::test]
 async fn peer_from_a_different_key_split_is_refused() {
-    let mut world = TestNetwork::new(3).await;
-    let one = world.cluster(4, 2);
-    let two = world.cluster(4, 3);
-    let one = world.setup(1, one);
-    let two = world.setup(2, two);
+    let mut network = TestNetwork::new(3).await;
+    let one = network.cluster(4, 2);
+    let two = network.cluster(4, 3);
+    let one = network.setup(1, one);
+    let two = network.setup(2, two);
 
-    let (text, status) = mismatch(one, two, &mut world).await;
+    let (text, status) = mismatch(one, two, &mut network).await;
     assert!(text.starts_with("cosigners 1 and 2 come from different key splits"), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
 }
 
 #[tokio::test]
 async fn protocol_mismatch_error_names_the_outdated_cosigner() {
-    let mut world = TestNetwork::new(2).await;
-    let mut one = world.default_setup(1);
-    let two = world.default_setup(2);
+    let mut network = TestNetwork::new(2).await;
+    let mut one = network.default_setup(1);
+    let two = network.default_setup(2);
     one.hello.protocol = PROTOCOL + 1;
 
-    let (text, status) = mismatch(one, two, &mut world).await;
+    let (text, status) = mismatch(one, two, &mut network).await;
     let expected = format!("cosigner 2 is out of date: it speaks protocol {PROTOCOL}");
     assert!(text.starts_with(&expected), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
@@ -135,11 +138,11 @@ async fn protocol_mismatch_error_names_the_outdated_cosigner() {
 
 #[tokio::test]
 async fn oversized_message_closes_only_its_own_link() {
-    let mut world = TestNetwork::new(3).await;
-    let mut three = world.start(3);
-    let mut one = MockPeer::greet(&world.default_setup(1), 3).await;
+    let mut network = TestNetwork::new(3).await;
+    let mut three = network.start(3);
+    let mut one = MockPeer::greet(&network.default_setup(1), 3).await;
     let (from_one, _) = three.up().await;
-    let two = MockPeer::greet(&world.default_setup(2), 3).await;
+    let two = MockPeer::greet(&network.default_setup(2), 3).await;
     let (from_two, _) = three.up().await;
 
     one.send.send(wire::commitments_of(MAX_MESSAGE_BYTES + 1)).await.unwrap();
@@ -155,9 +158,9 @@ async fn oversized_message_closes_only_its_own_link() {
 
 #[tokio::test]
 async fn message_with_excessive_decoded_size_closes_its_link() {
-    let mut world = TestNetwork::new(2).await;
-    let mut two = world.start(2);
-    let mut one = MockPeer::greet(&world.default_setup(1), 2).await;
+    let mut network = TestNetwork::new(2).await;
+    let mut two = network.start(2);
+    let mut one = MockPeer::greet(&network.default_setup(1), 2).await;
     two.up().await;
 
     one.send.send(wire::empty_signers(200_000)).await.unwrap();
@@ -168,9 +171,9 @@ async fn message_with_excessive_decoded_size_closes_its_link() {
 
 #[tokio::test]
 async fn malformed_message_closes_the_link_with_a_reason() {
-    let mut world = TestNetwork::new(2).await;
-    let mut two = world.start(2);
-    let setup = world.default_setup(1);
+    let mut network = TestNetwork::new(2).await;
+    let mut two = network.start(2);
+    let setup = network.default_setup(1);
     let mut one = MockPeer::greet(&setup, 2).await;
     two.up().await;
 
@@ -186,19 +189,19 @@ async fn malformed_message_closes_the_link_with_a_reason() {
 
 #[tokio::test]
 async fn stream_that_does_not_start_with_hello_is_refused() {
-    let mut world = TestNetwork::new(2).await;
-    let mut two = world.start(2);
+    let mut network = TestNetwork::new(2).await;
+    let mut two = network.start(2);
     let first = vec![wire::encode(Message::Ping(1)).unwrap().0];
-    let mut one = MockPeer::connect(&world.default_setup(1), 2, first).await.unwrap();
+    let mut one = MockPeer::connect(&network.default_setup(1), 2, first).await.unwrap();
     assert_eq!(one.end().await.code(), Code::FailedPrecondition);
     assert!(two.events.try_recv().is_err());
 }
 
 #[tokio::test]
 async fn flooding_peer_is_blocked_until_its_messages_are_processed() {
-    let mut world = TestNetwork::new(3).await;
-    let mut three = world.start(3);
-    let one = MockPeer::greet(&world.default_setup(1), 3).await;
+    let mut network = TestNetwork::new(3).await;
+    let mut three = network.start(3);
+    let one = MockPeer::greet(&network.default_setup(1), 3).await;
     three.up().await;
 
     for number in 0..1000 {
@@ -212,7 +215,7 @@ async fn flooding_peer_is_blocked_until_its_messages_are_processed() {
     }
 
     // Messages from cosigner 2 are not delayed.
-    let two = MockPeer::greet(&world.default_setup(2), 3).await;
+    let two = MockPeer::greet(&network.default_setup(2), 3).await;
     three.up().await;
     two.send(Message::Ping(7)).await;
     assert_eq!(three.message().await.0, id(2));
@@ -224,9 +227,9 @@ async fn flooding_peer_is_blocked_until_its_messages_are_processed() {
 
 #[tokio::test]
 async fn peer_that_stops_reading_is_disconnected() {
-    let mut world = TestNetwork::new(2).await;
-    let mut two = world.start(2);
-    let mut one = MockPeer::greet(&world.default_setup(1), 2).await;
+    let mut network = TestNetwork::new(2).await;
+    let mut two = network.start(2);
+    let mut one = MockPeer::greet(&network.default_setup(1), 2).await;
     let (link, _) = two.up().await;
 
     let commitments = vec![crate::frost::RawCommitment([1; 64]); MAX_COMMITMENTS];
@@ -247,10 +250,10 @@ async fn peer_that_stops_reading_is_disconnected() {
 
 #[tokio::test]
 async fn both_ends_of_a_link_set_tcp_nodelay() {
-    let mut world = TestNetwork::new(2).await;
-    let one = world.default_setup(1);
-    let two = world.default_setup(2);
-    let listener = world.listeners[1].take().unwrap();
+    let mut network = TestNetwork::new(2).await;
+    let one = network.default_setup(1);
+    let two = network.default_setup(2);
+    let listener = network.listeners[1].take().unwrap();
     let acceptor = two.server_tls().unwrap().into();
 
     let accepted = async {
@@ -267,25 +270,25 @@ async fn both_ends_of_a_link_set_tcp_nodelay() {
 
 #[tokio::test]
 async fn added_member_is_dialled_and_removed_member_is_disconnected() {
-    let mut world = TestNetwork::new(3).await;
-    let pair = world.cluster(1, 2);
-    let setup = world.setup(1, pair.clone());
-    let world_two = world.setup(2, pair.clone());
+    let mut network = TestNetwork::new(3).await;
+    let pair = network.cluster(1, 2);
+    let setup = network.setup(1, pair.clone());
+    let setup_two = network.setup(2, pair.clone());
     let list = setup.cluster.clone();
     let certificates = setup.certificates.clone();
 
-    let others = RaftChannels::new(Arc::new(world.setup(1, pair.clone()))).unwrap();
+    let others = RaftChannels::new(Arc::new(network.setup(1, pair.clone()))).unwrap();
     assert_eq!(others.others(), [id(2)]);
 
-    let mut one = world.start_with(setup);
-    let mut two = world.start_with(world_two);
+    let mut one = network.start_with(setup);
+    let mut two = network.start_with(setup_two);
     assert_eq!((one.up().await.0.peer, two.up().await.0.peer), (id(2), id(1)));
 
-    let listed = |count| world.cluster(1, count).members().values().cloned().collect();
-    let grown = pair.with_members(listed(3)).unwrap();
-    let shrunk = grown.with_members(listed(2)).unwrap();
-    let new = world.setup(3, grown.clone());
-    let mut three = world.start_with(new);
+    let first_members = |count| network.cluster(1, count).members().values().cloned().collect();
+    let grown = pair.with_members(first_members(3)).unwrap();
+    let shrunk = grown.with_members(first_members(2)).unwrap();
+    let new = network.setup(3, grown.clone());
+    let mut three = network.start_with(new);
 
     certificates.send_modify(|known| *known = known.for_cluster(&grown).unwrap());
     list.send_replace(Arc::new(grown));

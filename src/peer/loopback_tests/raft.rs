@@ -28,13 +28,13 @@ impl RaftHandler for Echo {
 
 #[tokio::test]
 async fn raft_caller_is_identified_by_its_certificate() {
-    let mut world = TestNetwork::new(2).await;
-    let _one = world.start(1);
-    let _two = world.start(2);
+    let mut network = TestNetwork::new(2).await;
+    let _one = network.start(1);
+    let _two = network.start(2);
 
     // Call in both directions, because the higher ID dials too. Each call uses a separate runtime.
     for (from, to) in [(1, 2), (2, 1)] {
-        let channels = RaftChannels::new(Arc::new(world.default_setup(from))).unwrap();
+        let channels = RaftChannels::new(Arc::new(network.default_setup(from))).unwrap();
         let answered = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(async move {
@@ -56,9 +56,9 @@ async fn raft_caller_is_identified_by_its_certificate() {
 
 #[tokio::test]
 async fn hanging_raft_call_times_out_without_blocking_other_calls() {
-    let mut world = TestNetwork::new(2).await;
-    let _two = world.start(2);
-    let channels = RaftChannels::new(Arc::new(world.default_setup(1))).unwrap();
+    let mut network = TestNetwork::new(2).await;
+    let _two = network.start(2);
+    let channels = RaftChannels::new(Arc::new(network.default_setup(1))).unwrap();
 
     let deadline = Duration::from_millis(300);
     let hanging = channels.call(id(2), b"hang".to_vec(), deadline);
@@ -70,35 +70,35 @@ async fn hanging_raft_call_times_out_without_blocking_other_calls() {
 
 #[tokio::test]
 async fn raft_call_with_a_different_member_list_is_refused() {
-    let mut world = TestNetwork::new(3).await;
-    let two = world.setup(2, world.cluster(2, 3));
-    let _two = world.start_with(two);
-    let channels = RaftChannels::new(Arc::new(world.setup(1, world.cluster(1, 2)))).unwrap();
+    let mut network = TestNetwork::new(3).await;
+    let two = network.setup(2, network.cluster(2, 3));
+    let _two = network.start_with(two);
+    let channels = RaftChannels::new(Arc::new(network.setup(1, network.cluster(1, 2)))).unwrap();
     let refused = channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, RaftCallError::OtherList { .. }), "{refused}");
 }
 
 #[tokio::test]
 async fn raft_calls_resume_when_an_offline_peer_returns() {
-    let mut world = TestNetwork::new(2).await;
-    drop(world.listeners[1].take());
-    let channels = RaftChannels::new(Arc::new(world.default_setup(1))).unwrap();
+    let mut network = TestNetwork::new(2).await;
+    drop(network.listeners[1].take());
+    let channels = RaftChannels::new(Arc::new(network.default_setup(1))).unwrap();
 
     let absent = channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap_err();
     assert!(matches!(absent, RaftCallError::Unreachable { .. }), "{absent}");
-    assert!(absent.to_string().contains(&world.addresses[1]), "{absent}");
+    assert!(absent.to_string().contains(&network.addresses[1]), "{absent}");
 
-    let listener = TcpListener::bind(&world.addresses[1]).await.unwrap();
-    let _two = TestCosigner::start(listener, world.default_setup(2));
+    let listener = TcpListener::bind(&network.addresses[1]).await.unwrap();
+    let _two = TestCosigner::start(listener, network.default_setup(2));
     assert_eq!(channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap(), [1, 1]);
 }
 
 /// Nothing polls a handshake after its call has ended, so the peer closes the connection.
 #[tokio::test]
 async fn abandoned_handshake_does_not_fail_the_next_raft_call() {
-    let mut world = TestNetwork::new(2).await;
-    let listener = world.listeners[1].take().unwrap();
-    let channels = RaftChannels::new(Arc::new(world.default_setup(1))).unwrap();
+    let mut network = TestNetwork::new(2).await;
+    let listener = network.listeners[1].take().unwrap();
+    let channels = RaftChannels::new(Arc::new(network.default_setup(1))).unwrap();
 
     let abandoned = channels.call(id(2), vec![1], Duration::from_millis(50)).await.unwrap_err();
     assert!(matches!(abandoned, RaftCallError::Deadline { .. }), "{abandoned}");
@@ -108,6 +108,6 @@ async fn abandoned_handshake_does_not_fail_the_next_raft_call() {
     tokio::time::advance(CONNECT_TIMEOUT).await;
     tokio::time::resume();
 
-    let _two = TestCosigner::start(listener, world.default_setup(2));
+    let _two = TestCosigner::start(listener, network.default_setup(2));
     assert_eq!(channels.call(id(2), vec![1], TEST_TIMEOUT).await.unwrap(), [1, 1]);
 }

@@ -3,8 +3,8 @@
 use super::*;
 
 /// The setup of a cosigner after its certificate rotation.
-fn rotated_setup(world: &TestNetwork, me: usize, next: &Identity) -> Setup {
-    let mut setup = world.default_setup(me);
+fn rotated_setup(network: &TestNetwork, me: usize, next: &Identity) -> Setup {
+    let mut setup = network.default_setup(me);
     setup.rotated = Some(Identity::from_bytes(&next.to_bytes()).unwrap());
     setup
 }
@@ -20,15 +20,15 @@ async fn connects(setup: &Setup, peer: usize) -> bool {
 
 #[tokio::test]
 async fn rotated_certificate_replaces_the_link_and_revokes_the_old_one() {
-    let mut world = TestNetwork::new(3).await;
+    let mut network = TestNetwork::new(3).await;
     let next = Identity::generate().unwrap();
-    let old = world.default_setup(1);
-    let new = rotated_setup(&world, 1, &next);
-    let setup = world.default_setup(3);
+    let old = network.default_setup(1);
+    let new = rotated_setup(&network, 1, &next);
+    let setup = network.default_setup(3);
     let certificates = setup.certificates.clone();
-    let mut three = world.start_with(setup);
+    let mut three = network.start_with(setup);
 
-    assert!(!connects(&new, 3).await, "nobody has accepted it");
+    assert!(!connects(&new, 3).await, "the new certificate is not accepted yet");
     certificates.send_modify(|known| assert!(known.accept(id(1), next.pin()).unwrap()));
 
     let mut before = MockPeer::greet(&old, 3).await;
@@ -37,7 +37,7 @@ async fn rotated_certificate_replaces_the_link_and_revokes_the_old_one() {
     // A connection without a hello does not complete the rotation. `certificate use` opens such a
     // connection.
     drop(dialer(&new, 3).connect().await.unwrap());
-    assert!(certificates.borrow().accepts(id(1), world.identities[0].pin()));
+    assert!(certificates.borrow().accepts(id(1), network.identities[0].pin()));
 
     let _after = MockPeer::greet(&new, 3).await;
     // Each peer has one link, so the new link replaces the old one.
@@ -45,17 +45,17 @@ async fn rotated_certificate_replaces_the_link_and_revokes_the_old_one() {
     assert_eq!(three.up().await.0.peer, id(1));
     before.end().await;
     assert_eq!(certificates.borrow().current(id(1)), Some(next.pin()));
-    assert!(!connects(&old, 3).await, "the former certificate is refused");
+    assert!(!connects(&old, 3).await, "the previous certificate must be refused");
     assert!(connects(&new, 3).await);
 }
 
 #[tokio::test]
 async fn dialer_refuses_a_rotated_certificate_until_it_is_accepted() {
-    let mut world = TestNetwork::new(2).await;
+    let mut network = TestNetwork::new(2).await;
     let next = Identity::generate().unwrap();
-    let setup = rotated_setup(&world, 2, &next);
-    let one = world.default_setup(1);
-    let _two = world.start_with(setup);
+    let setup = rotated_setup(&network, 2, &next);
+    let one = network.default_setup(1);
+    let _two = network.start_with(setup);
 
     let dialer = dialer(&one, 2);
     let refused = dialer.connect().await.err().unwrap().to_string();
@@ -70,22 +70,22 @@ async fn dialer_refuses_a_rotated_certificate_until_it_is_accepted() {
 /// An attacker with the old key may have connected before the rotation.
 #[tokio::test]
 async fn open_connection_closes_when_its_certificate_is_revoked() {
-    let mut world = TestNetwork::new(2).await;
+    let mut network = TestNetwork::new(2).await;
     let next = Identity::generate().unwrap();
-    let old = world.default_setup(1);
-    let setup = world.default_setup(2);
+    let old = network.default_setup(1);
+    let setup = network.default_setup(2);
     let certificates = setup.certificates.clone();
-    let mut two = world.start_with(setup);
-    let mut puppet = MockPeer::greet(&old, 2).await;
+    let mut two = network.start_with(setup);
+    let mut mock_peer = MockPeer::greet(&old, 2).await;
     two.up().await;
 
     certificates.send_modify(|known| {
         known.accept(id(1), next.pin()).unwrap();
     });
-    puppet.send(Message::Ping(1)).await;
+    mock_peer.send(Message::Ping(1)).await;
     assert_eq!(two.message().await.0, id(1), "both are accepted");
 
     certificates.send_modify(|known| assert!(known.record_use(id(1), next.pin())));
     assert_eq!(two.down().await.0, id(1));
-    puppet.end().await;
+    mock_peer.end().await;
 }

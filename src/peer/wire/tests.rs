@@ -47,10 +47,10 @@ fn hrs() -> Hrs {
 fn all_fields() -> Vec<Fields> {
     let timestamp = Timestamp::new(-5, 999_999_999).unwrap();
     let whole = BlockId { hash: Some([1; 32]), parts_total: 4, parts_hash: Some([2; 32]) };
-    let hollow = BlockId { hash: None, parts_total: u32::MAX, parts_hash: None };
+    let incomplete = BlockId { hash: None, parts_total: u32::MAX, parts_hash: None };
 
     let mut all = Vec::new();
-    for block_id in [None, Some(whole), Some(hollow)] {
+    for block_id in [None, Some(whole), Some(incomplete)] {
         for kind in [VoteKind::Prevote, VoteKind::Precommit] {
             let height = Height::new(i64::MAX).unwrap();
             let round = Round::MAX;
@@ -86,7 +86,7 @@ fn whole(length: usize) -> Option<CarriedExtension> {
 }
 
 /// An extension with both a replay-protected part and a part without replay protection.
-fn pair(length: usize) -> Extension {
+fn two_parts(length: usize) -> Extension {
     Extension::new(vec![1; length]).with_non_rp(vec![2; length])
 }
 
@@ -209,15 +209,15 @@ fn every_extension() -> Vec<Message> {
         None,
         whole(0),
         whole(1 << 20),
-        Some(CarriedExtension::Whole(pair(0))),
-        Some(CarriedExtension::Whole(pair(1 << 20))),
+        Some(CarriedExtension::Whole(two_parts(0))),
+        Some(CarriedExtension::Whole(two_parts(1 << 20))),
         Some(CarriedExtension::Named([4; 32])),
     ];
 
     let both = |extension: Option<CarriedExtension>| {
-        let order = ShareRequest { extension: extension.clone(), ..share_request() };
+        let request = ShareRequest { extension: extension.clone(), ..share_request() };
         [
-            Message::ShareRequest(order),
+            Message::ShareRequest(request),
             Message::ApprovalRequest(ApprovalRequest { extension, ..approval_request(15) }),
         ]
     };
@@ -290,7 +290,7 @@ fn every_message() -> Vec<Message> {
             id: RequestId(0),
             chain: chain(),
             fields,
-            extension: Some(pair(3)),
+            extension: Some(two_parts(3)),
             deadline_ms: 900,
             deputy: true,
         }));
@@ -340,7 +340,7 @@ fn bad_share_request(change: impl FnOnce(&mut pb::ShareRequest)) -> WireError {
     let Some(Body::ShareRequest(mut request)) =
         encode(Message::ShareRequest(share_request())).unwrap().0.body
     else {
-        panic!("an order");
+        panic!("expected a share request");
     };
     change(&mut request);
     decode(Envelope { body: Some(Body::ShareRequest(request)) }).unwrap_err()
@@ -349,7 +349,7 @@ fn bad_share_request(change: impl FnOnce(&mut pb::ShareRequest)) -> WireError {
 fn bad_vote(change: impl FnOnce(&mut pb::Vote)) -> WireError {
     bad_share_request(|request| match request.fields.as_mut().unwrap().kind.as_mut().unwrap() {
         pb::fields::Kind::Vote(vote) => change(vote),
-        pb::fields::Kind::Proposal(_) => panic!("a vote"),
+        pb::fields::Kind::Proposal(_) => panic!("expected a vote"),
     })
 }
 
@@ -367,8 +367,11 @@ fn refuses_wrong_lengths_and_missing_fields() {
     assert_eq!(bad_share_request(|request| request.key.push(0)), length("key", 32, 33));
     assert_eq!(bad_share_request(|request| request.setup.clear()), length("setup hash", 32, 0));
     assert_eq!(bad_share_request(|request| request.fields = None), WireError::Missing("fields"));
-    let hollow = Some(pb::Fields { kind: None });
-    assert_eq!(bad_share_request(|request| request.fields = hollow), WireError::Missing("fields"));
+    let incomplete = Some(pb::Fields { kind: None });
+    assert_eq!(
+        bad_share_request(|request| request.fields = incomplete),
+        WireError::Missing("fields")
+    );
 
     let signer = |change: fn(&mut pb::Signer)| {
         bad_share_request(|request| change(&mut request.sets[0].signers[0]))
@@ -419,29 +422,29 @@ fn refuses_invalid_signing_sets() {
         WireError::Empty("signers")
     );
 
-    let twin = |request: &mut pb::ShareRequest| {
+    let duplicate = |request: &mut pb::ShareRequest| {
         let signer = request.sets[0].signers[0].clone();
         request.sets[0].signers.push(signer);
     };
-    assert_eq!(bad_share_request(twin), WireError::Duplicate { field: "signers", id: 1 });
+    assert_eq!(bad_share_request(duplicate), WireError::Duplicate { field: "signers", id: 1 });
 
     for member in [0, 16, u32::MAX] {
         let stranger = bad_share_request(|request| request.sets[0].signers[0].member = member);
         assert_eq!(stranger, WireError::Member(MemberIdError(member.into())));
     }
 
-    let crowd = |request: &mut pb::ShareRequest| {
+    let too_many_signers = |request: &mut pb::ShareRequest| {
         let signer = request.sets[0].signers[0].clone();
         request.sets[0].signers = vec![signer; 16];
     };
     let too_many = WireError::TooMany { field: "signers", limit: 15, found: 16 };
-    assert_eq!(bad_share_request(crowd), too_many);
+    assert_eq!(bad_share_request(too_many_signers), too_many);
 
     let numbered = |count: u32| {
         let Some(Body::ShareRequest(request)) =
             encode(Message::ShareRequest(share_request())).unwrap().0.body
         else {
-            panic!("an order");
+            panic!("expected a share request");
         };
         (0..count).map(|id| pb::SigningSet { id, ..request.sets[0].clone() }).collect::<Vec<_>>()
     };
@@ -452,8 +455,8 @@ fn refuses_invalid_signing_sets() {
     let too_many = WireError::TooMany { field: "non-rp sets", limit: 16, found: 17 };
     assert_eq!(bad_share_request(|request| request.non_rp_sets = numbered(17)), too_many);
 
-    let twin = bad_share_request(|request| request.sets[1].id = request.sets[0].id);
-    assert_eq!(twin, WireError::Duplicate { field: "sets", id: 0 });
+    let duplicate = bad_share_request(|request| request.sets[1].id = request.sets[0].id);
+    assert_eq!(duplicate, WireError::Duplicate { field: "sets", id: 0 });
 }
 
 #[test]
@@ -511,9 +514,9 @@ fn refuses_unknown_answers_and_outcomes() {
     assert_eq!(bad(denied), WireError::Hrs(HrsError::UnknownStep(4)));
 
     let share = pb::SetShare { set: 1, share: vec![0; 32] };
-    let twins = pb::Shares { shares: vec![share.clone(), share], ..pb::Shares::default() };
-    let twins = answer(Some(pb::answer::Body::Shares(twins)));
-    assert_eq!(bad(twins), WireError::Duplicate { field: "shares", id: 1 });
+    let duplicates = pb::Shares { shares: vec![share.clone(), share], ..pb::Shares::default() };
+    let duplicates = answer(Some(pb::answer::Body::Shares(duplicates)));
+    assert_eq!(bad(duplicates), WireError::Duplicate { field: "shares", id: 1 });
 
     let many = pb::Answer { session: vec![0; 16], sets: vec![0; 49], body: None };
     let too_many = WireError::TooMany { field: "answered sets", limit: 48, found: 49 };
@@ -547,9 +550,9 @@ fn encoder_enforces_the_limits_of_the_decoder() {
     let empty = SigningSet { id: 0, part: Part::Vote, signers: BTreeMap::new() };
     let empty = Message::ShareRequest(ShareRequest { sets: vec![empty], ..share_request() });
     assert_eq!(encode(empty).unwrap_err(), WireError::Empty("signers"));
-    let twins =
+    let duplicates =
         Message::ShareRequest(ShareRequest { sets: vec![set(1, 2), set(1, 3)], ..share_request() });
-    assert_eq!(encode(twins).unwrap_err(), WireError::Duplicate { field: "sets", id: 1 });
+    assert_eq!(encode(duplicates).unwrap_err(), WireError::Duplicate { field: "sets", id: 1 });
 
     let long = ShareRequest { extension: whole(MAX_EXTENSION_BYTES + 1), ..share_request() };
     assert!(matches!(encode(Message::ShareRequest(long)), Err(WireError::TooMany { .. })));
@@ -558,7 +561,7 @@ fn encoder_enforces_the_limits_of_the_decoder() {
     let arrived = round_trip(Message::Forwarded(Forwarded { id: RequestId(1), outcome }));
     let Ok(Message::Forwarded(Forwarded { outcome: Ok(Verdict::NotNow(reason)), .. })) = arrived
     else {
-        panic!("a failure, made presentable");
+        panic!("expected NotNow");
     };
     assert!(reason.starts_with("two lines ä") && reason.len() <= MAX_REASON_BYTES);
 }
@@ -567,7 +570,7 @@ fn encoder_enforces_the_limits_of_the_decoder() {
 fn bad_raw_request(change: impl FnOnce(&mut pb::RawShareRequest)) -> WireError {
     let request = Message::RawShareRequest(raw_share_request(celestia(3, 4)));
     let Some(Body::RawShareRequest(mut request)) = encode(request).unwrap().0.body else {
-        panic!("an order for raw bytes");
+        panic!("expected a raw share request");
     };
     change(&mut request);
     bad(Body::RawShareRequest(request))
@@ -589,12 +592,12 @@ fn refuses_invalid_raw_share_requests() {
     let long = Some(pb::raw_share_request::Message::Celestia(long));
     assert_eq!(bad_raw_request(|request| request.message = long), too_many("unique id", found));
 
-    let twin = bad_raw_request(|request| request.sets[1].id = request.sets[0].id);
-    assert_eq!(twin, WireError::Duplicate { field: "sets", id: 0 });
+    let duplicate = bad_raw_request(|request| request.sets[1].id = request.sets[0].id);
+    assert_eq!(duplicate, WireError::Duplicate { field: "sets", id: 0 });
 
     let long =
         encode(Message::RawShareRequest(raw_share_request(RawMessage::Plain(vec![0; found]))));
-    assert_eq!(long.unwrap_err(), too_many("raw bytes", found), "nor is it sent");
+    assert_eq!(long.unwrap_err(), too_many("raw bytes", found), "the encoder must refuse it too");
 }
 
 #[test]
@@ -604,13 +607,13 @@ fn refuses_invalid_raw_answers() {
 
     let failed = answer(vec![], Some(pb::raw_answer::Body::Failed(10)));
     assert_eq!(bad(failed), WireError::UnknownValue { field: "failure", value: 10 });
-    let garbling = answer(vec![], Some(pb::raw_answer::Body::Refused("a\nb".into())));
-    assert_eq!(bad(garbling), WireError::ControlCharacter("reason"));
+    let multiline = answer(vec![], Some(pb::raw_answer::Body::Refused("a\nb".into())));
+    assert_eq!(bad(multiline), WireError::ControlCharacter("reason"));
 
     let share = pb::SetShare { set: 1, share: vec![0; 32] };
     let shares = pb::RawShares { shares: vec![share.clone(), share] };
-    let twins = answer(vec![], Some(pb::raw_answer::Body::Shares(shares)));
-    assert_eq!(bad(twins), WireError::Duplicate { field: "shares", id: 1 });
+    let duplicates = answer(vec![], Some(pb::raw_answer::Body::Shares(shares)));
+    assert_eq!(bad(duplicates), WireError::Duplicate { field: "shares", id: 1 });
     let shares = pb::RawShares { shares: vec![pb::SetShare { set: 1, share: vec![0; 31] }] };
     let short = answer(vec![], Some(pb::raw_answer::Body::Shares(shares)));
     assert_eq!(bad(short), length("share", 32, 31));

@@ -13,8 +13,8 @@ const MAX_SEEN_COMMITMENTS: usize = 64 * POOL_TARGET;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DecodeOutcome {
-    Nothing,
-    One,
+    Empty,
+    Decoded,
     /// The bytes are not a valid commitment.
     Invalid,
 }
@@ -29,14 +29,17 @@ pub(crate) struct PushOutcome {
 /// The commitments recently received from all peers, to detect replays.
 pub(crate) struct SeenCommitments {
     known: HashSet<RawCommitment>,
-    oldest: VecDeque<RawCommitment>,
+    insertion_order: VecDeque<RawCommitment>,
 }
 
 impl Default for SeenCommitments {
     /// Allocates the full capacity at once, so that no signature waits for a reallocation.
     fn default() -> Self {
         let capacity = MAX_SEEN_COMMITMENTS.saturating_add(1);
-        Self { known: HashSet::with_capacity(capacity), oldest: VecDeque::with_capacity(capacity) }
+        Self {
+            known: HashSet::with_capacity(capacity),
+            insertion_order: VecDeque::with_capacity(capacity),
+        }
     }
 }
 
@@ -47,9 +50,9 @@ impl SeenCommitments {
             return false;
         }
 
-        self.oldest.push_back(commitment);
-        if self.oldest.len() > MAX_SEEN_COMMITMENTS
-            && let Some(oldest) = self.oldest.pop_front()
+        self.insertion_order.push_back(commitment);
+        if self.insertion_order.len() > MAX_SEEN_COMMITMENTS
+            && let Some(oldest) = self.insertion_order.pop_front()
         {
             self.known.remove(&oldest);
         }
@@ -76,17 +79,17 @@ impl Commitments {
         commitments: impl IntoIterator<Item = RawCommitment>,
         seen: &mut SeenCommitments,
     ) -> PushOutcome {
-        let mut pushed = PushOutcome::default();
+        let mut outcome = PushOutcome::default();
         for commitment in commitments {
             if self.len() >= MAX_COMMITMENTS {
-                pushed.too_many = true;
+                outcome.too_many = true;
             } else if seen.insert(commitment) {
                 self.raw.push_back(commitment);
             } else {
-                pushed.replayed = true;
+                outcome.replayed = true;
             }
         }
-        pushed
+        outcome
     }
 
     pub(crate) fn push(&mut self, commitment: NonceCommitment) {
@@ -105,24 +108,24 @@ impl Commitments {
     /// Decodes one pending commitment. If it is invalid, its sender is faulty or malicious, so the
     /// other pending commitments are dropped too.
     pub(crate) fn decode_one(&mut self) -> DecodeOutcome {
-        let Some(raw) = self.raw.pop_front() else { return DecodeOutcome::Nothing };
+        let Some(raw) = self.raw.pop_front() else { return DecodeOutcome::Empty };
         let Ok(decoded) = raw.decode() else {
             self.raw.clear();
             return DecodeOutcome::Invalid;
         };
         self.decoded.push_back(decoded);
-        DecodeOutcome::One
+        DecodeOutcome::Decoded
     }
 
     /// Decodes until `count` commitments are ready or none is left to decode.
     pub(crate) fn make_ready(&mut self, count: usize) -> DecodeOutcome {
         while self.decoded.len() < count {
             let decoded = self.decode_one();
-            if decoded != DecodeOutcome::One {
+            if decoded != DecodeOutcome::Decoded {
                 return decoded;
             }
         }
-        DecodeOutcome::One
+        DecodeOutcome::Decoded
     }
 
     pub(crate) fn clear(&mut self) {
@@ -146,8 +149,8 @@ mod tests {
         let capacity = u32::try_from(MAX_SEEN_COMMITMENTS).unwrap();
         let mut seen = SeenCommitments::default();
         assert!((0..capacity).all(|number| seen.insert(commitment(number))));
-        assert!(!seen.insert(commitment(0)), "all of them are remembered");
+        assert!(!seen.insert(commitment(0)), "must be kept at capacity");
         assert!(seen.insert(commitment(capacity)));
-        assert!(seen.insert(commitment(0)), "and no more");
+        assert!(seen.insert(commitment(0)), "the oldest must be evicted");
     }
 }

@@ -207,8 +207,8 @@ impl MemberTable {
     pub(crate) fn decode_one(&mut self, now: Instant) -> bool {
         for (&member, entry) in &mut self.entries {
             match entry.commitments.decode_one() {
-                DecodeOutcome::Nothing => {}
-                DecodeOutcome::One => return true,
+                DecodeOutcome::Empty => {}
+                DecodeOutcome::Decoded => return true,
                 DecodeOutcome::Invalid => {
                     entry.penalise(now);
                     self.faults.push((member, Misbehaviour::BadCommitment));
@@ -228,7 +228,7 @@ impl MemberTable {
             entry.penalise(now);
             self.faults.push((member, Misbehaviour::BadCommitment));
         }
-        decoded == DecodeOutcome::One
+        decoded == DecodeOutcome::Decoded
     }
 
     pub(crate) fn take(&mut self, member: MemberId) -> Option<NonceCommitment> {

@@ -1,4 +1,7 @@
 //! Cosigners that do not serve a chain that their peers serve.
+//!
+//! A *deputy* is a cosigner that coordinates a request in place of the leader. `trace.sets` counts
+//! the groups of t cosigners that were asked to sign.
 
 use std::time::Duration;
 
@@ -26,8 +29,8 @@ fn leader_that_does_not_serve_a_chain_is_bypassed_immediately() {
     }
     // The periodic watermark reports also show that cosigner 1 cannot sign for the chain.
     cluster.advance(Duration::from_secs(2));
-    let seen = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
-    assert_eq!(seen.key_ready.get(&chain()), Some(&false), "it is not asked again");
+    let peer = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
+    assert_eq!(peer.key_ready.get(&chain()), Some(&false), "cosigner 1 must be marked as unable");
 }
 
 #[test]
@@ -44,6 +47,6 @@ fn peer_that_does_not_serve_a_chain_is_asked_only_once() {
         reply.trace.sets
     };
 
-    assert_eq!(sets(1), 2, "it is tried first");
+    assert_eq!(sets(1), 2, "the first set must try cosigner 1");
     assert_eq!([sets(2), sets(3), sets(4)], [1, 1, 1]);
 }

@@ -1,4 +1,10 @@
 //! Activation of a staged key.
+//!
+//! A *staged* key is installed, but does not sign yet because its previous signer may still be
+//! running. `Input::Begin` activates it at that signer's last vote, and `Input::Follow` activates
+//! it because peers are signing. A *ceiling* is the highest height that a key may sign.
+//!
+//! The tests make a key inactive with `Input::TakeOver`, which adopts the given watermark records.
 
 use super::cluster::{Cluster, chain, id, precommit};
 use crate::signing::{Input, Verdict};
@@ -30,7 +36,7 @@ fn signing_at(height: i64) -> PeerReport {
     Record::at_mark(Mark::signed(precommit(height, 1, 6)), NOW).into()
 }
 
-fn begin(cluster: &mut Cluster, member: u64, height: i64, reports: Vec<PeerReport>) {
+fn activate(cluster: &mut Cluster, member: u64, height: i64, reports: Vec<PeerReport>) {
     cluster
         .input(id(member), Input::Begin(chain(), Mark::signed(precommit(height, 1, 6)), reports));
     cluster.run();
@@ -45,14 +51,14 @@ fn activated_key_repeats_the_last_vote_and_signs_only_above_it() {
     };
     assert!(is_denied(&mut cluster, precommit(900_001, 1, 6)));
 
-    (1..=3).for_each(|member| begin(&mut cluster, member, 900_000, Vec::new()));
+    (1..=3).for_each(|member| activate(&mut cluster, member, 900_000, Vec::new()));
     assert!(is_denied(&mut cluster, precommit(899_999, 1, 6)));
     assert!(is_denied(&mut cluster, precommit(900_000, 2, 6)));
     assert!(cluster.signs(id(1), precommit(900_000, 1, 6)));
     assert!(cluster.signs(id(1), precommit(900_001, 1, 6)));
 
     // A second activation does not raise the watermark of an active key.
-    begin(&mut cluster, 1, 900_050, Vec::new());
+    activate(&mut cluster, 1, 900_050, Vec::new());
     assert!(record(&cluster, 1).hrs() <= Some(precommit(900_001, 1, 6).hrs()));
 }
 
@@ -60,7 +66,7 @@ fn activated_key_repeats_the_last_vote_and_signs_only_above_it() {
 #[test]
 fn activation_covers_the_watermarks_of_active_peers() {
     let mut cluster = staged_cluster(2, 3);
-    begin(&mut cluster, 1, 40, vec![signing_at(50)]);
+    activate(&mut cluster, 1, 40, vec![signing_at(50)]);
     assert_eq!(
         (record(&cluster, 1).hrs(), record(&cluster, 1).ceiling()),
         (signing_at(50).record.hrs(), None)

@@ -1,5 +1,9 @@
 //! Threshold BLS: the coordinator asks all cosigners at once, and aggregates the first t valid
 //! shares.
+//!
+//! The result must equal the signature of the *whole key*, from which the shares were dealt. An
+//! *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes* its
+//! older processes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +47,7 @@ fn corrupt_share(message: &mut Message, from: MemberId, _: MemberId) {
 fn bls_threshold_signs_without_waiting_for_silent_peers() {
     for (t, n, silent) in [(2, 3, &[2][..]), (2, 3, &[3]), (3, 5, &[2, 3]), (3, 5, &[3, 5])] {
         let mut cluster = cluster(t, n);
-        cluster.deaf.extend(silent.iter().copied().map(id));
+        cluster.unresponsive.extend(silent.iter().copied().map(id));
 
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
         let Verdict::Signed(signed) = reply.verdict else { panic!("{:?}", reply.verdict) };
@@ -120,13 +124,13 @@ fn slow_leader_disk_does_not_delay_bls_signing() {
 #[test]
 fn bls_signing_and_aggregation_run_in_background_tasks() {
     let mut cluster = cluster(2, 3);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_arithmetic = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_tasks = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     assert_eq!(
         cluster.cosigners[&id(1)].tasks.len(),
         2,
-        "its own share, and the sum of the others'"
+        "expected one signing task and one aggregation task"
     );
     cluster.compute_all(id(1));
     assert_is_signed(&cluster.reply(id(1), ticket).unwrap().verdict);
@@ -143,7 +147,7 @@ fn answer_to_request(
     let setup = cluster.key.setup;
     let session = SessionId([block; 16]);
     let fields = prevote(5, block, 6);
-    cluster.deaf.insert(id(3));
+    cluster.unresponsive.insert(id(3));
 
     let request =
         ApprovalRequest { session, chain: chain(), key, setup, fields, extension: None, asked };

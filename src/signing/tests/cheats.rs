@@ -1,5 +1,10 @@
 //! Malicious cosigners. Each kind of misbehaviour is detected and attributed only to its author,
 //! and the other cosigners still sign.
+//!
+//! Cosigner 1 is the leader. It asks a *signing set* of t cosigners for shares, and opens another
+//! set if that one fails. With a *whole* (unsplit) key, it asks for approvals instead. A *deputy*
+//! is a cosigner that coordinates a request in place of the leader. Votes are written as
+//! `prevote(height, block, seconds)`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,9 +39,9 @@ pub(super) fn assert_blamed_for(
     culprit: u64,
     kind: Misbehaviour,
 ) -> u64 {
-    for (&seat, node) in cluster.cosigners.iter().filter(|(seat, _)| **seat != id(culprit)) {
-        for ((member, kind), count) in node.engine.snapshot().faults {
-            assert!(member == id(culprit), "{seat} on {member}: {kind:?} {count}");
+    for (&seat, cosigner) in cluster.cosigners.iter().filter(|(seat, _)| **seat != id(culprit)) {
+        for ((member, kind), count) in cosigner.engine.snapshot().faults {
+            assert!(member == id(culprit), "{seat} blames {member}: {kind:?} {count}");
         }
     }
     let faults = faults(cluster, at, culprit);
@@ -85,24 +90,24 @@ fn invalid_share_sender_is_blamed_and_avoided_with_backoff() {
         let mut cluster = Cluster::new(t, n);
         cluster.tamper = Some(corrupt_shares);
 
-        let mut spoiled = Vec::new();
+        let mut blamed_at = Vec::new();
         for second in 1..120 {
             let reply = cluster.answer(id(1), prevote(second, 1, 6), None);
             assert_is_signed(&reply.verdict);
             assert!(!reply.trace.signers.contains(&id(2)));
             if !reply.trace.culprits.is_empty() {
                 assert_eq!(reply.trace.culprits, [id(2)]);
-                spoiled.push(second);
+                blamed_at.push(second);
             }
             cluster.advance(Duration::from_secs(1));
             cluster.fill_pools();
         }
 
-        let known = assert_blamed_for(&cluster, 1, 2, Misbehaviour::WrongShare);
-        assert_eq!(known, spoiled.len() as u64);
-        let gaps: Vec<i64> = spoiled.windows(2).map(|pair| pair[1] - pair[0]).collect();
-        assert!(gaps.windows(2).all(|pair| pair[0] < pair[1]), "{spoiled:?}");
-        assert!((3..=7).contains(&spoiled.len()), "{spoiled:?}");
+        let blame_count = assert_blamed_for(&cluster, 1, 2, Misbehaviour::WrongShare);
+        assert_eq!(blame_count, blamed_at.len() as u64);
+        let gaps: Vec<i64> = blamed_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert!(gaps.windows(2).all(|pair| pair[0] < pair[1]), "{blamed_at:?}");
+        assert!((3..=7).contains(&blamed_at.len()), "{blamed_at:?}");
     }
 }
 
@@ -196,7 +201,7 @@ fn unsolicited_answers_do_not_affect_a_vote() {
 fn failure_aborts_only_the_sets_containing_its_sender() {
     for failure in [Failure::State, Failure::Busy] {
         let mut cluster = Cluster::new(3, 5);
-        cluster.deaf = [2, 4].map(id).into();
+        cluster.unresponsive = [2, 4].map(id).into();
         let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
         // Cosigner 2 is late, so the leader opens a second set with cosigner 4.
         cluster.advance(Duration::from_millis(15));
@@ -211,7 +216,7 @@ fn failure_aborts_only_the_sets_containing_its_sender() {
         inject(&mut cluster, 2, 1, answer.clone());
         inject(&mut cluster, 2, 1, answer);
 
-        cluster.deaf = [id(2)].into();
+        cluster.unresponsive = [id(2)].into();
         cluster.wire.extend(std::mem::take(&mut cluster.held));
         cluster.run();
         let reply = cluster.reply(id(1), ticket).expect("no reply");
@@ -234,7 +239,7 @@ fn unknown_nonce_failure_refreshes_the_peers_commitments() {
     let body = AnswerBody::Failed(Failure::UnknownNonce);
     let answer = Answer { session: request.session, sets: vec![0], body };
     cluster.deliver(from, id(1), Message::Answer(answer));
-    assert_eq!(ready(&cluster), 0, "those that wait are forgotten");
+    assert_eq!(ready(&cluster), 0, "queued commitments must be discarded");
 
     cluster.run();
     assert!(ready(&cluster) > 1);
@@ -250,8 +255,8 @@ fn forwarded_answer_from_the_wrong_peer_is_rejected() {
     });
 
     let outcome = Ok(Verdict::NotNow("made up".to_owned()));
-    let lie = Message::Forwarded(Forwarded { id: forward.unwrap(), outcome });
-    inject(&mut cluster, 3, 2, lie);
+    let forgery = Message::Forwarded(Forwarded { id: forward.unwrap(), outcome });
+    inject(&mut cluster, 3, 2, forgery);
     assert_eq!(assert_blamed_for(&cluster, 2, 3, Misbehaviour::UnaskedAnswer), 1);
     assert_is_signed(&cluster.reply(id(2), ticket).expect("no reply").verdict);
 }
@@ -278,7 +283,7 @@ fn late_answer_is_not_counted_as_unsolicited() {
 fn with_injected_commitments(bad: Vec<RawCommitment>) -> Cluster {
     let mut cluster = Cluster::new(2, 3);
     cluster.cut(id(1), id(2));
-    cluster.lose = Some(|message| matches!(message, Message::Commitments(_)));
+    cluster.drop_filter = Some(|message| matches!(message, Message::Commitments(_)));
     cluster.connect(id(1), id(2));
     cluster.run();
     inject(&mut cluster, 2, 1, Message::Commitments(bad));
@@ -380,7 +385,8 @@ fn nonce_requests_are_served_in_batches_up_to_a_limit() {
 fn approval_of_other_content_is_blamed_and_the_vote_is_signed() {
     let mut cluster = Cluster::whole(3);
     cluster.tamper = Some(|message, from, _| {
-        if let (Message::Answer(answer), true) = (message, from == id(2))
+        if from == id(2)
+            && let Message::Answer(answer) = message
             && let AnswerBody::Approval(approval) = &mut answer.body
         {
             approval.content[0] ^= 1;
@@ -400,7 +406,8 @@ fn approval_of_other_content_is_blamed_and_the_vote_is_signed() {
 fn leader_returning_invalid_signatures_is_temporarily_bypassed() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
-        if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
+        if from == id(1)
+            && let Message::Forwarded(forwarded) = message
             && let Ok(Verdict::Signed(Signed { timestamp, .. })) = &mut forwarded.outcome
         {
             *timestamp = Timestamp::GO_ZERO;
@@ -418,7 +425,7 @@ fn leader_returning_invalid_signatures_is_temporarily_bypassed() {
     cluster.tamper = None;
     let reply = cluster.answer(id(3), prevote(50, 1, 6), None);
     assert_is_signed(&reply.verdict);
-    assert_eq!(reply.coordinator, id(1), "it is tried again");
+    assert_eq!(reply.coordinator, id(1), "the leader must be retried");
 }
 
 /// Duplicates of an invalid answer cause only one retry at the deputy.
@@ -560,7 +567,7 @@ fn approval_request_flood_uses_only_the_senders_quota() {
     cluster.wire.clear();
 
     // Cosigner 3 falls silent. The leader's request waits for the same write as the flood.
-    cluster.deaf.insert(id(3));
+    cluster.unresponsive.insert(id(3));
     let ticket = cluster.ask(id(1), fields, None);
     cluster.run();
     assert!(cluster.failures.is_empty(), "{:?}", cluster.failures);
@@ -574,7 +581,7 @@ fn approval_request_flood_uses_only_the_senders_quota() {
 fn forwarded_request_flood_does_not_block_local_requests() {
     let mut cluster = Cluster::new(2, 3);
     // No peer answers the leader, so all requests stay pending. Both peers exceed their quota.
-    cluster.deaf.extend([id(2), id(3)]);
+    cluster.unresponsive.extend([id(2), id(3)]);
 
     for number in 0..200 {
         for from in [2, 3] {
@@ -596,14 +603,16 @@ fn forwarded_request_flood_does_not_block_local_requests() {
 
     let ticket = cluster.ask(id(1), precommit(5, 1, 6), Some(b"mine"));
     cluster.run();
-    assert!(cluster.reply(id(1), ticket).is_none(), "it has a place");
+    assert!(cluster.reply(id(1), ticket).is_none(), "the local request must be queued");
 }
 
 #[test]
 fn peer_that_denies_valid_requests_is_asked_last() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
-        if let (Message::Answer(answer), true) = (message, from == id(2)) {
+        if from == id(2)
+            && let Message::Answer(answer) = message
+        {
             let hrs = prevote(5, 1, 6).hrs();
             answer.body = AnswerBody::Denied(crate::watermark::Denial::BytesUnknown { hrs });
         }
@@ -645,7 +654,7 @@ fn request_is_denied_only_by_more_than_n_minus_t_cosigners() {
 #[test]
 fn honest_cosigners_are_never_blamed() {
     let blamed = |cluster: &Cluster| -> BTreeSet<(MemberId, Misbehaviour)> {
-        let all = cluster.cosigners.values().flat_map(|node| node.engine.snapshot().faults);
+        let all = cluster.cosigners.values().flat_map(|cosigner| cosigner.engine.snapshot().faults);
         all.map(|(of, _)| of).collect()
     };
 

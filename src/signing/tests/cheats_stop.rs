@@ -1,5 +1,9 @@
 //! Liveness with a malicious cosigner. It cannot stop the others through its answers, as the
 //! leader, or by inventing a height.
+//!
+//! Cosigner 1 starts as the leader. A *deputy* is a cosigner that coordinates a request in place of
+//! the leader. The *credit* is the allowance for skipping heights, which jumps use up and time
+//! refills. A cosigner is *unproven* until it knows that its disk is not rolled back.
 
 use std::time::Duration;
 
@@ -59,10 +63,10 @@ const FALSE_FAILURES: [Tamper; 11] = [
 /// The other cosigners sign promptly, whichever failure one cosigner keeps answering with.
 #[test]
 fn votes_are_signed_despite_a_persistently_failing_peer() {
-    for (number, &excuse) in FALSE_FAILURES.iter().enumerate() {
+    for (number, &false_failure) in FALSE_FAILURES.iter().enumerate() {
         for cluster in [|| Cluster::new(2, 3), || Cluster::new(3, 4), || Cluster::whole(3)] {
             let mut cluster = cluster();
-            cluster.tamper = Some(excuse);
+            cluster.tamper = Some(false_failure);
             for height in 1..30 {
                 let extension = (height % 2 == 0).then_some([7; 2000]);
                 let extension = extension.as_ref().map(<[u8; 2000]>::as_slice);
@@ -70,7 +74,7 @@ fn votes_are_signed_despite_a_persistently_failing_peer() {
                 cluster.advance(Duration::from_millis(80));
                 let reply = cluster.reply(id(1), ticket).expect("no reply within 80 ms");
                 assert_is_signed(&reply.verdict);
-                assert!(!reply.trace.signers.contains(&id(2)), "excuse {number}");
+                assert!(!reply.trace.signers.contains(&id(2)), "failure {number}");
                 cluster.fill_pools();
             }
         }
@@ -85,14 +89,14 @@ fn failing_peer_gets_bounded_retries_only_if_irreplaceable() {
         |message, from, _| replace_answer(message, from, Failure::UnknownExtension);
     let superseded: Tamper =
         |message, from, _| replace_answer(message, from, Failure::SupersededSigner);
-    for (excuse, has_alternative, sets) in
+    for (false_failure, has_alternative, sets) in
         [(unknown, true, 2), (unknown, false, 5), (superseded, false, 2)]
     {
         let mut cluster = Cluster::new(2, 3);
         if !has_alternative {
             cluster.cut(id(1), id(3));
         }
-        cluster.tamper = Some(excuse);
+        cluster.tamper = Some(false_failure);
 
         let ticket = cluster.ask(id(1), current_prevote(5, 1), None);
         cluster.run();
@@ -101,7 +105,7 @@ fn failing_peer_gets_bounded_retries_only_if_irreplaceable() {
             cluster.run();
         }
 
-        let reply = cluster.reply(id(1), ticket).expect("no sets are left");
+        let reply = cluster.reply(id(1), ticket).expect("no reply");
         assert_is_signed(&reply.verdict);
         assert_eq!(reply.trace.sets, sets);
     }
@@ -111,9 +115,9 @@ fn failing_peer_gets_bounded_retries_only_if_irreplaceable() {
 fn raw_bytes_are_signed_despite_a_persistently_failing_peer() {
     let dialect =
         Dialect { version: Version::V1, raw_bytes: RawBytes::SignBytes, ..Dialect::default() };
-    for &excuse in &FALSE_FAILURES {
+    for &false_failure in &FALSE_FAILURES {
         let mut cluster = Cluster::with_dialects(2, 3, |_| dialect);
-        cluster.tamper = Some(excuse);
+        cluster.tamper = Some(false_failure);
         for _ in 0..10 {
             let reply = cluster.answer_raw(id(1), RawMessage::Plain(b"hello, world".to_vec()));
             assert!(matches!(reply.verdict, RawVerdict::Signed(_)), "{:?}", reply.verdict);
@@ -166,7 +170,9 @@ fn unsigned_heights(cluster: &mut Cluster, seconds: i64) -> Vec<i64> {
 
 /// Makes the leader deny every forwarded request.
 fn deny_all(message: &mut Message, from: MemberId, _: MemberId) {
-    if let (Message::Forwarded(forwarded), true) = (message, from == id(1)) {
+    if from == id(1)
+        && let Message::Forwarded(forwarded) = message
+    {
         let hrs = prevote(5, 1, 6).hrs();
         forwarded.outcome = Ok(Verdict::Denied(Denial::BytesUnknown { hrs }));
     }
@@ -174,7 +180,9 @@ fn deny_all(message: &mut Message, from: MemberId, _: MemberId) {
 
 /// Makes the leader fail every forwarded request.
 fn fail_all(message: &mut Message, from: MemberId, _: MemberId) {
-    if let (Message::Forwarded(forwarded), true) = (message, from == id(1)) {
+    if from == id(1)
+        && let Message::Forwarded(forwarded) = message
+    {
         forwarded.outcome = Ok(Verdict::NotNow("no".to_owned()));
     }
 }
@@ -264,7 +272,7 @@ fn unreachable_leader_is_used_again_once_it_responds() {
     // `before_ms` is the time between the last ping, which is unanswered, and each request.
     for before_ms in [0, 100] {
         let mut cluster = Cluster::new(2, 3);
-        cluster.deaf = [id(1)].into();
+        cluster.unresponsive = [id(1)].into();
         for height in 1..6 {
             cluster.advance(Duration::from_millis(before_ms));
             let ticket = cluster.ask(id(3), current_prevote(height, 1), None);
@@ -272,7 +280,7 @@ fn unreachable_leader_is_used_again_once_it_responds() {
             assert_is_signed(&cluster.reply(id(3), ticket).expect("no reply in time").verdict);
         }
 
-        cluster.deaf.clear();
+        cluster.unresponsive.clear();
         cluster.wire.extend(std::mem::take(&mut cluster.held));
         cluster.run();
         let reply = cluster.answer(id(3), current_prevote(6, 1), None);
@@ -326,7 +334,7 @@ fn empty_watermark_checks_height_jumps_against_raft() {
         cluster.connect(id(1), id(3));
         cluster.run();
         cluster.fill_pools();
-        assert_eq!(cluster.cosigners[&id(3)].file.record().hrs(), None, "it was not asked");
+        assert_eq!(cluster.cosigners[&id(3)].file.record().hrs(), None, "must be empty");
 
         replicate(&mut cluster, 3);
         cluster.set_leader(Some(id(3)));
@@ -337,8 +345,8 @@ fn empty_watermark_checks_height_jumps_against_raft() {
             };
         }
 
-        for node in cluster.cosigners.values() {
-            assert!(node.file.record().hrs() <= Some(current_prevote(100, 1).hrs()));
+        for cosigner in cluster.cosigners.values() {
+            assert!(cosigner.file.record().hrs() <= Some(current_prevote(100, 1).hrs()));
         }
 
         assert_is_signed(&cluster.answer(id(3), current_prevote(101, 1), None).verdict);

@@ -3,6 +3,10 @@
 //!
 //! No engine may panic, and no honest cosigner may agree to two contents, lower its watermark or be
 //! blamed for cheating. Once the malicious cosigner is gone, the others must sign.
+//!
+//! A *walk* is a seeded sequence of random events in a 3-of-4 cluster. Two *contents* are two
+//! different votes or proposals at one height, round and step. The *credit* is the allowance for
+//! skipping heights, which jumps use up and time refills.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,23 +45,23 @@ struct Walk {
 }
 
 impl Walk {
-    fn below(&mut self, limit: u32) -> u32 {
+    fn random_below(&mut self, limit: u32) -> u32 {
         self.rng.try_next_u32().unwrap() % limit
     }
 
     fn honest(&mut self) -> MemberId {
-        id([1, 3, 4][self.below(3) as usize])
+        id([1, 3, 4][self.random_below(3) as usize])
     }
 
     fn any_member(&mut self) -> MemberId {
-        id(u64::from(self.below(4)) + 1)
+        id(u64::from(self.random_below(4)) + 1)
     }
 
     fn fields(&mut self) -> Fields {
-        let ahead = [0, 0, 0, 1, 2, 50, 20_000, -1][self.below(8) as usize];
+        let ahead = [0, 0, 0, 1, 2, 50, 20_000, -1][self.random_below(8) as usize];
         let height = (self.height + ahead).max(1);
-        let block = self.below(3) as u8;
-        match self.below(3) {
+        let block = self.random_below(3) as u8;
+        match self.random_below(3) {
             0 => prevote(height, block, 1_700_000_000),
             1 => precommit(height, block, 1_700_000_000),
             _ => proposal(height, block.max(1), 1_700_000_000),
@@ -65,8 +69,8 @@ impl Walk {
     }
 
     fn incarnation(&mut self) -> Incarnation {
-        let number = u64::from(self.below(5));
-        Incarnation { number, id: [self.below(3) as u8; 16] }
+        let number = u64::from(self.random_below(5));
+        Incarnation { number, id: [self.random_below(3) as u8; 16] }
     }
 
     fn commitment(&mut self) -> RawCommitment {
@@ -84,16 +88,16 @@ impl Walk {
         let known: Vec<SessionId> = known.collect();
         match known.len() {
             0 => SessionId([7; 16]),
-            many => known[self.below(many as u32) as usize],
+            count => known[self.random_below(count as u32) as usize],
         }
     }
 
     fn body(&mut self) -> AnswerBody {
-        match self.below(3) {
-            0 => AnswerBody::Failed(crate::protocol::ALL_FAILURES[self.below(11) as usize]),
+        match self.random_below(3) {
+            0 => AnswerBody::Failed(crate::protocol::ALL_FAILURES[self.random_below(11) as usize]),
             1 => AnswerBody::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() }),
             _ => {
-                let shares = (0..self.below(4)).map(|set| SetShare {
+                let shares = (0..self.random_below(4)).map(|set| SetShare {
                     set,
                     part: Part::Vote,
                     share: RawShare([3; 32]),
@@ -108,7 +112,7 @@ impl Walk {
     }
 
     fn outcome(&mut self) -> Outcome {
-        match self.below(5) {
+        match self.random_below(5) {
             0 => Ok(Verdict::NotNow("no".to_owned())),
             1 => Ok(Verdict::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() })),
             2 => Err(Declined::NotLeader(Some(self.any_member()))),
@@ -123,28 +127,28 @@ impl Walk {
 
     /// A captured message with random changes.
     fn mutated_message(&mut self) -> Message {
-        let index = self.below(self.captured.len().max(1) as u32) as usize;
+        let index = self.random_below(self.captured.len().max(1) as u32) as usize;
         let Some(mut message) = self.captured.get(index).cloned() else { return Message::Ping(1) };
 
         match &mut message {
             Message::ShareRequest(request) => {
-                match self.below(4) {
+                match self.random_below(4) {
                     0 => request.fields = self.fields(),
                     1 => request.sets.extend(request.sets.clone()),
                     2 => request.sets.iter_mut().for_each(|set| set.part = Part::Extension),
                     _ => {}
                 }
                 for signer in request.sets.iter_mut().flat_map(|set| set.signers.values_mut()) {
-                    match self.below(6) {
+                    match self.random_below(6) {
                         0 => signer.commitment = self.commitment(),
                         1 => signer.incarnation = self.incarnation(),
                         _ => {}
                     }
                 }
-                if self.below(4) == 0 {
-                    let who = self.any_member();
+                if self.random_below(4) == 0 {
+                    let removed_signer = self.any_member();
                     for set in &mut request.sets {
-                        set.signers.remove(&who);
+                        set.signers.remove(&removed_signer);
                     }
                 }
             }
@@ -163,39 +167,39 @@ impl Walk {
         let chain = chain();
         let key = self.cluster.key.id;
         let setup = self.cluster.key.setup;
-        match self.below(15) {
+        match self.random_below(15) {
             0 | 1 => Message::Forward(Forward {
-                id: RequestId(u64::from(self.below(1000))),
+                id: RequestId(u64::from(self.random_below(1000))),
                 chain,
                 fields: self.fields(),
                 extension: None,
-                deadline_ms: self.below(2000),
-                deputy: self.below(2) == 0,
+                deadline_ms: self.random_below(2000),
+                deputy: self.random_below(2) == 0,
             }),
             2 => Message::Forwarded(Forwarded {
-                id: RequestId(u64::from(self.below(40))),
+                id: RequestId(u64::from(self.random_below(40))),
                 outcome: self.outcome(),
             }),
             3 => Message::Answer(Answer {
                 session: self.session(),
-                sets: (0..self.below(3)).collect(),
+                sets: (0..self.random_below(3)).collect(),
                 body: self.body(),
             }),
             4 => {
-                let commitments = (0..self.below(20)).map(|_| self.commitment());
+                let commitments = (0..self.random_below(20)).map(|_| self.commitment());
                 Message::Commitments(commitments.collect())
             }
             5 => Message::NeedCommitments(u32::MAX),
             6 => {
                 let signature = Some(Signature::new(Algorithm::Ed25519, [5; 64]));
-                let signature = signature.filter(|_| self.below(2) == 0);
+                let signature = signature.filter(|_| self.random_below(2) == 0);
                 let fields = Some(self.fields());
-                let key_ready = self.below(2) == 0;
+                let key_ready = self.random_below(2) == 0;
                 Message::Watermark(Report {
                     fields,
                     signature,
                     key_ready,
-                    setups: (0..self.below(3)).map(|_| setup).collect(),
+                    setups: (0..self.random_below(3)).map(|_| setup).collect(),
                     ..Report::new(chain, key)
                 })
             }
@@ -236,7 +240,7 @@ impl Walk {
                 let body = RawAnswerBody::Shares(shares);
                 Message::RawAnswer(RawAnswer { session: self.session(), sets: vec![0], body })
             }
-            _ => Message::Pong(u64::from(self.below(9))),
+            _ => Message::Pong(u64::from(self.random_below(9))),
         }
     }
 
@@ -244,7 +248,7 @@ impl Walk {
     fn invented_recovery_message(&mut self) -> Message {
         let chain = chain();
         let key = self.cluster.key.id;
-        match self.below(4) {
+        match self.random_below(4) {
             0 => {
                 Message::AskRecovery(SignedIncarnation::unsigned(id(MALICIOUS), self.incarnation()))
             }
@@ -263,8 +267,8 @@ impl Walk {
             }
             2 => Message::Standing(Standing {
                 incarnation: self.incarnation(),
-                state_current: self.below(2) == 0,
-                raft_generation: u64::from(self.below(9)),
+                state_current: self.random_below(2) == 0,
+                raft_generation: u64::from(self.random_below(9)),
                 recorded: Vec::new(),
             }),
             // It cannot forge a peer's incarnation, so it can only present one that the peer
@@ -277,20 +281,20 @@ impl Walk {
     }
 
     fn step(&mut self) {
-        match self.below(100) {
+        match self.random_below(100) {
             0..=9 => {
-                self.height += i64::from(self.below(2));
+                self.height += i64::from(self.random_below(2));
                 let at = self.honest();
                 let height = self.height;
                 self.cluster.ask(at, prevote(height, 1, 1_700_000_000), None);
             }
             10..=34 => {
                 let to = self.honest();
-                let message = match self.below(3) {
+                let message = match self.random_below(3) {
                     0 => self.invented_message(),
                     1 => self.mutated_message(),
                     _ => {
-                        let index = self.below(self.captured.len().max(1) as u32) as usize;
+                        let index = self.random_below(self.captured.len().max(1) as u32) as usize;
                         self.captured.get(index).cloned().unwrap_or(Message::Ping(2))
                     }
                 };
@@ -329,12 +333,12 @@ impl Walk {
             if self.captured.len() < MAX_CAPTURED_MESSAGES {
                 self.captured.push(message.clone());
             } else {
-                let index = self.below(MAX_CAPTURED_MESSAGES as u32) as usize;
+                let index = self.random_below(MAX_CAPTURED_MESSAGES as u32) as usize;
                 self.captured[index] = message.clone();
             }
         }
 
-        if from == id(MALICIOUS) && self.below(3) == 0 {
+        if from == id(MALICIOUS) && self.random_below(3) == 0 {
             message = self.mutated_message();
         }
         self.cluster.deliver(from, to, message);
@@ -343,17 +347,20 @@ impl Walk {
     /// Checks that no honest watermark has gone down, and that no step has two contents.
     fn check_invariants(&mut self) {
         for member in [1, 3, 4].map(id) {
-            let node = self.cluster.cosigners.get_mut(&member).unwrap();
-            let record = node.file.record();
+            let cosigner = self.cluster.cosigners.get_mut(&member).unwrap();
+            let record = cosigner.file.record();
             if let Some(mark) = record.mark() {
                 let hrs = mark.hrs();
                 let fields = mark.fields().unwrap().clone();
-                assert!(self.last.insert(member, hrs) <= Some(hrs), "{member} has gone back");
+                assert!(
+                    self.last.insert(member, hrs) <= Some(hrs),
+                    "{member} lowered its watermark"
+                );
                 let known = self.agreed.entry((member, hrs)).or_insert_with(|| fields.clone());
                 assert_eq!(*known, fields, "{member} has agreed to two contents");
             }
 
-            let replicated = std::mem::take(&mut node.replicated);
+            let replicated = std::mem::take(&mut cosigner.replicated);
             for settled in replicated {
                 let (_, fields) = crate::privval::parse_sign_bytes(&settled.sign_bytes).unwrap();
                 let signature = settled.signature.as_bytes().try_into().unwrap();
@@ -371,8 +378,11 @@ impl Walk {
         let mut kinds = BTreeMap::<Misbehaviour, u64>::new();
         for at in [1, 3, 4].map(id) {
             for ((member, kind), count) in self.cluster.cosigners[&at].engine.snapshot().faults {
-                let honest = kind.is_common() || kind == Misbehaviour::HeightJump;
-                assert!(member == id(MALICIOUS) || honest, "{at} on {member}: {kind:?}");
+                let needs_no_malice = kind.is_common() || kind == Misbehaviour::HeightJump;
+                assert!(
+                    member == id(MALICIOUS) || needs_no_malice,
+                    "{at} blames {member}: {kind:?}"
+                );
                 *kinds.entry(kind).or_default() += count;
             }
             assert_eq!(
@@ -411,12 +421,11 @@ fn walk(seeds: std::ops::Range<u64>, steps: usize) {
         let mut cluster = Cluster::new(3, 4);
         cluster.set_leader(Some(id(1)));
         let rng = TestRng(seed, 0);
-        let heard = Vec::new();
+        let captured = Vec::new();
         let agreed = BTreeMap::new();
         let last = BTreeMap::new();
         let settled = BTreeMap::new();
-        let mut walk =
-            Walk { cluster, rng, captured: heard, height: 1, agreed, last, signed: settled };
+        let mut walk = Walk { cluster, rng, captured, height: 1, agreed, last, signed: settled };
 
         for _ in 0..steps {
             walk.step();

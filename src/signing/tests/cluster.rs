@@ -4,6 +4,10 @@
 //! [`Cluster::run`] drains without advancing the clock. Only [`Cluster::advance`] fires timers. To
 //! inject a fault, a test stalls a queue, or holds back, modifies or drops messages. Raft is not
 //! simulated: the test sets the leader and the replicated signature.
+//!
+//! A key is either *split* into threshold shares, or *whole* and usable with the approval of a
+//! majority. An *incarnation* is a number that a cosigner raises in each state recovery, which
+//! *supersedes* its older processes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -105,7 +109,7 @@ pub(super) struct SimCosigner {
     pub(super) replicated: Vec<SettledSignature>,
     /// The latest signature in this cosigner's Raft replica. The test sets it.
     pub(super) replica: Arc<Mutex<Option<SettledSignature>>>,
-    pub(super) disconnect_validators: usize,
+    pub(super) node_disconnects: usize,
     pub(super) stepped_down: usize,
     pub(super) raw_replies: Vec<RawReply>,
     /// Pending calls to the whole key for raw bytes.
@@ -116,23 +120,26 @@ pub(super) struct SimCosigner {
     /// Pending computations that the engine has delegated to a background thread.
     pub(super) tasks: VecDeque<Task>,
     /// Tasks stay in the queue until [`Cluster::compute_all`].
-    pub(super) slow_arithmetic: bool,
+    pub(super) slow_tasks: bool,
     pub(super) alive: bool,
     /// Pending writes of incarnations and of the results of state recovery.
     pub(super) recovery_writes: VecDeque<RecoveryWrite>,
     /// Recovery writes stay in the queue until [`Cluster::store_all`].
     pub(super) slow_recovery_writes: bool,
+    /// The newer incarnation of the same member that has stopped this process.
     pub(super) superseded: Option<Incarnation>,
 }
 
 /// A pending write of an incarnation, of the results of state recovery, or of the boot record.
 pub(super) enum RecoveryWrite {
     SignedIncarnation(SignedIncarnation),
+    /// Starts an own incarnation with this number.
     Begin(u64),
     Adopt {
         incarnations: Vec<SignedIncarnation>,
         unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },
+    /// Writes the boot record.
     Prove,
 }
 
@@ -163,7 +170,7 @@ pub(super) struct Cluster {
     /// Messages in flight, as (sender, receiver, message).
     pub(super) wire: VecDeque<(MemberId, MemberId, Message)>,
     /// Seats whose incoming messages are held back in `held`.
-    pub(super) deaf: BTreeSet<MemberId>,
+    pub(super) unresponsive: BTreeSet<MemberId>,
     pub(super) held: Vec<(MemberId, MemberId, Message)>,
     /// Selects further messages to hold back.
     pub(super) hold_filter: Option<MessageFilter>,
@@ -173,7 +180,7 @@ pub(super) struct Cluster {
     /// Modifies each message before delivery. It is given the sender and the receiver.
     pub(super) tamper: Option<fn(&mut Message, MemberId, MemberId)>,
     /// Selects messages to drop. They are collected in `lost`.
-    pub(super) lose: Option<fn(&Message) -> bool>,
+    pub(super) drop_filter: Option<fn(&Message) -> bool>,
     pub(super) lost: Vec<(MemberId, MemberId, Message)>,
     /// The failures that cosigners have answered with, except in answers for raw bytes.
     pub(super) failures: Vec<Failure>,
@@ -354,7 +361,7 @@ impl Cluster {
             |_, _| (),
         )
         .unwrap();
-        let listed = ClusterKey {
+        let cluster_key = ClusterKey {
             chain: chain(),
             public_key,
             threshold: Some(threshold),
@@ -367,7 +374,7 @@ impl Cluster {
 
         Self::from_keys(&members, give_up_after, ceilings, |me| {
             let share = shares.remove(&me).unwrap();
-            let key = ChainKey::new(me, &listed, SetupHash([1; 32]), share).unwrap();
+            let key = ChainKey::new(me, &cluster_key, SetupHash([1; 32]), share).unwrap();
             configure(me, key)
         })
     }
@@ -455,14 +462,14 @@ impl Cluster {
             cosigners: nodes,
             members: members.clone(),
             wire: VecDeque::new(),
-            deaf: BTreeSet::new(),
+            unresponsive: BTreeSet::new(),
             held: Vec::new(),
             hold_filter: None,
             key: any_key.unwrap(),
             now,
             wall,
             tamper: None,
-            lose: None,
+            drop_filter: None,
             lost: Vec::new(),
             failures: Vec::new(),
             carried: Vec::new(),
@@ -477,7 +484,7 @@ impl Cluster {
         let threshold = self.key.threshold;
         let mut dealt = deal(&[4; 32], threshold, &mut rng).unwrap();
         let shares = dealt.verifying_shares.iter();
-        let listed = ClusterKey {
+        let cluster_key = ClusterKey {
             chain: ChainId::new("another-1").unwrap(),
             public_key: dealt.public_key.clone(),
             threshold: Some(threshold),
@@ -488,17 +495,17 @@ impl Cluster {
         };
 
         let share = dealt.shares.remove(&member).unwrap();
-        let key = ChainKey::new(member, &listed, SetupHash([2; 32]), share).unwrap();
+        let key = ChainKey::new(member, &cluster_key, SetupHash([2; 32]), share).unwrap();
 
         let dir = tempfile::tempdir().unwrap();
         let record = Record::never_signed(self.wall);
-        WatermarkFile::create(dir.path(), &listed.chain, &key.id, &record).unwrap();
+        WatermarkFile::create(dir.path(), &cluster_key.chain, &key.id, &record).unwrap();
         let (_file, record, receipt) =
-            WatermarkFile::open(dir.path(), &listed.chain, &key.id).unwrap();
+            WatermarkFile::open(dir.path(), &cluster_key.chain, &key.id).unwrap();
         let height_jump = JumpLimit::default();
         let record = Some(record);
         let receipt = Some(receipt);
-        let starting = InitialChainState { key: Arc::new(key), record, receipt, height_jump };
+        let initial_state = InitialChainState { key: Arc::new(key), record, receipt, height_jump };
 
         let options = EngineOptions {
             me: member,
@@ -512,7 +519,7 @@ impl Cluster {
             members: self.cosigners.keys().copied().collect(),
             incarnations: BTreeMap::new(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
-            chains: vec![(starting, None)],
+            chains: vec![(initial_state, None)],
             session_base: u64::from(member.get()),
             replica: Box::new(|_, _, _| None),
         };
@@ -533,6 +540,7 @@ impl Cluster {
         self.fill_pools();
     }
 
+    /// Gives every engine the idle time to generate nonces and send their commitments.
     pub(super) fn fill_pools(&mut self) {
         let all: Vec<MemberId> = self.cosigners.keys().copied().collect();
         for me in all {
@@ -560,6 +568,7 @@ impl Cluster {
         }
     }
 
+    /// Submits a node's request to the cosigner `at`. Returns the ticket for [`Self::reply`].
     pub(super) fn ask(&mut self, at: MemberId, fields: Fields, extension: Option<&[u8]>) -> u64 {
         let extension = extension.map(|bytes| Extension::new(bytes.to_vec()));
         self.ask_for(at, fields, extension)
@@ -682,7 +691,7 @@ impl Cluster {
                 .cosigners
                 .iter()
                 .filter(|(_, cosigner)| {
-                    cosigner.alive && !cosigner.slow_arithmetic && !cosigner.tasks.is_empty()
+                    cosigner.alive && !cosigner.slow_tasks && !cosigner.tasks.is_empty()
                 })
                 .map(|(&me, _)| me)
                 .collect();
@@ -722,7 +731,7 @@ impl Cluster {
             if let Some(tamper) = self.tamper {
                 tamper(&mut message, from, to);
             }
-            if self.lose.is_some_and(|lose| lose(&message)) {
+            if self.drop_filter.is_some_and(|drop_filter| drop_filter(&message)) {
                 self.lost.push((from, to, message));
                 continue;
             }
@@ -742,7 +751,7 @@ impl Cluster {
 
     fn is_held_back(&self, from: MemberId, to: MemberId, message: &Message) -> bool {
         let caught = || self.hold_filter.as_ref().is_some_and(|catch| catch(from, to, message));
-        self.deaf.contains(&to) || caught()
+        self.unresponsive.contains(&to) || caught()
     }
 
     /// Delivers one message immediately, bypassing all filters.
@@ -885,7 +894,7 @@ impl Cluster {
                 Effect::Reply(reply) => cosigner.replies.push(reply),
                 Effect::Replicate(settled) => cosigner.replicated.push(settled),
                 Effect::DisconnectNodes | Effect::DisconnectChainNodes(_) => {
-                    cosigner.disconnect_validators += 1;
+                    cosigner.node_disconnects += 1;
                 }
                 Effect::StoreIncarnation(signed_incarnation) => cosigner
                     .recovery_writes

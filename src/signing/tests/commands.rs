@@ -1,4 +1,9 @@
 //! Pausing, resuming and handing over the key of a running cosigner.
+//!
+//! A pause sets a *ceiling*: the highest height that the key may sign. A *handed-over* key is
+//! inactive because another signer has taken over. A key is *suspended* after a *foreign vote*: one
+//! with its signature that this cluster did not sign. The *setup* is a hash that identifies how the
+//! key is shared. It is *settled* unless the share holders are changing.
 
 use std::sync::Arc;
 
@@ -14,7 +19,7 @@ fn height(height: i64) -> Height {
     Height::new(height).unwrap()
 }
 
-fn after(cluster: &mut Cluster, command: KeyCommand) -> KeyState {
+fn run_command(cluster: &mut Cluster, command: KeyCommand) -> KeyState {
     state_after(cluster, Input::Command(chain(), command))
 }
 
@@ -31,8 +36,8 @@ fn signed_up_to_five() -> Cluster {
 #[test]
 fn a_pause_never_raises_a_ceiling() {
     let mut cluster = signed_up_to_five();
-    for (asked, ceiling) in [(20, 20), (30, 20), (10, 10)] {
-        let state = after(&mut cluster, KeyCommand::Pause(height(asked)));
+    for (requested, ceiling) in [(20, 20), (30, 20), (10, 10)] {
+        let state = run_command(&mut cluster, KeyCommand::Pause(height(requested)));
         assert_eq!(state, KeyState::ActiveUpTo(height(ceiling)));
     }
 }
@@ -40,26 +45,26 @@ fn a_pause_never_raises_a_ceiling() {
 #[test]
 fn unpause_raises_the_watermark_within_a_limit() {
     let mut cluster = signed_up_to_five();
-    let paused = after(&mut cluster, KeyCommand::Pause(height(6)));
-    assert_eq!(after(&mut cluster, unpause(1 << 40)), paused);
+    let paused = run_command(&mut cluster, KeyCommand::Pause(height(6)));
+    assert_eq!(run_command(&mut cluster, unpause(1 << 40)), paused);
 
-    assert_eq!(after(&mut cluster, unpause(30)), KeyState::Active);
+    assert_eq!(run_command(&mut cluster, unpause(30)), KeyState::Active);
     assert_eq!(cluster.cosigners[&id(1)].file.record().hrs().unwrap().height, height(30));
 }
 
 #[test]
 fn unpause_does_not_activate_a_handed_over_key() {
     let mut cluster = signed_up_to_five();
-    after(&mut cluster, KeyCommand::Pause(height(6)));
-    assert_eq!(after(&mut cluster, KeyCommand::HandOver), KeyState::HandedOver);
-    assert_eq!(after(&mut cluster, unpause(30)), KeyState::HandedOver);
+    run_command(&mut cluster, KeyCommand::Pause(height(6)));
+    assert_eq!(run_command(&mut cluster, KeyCommand::HandOver), KeyState::HandedOver);
+    assert_eq!(run_command(&mut cluster, unpause(30)), KeyState::HandedOver);
 }
 
 #[test]
 fn a_running_cosigner_does_not_hand_over_a_suspended_key() {
     let mut cluster = signed_up_to_five();
     assert_eq!(state_after(&mut cluster, foreign_vote(9)), KeyState::Suspended(height(9)));
-    assert_eq!(after(&mut cluster, KeyCommand::HandOver), KeyState::Suspended(height(9)));
+    assert_eq!(run_command(&mut cluster, KeyCommand::HandOver), KeyState::Suspended(height(9)));
 }
 
 #[test]

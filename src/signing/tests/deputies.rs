@@ -1,4 +1,7 @@
 //! Deputies: a request bypasses a late leader, and goes to the previous leader during an election.
+//!
+//! A *deputy* is a cosigner that coordinates a request in place of the leader. Cosigner 1 starts as
+//! the leader. Votes are written as `prevote(height, block, seconds)`.
 
 use std::time::Duration;
 
@@ -64,28 +67,28 @@ fn leader_timeout_is_twice_its_usual_latency_within_bounds() {
 /// A late leader is bypassed until it answers a request or a ping, or reconnects.
 #[test]
 fn late_leader_is_bypassed_until_it_responds_or_reconnects() {
-    type Happens = fn(&mut Cluster);
-    let heard_of: [(&str, Happens); 3] = [
-        ("it has answered, late", Cluster::deliver_held),
-        ("it has answered a ping", |cluster| {
+    type Trigger = fn(&mut Cluster);
+    let cases: [(&str, Trigger); 3] = [
+        ("late answer", Cluster::deliver_held),
+        ("answered ping", |cluster| {
             cluster.take_held();
             cluster.advance(Duration::from_secs(1));
         }),
-        ("its link is new", |cluster| {
+        ("reconnect", |cluster| {
             cluster.take_held();
             cluster.connect(id(1), id(3));
             cluster.run();
         }),
     ];
 
-    for (how, is_heard_of) in heard_of {
+    for (case, trigger) in cases {
         let mut cluster = Cluster::new(2, 3);
         ignore_requests(&mut cluster);
         assert_eq!(signed_after(&mut cluster, 1), (250, id(2)));
         assert_eq!(signed_after(&mut cluster, 2), (0, id(2)));
 
-        is_heard_of(&mut cluster);
-        assert_eq!(signed_after(&mut cluster, 3), (0, id(1)), "{how}");
+        trigger(&mut cluster);
+        assert_eq!(signed_after(&mut cluster, 3), (0, id(1)), "{case}");
     }
 }
 
@@ -167,7 +170,7 @@ fn previous_leader_stops_coordinating_once_another_is_elected() {
 fn vote_with_two_coordinators_gets_one_signature() {
     let mut cluster = Cluster::new(2, 3);
     // The deputy's report of its signature has not reached the leader when the leader signs.
-    cluster.lose = Some(|message| match message {
+    cluster.drop_filter = Some(|message| match message {
         Message::Watermark(report) => report.signature.is_some(),
         _ => false,
     });
@@ -191,14 +194,14 @@ fn vote_with_two_coordinators_gets_one_signature() {
 
 #[test]
 fn deputy_signature_reaches_every_other_cosigner() {
-    for (other, gone) in [(2, 3), (3, 2)] {
+    for (other, offline) in [(2, 3), (3, 2)] {
         let mut cluster = Cluster::new(2, 3);
         cluster.set_leader(None);
         let first = cluster.answer(id(1), precommit(5, 1, 6), None).verdict;
         let Verdict::Signed(first) = first else { panic!("{first:?}") };
 
         cluster.kill(id(1));
-        cluster.kill(id(gone));
+        cluster.kill(id(offline));
         let again = cluster.answer(id(other), precommit(5, 1, 66), None).verdict;
         assert_eq!(again, Verdict::Repeated(first));
     }
@@ -214,25 +217,25 @@ fn leader_replicates_a_signature_reported_by_a_deputy() {
 
 #[test]
 fn new_leader_replicates_an_earlier_deputy_signature() {
-    for has_heard_of_it in [false, true] {
+    for received_report in [false, true] {
         let mut cluster = Cluster::new(2, 3);
         cluster.set_leader(None);
-        if !has_heard_of_it {
-            cluster.lose = Some(|message| matches!(message, Message::Watermark(_)));
+        if !received_report {
+            cluster.drop_filter = Some(|message| matches!(message, Message::Watermark(_)));
         }
         assert_is_signed(&cluster.answer(id(1), prevote(1, 1, 6), None).verdict);
 
-        cluster.lose = None;
+        cluster.drop_filter = None;
         cluster.set_leader(Some(id(3)));
         let replicated = last_replicated(&cluster, 3);
-        assert_eq!(replicated, Some(prevote(1, 1, 6).hrs()), "heard: {has_heard_of_it}");
+        assert_eq!(replicated, Some(prevote(1, 1, 6).hrs()), "heard: {received_report}");
     }
 }
 
 /// A cosigner caches signatures from its peers' reports only while there is no leader.
 #[test]
 fn reported_signatures_are_cached_only_without_a_leader() {
-    for (leader, is_taken) in [(Some(id(1)), false), (None, true)] {
+    for (leader, is_cached) in [(Some(id(1)), false), (None, true)] {
         let mut cluster = Cluster::new(2, 3);
         cluster.set_leader(leader);
         let reply = cluster.answer(id(1), precommit(5, 1, 6), None);
@@ -242,7 +245,7 @@ fn reported_signatures_are_cached_only_without_a_leader() {
 
         cluster.kill(id(1));
         cluster.kill(id(2));
-        assert_eq!(cluster.signs(id(3), precommit(5, 1, 6)), is_taken);
+        assert_eq!(cluster.signs(id(3), precommit(5, 1, 6)), is_cached);
     }
 }
 

@@ -1,7 +1,9 @@
 //! Non-replay-protected vote extensions, and extensions of a megabyte.
 //!
-//! In this file, "raw bytes" are the non-replay-protected part of an extension. In test names,
-//! "beside the plane" means in a background task, and an "order" is a share request.
+//! In this file, "raw bytes" are the non-replay-protected part of an extension.
+//!
+//! That part (`non_rp`, CometBFT v2) is signed without the height, round and chain ID, so it must
+//! never be a valid vote. A *signing set* is a group of t cosigners that are asked for shares.
 
 use std::time::Duration;
 
@@ -53,7 +55,7 @@ fn verify_signatures(
     match (extension.non_rp(), &signature.non_rp) {
         (None, None) => {}
         (Some(raw), Some(signature)) => assert!(accepts(raw, signature)),
-        other => panic!("one of both: {other:?}"),
+        other => panic!("non-rp part and signature must both be present: {other:?}"),
     }
 
     signed.signature.clone()
@@ -108,7 +110,7 @@ fn repeat_with_a_new_non_rp_extension_reuses_the_vote_signature() {
 
 #[test]
 fn concurrent_extensions_each_get_their_own_signatures() {
-    for (mut cluster, others_asked) in clusters().into_iter().zip([1, 2]) {
+    for (mut cluster, peers_asked) in clusters().into_iter().zip([1, 2]) {
         cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour =
             super::cluster::KeyBehaviour::Slow;
         let fields = precommit(5, 1, 6);
@@ -117,7 +119,7 @@ fn concurrent_extensions_each_get_their_own_signatures() {
         // The first pass signs the extensions with their vote, and the second with a repeat of it.
         for _ in 0..2 {
             cluster.carried.clear();
-            let asked = [&one, &two, &one].map(|extension| {
+            let tickets = [&one, &two, &one].map(|extension| {
                 (extension, cluster.ask_for(id(1), fields.clone(), Some(extension.clone())))
             });
             cluster.run();
@@ -125,11 +127,11 @@ fn concurrent_extensions_each_get_their_own_signatures() {
                 cluster.run();
             }
 
-            for (extension, ticket) in asked {
+            for (extension, ticket) in tickets {
                 let verdict = cluster.reply(id(1), ticket).expect("no reply").verdict;
                 verify_signatures(&cluster, &verdict, &fields, extension);
             }
-            assert_eq!(cluster.carried.len(), 2 * others_asked, "equal ones are signed once");
+            assert_eq!(cluster.carried.len(), 2 * peers_asked, "duplicates are signed once");
         }
     }
 }
@@ -137,20 +139,23 @@ fn concurrent_extensions_each_get_their_own_signatures() {
 /// If one of a cosigner's three shares is invalid, one further set replaces only that signature.
 #[test]
 fn one_invalid_share_of_three_retries_only_that_signature() {
-    fn bend(message: &mut Message, from: MemberId, which: usize) {
-        if let (Message::Answer(answer), true) = (message, from == id(2))
+    fn corrupt_share(message: &mut Message, from: MemberId, part_index: usize) {
+        if from == id(2)
+            && let Message::Answer(answer) = message
             && let AnswerBody::Shares(shares) = &mut answer.body
         {
-            for share in shares.iter_mut().filter(|candidate| candidate.part == Part::ALL[which]) {
+            for share in
+                shares.iter_mut().filter(|candidate| candidate.part == Part::ALL[part_index])
+            {
                 share.share.0[0] ^= 1;
             }
         }
     }
 
     let tampers: [fn(&mut Message, MemberId, MemberId); 3] = [
-        |message, from, _| bend(message, from, 0),
-        |message, from, _| bend(message, from, 1),
-        |message, from, _| bend(message, from, 2),
+        |message, from, _| corrupt_share(message, from, 0),
+        |message, from, _| corrupt_share(message, from, 1),
+        |message, from, _| corrupt_share(message, from, 2),
     ];
 
     for tamper in tampers {
@@ -212,7 +217,7 @@ fn non_rp_only_requests_count_towards_the_extension_limit() {
 }
 
 /// Requests a precommit at the leader, and intercepts its requests for shares or approvals.
-fn in_flight(cluster: &mut Cluster, extension: Extension) -> Vec<(MemberId, Message)> {
+fn intercept_requests(cluster: &mut Cluster, extension: Extension) -> Vec<(MemberId, Message)> {
     cluster.ask_for(id(1), precommit(5, 1, 6), Some(extension));
     let requests = cluster.wire.drain(..).filter_map(|(_, to, message)| {
         matches!(message, Message::ShareRequest(_) | Message::ApprovalRequest(_))
@@ -223,11 +228,11 @@ fn in_flight(cluster: &mut Cluster, extension: Extension) -> Vec<(MemberId, Mess
 
 /// Delivers a message from cosigner 1, and returns the answer, if there is one.
 fn answer_to(cluster: &mut Cluster, to: MemberId, message: Message) -> Option<AnswerBody> {
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.held.clear();
     cluster.wire.push_back((id(1), to, message));
     cluster.run();
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.held.drain(..).find_map(|(from, _, message)| match message {
         Message::Answer(answer) if from == to => Some(answer.body),
         _ => None,
@@ -254,7 +259,8 @@ fn disabled_non_rp_extensions_are_refused_despite_the_coordinator() {
     // Only cosigner 1, the coordinator, is configured to allow it.
     for mut cluster in [Cluster::v2(2, 3, &[1]), Cluster::whole_v2(3, &[1])] {
         for raw in ["raw bytes", ""] {
-            let (to, request) = in_flight(&mut cluster, two_part_extension("", raw)).remove(0);
+            let (to, request) =
+                intercept_requests(&mut cluster, two_part_extension("", raw)).remove(0);
             let refused = answer_to(&mut cluster, to, request);
             assert_eq!(refused, Some(AnswerBody::Failed(Failure::RefusedExtension)));
             let mark = cluster.cosigners[&to].engine.snapshot().chains[&chain()].watermark;
@@ -294,7 +300,7 @@ fn non_rp_extension_resembling_a_consensus_message_is_refused() {
 
             // A malicious coordinator substitutes the bytes into a harmless request.
             let (to, request) =
-                in_flight(&mut cluster, two_part_extension("", "harmless")).remove(0);
+                intercept_requests(&mut cluster, two_part_extension("", "harmless")).remove(0);
             let request = with_extension(request, extension);
             let refused = answer_to(&mut cluster, to, request);
             assert_eq!(refused, Some(AnswerBody::Failed(Failure::RefusedExtension)));
@@ -306,7 +312,7 @@ fn non_rp_extension_resembling_a_consensus_message_is_refused() {
 #[test]
 fn non_rp_sets_without_a_non_rp_extension_are_malformed() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
-    let (to, request) = in_flight(&mut cluster, two_part_extension("x", "raw")).remove(0);
+    let (to, request) = intercept_requests(&mut cluster, two_part_extension("x", "raw")).remove(0);
     let answer = answer_to(&mut cluster, to, with_extension(request, Extension::new("x")));
     assert_eq!(answer, Some(AnswerBody::Failed(Failure::Malformed)));
 }
@@ -316,8 +322,9 @@ fn non_rp_sets_without_a_non_rp_extension_are_malformed() {
 fn extension_with_a_prevote_or_nil_precommit_is_malformed() {
     for fields in [prevote(5, 1, 6), precommit(5, 0, 6)] {
         let mut cluster = Cluster::v2(2, 3, &ALL);
-        let (to, request) = in_flight(&mut cluster, two_part_extension("", "raw")).remove(0);
-        let Message::ShareRequest(request) = request else { panic!("an order") };
+        let (to, request) =
+            intercept_requests(&mut cluster, two_part_extension("", "raw")).remove(0);
+        let Message::ShareRequest(request) = request else { panic!("expected a share request") };
         let request = Message::ShareRequest(ShareRequest { fields, ..request });
         let answer = answer_to(&mut cluster, to, request);
         assert_eq!(answer, Some(AnswerBody::Failed(Failure::Malformed)));
@@ -356,7 +363,7 @@ fn missing_or_invalid_non_rp_signature_is_not_relayed() {
             let ticket = cluster.ask_for(id(2), fields.clone(), Some(extension.clone()));
             cluster.run();
             let reply = cluster.reply(id(2), ticket).unwrap();
-            assert_eq!(reply.coordinator, id(2), "signed by a coordinator that does not lie");
+            assert_eq!(reply.coordinator, id(2), "an honest coordinator must take over");
             verify_signatures(&cluster, &reply.verdict, &fields, &extension);
         }
     }
@@ -409,28 +416,28 @@ fn large_extension_is_sent_once_and_only_to_the_signing_set() {
 #[test]
 fn large_extension_transfer_time_does_not_count_as_lateness() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
-    cluster.deaf = [id(2)].into();
+    cluster.unresponsive = [id(2)].into();
     let ticket = cluster.ask_for(id(1), precommit(5, 1, 6), Some(large_extension(4)));
     cluster.advance(Duration::from_millis(100));
 
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.wire.extend(std::mem::take(&mut cluster.held));
     cluster.run();
     let trace = cluster.reply(id(1), ticket).expect("no reply").trace;
     assert_eq!((trace.sets, trace.signers), (1, vec![id(1), id(2)]));
 
     let trace = cluster.answer(id(1), prevote(6, 1, 6), None).trace;
-    assert_eq!(trace.signers, [id(1), id(2)], "asked first as before");
+    assert_eq!(trace.signers, [id(1), id(2)], "cosigner 2 must still be preferred");
 }
 
 #[test]
 fn leader_timeout_allows_for_a_large_extension() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
-    cluster.deaf = [id(1)].into();
+    cluster.unresponsive = [id(1)].into();
     cluster.ask_for(id(2), precommit(5, 1, 6), Some(large_extension(4)));
     cluster.advance(Duration::from_millis(400));
     let record = cluster.cosigners[&id(2)].file.record();
-    assert_eq!(record.hrs(), None, "member 2 does not do it itself yet");
+    assert_eq!(record.hrs(), None, "cosigner 2 must still be waiting for the leader");
 }
 
 /// A second signing set refers to the extension by digest for cosigners that already have the
@@ -439,7 +446,7 @@ fn leader_timeout_allows_for_a_large_extension() {
 fn second_set_refers_to_a_sent_extension_by_digest() {
     for hung in [2, 3] {
         let mut cluster = Cluster::v2(3, 5, &[1, 2, 3, 4, 5]);
-        cluster.deaf = [id(hung)].into();
+        cluster.unresponsive = [id(hung)].into();
         let fields = precommit(5, 1, 6);
         let extension = large_extension(3);
         let ticket = cluster.ask_for(id(1), fields.clone(), Some(extension.clone()));
@@ -449,15 +456,15 @@ fn second_set_refers_to_a_sent_extension_by_digest() {
         verify_signatures(&cluster, &reply.verdict, &fields, &extension);
         assert!(reply.trace.sets > 1, "a further set was opened");
 
-        let mut names = 0;
+        let mut digest_only_count = 0;
         for member in 2..=5 {
             let carried = cluster.carried.iter().filter(|(_, to, _)| *to == id(member));
             let bytes = carried.map(|(_, _, bytes)| *bytes).collect::<Vec<_>>();
             let with_bytes = bytes.iter().filter(|bytes| **bytes > 0).count();
             assert!(with_bytes <= 1, "member {member} was sent {bytes:?}");
-            names += bytes.len() - with_bytes;
+            digest_only_count += bytes.len() - with_bytes;
         }
-        assert!(names >= 1, "somebody was asked again: {:?}", cluster.carried);
+        assert!(digest_only_count >= 1, "no request used the digest: {:?}", cluster.carried);
     }
 }
 
@@ -465,12 +472,12 @@ fn second_set_refers_to_a_sent_extension_by_digest() {
 fn extension_is_resent_to_a_peer_that_lacks_it() {
     for mut cluster in [Cluster::v2(3, 3, &ALL), Cluster::v2(2, 2, &ALL)] {
         // Messages that carry the bytes are lost. Messages that only name the digest arrive.
-        cluster.lose = Some(|message| message.extension().is_some());
+        cluster.drop_filter = Some(|message| message.extension().is_some());
         let fields = precommit(5, 1, 6);
         let extension = large_extension(5);
         let ticket = cluster.ask_for(id(1), fields.clone(), Some(extension.clone()));
         cluster.run();
-        cluster.lose = None;
+        cluster.drop_filter = None;
 
         // Fail the lost requests, so that the coordinator opens another set that only names the
         // digest.
@@ -492,7 +499,7 @@ fn extension_is_resent_to_a_peer_that_lacks_it() {
         verify_signatures(&cluster, &verdict, &fields, &extension);
         let failures =
             cluster.failures.iter().filter(|failure| **failure == Failure::UnknownExtension);
-        assert!(failures.count() >= 1, "it said that it does not have them");
+        assert!(failures.count() >= 1, "a peer must report the unknown extension");
     }
 }
 
@@ -514,21 +521,21 @@ fn lost_session(
 fn cached_extensions_are_discarded_when_the_link_closes() {
     let mut cluster = Cluster::v2(2, 2, &ALL);
     let extension = large_extension(6);
-    let (to, request) = in_flight(&mut cluster, extension.clone()).remove(0);
+    let (to, request) = intercept_requests(&mut cluster, extension.clone()).remove(0);
     let shares = answer_to(&mut cluster, to, request);
     assert!(matches!(shares, Some(AnswerBody::Shares(_))));
 
     cluster.kill(id(1));
     cluster.cosigners.get_mut(&id(1)).unwrap().alive = true;
     // Drop the messages in which the coordinator would send the bytes again.
-    cluster.lose = Some(|message| message.extension().is_some());
+    cluster.drop_filter = Some(|message| message.extension().is_some());
     cluster.connect_all();
     cluster.advance(Duration::from_secs(2));
-    cluster.lose = None;
+    cluster.drop_filter = None;
 
-    let mut requests = in_flight(&mut cluster, extension.clone());
+    let mut requests = intercept_requests(&mut cluster, extension.clone());
     let (to, request) = requests.pop().expect("a fresh attempt");
-    let Message::ShareRequest(request) = request else { panic!("an order") };
+    let Message::ShareRequest(request) = request else { panic!("expected a share request") };
     let named =
         ShareRequest { extension: Some(CarriedExtension::Named(extension.digest())), ..request };
     let answer = answer_to(&mut cluster, to, Message::ShareRequest(named));
@@ -539,18 +546,18 @@ fn cached_extensions_are_discarded_when_the_link_closes() {
 #[test]
 fn extension_is_resent_in_full_after_a_reconnect() {
     let mut cluster = Cluster::v2(2, 2, &ALL);
-    cluster.lose = Some(|message| matches!(message, Message::ShareRequest(_)));
+    cluster.drop_filter = Some(|message| matches!(message, Message::ShareRequest(_)));
     let fields = precommit(5, 1, 6);
     let extension = large_extension(6);
     let ticket = cluster.ask_for(id(1), fields.clone(), Some(extension.clone()));
     cluster.run();
 
-    cluster.lose = None;
+    cluster.drop_filter = None;
     cluster.cut(id(1), id(2));
     cluster.connect(id(1), id(2));
     cluster.run();
 
-    let verdict = cluster.reply(id(1), ticket).expect("no time has passed").verdict;
+    let verdict = cluster.reply(id(1), ticket).expect("expected an immediate reply").verdict;
     verify_signatures(&cluster, &verdict, &fields, &extension);
     assert!(cluster.failures.is_empty(), "{:?}", cluster.failures);
 }
@@ -558,8 +565,8 @@ fn extension_is_resent_in_full_after_a_reconnect() {
 #[test]
 fn request_with_an_unknown_extension_digest_consumes_its_nonces() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
-    let (to, request) = in_flight(&mut cluster, large_extension(7)).remove(0);
-    let Message::ShareRequest(request) = request else { panic!("an order") };
+    let (to, request) = intercept_requests(&mut cluster, large_extension(7)).remove(0);
+    let Message::ShareRequest(request) = request else { panic!("expected a share request") };
     let named =
         ShareRequest { extension: Some(CarriedExtension::Named([9; 32])), ..request.clone() };
     let unknown = answer_to(&mut cluster, to, Message::ShareRequest(named));
@@ -573,8 +580,8 @@ fn request_with_an_unknown_extension_digest_consumes_its_nonces() {
 #[test]
 fn large_extension_is_signed_in_the_background_without_delaying_votes() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
-    for node in cluster.cosigners.values_mut() {
-        node.slow_arithmetic = true;
+    for cosigner in cluster.cosigners.values_mut() {
+        cosigner.slow_tasks = true;
     }
 
     let fields = precommit(5, 1, 6);
@@ -586,8 +593,8 @@ fn large_extension_is_signed_in_the_background_without_delaying_votes() {
     let next = cluster.answer(id(1), prevote(6, 1, 6), None).verdict;
     assert!(matches!(next, Verdict::Signed(_)), "{next:?}");
 
-    for node in cluster.cosigners.values_mut() {
-        node.slow_arithmetic = false;
+    for cosigner in cluster.cosigners.values_mut() {
+        cosigner.slow_tasks = false;
     }
     cluster.run();
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
@@ -598,19 +605,19 @@ fn large_extension_is_signed_in_the_background_without_delaying_votes() {
 #[test]
 fn background_shares_wait_for_the_watermark_write() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
-    let (to, request) = in_flight(&mut cluster, large_extension(9)).remove(0);
+    let (to, request) = intercept_requests(&mut cluster, large_extension(9)).remove(0);
     cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
 
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.write_all(to);
     cluster.run();
-    let given = cluster.held.iter().any(|(from, _, message)| {
+    let has_sent_shares = cluster.held.iter().any(|(from, _, message)| {
         *from == to
             && matches!(message, Message::Answer(answer)
                 if matches!(answer.body, AnswerBody::Shares(_)))
     });
-    assert!(given);
+    assert!(has_sent_shares);
 }
 
 /// A coordinator outside the signing set also leaves the work on a large extension to a background
@@ -619,7 +626,7 @@ fn background_shares_wait_for_the_watermark_write() {
 fn coordinator_outside_the_set_aggregates_in_the_background() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
     let leader = cluster.cosigners.get_mut(&id(1)).unwrap();
-    (leader.slow_disk, leader.slow_arithmetic) = (true, true);
+    (leader.slow_disk, leader.slow_tasks) = (true, true);
 
     let fields = precommit(5, 1, 6);
     let extension = large_extension(10);
@@ -638,9 +645,9 @@ fn coordinator_outside_the_set_aggregates_in_the_background() {
 
 /// A 2-of-2 cluster in which the background tasks of cosigner 2 are stalled, after a request with a
 /// large extension at each of `heights`.
-fn with_slow_arithmetic(heights: std::ops::Range<i64>) -> Cluster {
+fn with_slow_tasks(heights: std::ops::Range<i64>) -> Cluster {
     let mut cluster = Cluster::v2(2, 2, &ALL);
-    cluster.cosigners.get_mut(&id(2)).unwrap().slow_arithmetic = true;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_tasks = true;
     for height in heights {
         cluster.ask_for(id(1), precommit(height, 1, 6), Some(large_extension(11)));
         cluster.run();
@@ -652,13 +659,13 @@ fn with_slow_arithmetic(heights: std::ops::Range<i64>) -> Cluster {
 /// A cosigner queues at most four background tasks, and then answers `Busy`.
 #[test]
 fn background_task_queue_is_bounded() {
-    let mut cluster = with_slow_arithmetic(1..40);
+    let mut cluster = with_slow_tasks(1..40);
     assert_eq!(cluster.cosigners[&id(2)].tasks.len(), 4);
     let busy = cluster.failures.iter().filter(|failure| **failure == Failure::Busy).count();
     assert!(busy > 0);
 
     // The cosigner signs again once its background tasks run.
-    cluster.cosigners.get_mut(&id(2)).unwrap().slow_arithmetic = false;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_tasks = false;
     cluster.run();
     cluster.advance(Duration::from_secs(2));
     let fields = precommit(50, 1, 6);
@@ -670,7 +677,7 @@ fn background_task_queue_is_bounded() {
 /// A finished background task frees exactly one slot.
 #[test]
 fn finished_background_task_frees_exactly_one_slot() {
-    let mut cluster = with_slow_arithmetic(1..5);
+    let mut cluster = with_slow_tasks(1..5);
     let task = cluster.cosigners.get_mut(&id(2)).unwrap().tasks.pop_front().unwrap();
     cluster.input(id(2), Input::Computed(Box::new(task.run())));
 
@@ -683,14 +690,14 @@ fn finished_background_task_frees_exactly_one_slot() {
 
 #[test]
 fn peer_with_a_full_task_queue_is_retried() {
-    let mut cluster = with_slow_arithmetic(1..5);
+    let mut cluster = with_slow_tasks(1..5);
     let fields = precommit(5, 1, 6);
     let extension = large_extension(12);
     let ticket = cluster.ask_for(id(1), fields.clone(), Some(extension.clone()));
     cluster.run();
     assert!(cluster.failures.contains(&Failure::Busy));
 
-    cluster.cosigners.get_mut(&id(2)).unwrap().slow_arithmetic = false;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_tasks = false;
     cluster.compute_all(id(2));
     cluster.advance(Duration::from_millis(50));
     let reply = cluster.reply(id(1), ticket).expect("not asked again");
@@ -700,8 +707,8 @@ fn peer_with_a_full_task_queue_is_retried() {
 #[test]
 fn background_shares_for_a_closed_link_are_discarded() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
-    let (to, request) = in_flight(&mut cluster, large_extension(13)).remove(0);
-    cluster.cosigners.get_mut(&to).unwrap().slow_arithmetic = true;
+    let (to, request) = intercept_requests(&mut cluster, large_extension(13)).remove(0);
+    cluster.cosigners.get_mut(&to).unwrap().slow_tasks = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
 
     cluster.kill(id(1));
@@ -722,7 +729,7 @@ fn large_extension_is_sent_to_each_approver_once() {
     verify_signatures(&cluster, &verdict, &fields, &extension);
     let carried = extension_transfers(&cluster);
     let expected = [(id(2), id(1)), (id(1), id(3))];
-    assert_eq!(carried, expected, "member 2 has brought it itself");
+    assert_eq!(carried, expected, "cosigner 2 already has the extension");
 }
 
 /// Prints the time that a one-megabyte extension takes on the engine's thread and in the
@@ -736,8 +743,8 @@ fn measure_engine_and_background_time_for_a_megabyte_extension() {
     let _ = extension.digest();
     let digest = started.elapsed();
 
-    for node in cluster.cosigners.values_mut() {
-        node.slow_arithmetic = true;
+    for cosigner in cluster.cosigners.values_mut() {
+        cosigner.slow_tasks = true;
     }
 
     let started = std::time::Instant::now();

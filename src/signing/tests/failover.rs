@@ -1,4 +1,12 @@
 //! Failover: cosigners that crash, hang or are slow, and changes of leader.
+//!
+//! Cosigner 1 starts as the leader. It asks a *set* of t cosigners for shares, and prefers peers
+//! that are not *suspect* (recently late or misbehaving). The verdict `NotNow` asks the node to
+//! retry, and `GivenUp` gives it an error.
+//!
+//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
+//! its older processes. A `Standing` message announces it, and whether the disk is *proven* (known
+//! not to be rolled back).
 
 use std::time::Duration;
 
@@ -36,7 +44,7 @@ fn hung_peer_is_replaced_within_the_same_vote_request() {
     }
 
     for hung in [2, 3] {
-        cluster.deaf = [id(hung)].into();
+        cluster.unresponsive = [id(hung)].into();
         let ticket = cluster.ask(id(1), prevote(10 + i64::try_from(hung).unwrap(), 1, 6), None);
         cluster.advance(Duration::from_millis(120));
         let reply = cluster.reply(id(1), ticket).unwrap();
@@ -49,13 +57,13 @@ fn hung_peer_is_replaced_within_the_same_vote_request() {
 fn share_request_is_resent_when_a_link_is_replaced() {
     let mut cluster = Cluster::new(3, 4);
     cluster.kill(id(4));
-    cluster.deaf = [id(3)].into();
+    cluster.unresponsive = [id(3)].into();
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     assert!(cluster.reply(id(1), ticket).is_none());
 
     // The link was dead, and only one end had noticed.
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.held.clear();
     for (at, peer) in [(id(3), id(1)), (id(1), id(3))] {
         let up = Input::Up { peer, link: link(at, peer), incarnation: incarnation(peer) };
@@ -63,20 +71,20 @@ fn share_request_is_resent_when_a_link_is_replaced() {
     }
 
     cluster.run();
-    let reply = cluster.reply(id(1), ticket).expect("an answer, without a second's wait");
+    let reply = cluster.reply(id(1), ticket).expect("expected an immediate reply");
     assert_eq!(reply.trace.signers, [id(1), id(2), id(3)]);
 }
 
 #[test]
 fn set_waiting_for_its_last_share_is_not_abandoned() {
     let mut cluster = Cluster::new(3, 4);
-    cluster.deaf = [id(3)].into();
+    cluster.unresponsive = [id(3)].into();
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     // New commitments arrive, which would open another set if the first had been abandoned.
     cluster.fill_pools();
 
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.wire.extend(std::mem::take(&mut cluster.held));
     cluster.run();
     let trace = cluster.reply(id(1), ticket).expect("no reply").trace;
@@ -91,7 +99,9 @@ fn busy_peer_is_retried_then_replaced_if_possible() {
     {
         let mut cluster = Cluster::new(2, n);
         cluster.tamper = Some(|message, from, _| {
-            if let (Message::Answer(answer), true) = (message, from == id(2)) {
+            if from == id(2)
+                && let Message::Answer(answer) = message
+            {
                 answer.body = AnswerBody::Failed(Failure::Busy);
             }
         });
@@ -108,12 +118,12 @@ fn busy_peer_is_retried_then_replaced_if_possible() {
 #[test]
 fn two_sets_are_opened_when_all_peers_are_suspect() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.deaf = [2, 3].map(id).into();
+    cluster.unresponsive = [2, 3].map(id).into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(1100));
 
     cluster.held.clear();
-    cluster.deaf = [id(2)].into();
+    cluster.unresponsive = [id(2)].into();
     let reply = cluster.answer(id(1), prevote(6, 1, 6), None);
     assert_eq!((reply.trace.sets, reply.trace.signers), (2, vec![id(1), id(3)]));
 }
@@ -124,11 +134,11 @@ fn very_late_answer_makes_a_peer_suspect() {
     // Cosigner 2 is asked at once, and cosigner 3 ten milliseconds later.
     for (late_ms, sets) in [(55, 1), (65, 2)] {
         let mut cluster = Cluster::new(2, 3);
-        cluster.deaf = [2, 3].map(id).into();
+        cluster.unresponsive = [2, 3].map(id).into();
         cluster.ask(id(1), prevote(5, 1, 6), None);
         cluster.advance(Duration::from_millis(late_ms));
 
-        cluster.deaf.clear();
+        cluster.unresponsive.clear();
         cluster.wire.extend(std::mem::take(&mut cluster.held));
         cluster.run();
         let trace = cluster.answer(id(1), prevote(6, 1, 6), None).trace;
@@ -169,7 +179,7 @@ fn approval_session_does_not_wait_for_a_superseded_peer() {
             cluster.deliver(id(3), id(1), standing);
         }
 
-        cluster.deaf = [id(3)].into();
+        cluster.unresponsive = [id(3)].into();
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
         assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
         assert_eq!(reply.coordinator, id(1));
@@ -203,11 +213,11 @@ fn proven_peer_changing_incarnation_is_excluded_until_it_reconnects() {
 #[test]
 fn coordinator_prefers_the_faster_peer() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.deaf = [id(2)].into();
+    cluster.unresponsive = [id(2)].into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(12));
 
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.wire.extend(std::mem::take(&mut cluster.held));
     // Cosigner 2 answers after 12 ms. The wait lets the suspicion for that expire.
     cluster.advance(Duration::from_secs(3));
@@ -239,7 +249,7 @@ fn lowest_id_coordinates_without_a_leader() {
 fn request_is_rerouted_immediately_when_the_leader_dies() {
     let mut cluster = Cluster::new(2, 3);
     cluster.answer(id(3), prevote(4, 1, 6), None);
-    cluster.deaf = [id(1)].into();
+    cluster.unresponsive = [id(1)].into();
     let ticket = cluster.ask(id(3), prevote(5, 1, 6), None);
     cluster.run();
     cluster.kill(id(1));
@@ -251,7 +261,7 @@ fn request_is_rerouted_immediately_when_the_leader_dies() {
 #[test]
 fn request_is_rerouted_in_time_when_the_leader_hangs() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.deaf = [id(1)].into();
+    cluster.unresponsive = [id(1)].into();
     let ticket = cluster.ask(id(3), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(400));
     let reply = cluster.reply(id(3), ticket).unwrap();
@@ -263,11 +273,11 @@ fn request_is_rerouted_in_time_when_the_leader_hangs() {
 fn new_leader_completes_an_unfinished_vote_with_its_timestamp() {
     let mut cluster = Cluster::new(2, 3);
     // A follower records the share request, and the leader crashes before it gets the answer.
-    cluster.deaf = [id(1)].into();
+    cluster.unresponsive = [id(1)].into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     cluster.kill(id(1));
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
 
     cluster.set_leader(Some(id(3)));
     let at = if cluster.cosigners[&id(2)].file.record().mark().is_some() { 3 } else { 2 };
@@ -287,7 +297,7 @@ fn reelected_leader_collects_watermarks_before_signing() {
     cluster.set_leader(Some(id(2)));
     cluster.kill(id(1));
     cluster.set_leader(Some(id(3)));
-    cluster.promise_alone(id(3), prevote(5, 1, 6));
+    cluster.record_locally(id(3), prevote(5, 1, 6));
 
     // The request arrives before any watermark report from cosigner 3.
     for at in [2, 3] {
@@ -329,9 +339,9 @@ fn requests_without_a_quorum_get_not_now_then_given_up() {
     assert!(matches!(verdicts[1], Verdict::NotNow(_)));
     assert!(matches!(verdicts[4], Verdict::GivenUp(_)));
 
-    let nodes = [id(2), id(3)];
-    for node in nodes {
-        cluster.cosigners.get_mut(&node).unwrap().alive = true;
+    let peers = [id(2), id(3)];
+    for cosigner in peers {
+        cluster.cosigners.get_mut(&cosigner).unwrap().alive = true;
     }
     cluster.connect_all();
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
@@ -341,7 +351,7 @@ fn requests_without_a_quorum_get_not_now_then_given_up() {
 #[test]
 fn quorum_failure_names_the_silent_or_offline_cosigners() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.deaf = [2, 3].map(id).into();
+    cluster.unresponsive = [2, 3].map(id).into();
     for (height, expected) in
         [(5, "no answer from cosigners 2 and 3"), (6, "cosigners 2 and 3 are down")]
     {
@@ -362,17 +372,17 @@ fn quorum_failure_names_the_silent_or_offline_cosigners() {
 fn losing_leader_and_quorum_disconnects_nodes_once() {
     let mut cluster = Cluster::new(2, 3);
     cluster.advance(Duration::from_secs(5));
-    assert_eq!(cluster.cosigners[&id(3)].disconnect_validators, 0);
+    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 0);
 
     cluster.kill(id(1));
     cluster.advance(Duration::from_secs(5));
-    assert_eq!(cluster.cosigners[&id(3)].disconnect_validators, 0, "two of three are a quorum");
+    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 0, "two of three are a quorum");
 
     cluster.kill(id(2));
     cluster.advance(Duration::from_millis(1400));
-    assert_eq!(cluster.cosigners[&id(3)].disconnect_validators, 0);
+    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 0);
     cluster.advance(Duration::from_secs(20));
-    assert_eq!(cluster.cosigners[&id(3)].disconnect_validators, 1);
+    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 1);
 }
 
 /// A cosigner disconnects its nodes if it keeps failing a chain that its peers can sign. Here, only
@@ -390,11 +400,11 @@ fn cosigner_disconnects_nodes_if_only_its_peers_can_sign() {
     for height in 1..=40 {
         cluster.ask(id(3), prevote(height, 1, 6), None);
         cluster.advance(Duration::from_secs(1));
-        disconnects.push(cluster.cosigners[&id(3)].disconnect_validators);
+        disconnects.push(cluster.cosigners[&id(3)].node_disconnects);
     }
 
     assert_eq!((disconnects[2], disconnects[9], disconnects[28], disconnects[39]), (0, 1, 1, 2));
-    assert_eq!(cluster.cosigners[&id(1)].disconnect_validators, 0);
+    assert_eq!(cluster.cosigners[&id(1)].node_disconnects, 0);
 }
 
 #[test]
@@ -455,12 +465,12 @@ fn peer_withholding_its_extension_share_is_replaced() {
 fn late_peers_that_finally_answer_form_a_new_set() {
     let mut cluster = Cluster::new(3, 5);
     // Every peer is late, until the leader has asked them all and has no further set to try.
-    cluster.deaf = [2, 3, 4, 5].map(id).into();
+    cluster.unresponsive = [2, 3, 4, 5].map(id).into();
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(300));
 
     // One cosigner from each of the two sets turns out to be alive.
-    cluster.deaf = [3, 5].map(id).into();
+    cluster.unresponsive = [3, 5].map(id).into();
     let held = std::mem::take(&mut cluster.held);
     cluster.wire.extend(held);
     cluster.advance(Duration::from_millis(400));
@@ -472,7 +482,9 @@ fn late_peers_that_finally_answer_form_a_new_set() {
 fn undecodable_commitments_do_not_block_a_request() {
     let mut cluster = Cluster::unconnected(2, 3, None);
     cluster.tamper = Some(|message, from, _| {
-        if let (Message::Commitments(list), true) = (message, from == id(1)) {
+        if from == id(1)
+            && let Message::Commitments(list) = message
+        {
             list.iter_mut().for_each(|commitment| commitment.0 = [0xff; 64]);
         }
     });
@@ -494,7 +506,7 @@ fn undecodable_commitments_do_not_block_a_request() {
 #[test]
 fn given_up_chain_recovers_even_if_every_signature_is_late() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.deaf = [1, 2].map(id).into();
+    cluster.unresponsive = [1, 2].map(id).into();
     for _ in 0..5 {
         cluster.ask(id(3), prevote(5, 1, 6), None);
         cluster.advance(Duration::from_millis(1100));
@@ -508,18 +520,18 @@ fn given_up_chain_recovers_even_if_every_signature_is_late() {
     let reply = cluster.reply(id(3), given_up).expect("answered at once");
     assert!(matches!(reply.verdict, Verdict::GivenUp(_)));
 
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     let held = std::mem::take(&mut cluster.held);
     cluster.wire.extend(held);
     cluster.advance(Duration::from_secs(1));
     assert!(cluster.reply(id(3), given_up).is_none(), "one answer for one request");
 
-    cluster.deaf = [1, 2].map(id).into();
+    cluster.unresponsive = [1, 2].map(id).into();
     let next = cluster.ask(id(3), prevote(7, 1, 6), None);
     cluster.advance(Duration::from_millis(150));
-    assert!(cluster.reply(id(3), next).is_none(), "the validator is let wait again");
+    assert!(cluster.reply(id(3), next).is_none(), "the request must stay pending");
 
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     let held = std::mem::take(&mut cluster.held);
     cluster.wire.extend(held);
     cluster.run();
@@ -530,7 +542,7 @@ fn given_up_chain_recovers_even_if_every_signature_is_late() {
 #[test]
 fn given_up_chain_accepts_a_prompt_signature() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.deaf = [1, 2].map(id).into();
+    cluster.unresponsive = [1, 2].map(id).into();
     for _ in 0..5 {
         cluster.ask(id(3), prevote(5, 1, 6), None);
         cluster.advance(Duration::from_millis(1100));
@@ -540,7 +552,7 @@ fn given_up_chain_accepts_a_prompt_signature() {
     cluster.advance(Duration::from_millis(50));
     cluster.input(id(3), Input::Timer);
 
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.wire.extend(std::mem::take(&mut cluster.held));
     cluster.run();
     let reply = cluster.reply(id(3), ticket).expect("no reply");
@@ -550,7 +562,7 @@ fn given_up_chain_accepts_a_prompt_signature() {
 #[test]
 fn unanswered_request_times_out_with_not_now() {
     let mut cluster = Cluster::new(3, 5);
-    cluster.deaf = [1, 2, 3, 4].map(id).into();
+    cluster.unresponsive = [1, 2, 3, 4].map(id).into();
     let ticket = cluster.ask(id(5), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(1001));
     let verdict = cluster.reply(id(5), ticket).expect("no reply").verdict;
@@ -575,12 +587,12 @@ fn a_request_that_waits_for_watermarks_survives_a_change_of_leader() {
     cluster.kill(id(1));
     // Cosigner 2, the deputy, has requested its peers' watermarks, and the answer is still in
     // flight.
-    cluster.deaf = [id(2)].into();
+    cluster.unresponsive = [id(2)].into();
     let ticket = cluster.ask(id(2), prevote(5, 1, 6), None);
     cluster.run();
 
     cluster.set_leader(Some(id(3)));
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.wire.extend(std::mem::take(&mut cluster.held));
     cluster.advance(Duration::from_millis(300));
     let reply = cluster.reply(id(2), ticket).expect("answered within 300 ms");
@@ -596,7 +608,7 @@ fn open_request_is_retried_until_abandoned_and_answered_once() {
         cluster.advance(Duration::from_millis(1500));
         assert!(
             cluster.cosigners[&id(1)].replies.is_empty(),
-            "an attempt has failed, and nobody is told"
+            "a failed attempt must not be reported to the node"
         );
 
         if is_abandoned {

@@ -1,5 +1,10 @@
 //! The checks that must pass before a share or signature is released (I3, I4, I5, I8), with one
-//! test for each. In test names, an "order" is a share request.
+//! test for each.
+//!
+//! The watermark must be durable, the nonce unused, the signature verified, and no signer
+//! superseded. An *incarnation* is a number that a cosigner raises in each state recovery, which
+//! *supersedes* its older processes. A *ceiling* is the highest height that a cosigner may sign.
+//! Votes are written as `prevote(height, block, seconds)`.
 
 use std::time::Duration;
 
@@ -45,10 +50,10 @@ fn deliver(cluster: &mut Cluster, to: MemberId, request: ShareRequest) {
 
 /// Delivers one share request to a cosigner, and returns its answer, if there is one.
 fn answer_to(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> Option<AnswerBody> {
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.held.clear();
     deliver(cluster, to, request);
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.held.drain(..).find_map(|(from, _, message)| match message {
         Message::Answer(answer) if from == to => Some(answer.body),
         _ => None,
@@ -62,7 +67,7 @@ fn share_is_sent_only_after_the_watermark_is_durable() {
     cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
 
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.write_all(to);
     cluster.run();
     let shares = cluster.held.iter().any(|(from, _, message)| {
@@ -70,7 +75,7 @@ fn share_is_sent_only_after_the_watermark_is_durable() {
             && matches!(message, Message::Answer(answer)
                 if matches!(&answer.body, AnswerBody::Shares(shares) if shares.len() == 1))
     });
-    assert!(shares, "the share leaves once the write has returned");
+    assert!(shares, "the share must be sent after the write");
 }
 
 #[test]
@@ -96,17 +101,17 @@ fn cosigner_gives_no_shares_after_a_failed_write() {
     assert_eq!(answer_to(&mut cluster, to, request), None);
 
     cluster.cosigners.get_mut(&to).unwrap().writes.clear();
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.input(to, Input::WriteFailed { chain: chain() });
     cluster.run();
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
 
     let mut answers = cluster.held.drain(..).filter_map(|(from, _, message)| match message {
         Message::Answer(answer) if from == to => Some((answer.sets, answer.body)),
         _ => None,
     });
     let failed = AnswerBody::Failed(Failure::State);
-    assert_eq!(answers.next(), Some((vec![7], failed)), "of what was waiting");
+    assert_eq!(answers.next(), Some((vec![7], failed)), "the pending request must fail");
     drop(answers);
 
     let later = (6..20).find_map(|height| {
@@ -114,7 +119,7 @@ fn cosigner_gives_no_shares_after_a_failed_write() {
         requests.into_iter().find(|(member, _)| *member == to)
     });
     let answer = answer_to(&mut cluster, to, later.unwrap().1);
-    assert_eq!(answer, Some(AnswerBody::Failed(Failure::State)), "of what comes later");
+    assert_eq!(answer, Some(AnswerBody::Failed(Failure::State)), "later requests must fail");
 }
 
 #[test]
@@ -218,7 +223,7 @@ fn share_request_for_another_incarnation_is_refused() {
 fn set_with_a_superseded_signer_is_refused() {
     let mut cluster = Cluster::new(2, 3);
     // The coordinator does not learn that it is superseded.
-    cluster.lose = Some(|message| matches!(message, Message::Superseded(_)));
+    cluster.drop_filter = Some(|message| matches!(message, Message::Superseded(_)));
     let mut later = incarnation(id(1));
     later.number = 7;
     for me in [2, 3] {
@@ -233,14 +238,14 @@ fn set_with_a_superseded_signer_is_refused() {
     request = other;
     request.sets[0].signers.get_mut(&id(1)).unwrap().incarnation = later;
     let answer = answer_to(&mut cluster, to, request).unwrap();
-    assert!(matches!(answer, AnswerBody::Shares(_)), "not lower than recorded is enough");
+    assert!(matches!(answer, AnswerBody::Shares(_)), "the recorded incarnation is valid");
 }
 
 #[test]
 fn recorded_incarnation_never_decreases() {
     let mut cluster = Cluster::new(2, 3);
     // The coordinator does not learn that it is superseded.
-    cluster.lose = Some(|message| matches!(message, Message::Superseded(_)));
+    cluster.drop_filter = Some(|message| matches!(message, Message::Superseded(_)));
     let mut later = incarnation(id(1));
     later.number = 7;
     for me in [2, 3] {
@@ -292,7 +297,8 @@ fn extension_sets_without_an_extension_are_malformed() {
 fn vote_is_signed_without_the_sender_of_an_invalid_share() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
-        if let (Message::Answer(answer), true) = (message, from == id(2))
+        if from == id(2)
+            && let Message::Answer(answer) = message
             && let AnswerBody::Shares(shares) = &mut answer.body
         {
             for share in shares {
@@ -315,7 +321,8 @@ fn vote_is_signed_without_the_sender_of_an_invalid_share() {
 fn invalid_signature_from_the_leader_is_not_relayed() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
-        if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
+        if from == id(1)
+            && let Message::Forwarded(forwarded) = message
             && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
         {
             signed.timestamp = crate::types::Timestamp::GO_ZERO;
@@ -326,7 +333,7 @@ fn invalid_signature_from_the_leader_is_not_relayed() {
     match reply.verdict {
         Verdict::Signed(signed) | Verdict::Repeated(signed) => {
             assert_ne!(signed.timestamp, crate::types::Timestamp::GO_ZERO);
-            assert_eq!(reply.coordinator, id(2), "signed by a coordinator that does not lie");
+            assert_eq!(reply.coordinator, id(2), "an honest coordinator must take over");
         }
         other => panic!("{other:?}"),
     }
@@ -358,7 +365,7 @@ fn shares_queued_behind_a_hung_disk_are_bounded() {
         cluster.run();
     }
 
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.write_all(id(2));
     cluster.run();
     let shares = cluster.held.iter().filter(|(from, _, message)| {
@@ -373,7 +380,8 @@ fn shares_queued_behind_a_hung_disk_are_bounded() {
 fn missing_or_invalid_extension_signature_is_not_relayed() {
     for tamper in [
         (|message, from, _| {
-            if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
+            if from == id(1)
+                && let Message::Forwarded(forwarded) = message
                 && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
             {
                 let replay_protected = forged();
@@ -382,7 +390,8 @@ fn missing_or_invalid_extension_signature_is_not_relayed() {
             }
         }) as fn(&mut Message, MemberId, MemberId),
         |message, from, _| {
-            if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
+            if from == id(1)
+                && let Message::Forwarded(forwarded) = message
                 && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
             {
                 signed.extension_signature = None;
@@ -393,7 +402,7 @@ fn missing_or_invalid_extension_signature_is_not_relayed() {
         cluster.tamper = Some(tamper);
         let fields = precommit(5, 1, 6);
         let reply = cluster.answer(id(2), fields.clone(), Some(b"x"));
-        assert_eq!(reply.coordinator, id(2), "signed by a coordinator that does not lie");
+        assert_eq!(reply.coordinator, id(2), "an honest coordinator must take over");
         let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = reply.verdict else {
             panic!("{:?}", reply.verdict)
         };
@@ -423,10 +432,10 @@ fn cluster_denies_requests_above_a_shared_ceiling() {
         assert_eq!(reply.verdict, Verdict::Denied(denial), "asked at member {at}");
     }
 
-    for node in cluster.cosigners.values() {
-        assert!(node.file.record().hrs() <= Some(fields.hrs()), "nothing above was recorded");
-        let shown = node.engine.snapshot().chains[&chain()].clone();
-        assert_eq!(shown.ceiling, Some(height(5)));
+    for cosigner in cluster.cosigners.values() {
+        assert!(cosigner.file.record().hrs() <= Some(fields.hrs()), "nothing above was recorded");
+        let chain_snapshot = cosigner.engine.snapshot().chains[&chain()].clone();
+        assert_eq!(chain_snapshot.ceiling, Some(height(5)));
     }
 }
 
@@ -439,8 +448,8 @@ fn replicated_signature_above_the_ceiling_is_not_repeated() {
     let settled = before.cosigners[&id(1)].replicated[0].clone();
 
     let mut cluster = Cluster::with_ceilings(2, 3, &[(id(1), 5), (id(2), 5), (id(3), 5)]);
-    for node in cluster.cosigners.values() {
-        *node.replica.lock().unwrap() = Some(settled.clone());
+    for cosigner in cluster.cosigners.values() {
+        *cosigner.replica.lock().unwrap() = Some(settled.clone());
     }
 
     let verdict = cluster.answer(id(1), fields, None).verdict;

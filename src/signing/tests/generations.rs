@@ -1,4 +1,8 @@
 //! Resharing: cosigners that hold several generations of shares of one key.
+//!
+//! Each reshare deals a new *generation* of shares of the same public key, identified by its
+//! *setup* hash. The *holders* are the cosigners that have shares. `Input::TakeOver` adopts
+//! watermarks from peers, and retires the generations below `min_generation`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +23,7 @@ fn deal_generation(seed: [u8; 32], t: u16, n: u16, generation: u8) -> Keys {
     let threshold = Threshold::new(t, n).unwrap();
     let dealt = deal(&seed, threshold, &mut TestRng(generation.into(), 0)).unwrap();
     let shares = dealt.verifying_shares.iter();
-    let listed = ClusterKey {
+    let cluster_key = ClusterKey {
         chain: chain(),
         public_key: dealt.public_key.clone(),
         threshold: Some(threshold),
@@ -30,13 +34,13 @@ fn deal_generation(seed: [u8; 32], t: u16, n: u16, generation: u8) -> Keys {
     };
 
     let key = |(me, share)| {
-        (me, Arc::new(ChainKey::new(me, &listed, SetupHash([generation; 32]), share).unwrap()))
+        (me, Arc::new(ChainKey::new(me, &cluster_key, SetupHash([generation; 32]), share).unwrap()))
     };
     dealt.shares.into_iter().map(key).collect()
 }
 
 fn initial_keys(cluster: &Cluster) -> Keys {
-    cluster.cosigners.iter().map(|(&me, node)| (me, Arc::clone(&node.key))).collect()
+    cluster.cosigners.iter().map(|(&me, cosigner)| (me, Arc::clone(&cosigner.key))).collect()
 }
 
 impl Cluster {
@@ -102,7 +106,7 @@ fn share_generations_use_one_watermark_and_cannot_double_sign() {
 
         // There is no leader, and each cosigner is asked for a different block.
         cluster.set_leader(None);
-        let asked: Vec<_> = (1..=3)
+        let tickets: Vec<_> = (1..=3)
             .map(|member| {
                 let block = u8::try_from(member).unwrap();
                 (id(member), cluster.ask(id(member), precommit(height, block, 6), None))
@@ -110,7 +114,7 @@ fn share_generations_use_one_watermark_and_cannot_double_sign() {
             .collect();
         cluster.run();
 
-        let replies = asked.into_iter().filter_map(|(at, ticket)| cluster.reply(at, ticket));
+        let replies = tickets.into_iter().filter_map(|(at, ticket)| cluster.reply(at, ticket));
         let signed = replies.filter(|reply| matches!(reply.verdict, Verdict::Signed(_))).count();
         assert!(signed <= 1, "{signed} contents at height {height}");
         cluster.advance(Duration::from_secs(2));
@@ -139,20 +143,20 @@ fn request_for_a_discarded_share_generation_is_refused() {
 fn request_in_flight_during_a_reshare_is_retried_with_new_shares() {
     let mut cluster = Cluster::new(2, 3);
     let new = deal_generation([3; 32], 2, 3, 2);
-    let asked = cluster.ask(id(1), prevote(1, 1, 6), None);
+    let ticket = cluster.ask(id(1), prevote(1, 1, 6), None);
     for member in 1..=3 {
         cluster.set_generations(id(member), &new, &[]);
     }
     cluster.run();
 
-    assert!(cluster.failures.contains(&Failure::OtherSetup), "it was asked for with the old ones");
-    let reply = cluster.reply(id(1), asked).unwrap();
+    assert!(cluster.failures.contains(&Failure::OtherSetup), "the old shares must be refused");
+    let reply = cluster.reply(id(1), ticket).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
-    assert_eq!(reply.coordinator, id(1), "it has not given the vote to another member");
+    assert_eq!(reply.coordinator, id(1), "the request must not fail over");
 
     cluster.advance(Duration::from_secs(2));
-    let seen = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
-    assert_eq!(seen.key_ready.get(&chain()), Some(&true), "its shares are those of the others");
+    let view = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
+    assert_eq!(view.key_ready.get(&chain()), Some(&true), "the leader's key must be ready");
 }
 
 /// A cosigner rejects a generation of another key, or one whose signing sets might not overlap with
@@ -172,7 +176,7 @@ fn generation_with_another_key_or_disjoint_quorums_is_rejected() {
             let height = i64::from(other[&id(1)].threshold.n()) * 10 + i64::try_from(at).unwrap();
             assert!(
                 cluster.signs(id(at), prevote(height, 1, 6)),
-                "the shares from before are in force"
+                "the previous shares must stay in use"
             );
             let snapshot = cluster.cosigners[&id(at)].engine.snapshot();
             assert_eq!(snapshot.chains[&chain()].threshold.map(Threshold::n), Some(3));
@@ -205,8 +209,8 @@ fn leader_with_a_stale_share_lets_a_peer_coordinate() {
     assert!(matches!(repeated, Verdict::Repeated(_)), "{repeated:?}");
 
     cluster.advance(Duration::from_secs(2));
-    let seen = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
-    assert_eq!(seen.key_ready.get(&chain()), Some(&false), "nobody relies on it");
+    let view = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
+    assert_eq!(view.key_ready.get(&chain()), Some(&false), "the stale share must be reported");
 
     // The next reshare gives it a usable share.
     for member in [1, 2, 3] {
@@ -226,11 +230,11 @@ fn status_reports_a_stale_share_before_a_vote_needs_it() {
     }
     cluster.advance(Duration::from_secs(5));
 
-    let seen = |cluster: &Cluster, by| cluster.cosigners[&id(by)].engine.snapshot();
-    let reason = seen(&cluster, 2).chains[&chain()].unable.clone().unwrap();
+    let view = |cluster: &Cluster, by| cluster.cosigners[&id(by)].engine.snapshot();
+    let reason = view(&cluster, 2).chains[&chain()].unable.clone().unwrap();
     assert!(reason.contains("`cosigner reshare` on another cosigner"), "{reason}");
     for by in [1, 3] {
-        let snapshot = seen(&cluster, by);
+        let snapshot = view(&cluster, by);
         assert_eq!(snapshot.reachable[&id(2)].unable.get(&chain()), Some(&reason));
         assert_eq!(snapshot.reachable[&id(4 - by)].unable, BTreeMap::new());
         assert_eq!((&snapshot.chains[&chain()].unable, &snapshot.quorum_shortfall), (&None, &None));
@@ -238,14 +242,14 @@ fn status_reports_a_stale_share_before_a_vote_needs_it() {
 
     cluster.kill(id(3));
     cluster.advance(Duration::from_secs(1));
-    let shortfall = seen(&cluster, 1).quorum_shortfall.unwrap().to_string();
+    let shortfall = view(&cluster, 1).quorum_shortfall.unwrap().to_string();
     let expected = format!("cosigner 2 cannot sign: {reason}; cosigner 3 is down");
     assert!(shortfall.starts_with(&expected), "{shortfall}");
 
     // Cosigner 2 gets a share of the current generation.
     cluster.set_generations(id(2), &new, &[]);
     cluster.advance(Duration::from_secs(3));
-    assert_eq!(seen(&cluster, 1).quorum_shortfall, None);
+    assert_eq!(view(&cluster, 1).quorum_shortfall, None);
     assert!(cluster.signs(id(2), prevote(1, 1, 6)));
 }
 
@@ -287,9 +291,9 @@ fn holder_change_adopts_peer_watermarks_and_retires_old_shares() {
     let new = deal_generation([3; 32], 2, 3, 2);
 
     // Cosigners 1 and 2 sign without cosigner 3.
-    cluster.deaf.insert(id(3));
+    cluster.unresponsive.insert(id(3));
     assert!(cluster.signs(id(1), precommit(7, 1, 6)));
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.held.clear();
     let record = |cluster: &Cluster, member| cluster.cosigners[&id(member)].file.record().clone();
     assert_eq!(record(&cluster, 3).hrs(), None);
@@ -331,9 +335,9 @@ fn clustered_whole_key_stops_signing_after_a_holder_change() {
         }
         cluster.run();
 
-        let asked = cluster.ask(id(1), precommit(8, 1, 6), None);
+        let ticket = cluster.ask(id(1), precommit(8, 1, 6), None);
         cluster.advance(Duration::from_secs(2));
-        let verdict = cluster.reply(id(1), asked).map(|reply| reply.verdict);
+        let verdict = cluster.reply(id(1), ticket).map(|reply| reply.verdict);
         assert_eq!(matches!(verdict, Some(Verdict::Signed(_))), signs, "{verdict:?}");
         let unable = cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].unable.clone();
         assert_eq!(unable.is_some_and(|reason| reason.contains("has since been split")), !signs);

@@ -1,4 +1,7 @@
 //! Membership changes while the cluster is signing.
+//!
+//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
+//! its older processes.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +19,12 @@ fn removed_member_is_refused_and_its_incarnation_is_not_inherited() {
 
     // The previous member had another certificate, so c would not accept that incarnation as its
     // own.
-    cluster.lose = Some(|message| matches!(message, Message::Superseded(_)));
+    cluster.drop_filter = Some(|message| matches!(message, Message::Superseded(_)));
     // Cosigner a knows that the previous member 3 has restarted many times.
     let previous = Incarnation { number: own.number + 7, ..own };
     cluster.ask_recovery(c, previous, a);
     cluster.kill(b);
-    assert!(!cluster.signs(a, prevote(5, 1, 6)), "this process of c is an earlier one");
+    assert!(!cluster.signs(a, prevote(5, 1, 6)), "c must count as superseded");
 
     let known = |cluster: &Cluster| {
         let snapshot = cluster.cosigners[&a].engine.snapshot();
@@ -38,5 +41,5 @@ fn removed_member_is_refused_and_its_incarnation_is_not_inherited() {
     assert!(cluster.signs(a, prevote(6, 1, 6)));
     let stored =
         cluster.cosigners[&a].disk.incarnations.get(&c).map(SignedIncarnation::incarnation);
-    assert_ne!(stored, Some(previous), "the next start does not know it either");
+    assert_ne!(stored, Some(previous), "the incarnation must be removed from disk");
 }

@@ -1,5 +1,10 @@
 //! The lifecycle of a simulated cosigner process: its disk, and how it starts, crashes and is
 //! cloned.
+//!
+//! A *seat* is the address of a process: its member ID, or another ID for a clone. A cosigner signs
+//! only once its disk is *proven*: known not to be rolled back. After a reboot, it proves the disk
+//! by announcing a higher *incarnation* (a number and a random ID) and adopting its peers'
+//! watermarks. The *boot record* keeps the proof until the next reboot.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -24,6 +29,7 @@ pub(super) struct Disk {
     /// The incarnation of the latest state recovery.
     pub(super) own: Incarnation,
     pub(super) incarnations: BTreeMap<MemberId, SignedIncarnation>,
+    /// The watermarks of chains that are not in this cosigner's settings.
     pub(super) unconfigured_chains: BTreeMap<(ChainId, KeyId), Record>,
 }
 
@@ -95,7 +101,8 @@ impl Process {
             Some(Damage::OneSlotReadable(best)) => (Some(*best.clone()), None),
         };
         let height_jump = JumpLimit::default();
-        let starting = InitialChainState { key: Arc::clone(&key), record, receipt, height_jump };
+        let initial_state =
+            InitialChainState { key: Arc::clone(&key), record, receipt, height_jump };
 
         let mut rng = TestRng(seed, 0);
         let replica = Arc::new(Mutex::new(None));
@@ -103,12 +110,12 @@ impl Process {
         let unconfigured_chains = disk.unconfigured_chains.iter().map(|((chain, key), record)| {
             UnconfiguredChain { chain: chain.clone(), key: *key, record: record.clone() }
         });
-        let tells_all = matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());
+        let announces_incarnation = matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());
         let options = EngineOptions {
             me: member,
             signed_incarnation,
             start,
-            announces_incarnation: tells_all,
+            announces_incarnation,
             keep_open: Duration::ZERO,
             raft_generation: 1,
             unconfigured_chains: unconfigured_chains.collect(),
@@ -116,7 +123,7 @@ impl Process {
             members: members.clone(),
             incarnations: disk.incarnations.clone(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
-            chains: vec![(starting, give_up_after)],
+            chains: vec![(initial_state, give_up_after)],
             session_base: seed,
             replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
@@ -134,14 +141,14 @@ impl Process {
             replies: Vec::new(),
             replicated: Vec::new(),
             replica,
-            disconnect_validators: 0,
+            node_disconnects: 0,
             stepped_down: 0,
             raw_replies: Vec::new(),
             raw_key_calls: VecDeque::new(),
             key_calls: VecDeque::new(),
             key_behaviour: KeyBehaviour::Healthy,
             tasks: VecDeque::new(),
-            slow_arithmetic: false,
+            slow_tasks: false,
             alive: true,
             recovery_writes: VecDeque::new(),
             slow_recovery_writes: false,
@@ -179,8 +186,12 @@ impl Cluster {
 
     /// A copy of the seat's disk. Pending writes are not included.
     pub(super) fn disk(&self, seat: MemberId) -> Disk {
-        let node = &self.cosigners[&seat];
-        Disk { watermark: node.bytes.0.lock().unwrap().clone(), damage: None, ..node.disk.clone() }
+        let cosigner = &self.cosigners[&seat];
+        Disk {
+            watermark: cosigner.bytes.0.lock().unwrap().clone(),
+            damage: None,
+            ..cosigner.disk.clone()
+        }
     }
 
     /// Stops the process, so its pending writes are lost. Its peers do not notice yet.
@@ -347,7 +358,7 @@ impl Cluster {
 
     /// Makes the cosigner write `fields` to its watermark, and discards its messages so that no
     /// peer learns of it.
-    pub(super) fn promise_alone(&mut self, at: MemberId, fields: Fields) {
+    pub(super) fn record_locally(&mut self, at: MemberId, fields: Fields) {
         self.hold_back(move |from, _, _| from == at);
         self.ask(at, fields.clone(), None);
         self.run();
@@ -355,7 +366,7 @@ impl Cluster {
         assert_eq!(
             self.cosigners[&at].file.record().hrs(),
             Some(fields.hrs()),
-            "it has promised it"
+            "the vote must be in the watermark"
         );
     }
 }

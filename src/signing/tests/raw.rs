@@ -1,6 +1,7 @@
 //! Raw bytes with a split key. Each cosigner checks the bytes itself, and votes take priority.
 //!
-//! In test names, an "order" is a share request.
+//! *Raw bytes* are application data that is neither a vote nor a proposal, so no watermark covers
+//! them. A vote that was signed as raw bytes could therefore be a double sign.
 
 use std::time::Duration;
 
@@ -19,14 +20,14 @@ use crate::signing::{Input, RawReply, RawVerdict, Verdict};
 use crate::types::{ChainId, MemberId, SetupHash, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
 
-const ON: Dialect = Dialect {
+const RAW_ENABLED: Dialect = Dialect {
     version: crate::privval::Version::V1,
     non_rp_extensions: false,
     raw_bytes: RawBytes::SignBytes,
 };
 
-fn on() -> Cluster {
-    Cluster::with_dialects(2, 3, |_| ON)
+fn raw_cluster() -> Cluster {
+    Cluster::with_dialects(2, 3, |_| RAW_ENABLED)
 }
 
 fn plain(bytes: &[u8]) -> RawMessage {
@@ -48,7 +49,7 @@ fn refused(reply: RawReply) -> String {
 fn not_now(reply: RawReply) -> String {
     match reply.verdict {
         RawVerdict::NotNow(reason) => reason,
-        other => panic!("not put off: {other:?}"),
+        other => panic!("expected NotNow, got {other:?}"),
     }
 }
 
@@ -67,11 +68,11 @@ fn intercept_share_requests(
 
 /// Delivers a share request from cosigner 1, and returns the answer.
 fn answer_to(cluster: &mut Cluster, to: MemberId, request: RawShareRequest) -> RawAnswerBody {
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.held.clear();
     cluster.wire.push_back((id(1), to, Message::RawShareRequest(request)));
     cluster.run();
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     let answer = cluster.held.drain(..).find_map(|(from, _, message)| match message {
         Message::RawAnswer(answer) if from == to => Some(answer.body),
         _ => None,
@@ -90,7 +91,7 @@ fn malicious_request(cluster: &mut Cluster, message: RawMessage) -> (MemberId, R
 #[test]
 fn every_cosigner_signs_raw_bytes_without_a_leader() {
     for (t, n) in [(2, 3), (3, 5), (8, 15)] {
-        let mut cluster = Cluster::with_dialects(t, n, |_| ON);
+        let mut cluster = Cluster::with_dialects(t, n, |_| RAW_ENABLED);
         cluster.set_leader(None);
         for at in 1..=u64::from(n) {
             let reply = cluster.answer_raw(id(at), plain(b"hello, world"));
@@ -99,15 +100,16 @@ fn every_cosigner_signs_raw_bytes_without_a_leader() {
             cluster.fill_pools();
         }
 
-        let records = cluster.cosigners.values().filter(|node| node.file.record().mark().is_some());
+        let records =
+            cluster.cosigners.values().filter(|cosigner| cosigner.file.record().mark().is_some());
         assert_eq!(records.count(), 0, "no watermark is written");
-        assert!(cluster.cosigners.values().all(|node| node.replicated.is_empty()));
+        assert!(cluster.cosigners.values().all(|cosigner| cosigner.replicated.is_empty()));
     }
 }
 
 #[test]
 fn celestia_raw_bytes_are_signed_in_the_celestia_encoding() {
-    let celestia = |_| Dialect { raw_bytes: RawBytes::Celestia, ..ON };
+    let celestia = |_| Dialect { raw_bytes: RawBytes::Celestia, ..RAW_ENABLED };
     let mut cluster = Cluster::with_dialects(2, 3, celestia);
     let raw_bytes = b"data".to_vec();
     let unique_id = "job".to_owned();
@@ -135,7 +137,7 @@ fn disabled_raw_bytes_are_refused_without_asking_peers() {
 fn raw_bytes_are_signed_without_a_peer_that_disables_them() {
     let mut cluster = Cluster::with_dialects(2, 3, |me| match me.get() {
         2 => Dialect::default(),
-        _ => ON,
+        _ => RAW_ENABLED,
     });
     for at in [1, 3, 1, 3] {
         let reply = cluster.answer_raw(id(at), plain(b"hello, world"));
@@ -149,7 +151,7 @@ fn raw_bytes_are_signed_without_a_peer_that_disables_them() {
 #[test]
 fn raw_bytes_refusal_names_the_cosigners_that_disable_them() {
     let mut cluster = Cluster::with_dialects(2, 3, |me| match me.get() {
-        1 => ON,
+        1 => RAW_ENABLED,
         _ => Dialect::default(),
     });
     let reason = refused(cluster.answer_raw(id(1), plain(b"hello, world")));
@@ -166,14 +168,14 @@ fn raw_bytes_refusal_names_the_cosigners_that_disable_them() {
 fn raw_bytes_get_not_now_if_an_offline_peer_might_allow_them() {
     let mut cluster = Cluster::with_dialects(3, 5, |me| match me.get() {
         2 | 3 => Dialect::default(),
-        _ => ON,
+        _ => RAW_ENABLED,
     });
     cluster.kill(id(5));
     not_now(cluster.answer_raw(id(1), plain(b"hello, world")));
 }
 
 /// Makes a cosigner adopt `record`, as if both of its peers had reported it.
-fn learn(cluster: &mut Cluster, member: u64, record: &Record) {
+fn adopt_record(cluster: &mut Cluster, member: u64, record: &Record) {
     let records = vec![record.clone(); 2];
     cluster.input(id(member), Input::TakeOver { chain: chain(), records, min_generation: 0 });
     cluster.run();
@@ -185,21 +187,23 @@ fn a_key_that_is_staged_or_handed_over_signs_no_raw_bytes() {
     let handed_over =
         Record::never_signed(UnixMillis(1)).with_inactive_reason(Some(InactiveReason::HandedOver));
     for record in [staged, handed_over] {
-        for mut cluster in
-            [on(), Cluster::bls(2, 3, |_| ON), Cluster::whole_with_dialects(3, |_| ON)]
-        {
-            learn(&mut cluster, 1, &record);
+        for mut cluster in [
+            raw_cluster(),
+            Cluster::bls(2, 3, |_| RAW_ENABLED),
+            Cluster::whole_with_dialects(3, |_| RAW_ENABLED),
+        ] {
+            adopt_record(&mut cluster, 1, &record);
             let reason = refused(cluster.answer_raw(id(1), plain(b"hello, world")));
             assert!(reason.contains("staged or handed over"), "{reason}");
         }
 
         // A coordinator whose own key is active gets no share either.
-        let mut cluster = on();
-        learn(&mut cluster, 2, &record);
-        learn(&mut cluster, 3, &record);
-        let (asked, request) =
+        let mut cluster = raw_cluster();
+        adopt_record(&mut cluster, 2, &record);
+        adopt_record(&mut cluster, 3, &record);
+        let (recipient, request) =
             intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
-        let answer = answer_to(&mut cluster, asked, request);
+        let answer = answer_to(&mut cluster, recipient, request);
         assert!(matches!(answer, RawAnswerBody::Failed(Failure::State)), "{answer:?}");
     }
 }
@@ -219,17 +223,17 @@ fn every_cosigner_refuses_consensus_messages_as_raw_bytes() {
 
     for bytes in canonical {
         for to in [2, 3] {
-            let mut cluster = on();
+            let mut cluster = raw_cluster();
             // Stop the other peer, so that cosigner 1 must ask `to`.
             cluster.kill(id(if to == 2 { 3 } else { 2 }));
-            let (asked, request) = malicious_request(&mut cluster, plain(&bytes));
-            assert_eq!(asked, id(to));
-            let answer = answer_to(&mut cluster, asked, request);
+            let (recipient, request) = malicious_request(&mut cluster, plain(&bytes));
+            assert_eq!(recipient, id(to));
+            let answer = answer_to(&mut cluster, recipient, request);
             let RawAnswerBody::Refused(reason) = answer else { panic!("{answer:?}") };
             assert!(reason.contains("never signed as raw bytes"), "{reason}");
         }
 
-        let mut cluster = on();
+        let mut cluster = raw_cluster();
         let reason = refused(cluster.answer_raw(id(1), plain(&bytes)));
         assert!(reason.contains("never signed as raw bytes"), "{reason}");
     }
@@ -238,7 +242,7 @@ fn every_cosigner_refuses_consensus_messages_as_raw_bytes() {
 #[test]
 fn disabled_raw_bytes_are_refused_despite_the_coordinator() {
     let mut cluster = Cluster::with_dialects(2, 2, |me| match me.get() {
-        1 => ON,
+        1 => RAW_ENABLED,
         _ => Dialect::default(),
     });
     let (to, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
@@ -249,7 +253,7 @@ fn disabled_raw_bytes_are_refused_despite_the_coordinator() {
 
 #[test]
 fn raw_bytes_nonce_is_never_reused() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     let (to, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     assert!(matches!(answer_to(&mut cluster, to, request.clone()), RawAnswerBody::Shares(_)));
 
@@ -257,15 +261,15 @@ fn raw_bytes_nonce_is_never_reused() {
     assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce));
     let other = RawShareRequest { message: plain(b"other bytes"), ..request.clone() };
     let again = answer_to(&mut cluster, to, other);
-    assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce), "nor for other bytes");
+    assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce), "reused for other bytes");
 
     let answer = vote_answer(&mut cluster, to, vote_request_from(&request, prevote(5, 1, 6)));
-    assert_eq!(answer, AnswerBody::Failed(Failure::UnknownNonce), "nor for a vote");
+    assert_eq!(answer, AnswerBody::Failed(Failure::UnknownNonce), "reused for a vote");
 }
 
 #[test]
 fn vote_nonce_is_never_reused_for_raw_bytes() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     let (to, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     let answer = vote_answer(&mut cluster, to, vote_request_from(&request, prevote(5, 1, 6)));
     assert!(matches!(answer, AnswerBody::Shares(_)));
@@ -280,10 +284,10 @@ fn vote_request_from(request: &RawShareRequest, fields: Fields) -> ShareRequest 
 }
 
 fn vote_answer(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> AnswerBody {
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.wire.push_back((id(1), to, Message::ShareRequest(request)));
     cluster.run();
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     let answer = cluster.held.drain(..).find_map(|(from, _, message)| match message {
         Message::Answer(answer) if from == to => Some(answer.body),
         _ => None,
@@ -299,13 +303,13 @@ fn refused_raw_share_request_consumes_its_nonce() {
         |request| request.message = plain(&sign_bytes(&chain(), &prevote(5, 1, 6))),
     ];
 
-    for spoil in refusals {
-        let mut cluster = on();
+    for corrupt in refusals {
+        let mut cluster = raw_cluster();
         let (to, request) =
             intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
-        let mut spoilt = request.clone();
-        spoil(&mut spoilt);
-        assert!(!matches!(answer_to(&mut cluster, to, spoilt), RawAnswerBody::Shares(_)));
+        let mut corrupted = request.clone();
+        corrupt(&mut corrupted);
+        assert!(!matches!(answer_to(&mut cluster, to, corrupted), RawAnswerBody::Shares(_)));
         let again = answer_to(&mut cluster, to, request);
         assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce));
     }
@@ -313,8 +317,8 @@ fn refused_raw_share_request_consumes_its_nonce() {
 
 #[test]
 fn raw_share_requests_are_validated_like_vote_requests() {
-    type Spoil = fn(&mut RawShareRequest, MemberId);
-    let cases: [(Spoil, Failure); 6] = [
+    type Corruption = fn(&mut RawShareRequest, MemberId);
+    let cases: [(Corruption, Failure); 6] = [
         (|request, _| request.setup = SetupHash([9; 32]), Failure::OtherSetup),
         (|request, _| request.key = crate::types::KeyId::from_bytes([9; 32]), Failure::UnknownKey),
         (
@@ -332,15 +336,15 @@ fn raw_share_requests_are_validated_like_vote_requests() {
         ),
     ];
 
-    for (spoil, expected) in cases {
-        let mut cluster = on();
+    for (corrupt, expected) in cases {
+        let mut cluster = raw_cluster();
         let (to, mut request) =
             intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
-        spoil(&mut request, to);
+        corrupt(&mut request, to);
         assert_eq!(answer_to(&mut cluster, to, request), RawAnswerBody::Failed(expected));
     }
 
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     let mut later = incarnation(id(1));
     later.number = 7;
     for me in [2, 3] {
@@ -353,7 +357,7 @@ fn raw_share_requests_are_validated_like_vote_requests() {
 
 #[test]
 fn invalid_commitment_fails_its_raw_bytes_set() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     let (to, mut request) =
         intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     request.sets[0].id = 7;
@@ -361,7 +365,7 @@ fn invalid_commitment_fails_its_raw_bytes_set() {
     let signer = request.sets[0].signers.get_mut(&id(1)).unwrap();
     signer.commitment = RawCommitment([0xff; 64]);
 
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.wire.push_back((id(1), to, Message::RawShareRequest(request)));
     cluster.run();
 
@@ -374,9 +378,11 @@ fn invalid_commitment_fails_its_raw_bytes_set() {
 
 #[test]
 fn raw_request_with_an_unknown_nonce_moves_to_another_peer() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     cluster.tamper = Some(|message, _, to| {
-        if let (Message::RawShareRequest(request), true) = (message, to == id(2)) {
+        if to == id(2)
+            && let Message::RawShareRequest(request) = message
+        {
             let commitment = RawCommitment([7; 64]);
             for set in &mut request.sets {
                 let Signer { incarnation, .. } = set.signers[&to];
@@ -395,7 +401,7 @@ fn raw_request_with_an_unknown_nonce_moves_to_another_peer() {
 
 #[test]
 fn raw_unknown_nonce_failure_discards_the_peers_commitments() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     let (from, request) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     let body = RawAnswerBody::Failed(Failure::UnknownNonce);
     let answer = RawAnswer { session: request.session, sets: vec![0], body };
@@ -406,9 +412,11 @@ fn raw_unknown_nonce_failure_discards_the_peers_commitments() {
 /// A cosigner that signs different bytes is blamed, and the request is signed without it.
 #[test]
 fn peer_signing_different_raw_bytes_is_blamed_and_replaced() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     cluster.tamper = Some(|message, _, to| {
-        if let (Message::RawShareRequest(request), true) = (message, to == id(2)) {
+        if to == id(2)
+            && let Message::RawShareRequest(request) = message
+        {
             request.message = plain(b"other bytes");
         }
     });
@@ -427,9 +435,9 @@ fn peer_signing_different_raw_bytes_is_blamed_and_replaced() {
 
 #[test]
 fn silent_peer_is_replaced_within_the_same_raw_request() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     for hung in [2, 3] {
-        cluster.deaf = [id(hung)].into();
+        cluster.unresponsive = [id(hung)].into();
         let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
         cluster.advance(Duration::from_millis(150));
         let reply = cluster.raw_reply(id(1), ticket).unwrap();
@@ -442,8 +450,8 @@ fn silent_peer_is_replaced_within_the_same_raw_request() {
 /// disconnected.
 #[test]
 fn raw_request_times_out_on_silent_peers_and_fails_fast_on_offline_ones() {
-    let mut cluster = on();
-    cluster.deaf = [id(2), id(3)].into();
+    let mut cluster = raw_cluster();
+    cluster.unresponsive = [id(2), id(3)].into();
     let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
     cluster.advance(Duration::from_millis(1001));
     let reply = cluster.raw_reply(id(1), ticket).unwrap();
@@ -458,16 +466,16 @@ fn raw_request_times_out_on_silent_peers_and_fails_fast_on_offline_ones() {
 
 #[test]
 fn raw_request_opens_a_new_set_when_a_link_drops() {
-    let mut cluster = on();
-    cluster.deaf = [id(2), id(3)].into();
+    let mut cluster = raw_cluster();
+    cluster.unresponsive = [id(2), id(3)].into();
     let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
     cluster.run();
-    let asked =
+    let recipient =
         cluster.held.iter().find(|(_, _, message)| matches!(message, Message::RawShareRequest(_)));
-    let asked = asked.unwrap().1;
+    let recipient = recipient.unwrap().1;
 
-    cluster.deaf.clear();
-    cluster.kill(asked);
+    cluster.unresponsive.clear();
+    cluster.kill(recipient);
     cluster.run();
     let reply = cluster.raw_reply(id(1), ticket).unwrap();
     assert_signed(&cluster, &reply, b"hello, world");
@@ -475,14 +483,14 @@ fn raw_request_opens_a_new_set_when_a_link_drops() {
 
 #[test]
 fn concurrent_raw_requests_are_bounded() {
-    let mut cluster = on();
-    cluster.deaf = [id(2), id(3)].into();
+    let mut cluster = raw_cluster();
+    cluster.unresponsive = [id(2), id(3)].into();
     let tickets: Vec<u64> =
         (0..5).map(|_| cluster.ask_raw(id(1), plain(b"hello, world"))).collect();
     let reason = not_now(cluster.raw_reply(id(1), tickets[4]).unwrap());
     assert!(reason.contains("too many"), "{reason}");
 
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     let held: Vec<_> = cluster.held.drain(..).collect();
     cluster.wire.extend(held);
     cluster.run();
@@ -495,7 +503,7 @@ fn concurrent_raw_requests_are_bounded() {
 /// A cosigner answers `Busy` once too many requests for raw bytes are queued.
 #[test]
 fn full_raw_share_queue_answers_busy() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     let mut busy = 0;
     let mut requests = Vec::new();
     while requests.len() < 12 {
@@ -529,7 +537,7 @@ fn full_raw_share_queue_answers_busy() {
 /// Raw bytes cannot use up the commitments that are reserved for votes.
 #[test]
 fn raw_bytes_cannot_use_the_nonces_reserved_for_votes() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     // No cosigner has idle time, so few of the used nonces are replaced.
     let mut signed = 0;
     let reason = loop {
@@ -539,10 +547,10 @@ fn raw_bytes_cannot_use_the_nonces_reserved_for_votes() {
             RawVerdict::NotNow(reason) => break reason,
             RawVerdict::Refused(reason) => panic!("{reason}"),
         }
-        assert!(signed < 1000, "raw bytes use what votes may need");
+        assert!(signed < 1000, "raw bytes must not use the reserved nonces");
 
         // The peers replace some nonces as they answer. Drop those commitments in transit.
-        cluster.cosigners.values_mut().for_each(|node| drop(node.engine.take_effects()));
+        cluster.cosigners.values_mut().for_each(|cosigner| drop(cosigner.engine.take_effects()));
         cluster.tamper = Some(|message, _, _| {
             if let Message::Commitments(list) = message {
                 list.clear();
@@ -559,7 +567,7 @@ fn raw_bytes_cannot_use_the_nonces_reserved_for_votes() {
 
 #[test]
 fn votes_are_computed_before_raw_bytes() {
-    let mut cluster = on();
+    let mut cluster = raw_cluster();
     let (to, raw) = intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
     let vote = intercept_vote_request(&mut cluster, to);
 
@@ -573,7 +581,7 @@ fn votes_are_computed_before_raw_bytes() {
 
     assert!(engine.has_raw_work());
     assert!(engine.work(now), "the vote");
-    assert!(!engine.work(now), "nothing of raw bytes is done as a vote's work");
+    assert!(!engine.work(now), "`work` must not process raw bytes");
     assert!(engine.has_raw_work() && engine.work_raw(now) && !engine.has_raw_work());
 }
 
@@ -581,8 +589,8 @@ fn votes_are_computed_before_raw_bytes() {
 fn intercept_vote_request(cluster: &mut Cluster, to: MemberId) -> ShareRequest {
     for height in 5..50 {
         cluster.ask(id(1), vote(VoteKind::Prevote, height, 1, 6), None);
-        let request = cluster.wire.drain(..).find_map(|(_, asked, message)| match message {
-            Message::ShareRequest(request) if asked == to => Some(request),
+        let request = cluster.wire.drain(..).find_map(|(_, recipient, message)| match message {
+            Message::ShareRequest(request) if recipient == to => Some(request),
             _ => None,
         });
         if let Some(request) = request {
@@ -594,8 +602,8 @@ fn intercept_vote_request(cluster: &mut Cluster, to: MemberId) -> ShareRequest {
 
 #[test]
 fn unsolicited_answers_do_not_affect_a_raw_request() {
-    let mut cluster = on();
-    cluster.deaf = [id(2)].into();
+    let mut cluster = raw_cluster();
+    cluster.unresponsive = [id(2)].into();
     let ticket = cluster.ask_raw(id(1), plain(b"hello, world"));
     cluster.run();
 
@@ -617,7 +625,7 @@ fn unsolicited_answers_do_not_affect_a_raw_request() {
     cluster.run();
     let reply = cluster.raw_reply(id(1), ticket).unwrap();
     assert_signed(&cluster, &reply, b"hello, world");
-    assert_eq!(reply.trace.signers, [id(1), id(3)], "member 3 is asked all the same");
+    assert_eq!(reply.trace.signers, [id(1), id(3)], "cosigner 3 must still be asked");
 }
 
 proptest! {
@@ -636,12 +644,12 @@ proptest! {
             ),
         ],
     ) {
-        let mut cluster = on();
+        let mut cluster = raw_cluster();
         let message = plain(&bytes);
-        let allowed = RawAllowed::new(&chain(), &ON, &message).is_ok();
+        let allowed = RawAllowed::new(&chain(), &RAW_ENABLED, &message).is_ok();
         let (to, request) = malicious_request(&mut cluster, message);
-        let given = matches!(answer_to(&mut cluster, to, request), RawAnswerBody::Shares(_));
-        prop_assert_eq!(given, allowed);
+        let has_share = matches!(answer_to(&mut cluster, to, request), RawAnswerBody::Shares(_));
+        prop_assert_eq!(has_share, allowed);
     }
 }
 
@@ -649,7 +657,7 @@ proptest! {
 fn raw_share_request_is_limited_to_sixteen_sets() {
     // Sixteen sets pass the size check, and then fail because they all use the same nonce.
     for (sets, failure) in [(16, Failure::UnknownNonce), (17, Failure::Malformed)] {
-        let mut cluster = on();
+        let mut cluster = raw_cluster();
         let (to, mut request) =
             intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
         let first = request.sets[0].clone();

@@ -1,5 +1,8 @@
 //! Raw bytes with a whole key. Each cosigner uses its own access to the key, and votes take
 //! priority.
+//!
+//! *Raw bytes* are application data that is neither a vote nor a proposal, so no watermark covers
+//! them. A *whole key* is not split into shares, and handles one call at a time.
 
 use std::time::Duration;
 
@@ -7,7 +10,7 @@ use super::cluster::{Cluster, KeyBehaviour, chain, id, prevote};
 use crate::privval::{Dialect, RawBytes, RawMessage, sign_bytes};
 use crate::signing::{RawReply, RawVerdict, Verdict};
 
-const ON: Dialect = Dialect {
+const RAW_ENABLED: Dialect = Dialect {
     version: crate::privval::Version::V1,
     non_rp_extensions: false,
     raw_bytes: RawBytes::SignBytes,
@@ -26,7 +29,7 @@ fn assert_signed(cluster: &Cluster, reply: &RawReply) {
 #[test]
 fn each_cosigner_signs_raw_bytes_alone_with_a_whole_key() {
     for n in [1, 3] {
-        let mut cluster = Cluster::whole_with_dialects(n, |_| ON);
+        let mut cluster = Cluster::whole_with_dialects(n, |_| RAW_ENABLED);
         cluster.set_leader(None);
         for at in 1..=u64::from(n) {
             let reply = cluster.answer_raw(id(at), hello());
@@ -42,7 +45,7 @@ fn whole_key_refuses_disabled_or_vote_like_raw_bytes() {
     let reply = cluster.answer_raw(id(1), hello());
     assert!(matches!(&reply.verdict, RawVerdict::Refused(reason) if reason.contains("\"off\"")));
 
-    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(1, |_| RAW_ENABLED);
     let vote = sign_bytes(&chain(), &prevote(5, 1, 6));
     let reply = cluster.answer_raw(id(1), RawMessage::Plain(vote));
     let RawVerdict::Refused(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
@@ -53,7 +56,7 @@ fn whole_key_refuses_disabled_or_vote_like_raw_bytes() {
 /// An invalid signature from the key is not released.
 #[test]
 fn invalid_raw_signature_from_a_whole_key_is_not_released() {
-    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(1, |_| RAW_ENABLED);
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::SignsWrongBytes;
     let reply = cluster.answer_raw(id(1), hello());
     let RawVerdict::NotNow(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
@@ -62,7 +65,7 @@ fn invalid_raw_signature_from_a_whole_key_is_not_released() {
 
 #[test]
 fn broken_key_reports_a_fault_and_is_retried_for_raw_bytes() {
-    let mut cluster = Cluster::whole_with_dialects(3, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(3, |_| RAW_ENABLED);
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Broken;
     let reply = cluster.answer_raw(id(1), hello());
     assert!(matches!(&reply.verdict, RawVerdict::NotNow(reason) if reason.contains("gone")));
@@ -80,7 +83,7 @@ fn broken_key_reports_a_fault_and_is_retried_for_raw_bytes() {
 
 #[test]
 fn raw_bytes_over_the_backend_limit_are_refused() {
-    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(1, |_| RAW_ENABLED);
     let reply = cluster.answer_raw(id(1), RawMessage::Plain(vec![b'x'; 5000]));
     let RawVerdict::Refused(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
     assert!(reason.contains("signs at most 4096 bytes"), "{reason}");
@@ -90,12 +93,12 @@ fn raw_bytes_over_the_backend_limit_are_refused() {
 
 #[test]
 fn vote_takes_priority_over_raw_bytes_queued_for_the_key() {
-    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(1, |_| RAW_ENABLED);
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let raw = [cluster.ask_raw(id(1), hello()), cluster.ask_raw(id(1), hello())];
     let vote = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert_eq!(cluster.cosigners[&id(1)].raw_key_calls.len(), 1, "one use at a time");
+    assert_eq!(cluster.cosigners[&id(1)].raw_key_calls.len(), 1, "one key call at a time");
     assert!(cluster.cosigners[&id(1)].key_calls.is_empty());
 
     // When the first call ends, the vote goes ahead of the second request for raw bytes.
@@ -112,10 +115,10 @@ fn vote_takes_priority_over_raw_bytes_queued_for_the_key() {
 fn key_call_order(cluster: &mut Cluster) -> Vec<&'static str> {
     let mut order = Vec::new();
     loop {
-        let node = &cluster.cosigners[&id(1)];
-        let votes = node.key_calls.len();
-        let raw = node.raw_key_calls.len();
-        assert!(votes + raw <= 1, "one use at a time");
+        let cosigner = &cluster.cosigners[&id(1)];
+        let votes = cosigner.key_calls.len();
+        let raw = cosigner.raw_key_calls.len();
+        assert!(votes + raw <= 1, "one key call at a time");
         match (votes, raw) {
             (0, 0) => return order,
             (1, _) => order.push("vote"),
@@ -128,7 +131,7 @@ fn key_call_order(cluster: &mut Cluster) -> Vec<&'static str> {
 
 #[test]
 fn vote_fails_over_when_the_key_hangs_on_raw_bytes() {
-    let mut cluster = Cluster::whole_with_dialects(3, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(3, |_| RAW_ENABLED);
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let raw = cluster.ask_raw(id(1), hello());
     let vote = cluster.ask(id(1), prevote(5, 1, 6), None);
@@ -143,23 +146,23 @@ fn vote_fails_over_when_the_key_hangs_on_raw_bytes() {
 
 #[test]
 fn expired_raw_requests_are_not_sent_to_the_key() {
-    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(1, |_| RAW_ENABLED);
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     for _ in 0..3 {
         cluster.ask_raw(id(1), hello());
     }
 
     cluster.advance(Duration::from_millis(1100));
-    assert_eq!(cluster.cosigners[&id(1)].raw_replies.len(), 3, "all have ended");
-    assert_eq!(cluster.cosigners[&id(1)].raw_key_calls.len(), 1, "the one that was begun");
+    assert_eq!(cluster.cosigners[&id(1)].raw_replies.len(), 3, "all requests must expire");
+    assert_eq!(cluster.cosigners[&id(1)].raw_key_calls.len(), 1, "only the first call may start");
     cluster.run_key_call(id(1));
-    assert!(cluster.cosigners[&id(1)].raw_key_calls.is_empty(), "the key is given nothing more");
+    assert!(cluster.cosigners[&id(1)].raw_key_calls.is_empty(), "no further call may start");
 }
 
 /// While the key hangs, the queue of raw bytes stays bounded, and new requests fail immediately.
 #[test]
 fn hung_key_bounds_the_raw_queue_and_fails_fast() {
-    let mut cluster = Cluster::whole_with_dialects(1, |_| ON);
+    let mut cluster = Cluster::whole_with_dialects(1, |_| RAW_ENABLED);
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let waiting = |cluster: &Cluster| cluster.cosigners[&id(1)].engine.waiting_raw(&chain());
     for _ in 0..5 {

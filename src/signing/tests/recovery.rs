@@ -1,5 +1,10 @@
 //! State recovery (I8): when a cosigner's disk counts as proven, and what happens to a superseded
-//! process. In test names, a "life" is an incarnation.
+//! process.
+//!
+//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
+//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
+//! peers' watermarks. Processes with a lower incarnation are then *superseded*. The *boot record*
+//! keeps the proof until the next reboot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,8 +27,8 @@ fn all_kinds() -> [Cluster; 4] {
     ]
 }
 
-fn others(cluster: &Cluster, than: MemberId) -> Vec<MemberId> {
-    cluster.members.iter().copied().filter(|&member| member != than).collect()
+fn others(cluster: &Cluster, except: MemberId) -> Vec<MemberId> {
+    cluster.members.iter().copied().filter(|&member| member != except).collect()
 }
 
 #[test]
@@ -94,7 +99,7 @@ fn trusted_disk_still_adopts_watermarks_from_reachable_peers() {
     cluster.advance(Duration::from_secs(6));
     assert!(cluster.is_state_current(b));
     let known = cluster.cosigners[&b].engine.snapshot().chains[&chain()].watermark;
-    assert_eq!(known, Some(prevote(5, 1, 6).hrs()), "it was put back, and is told so");
+    assert_eq!(known, Some(prevote(5, 1, 6).hrs()), "the lost watermark must be recovered");
 }
 
 #[test]
@@ -109,7 +114,7 @@ fn state_recovery_takes_one_round_trip_with_all_peers_online() {
 
         let peers = others(&cluster, b);
         cluster.join(b, &peers);
-        assert!(cluster.is_state_current(b), "without that any time goes by");
+        assert!(cluster.is_state_current(b), "recovery must not wait for a timer");
         assert!(cluster.incarnation_of(b) > original);
         assert!(!cluster.signs(b, prevote(5, 2, 6)));
         assert!(cluster.signs(b, prevote(6, 2, 6)));
@@ -153,7 +158,7 @@ fn cosigner_reported_replaced_by_too_few_counts_once_all_answer() {
     assert!(!cluster.is_state_current(id(1)));
 
     cluster.join(id(1), &[id(4)]);
-    assert!(cluster.is_state_current(id(1)), "one member alone stops nobody");
+    assert!(cluster.is_state_current(id(1)), "a single report must not block recovery");
 }
 
 /// With one peer offline, state recovery stalls in a cluster of three, and completes in a cluster
@@ -195,11 +200,11 @@ fn recovery_after_a_power_cut_needs_three_of_three_or_four_of_five() {
 
         let enough = if all.len() == 5 { 4 } else { 3 };
         for count in 1..=all.len() {
-            let back = all[count - 1];
+            let rebooted = all[count - 1];
             let earlier = &all[..count - 1];
-            let disk = cluster.disk(back);
-            cluster.boot(back, back, disk);
-            cluster.join(back, earlier);
+            let disk = cluster.disk(rebooted);
+            cluster.boot(rebooted, rebooted, disk);
+            cluster.join(rebooted, earlier);
             let state_current =
                 all[..count].iter().filter(|&&member| cluster.is_state_current(member)).count();
             assert_eq!(state_current, if count < enough { 0 } else { count }, "{count} are back");
@@ -226,11 +231,11 @@ fn clone_supersedes_the_original_until_the_original_reboots() {
         // The original's links come up again.
         let is_superseded_notice: fn(&Message) -> bool =
             |message| matches!(message, Message::Superseded(_));
-        cluster.lose = (!is_notified).then_some(is_superseded_notice);
+        cluster.drop_filter = (!is_notified).then_some(is_superseded_notice);
         cluster.join(b, &peers);
-        cluster.lose = None;
+        cluster.drop_filter = None;
         if !is_notified {
-            assert!(cluster.is_state_current(b), "it has heard of nothing yet");
+            assert!(cluster.is_state_current(b), "b has not been notified yet");
             cluster.signs(b, prevote(5, 1, 6));
         }
         assert_eq!(cluster.cosigners[&b].superseded, Some(clone_incarnation));
@@ -371,7 +376,7 @@ fn coordinator_signs_without_a_superseded_peer() {
         });
 
         assert!(signs(&mut cluster, 5));
-        assert_eq!(sent.load(Ordering::SeqCst), 0, "the others have told x");
+        assert_eq!(sent.load(Ordering::SeqCst), 0, "x must not ask the superseded process");
         for height in 6..10 {
             assert!(signs(&mut cluster, height));
         }
@@ -384,6 +389,6 @@ fn coordinator_signs_without_a_superseded_peer() {
             // Refill the pools, because raw bytes cannot use the commitments reserved for votes.
             cluster.fill_pools();
         }
-        assert!(signs(&mut cluster, 10), "with its present incarnation");
+        assert!(signs(&mut cluster, 10), "the clone must take part in signing");
     }
 }

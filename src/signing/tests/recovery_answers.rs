@@ -1,6 +1,10 @@
 //! State recovery (I8): what a peer answers and when, and what the recovering cosigner adopts.
 //!
-//! In test names, a "life" is an incarnation, and a "question" is a recovery request.
+//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
+//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
+//! peers' watermarks. In most tests, b is recovering, and x and y are its peers. An *unconfigured*
+//! chain has a watermark on disk, but is not in the settings. A *ceiling* is the highest height
+//! that a key may sign.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,8 +37,8 @@ fn recovery_answer_waits_for_a_durable_watermark_and_incarnation() {
     for disk_first in [false, true] {
         let mut cluster = Cluster::all_leaders(2, 3);
         let [x, b, y] = members();
-        let node = cluster.cosigners.get_mut(&y).unwrap();
-        (node.slow_disk, node.slow_recovery_writes) = (true, true);
+        let cosigner = cluster.cosigners.get_mut(&y).unwrap();
+        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
         cluster.ask(x, prevote(5, 1, 6), None);
         cluster.ask(y, prevote(5, 1, 6), None);
         cluster.run();
@@ -113,9 +117,9 @@ fn recovery_request_for_another_member_is_ignored() {
 
     let recorded = cluster.cosigners[&y].engine.snapshot().incarnations;
     assert_ne!(recorded.get(&b).map(|incarnation| incarnation.number), Some(2));
-    assert!(cluster.signs(b, prevote(5, 1, 6)), "the incarnation of b is what it was");
+    assert!(cluster.signs(b, prevote(5, 1, 6)), "b must not be superseded");
     cluster.crash(b);
-    assert!(cluster.signs(x, prevote(6, 1, 6)), "and that of x, too");
+    assert!(cluster.signs(x, prevote(6, 1, 6)), "x must not be superseded");
     assert_eq!(cluster.failures, []);
 }
 
@@ -131,20 +135,20 @@ fn recovery_request_during_adoption_waits_for_its_own_write() {
 
     cluster.crash(b);
     cluster.boot(b, b, old);
-    let node = cluster.cosigners.get_mut(&b).unwrap();
-    (node.slow_disk, node.slow_recovery_writes) = (true, true);
+    let cosigner = cluster.cosigners.get_mut(&b).unwrap();
+    (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
     cluster.join(b, &[x, y]);
 
     // The writes of b's own recovery are still pending when y starts a new incarnation.
     cluster.queue_recovery_request(y, b, Incarnation { number: 2, id: [0; 16] });
     assert_eq!(cluster.recovery_answers_of(b), []);
 
-    assert!(cluster.store_one(b), "what the state recovery has found");
+    assert!(cluster.store_one(b), "expected a write of the recovery results");
     cluster.write_all(b);
-    assert_eq!(cluster.recovery_answers_of(b), [], "the life of y is not on disk");
-    assert!(cluster.store_one(b), "the incarnation of y");
+    assert_eq!(cluster.recovery_answers_of(b), [], "y's incarnation is not on disk yet");
+    assert!(cluster.store_one(b), "expected a write of y's incarnation");
     assert_eq!(cluster.recovery_answers_of(b).len(), 1);
-    assert!(cluster.store_one(b), "the boot record");
+    assert!(cluster.store_one(b), "expected a write of the boot record");
     assert!(cluster.is_state_current(b));
 }
 
@@ -158,8 +162,8 @@ fn state_recovery_completes_only_after_its_results_are_durable() {
 
         cluster.crash(b);
         cluster.boot(b, b, old);
-        let node = cluster.cosigners.get_mut(&b).unwrap();
-        (node.slow_disk, node.slow_recovery_writes) = (true, true);
+        let cosigner = cluster.cosigners.get_mut(&b).unwrap();
+        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
         cluster.join(b, &[x, y]);
         cluster.run();
 
@@ -170,15 +174,15 @@ fn state_recovery_completes_only_after_its_results_are_durable() {
                 1,
                 "incarnations are not on disk yet"
             );
-            assert!(cluster.store_one(b), "what the state recovery has found");
+            assert!(cluster.store_one(b), "expected a write of the recovery results");
         } else {
-            assert!(cluster.store_one(b), "what the state recovery has found");
+            assert!(cluster.store_one(b), "expected a write of the recovery results");
             assert!(!cluster.store_one(b), "the watermark is not on disk yet");
             cluster.write_all(b);
         }
 
         assert!(!cluster.is_state_current(b));
-        assert!(cluster.store_one(b), "the boot record");
+        assert!(cluster.store_one(b), "expected a write of the boot record");
         assert!(cluster.is_state_current(b));
     }
 }
@@ -191,10 +195,10 @@ fn cosigner_with_lost_state_answers_no_recovery_until_proven() {
         cluster.crash(member);
     }
     let mut lost = cluster.disk(b);
-    let whole = cluster.disk(y);
+    let intact = cluster.disk(y);
     lost.damage = Some(Damage::Unreadable);
     cluster.boot(b, b, lost);
-    cluster.boot(y, y, whole);
+    cluster.boot(y, y, intact);
 
     cluster.cosigners.get_mut(&y).unwrap().slow_recovery_writes = true;
     cluster.connect(x, b);
@@ -204,12 +208,12 @@ fn cosigner_with_lost_state_answers_no_recovery_until_proven() {
 
     cluster.store_all(y);
     cluster.run();
-    assert!(cluster.is_state_current(b), "y answers unproven, as it has lost nothing");
+    assert!(cluster.is_state_current(b), "y must answer, because its files are intact");
     assert!(!cluster.is_state_current(y));
 
     cluster.cosigners.get_mut(&y).unwrap().slow_recovery_writes = false;
     cluster.advance(Duration::from_millis(1100));
-    assert!(cluster.is_state_current(y), "asked again, it answers");
+    assert!(cluster.is_state_current(y), "b must answer the retry");
 }
 
 /// A cosigner that a peer has shown to be rolled back answers no recovery request until it is
@@ -265,7 +269,7 @@ fn state_recovery_adopts_incarnations_recorded_by_peers() {
     cluster.crash(b);
     cluster.boot(b, b, old);
     let known = cluster.disk(b).incarnations.get(&y).map(SignedIncarnation::incarnation);
-    assert_ne!(known, Some(latest), "it was put back");
+    assert_ne!(known, Some(latest), "the rollback must lose the incarnation");
 
     // Remove the incarnations from `Standing` messages, so that only recovery answers carry them.
     cluster.tamper = Some(|message, _, _| {
@@ -311,20 +315,20 @@ fn unconfigured_chain_watermarks_are_adopted_and_reported() {
             cluster.crash(member);
         }
 
-        let mut of_b = cluster.disk(b);
-        let mut of_y = cluster.disk(y);
-        of_b.damage = damage;
-        of_b.unconfigured_chains = with(&[("lower", 4), ("higher", 9), ("own", 5)]);
-        of_y.unconfigured_chains = with(&[("lower", 6), ("higher", 8), ("theirs", 7)]);
+        let mut disk_b = cluster.disk(b);
+        let mut disk_y = cluster.disk(y);
+        disk_b.damage = damage;
+        disk_b.unconfigured_chains = with(&[("lower", 4), ("higher", 9), ("own", 5)]);
+        disk_y.unconfigured_chains = with(&[("lower", 6), ("higher", 8), ("theirs", 7)]);
 
-        cluster.restart(y, of_y);
-        cluster.boot(b, b, of_b);
+        cluster.restart(y, disk_y);
+        cluster.boot(b, b, disk_b);
         cluster.join(b, &[x, y]);
         assert!(cluster.is_state_current(b));
         assert_eq!(heights(&cluster, b, "lower"), Some(6));
         assert_eq!(heights(&cluster, b, "higher"), Some(9));
         assert_eq!(heights(&cluster, b, "own"), Some(5));
-        assert_eq!(heights(&cluster, b, "theirs"), Some(7), "of which b has never heard");
+        assert_eq!(heights(&cluster, b, "theirs"), Some(7), "b must adopt an unknown chain");
 
         // Cosigner b also reports its records to a recovering peer.
         cluster.reboot(y);
@@ -347,9 +351,9 @@ fn watermark_survives_successive_rollbacks_of_both_signers() {
         cluster.crash(member);
     }
 
-    let mut of_x = old_x.clone();
-    of_x.unconfigured_chains = BTreeMap::from([(unconfigured_chain("younger"), record_at(7))]);
-    cluster.restart(x, of_x);
+    let mut disk_x = old_x.clone();
+    disk_x.unconfigured_chains = BTreeMap::from([(unconfigured_chain("younger"), record_at(7))]);
+    cluster.restart(x, disk_x);
     cluster.boot(b, b, old_b);
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
@@ -555,9 +559,9 @@ fn recovery_answer_includes_a_held_but_unserved_key() {
     assert_eq!(
         (reported.ceiling, reported.min_generation),
         (Height::new(70).ok(), 7),
-        "former shares are over"
+        "previous generations must be retired"
     );
-    assert!(reported.is_idle, "it signs nothing there");
+    assert!(reported.is_idle, "an unserved key must be reported as idle");
     assert_eq!(signers, holders);
 
     cluster.input(y, held(KnownSigners { is_changing: false, ..holders }));

@@ -1,5 +1,10 @@
 //! State recovery (I8) at the recovering cosigner: which answers count, how damaged files are
 //! repaired, and what the cosigner refuses until it is proven.
+//!
+//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
+//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
+//! peers' watermarks. Until then, it answers signing requests with `Fenced`. In most tests, b is
+//! recovering, and x and y are its peers.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -44,7 +49,7 @@ fn refused_incarnation_is_retried_above_the_recorded_one() {
 
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
-    assert_eq!(*refused.lock().unwrap(), BTreeSet::from([2]), "and none of those between");
+    assert_eq!(*refused.lock().unwrap(), BTreeSet::from([2]), "only one refusal is expected");
     let current = cluster.incarnation_of(b);
     assert!(current.number >= 10, "{current}");
     assert_eq!(cluster.disk(b).own, current);
@@ -92,12 +97,12 @@ fn peer_with_lost_state_is_asked_again_once_proven() {
     cluster.boot(requester, requester, disk);
 
     cluster.join(requester, &[x, lost]);
-    assert!(!cluster.is_state_current(requester), "one of the two can say nothing yet");
+    assert!(!cluster.is_state_current(requester), "the damaged peer must not answer yet");
 
     cluster.join(lost, &[x]);
     assert!(
         cluster.is_state_current(lost) && cluster.is_state_current(requester),
-        "and no time has passed"
+        "recovery must not wait for a timer"
     );
 }
 
@@ -119,7 +124,7 @@ fn peer_with_a_new_incarnation_is_asked_again_immediately() {
     assert!(cluster.is_state_current(b) && cluster.incarnation_of(b).number >= 10);
 
     cluster.join(y, &[x]);
-    assert!(cluster.is_state_current(y), "and no time has passed");
+    assert!(cluster.is_state_current(y), "recovery must not wait for a timer");
 }
 
 /// A request that is waiting for a quorum is signed as soon as enough peers are proven.
@@ -139,7 +144,7 @@ fn pending_request_is_signed_once_a_quorum_is_proven() {
     assert!(cluster.reply(x, ticket).is_none(), "nobody else is proven");
 
     cluster.join(b, &[y]);
-    let reply = cluster.reply(x, ticket).expect("no time has passed");
+    let reply = cluster.reply(x, ticket).expect("expected an immediate reply");
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
 }
 
@@ -230,7 +235,7 @@ fn damaged_watermark_is_rebuilt_from_recovery_answers() {
         cluster.boot(b, b, disk);
         cluster.cosigners.get_mut(&b).unwrap().slow_disk = true;
         cluster.join(b, &[x, y]);
-        assert!(!cluster.is_state_current(b), "before it is written");
+        assert!(!cluster.is_state_current(b), "recovery must wait for the write");
 
         cluster.cosigners.get_mut(&b).unwrap().slow_disk = false;
         cluster.run();
@@ -251,7 +256,8 @@ fn recovery_answer_beyond_the_height_jump_limit_is_ignored() {
     let disk = cluster.disk(b);
 
     cluster.tamper = Some(|message, from, _| {
-        if let (Message::RecoveryAnswer(answer), true) = (message, from == id(3))
+        if from == id(3)
+            && let Message::RecoveryAnswer(answer) = message
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
         {
             watermarks[0].mark = Some(Mark::bytes_unknown(prevote(9_000_000, 1, 6).hrs()));
@@ -391,7 +397,7 @@ fn recovery_request_is_answered_on_retry_after_a_failed_write() {
         cluster.cosigners.get_mut(&peer).unwrap().slow_recovery_writes = false;
     }
     cluster.run();
-    assert!(!cluster.is_state_current(b), "what is not on disk is not answered");
+    assert!(!cluster.is_state_current(b), "peers must not answer after a failed write");
 
     cluster.advance(Duration::from_secs(3));
     assert!(cluster.is_state_current(b));
@@ -407,17 +413,17 @@ fn failed_recovery_write_leaves_the_cosigner_unproven() {
 
         cluster.crash(b);
         cluster.boot(b, b, old);
-        let node = cluster.cosigners.get_mut(&b).unwrap();
-        (node.slow_disk, node.slow_recovery_writes) = (true, true);
+        let cosigner = cluster.cosigners.get_mut(&b).unwrap();
+        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
         cluster.join(b, &[x, y]);
         cluster.input(b, failure);
 
         // The cosigner stays unproven even if the pending writes then succeed.
-        let node = cluster.cosigners.get_mut(&b).unwrap();
-        (node.slow_disk, node.slow_recovery_writes) = (false, false);
+        let cosigner = cluster.cosigners.get_mut(&b).unwrap();
+        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (false, false);
         cluster.run();
         assert!(!cluster.is_state_current(b));
         assert!(cluster.cosigners[&b].engine.snapshot().recovery.unwrap().failed);
-        assert!(cluster.signs(x, prevote(6, 1, 6)), "x and y need it for nothing");
+        assert!(cluster.signs(x, prevote(6, 1, 6)), "x and y must sign without b");
     }
 }

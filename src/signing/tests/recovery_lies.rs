@@ -1,4 +1,7 @@
 //! State recovery (I8) with a malicious peer that falsifies its answers.
+//!
+//! After a reboot, cosigner b cannot know whether its disk was rolled back, so it merges its peers'
+//! watermarks into its own before it signs. Cosigner 3 is the malicious peer.
 
 use super::cluster::{Cluster, chain, id, prevote};
 use crate::privval::Fields;
@@ -12,9 +15,9 @@ fn vote_for(block: u8) -> Fields {
 }
 
 /// Falsifies the watermarks in a recovery answer.
-type Lie = fn(&mut Vec<KnownWatermark>);
+type Forgery = fn(&mut Vec<KnownWatermark>);
 
-const LIES: [Lie; 4] = [
+const FORGERIES: [Forgery; 4] = [
     |watermarks| watermarks.clear(),
     |watermarks| watermarks.iter_mut().for_each(|known| known.mark = None),
     |watermarks| {
@@ -37,17 +40,18 @@ const LIES: [Lie; 4] = [
     },
 ];
 
-/// Makes cosigner 3 apply `LIES[lie]` to every recovery answer.
-fn install_lie(cluster: &mut Cluster, lie: usize) {
-    fn falsify(message: &mut Message, from: MemberId, lie: usize) {
-        if let (Message::RecoveryAnswer(answer), true) = (message, from == id(3))
+/// Makes cosigner 3 apply `FORGERIES[forgery]` to every recovery answer.
+fn install_forgery(cluster: &mut Cluster, forgery: usize) {
+    fn falsify(message: &mut Message, from: MemberId, forgery: usize) {
+        if from == id(3)
+            && let Message::RecoveryAnswer(answer) = message
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
         {
-            LIES[lie](watermarks);
+            FORGERIES[forgery](watermarks);
         }
     }
 
-    cluster.tamper = Some(match lie {
+    cluster.tamper = Some(match forgery {
         0 => |message, from, _| falsify(message, from, 0),
         1 => |message, from, _| falsify(message, from, 1),
         2 => |message, from, _| falsify(message, from, 2),
@@ -57,16 +61,16 @@ fn install_lie(cluster: &mut Cluster, lie: usize) {
 
 #[test]
 fn malicious_recovery_answer_cannot_change_a_current_watermark() {
-    for number in 0..LIES.len() {
+    for number in 0..FORGERIES.len() {
         for mut cluster in [Cluster::all_leaders(2, 3), Cluster::whole_all_leaders(3)] {
             let [x, b, y] = [1, 2, 3].map(id);
             cluster.cut(x, y);
             cluster.cut(b, y);
-            assert!(cluster.signs(x, vote_for(1)), "x and B");
+            assert!(cluster.signs(x, vote_for(1)), "not signed by x and B");
 
             cluster.crash(b);
             let disk = cluster.disk(b);
-            install_lie(&mut cluster, number);
+            install_forgery(&mut cluster, number);
             cluster.boot(b, b, disk);
             cluster.join(b, &[y, x]);
 
@@ -78,7 +82,7 @@ fn malicious_recovery_answer_cannot_change_a_current_watermark() {
                 !cluster.disk(b).unconfigured_chains.contains_key(&own),
                 "no second file of its own chain"
             );
-            assert!(!cluster.signs(y, vote_for(2)), "y and B, lie {number}");
+            assert!(!cluster.signs(y, vote_for(2)), "double sign by y and B, forgery {number}");
         }
     }
 }
@@ -87,10 +91,10 @@ fn malicious_recovery_answer_cannot_change_a_current_watermark() {
 #[test]
 fn four_of_five_tolerates_one_byzantine_peer_and_one_rollback() {
     // 4-of-5: 2t > n + 2.
-    for number in 0..LIES.len() {
+    for number in 0..FORGERIES.len() {
         let mut cluster = Cluster::all_leaders(4, 5);
         let b = id(2);
-        let liar = id(3);
+        let malicious = id(3);
         let offline = id(5);
         let old = cluster.disk(b);
 
@@ -100,10 +104,10 @@ fn four_of_five_tolerates_one_byzantine_peer_and_one_rollback() {
         assert!(cluster.signs(b, vote_for(1)));
 
         cluster.crash(b);
-        install_lie(&mut cluster, number);
+        install_forgery(&mut cluster, number);
         cluster.boot(b, b, old);
-        cluster.join(b, &[liar, offline]);
-        assert!(!cluster.is_state_current(b), "neither of the two need know what it has signed");
+        cluster.join(b, &[malicious, offline]);
+        assert!(!cluster.is_state_current(b), "two answers must not be enough");
 
         cluster.join(b, &[id(1)]);
         assert!(cluster.is_state_current(b));
@@ -112,7 +116,7 @@ fn four_of_five_tolerates_one_byzantine_peer_and_one_rollback() {
             cluster.connect(offline, peer);
         }
         cluster.join(b, &[id(4)]);
-        assert!(!cluster.signs(offline, vote_for(2)), "lie {number}");
+        assert!(!cluster.signs(offline, vote_for(2)), "forgery {number}");
     }
 }
 
@@ -120,8 +124,8 @@ fn four_of_five_tolerates_one_byzantine_peer_and_one_rollback() {
 #[test]
 fn own_watermark_is_merged_with_recovery_answers() {
     let mut cluster = Cluster::all_leaders(3, 4);
-    let [b, x, liar, offline] = [1, 2, 3, 4].map(id);
-    for other in [b, x, liar] {
+    let [b, x, malicious, offline] = [1, 2, 3, 4].map(id);
+    for other in [b, x, malicious] {
         cluster.cut(offline, other);
     }
     assert!(cluster.signs(b, vote_for(1)));
@@ -129,9 +133,9 @@ fn own_watermark_is_merged_with_recovery_answers() {
     cluster.crash(b);
     let disk = cluster.disk(b);
     // The malicious peer claims that it has never signed, and the other peer really has not.
-    install_lie(&mut cluster, 1);
+    install_forgery(&mut cluster, 1);
     cluster.boot(b, b, disk);
-    cluster.join(b, &[liar, offline]);
+    cluster.join(b, &[malicious, offline]);
 
     assert!(cluster.is_state_current(b));
     assert_eq!(cluster.cosigners[&b].file.record().hrs(), Some(vote_for(1).hrs()));
@@ -152,6 +156,6 @@ fn empty_watermark_accepts_any_height_in_state_recovery() {
     cluster.boot(b, b, old);
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
-    let shown = cluster.cosigners[&b].engine.snapshot().chains[&chain()].watermark;
-    assert_eq!(shown, Some(prevote(9_000_000, 1, 6).hrs()));
+    let adopted = cluster.cosigners[&b].engine.snapshot().chains[&chain()].watermark;
+    assert_eq!(adopted, Some(prevote(9_000_000, 1, 6).hrs()));
 }

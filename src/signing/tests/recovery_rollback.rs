@@ -2,8 +2,12 @@
 //! was removed.
 //!
 //! B is the cosigner whose disk is rolled back or cloned, and x and y are its peers. Each scenario
-//! checks that the second, conflicting signature is not produced. In test names, a "life" is an
-//! incarnation.
+//! checks that the second, conflicting signature is not produced.
+//!
+//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
+//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
+//! peers' watermarks. Processes with a lower incarnation are then *superseded*. `boot` starts a
+//! process that must recover, and `restart` one whose disk counts as proven.
 
 use std::time::Duration;
 
@@ -29,7 +33,7 @@ fn both_kinds() -> [Cluster; 2] {
     let mut both = [Cluster::all_leaders(2, 3), Cluster::whole_all_leaders(3)];
     for cluster in &mut both {
         // A superseded process is never notified, because safety must not depend on that message.
-        cluster.lose = Some(|message| matches!(message, Message::Superseded(_)));
+        cluster.drop_filter = Some(|message| matches!(message, Message::Superseded(_)));
     }
     both
 }
@@ -59,7 +63,7 @@ fn state_recovery_needs_answers_that_intersect_every_signing_set() {
         cluster.join(b, &[cosigning_peer]);
         assert!(cluster.is_state_current(b));
         assert!(!cluster.signs(others[0], vote_for(2)), "{t}-of-{n}");
-        assert!(cluster.signs(others[0], prevote(6, 2, 6)), "{t}-of-{n}: above all is free");
+        assert!(cluster.signs(others[0], prevote(6, 2, 6)), "{t}-of-{n}: next height");
     }
 }
 
@@ -99,22 +103,22 @@ fn delayed_recovery_request_of_a_superseded_incarnation_is_refused() {
         cluster.join(b, &[x, y]);
         let late = cluster.take_held();
 
-        cluster.promise_alone(x, vote_for(1));
+        cluster.record_locally(x, vote_for(1));
 
         let clone = clone_of(b);
         let copy = cluster.disk(b);
         cluster.boot(clone, b, copy);
         cluster.join(clone, &[x, y]);
         assert!(cluster.is_state_current(clone));
-        cluster.promise_alone(y, vote_for(2));
+        cluster.record_locally(y, vote_for(2));
 
         cluster.connect(b, y);
         cluster.wire.clear();
         cluster.wire.extend(late);
         cluster.run();
         assert!(!cluster.is_state_current(b));
-        assert!(!cluster.signs(y, vote_for(2)), "B's earlier incarnation and y");
-        assert!(cluster.signs(x, vote_for(1)), "the clone and x");
+        assert!(!cluster.signs(y, vote_for(2)), "double sign by B's earlier incarnation and y");
+        assert!(cluster.signs(x, vote_for(1)), "not signed by the clone and x");
     }
 }
 
@@ -128,16 +132,16 @@ fn own_watermark_does_not_override_a_conflicting_answer() {
         cluster.boot(clone, b, copy);
         cluster.join(clone, &[x, y]);
 
-        cluster.promise_alone(b, vote_for(1));
+        cluster.record_locally(b, vote_for(1));
         cluster.cut(clone, x);
         cluster.cut(x, y);
-        assert!(cluster.signs(y, vote_for(2)), "y and the clone");
+        assert!(cluster.signs(y, vote_for(2)), "not signed by y and the clone");
 
         cluster.crash(clone);
         cluster.reboot(b);
         cluster.join(b, &[x, y]);
         assert!(cluster.is_state_current(b));
-        assert!(!cluster.signs(x, vote_for(1)), "x and B");
+        assert!(!cluster.signs(x, vote_for(1)), "double sign by x and B");
     }
 }
 
@@ -148,7 +152,9 @@ fn answer_to_an_earlier_state_recovery_does_not_count() {
         let old = cluster.disk(b);
         cluster.crash(b);
         cluster.boot(b, b, old.clone());
-        cluster.hold_back(move |_, to, it| to == b && matches!(it, Message::RecoveryAnswer(_)));
+        cluster.hold_back(move |_, to, message| {
+            to == b && matches!(message, Message::RecoveryAnswer(_))
+        });
         cluster.join(b, &[x, y]);
         let late: Vec<_> = cluster.held.iter().filter(|(from, _, _)| *from == x).cloned().collect();
         assert!(!late.is_empty());
@@ -156,7 +162,7 @@ fn answer_to_an_earlier_state_recovery_does_not_count() {
 
         cluster.cut(x, y);
         cluster.cut(b, y);
-        assert!(cluster.signs(x, vote_for(1)), "x and B");
+        assert!(cluster.signs(x, vote_for(1)), "not signed by x and B");
 
         cluster.crash(b);
         cluster.boot(b, b, old);
@@ -168,7 +174,7 @@ fn answer_to_an_earlier_state_recovery_does_not_count() {
 
         assert!(!cluster.is_state_current(b));
         cluster.cut(b, x);
-        assert!(!cluster.signs(y, vote_for(2)), "y and B");
+        assert!(!cluster.signs(y, vote_for(2)), "double sign by y and B");
     }
 }
 
@@ -190,8 +196,11 @@ fn peer_that_crashes_before_storing_an_incarnation_has_not_answered() {
         cluster.cut(x, y);
         cluster.join(x, &[b]);
 
-        assert!(cluster.signs(x, vote_for(1)), "x, which knows of no later incarnation, and B");
-        assert!(!cluster.signs(y, vote_for(2)), "y and the clone");
+        assert!(
+            cluster.signs(x, vote_for(1)),
+            "not signed by x, which knows of no later incarnation, and B"
+        );
+        assert!(!cluster.signs(y, vote_for(2)), "double sign by y and the clone");
     }
 }
 
@@ -201,7 +210,7 @@ fn recovery_answer_from_a_superseded_process_does_not_count() {
     for x_first in [false, true] {
         for mut cluster in both_kinds() {
             let [x, b, y] = members();
-            let ys_old = cluster.disk(y);
+            let old_y = cluster.disk(y);
             let clone = clone_of(b);
             let copy = cluster.disk(b);
             cluster.boot(clone, b, copy);
@@ -209,13 +218,13 @@ fn recovery_answer_from_a_superseded_process_does_not_count() {
 
             cluster.cut(x, y);
             cluster.cut(clone, x);
-            assert!(cluster.signs(y, vote_for(1)), "y and the clone");
+            assert!(cluster.signs(y, vote_for(1)), "not signed by y and the clone");
 
             cluster.crash(y);
-            cluster.boot(y, y, ys_old);
+            cluster.boot(y, y, old_y);
             cluster.join(y, &if x_first { [x, b] } else { [b, x] });
             assert!(!cluster.is_state_current(y));
-            assert!(!cluster.signs(x, vote_for(2)), "x and y");
+            assert!(!cluster.signs(x, vote_for(2)), "double sign by x and y");
         }
     }
 }
@@ -232,9 +241,9 @@ fn conflicting_recovery_answers_prevent_a_double_sign_in_any_order() {
             let [x, y] = [x, y].map(id);
             let old = cluster.disk(b);
             cluster.cut(x, y);
-            cluster.promise_alone(y, vote_for(2));
+            cluster.record_locally(y, vote_for(2));
             cluster.cut(b, y);
-            assert!(cluster.signs(x, vote_for(1)), "x and B");
+            assert!(cluster.signs(x, vote_for(1)), "not signed by x and B");
 
             cluster.crash(b);
             cluster.boot(b, b, old);
@@ -243,7 +252,7 @@ fn conflicting_recovery_answers_prevent_a_double_sign_in_any_order() {
             }
 
             assert!(cluster.is_state_current(b));
-            assert!(!cluster.signs(y, vote_for(2)), "y and B");
+            assert!(!cluster.signs(y, vote_for(2)), "double sign by y and B");
         }
     }
 }
@@ -259,11 +268,17 @@ fn superseded_incarnation_cannot_take_part_in_signing() {
 
         cluster.cut(x, y);
         cluster.cut(clone, y);
-        assert!(cluster.signs(x, vote_for(1)), "x and the clone");
+        assert!(cluster.signs(x, vote_for(1)), "not signed by x and the clone");
 
         cluster.join(b, &[y]);
-        assert!(!cluster.signs(y, vote_for(2)), "y and B's earlier incarnation, asked at y");
-        assert!(!cluster.signs(b, vote_for(2)), "y and B's earlier incarnation, asked at B");
+        assert!(
+            !cluster.signs(y, vote_for(2)),
+            "double sign by y and B's earlier incarnation, asked at y"
+        );
+        assert!(
+            !cluster.signs(b, vote_for(2)),
+            "double sign by y and B's earlier incarnation, asked at B"
+        );
     }
 }
 
@@ -282,13 +297,16 @@ fn recovery_answer_covers_a_pending_watermark_write() {
         cluster.boot(clone, b, old);
         cluster.join(clone, &[x, y]);
         assert!(!cluster.is_state_current(clone), "y's answer waits for its disk");
-        assert!(!cluster.signs(x, vote_for(2)), "x and the clone");
+        assert!(!cluster.signs(x, vote_for(2)), "double sign by x and the clone");
 
         cluster.cosigners.get_mut(&y).unwrap().slow_disk = false;
         cluster.run();
         assert!(cluster.is_state_current(clone));
         let signed = cluster.reply(y, ticket).is_some();
-        assert!(!cluster.signs(x, vote_for(2)), "x and the clone; y and B: {signed}");
+        assert!(
+            !cluster.signs(x, vote_for(2)),
+            "double sign by x and the clone; y and B: {signed}"
+        );
     }
 }
 
@@ -306,7 +324,7 @@ fn signed_without_y(cluster: &mut Cluster) -> ([Disk; 2], SettledSignature) {
 /// trust-disk`, while the only other signer is offline.
 #[test]
 fn replicated_signature_stops_a_non_signer_from_contradicting_it() {
-    for (mut cluster, asked) in both_kinds().into_iter().zip([vote_for(2), prevote(4, 2, 6)]) {
+    for (mut cluster, request) in both_kinds().into_iter().zip([vote_for(2), prevote(4, 2, 6)]) {
         let [x, b, y] = members();
         let ([_, old], settled) = signed_without_y(&mut cluster);
 
@@ -316,7 +334,7 @@ fn replicated_signature_stops_a_non_signer_from_contradicting_it() {
         cluster.join(b, &[y]);
         *cluster.cosigners[&y].replica.lock().unwrap() = Some(settled);
 
-        assert!(!cluster.signs(b, asked));
+        assert!(!cluster.signs(b, request));
         assert!(cluster.signs(b, prevote(6, 2, 6)));
     }
 }

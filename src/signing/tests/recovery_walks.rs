@@ -3,6 +3,10 @@
 //! Messages are delayed, duplicated, lost and reordered, and disks are slow. Processes crash at any
 //! point, and return with a boot record or through state recovery. One cosigner is rolled back and
 //! cloned any number of times.
+//!
+//! A *walk* is a seeded sequence of such events. A *boot record* shows that the disk is current.
+//! Without one, a process first recovers the watermarks from its peers. A *seat* is the address of
+//! a process, so a clone has its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,17 +41,17 @@ impl Walk {
         Self { cluster, rng, faulty, copies, signed, recoveries_observed: 0 }
     }
 
-    fn below(&mut self, limit: usize) -> usize {
+    fn random_below(&mut self, limit: usize) -> usize {
         usize::try_from(self.rng.try_next_u32().unwrap()).unwrap() % limit
     }
 
     fn seat(&mut self) -> MemberId {
         let seats: Vec<MemberId> = self.cluster.cosigners.keys().copied().collect();
-        seats[self.below(seats.len())]
+        seats[self.random_below(seats.len())]
     }
 
     fn step(&mut self) {
-        match self.below(1000) {
+        match self.random_below(1000) {
             0..=699 => self.deliver(),
             700..=799 => {
                 let seat = self.seat();
@@ -64,8 +68,8 @@ impl Walk {
             }
             900..=939 => {
                 let seat = self.seat();
-                let height = 5 + i64::try_from(self.below(2)).unwrap();
-                let block = if self.below(2) == 0 { 1 } else { 2 };
+                let height = 5 + i64::try_from(self.random_below(2)).unwrap();
+                let block = if self.random_below(2) == 0 { 1 } else { 2 };
                 self.cluster.ask(seat, prevote(height, block, 6), None);
             }
             940..=964 => {
@@ -87,15 +91,16 @@ impl Walk {
                 self.boot(seat, disk);
             }
             974..=979 => {
-                let copy = self.below(self.copies.len());
+                let copy = self.random_below(self.copies.len());
                 let disk = self.copies[copy].clone();
-                let seat = if self.below(2) == 0 { self.faulty } else { clone_of(self.faulty) };
+                let seat =
+                    if self.random_below(2) == 0 { self.faulty } else { clone_of(self.faulty) };
                 self.boot(seat, disk);
             }
             980..=989 => {
                 let clone = clone_of(self.faulty);
                 let has_clone = self.cluster.cosigners.contains_key(&clone);
-                let of = if has_clone && self.below(2) == 0 { clone } else { self.faulty };
+                let of = if has_clone && self.random_below(2) == 0 { clone } else { self.faulty };
                 self.copies.push(self.cluster.disk(of));
             }
             _ => {
@@ -107,7 +112,7 @@ impl Walk {
         }
 
         while self.cluster.wire.len() > MAX_IN_FLIGHT {
-            let lost = self.below(self.cluster.wire.len());
+            let lost = self.random_below(self.cluster.wire.len());
             self.cluster.wire.remove(lost);
         }
         self.check_invariants();
@@ -120,17 +125,20 @@ impl Walk {
 
         // Mostly in order.
         let length = self.cluster.wire.len();
-        let index = if self.below(4) == 0 { self.below(length) } else { 0 };
+        let index = if self.random_below(4) == 0 { self.random_below(length) } else { 0 };
         let Some((from, to, message)) = self.cluster.wire.remove(index) else { return };
-        if self.below(8) == 0 {
+        if self.random_below(8) == 0 {
             self.cluster.wire.push_back((from, to, message.clone()));
         }
         self.cluster.deliver(from, to, message);
     }
 
     fn connect(&mut self, one: MemberId, other: MemberId) {
-        let node = |seat| &self.cluster.cosigners[&seat];
-        if node(one).member != node(other).member && node(one).alive && node(other).alive {
+        let cosigner = |seat| &self.cluster.cosigners[&seat];
+        if cosigner(one).member != cosigner(other).member
+            && cosigner(one).alive
+            && cosigner(other).alive
+        {
             self.cluster.connect(one, other);
         }
     }
@@ -138,7 +146,7 @@ impl Walk {
     fn connect_all(&mut self, seat: MemberId) {
         let seats: Vec<MemberId> = self.cluster.cosigners.keys().copied().collect();
         for other in seats {
-            if self.below(3) > 0 {
+            if self.random_below(3) > 0 {
                 self.connect(seat, other);
             }
         }
@@ -146,7 +154,7 @@ impl Walk {
 
     fn boot(&mut self, seat: MemberId, disk: Disk) {
         let of = match self.cluster.cosigners.get(&seat) {
-            Some(node) => node.member,
+            Some(cosigner) => cosigner.member,
             None => self.faulty,
         };
         self.cluster.boot(seat, of, disk);
@@ -155,8 +163,8 @@ impl Walk {
 
     /// Collects the signatures that any process has completed, and checks that none conflict.
     fn check_invariants(&mut self) {
-        for node in self.cluster.cosigners.values_mut() {
-            for settled in node.replicated.drain(..) {
+        for cosigner in self.cluster.cosigners.values_mut() {
+            for settled in cosigner.replicated.drain(..) {
                 let contents = self.signed.entry(settled.hrs().unwrap()).or_default();
                 contents.insert(settled.sign_bytes);
             }
@@ -165,7 +173,7 @@ impl Walk {
         let faulty = self.faulty;
         let clone = clone_of(self.faulty);
         let recovered = [faulty, clone].into_iter().filter(|seat| {
-            self.cluster.cosigners.get(seat).is_some_and(|node| node.disk.own.number > 1)
+            self.cluster.cosigners.get(seat).is_some_and(|cosigner| cosigner.disk.own.number > 1)
                 && self.cluster.is_state_current(*seat)
         });
         self.recoveries_observed += recovered.count();

@@ -1,4 +1,7 @@
 //! The replies that a node gets: signatures, repeats and denials.
+//!
+//! A *repeat* returns an earlier signature for the same vote. Votes are written as `prevote(height,
+//! block, seconds)`. Block 0 is nil.
 
 use super::cluster::{Cluster, chain, id, precommit, prevote, proposal};
 use crate::privval::{extension_sign_bytes, sign_bytes};
@@ -107,8 +110,8 @@ fn concurrent_conflicting_requests_sign_exactly_one_block() {
 #[test]
 fn concurrent_requests_for_one_vote_get_the_same_signature() {
     let mut cluster = Cluster::new(2, 3);
-    let asked = [(1, 6), (2, 7), (3, 8)];
-    let tickets = asked.map(|(at, time)| (at, cluster.ask(id(at), prevote(9, 1, time), None)));
+    let requests = [(1, 6), (2, 7), (3, 8)];
+    let tickets = requests.map(|(at, time)| (at, cluster.ask(id(at), prevote(9, 1, time), None)));
     cluster.run();
 
     let answers =

@@ -1,4 +1,7 @@
 //! Slow cosigners and disks: which peers the leader waits for, and when it steps down.
+//!
+//! The leader asks a *set* of t cosigners for shares. A peer that was recently late is *suspect*,
+//! and ranks below the others.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -50,7 +53,7 @@ fn late_peer_is_avoided_until_it_responds() {
 
     cluster.take_held();
     cluster.advance(Duration::from_secs(1));
-    assert_eq!(signers(&mut cluster, 6), [id(1), id(2)], "it answers pings");
+    assert_eq!(signers(&mut cluster, 6), [id(1), id(2)], "a pong must end the suspicion");
 }
 
 /// Peers with uniformly high latency are not suspect once that latency is known.
@@ -87,16 +90,19 @@ fn every_distant_peer_is_tried_in_time_after_a_region_outage() {
         cluster.advance(Duration::from_secs(1));
     }
 
-    for left in 4..=7 {
-        let mut asked = Duration::ZERO;
+    for survivor in 4..=7 {
+        let mut waited = Duration::ZERO;
         let limit = Duration::from_millis(600);
         cluster.hold_back(|from, _, _| from >= id(4));
-        cluster.ask(id(1), prevote(20 + i64::try_from(left).unwrap(), 1, 6), None);
-        while !cluster.held.iter().any(|(from, _, message)| *from == id(left) && is_answer(message))
+        cluster.ask(id(1), prevote(20 + i64::try_from(survivor).unwrap(), 1, 6), None);
+        while !cluster
+            .held
+            .iter()
+            .any(|(from, _, message)| *from == id(survivor) && is_answer(message))
         {
-            assert!(asked < limit, "member {left} is not asked within {limit:?}");
+            assert!(waited < limit, "member {survivor} is not asked within {limit:?}");
             cluster.advance(Duration::from_millis(10));
-            asked += Duration::from_millis(10);
+            waited += Duration::from_millis(10);
         }
         cluster.advance(Duration::from_secs(1));
         cluster.deliver_held();

@@ -1,4 +1,9 @@
 //! What a cosigner says about a vote on the chain, and when it acts on a foreign one.
+//!
+//! A *foreign* vote has a valid signature of the validator's key, but this cluster did not sign it.
+//! Finding one suspends the key. A cosigner's *testimony* about a vote is `Agreed` if it remembers
+//! agreeing to it, `Denied` if it knows that it did not, `Covered` if its watermark leaves both
+//! possible, and `Unknown` while its disk may be rolled back.
 
 use std::collections::BTreeMap;
 

@@ -107,8 +107,8 @@ fn a_replicated_signature_in_the_previous_encoding_still_rules_out_another_block
             sign_bytes,
             signature: Signature::new(Algorithm::Ed25519, signature),
         };
-        for node in cluster.cosigners.values() {
-            *node.replica.lock().unwrap() = Some(settled.clone());
+        for cosigner in cluster.cosigners.values() {
+            *cosigner.replica.lock().unwrap() = Some(settled.clone());
         }
 
         let verdict = ask(&mut cluster, 1, &prevote(5, 2, 6));

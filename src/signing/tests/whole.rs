@@ -1,5 +1,10 @@
 //! Whole keys: cosigners give approvals instead of shares, and the key is used only with a complete
-//! set of approvals (I7). In test names, a "life" is an incarnation.
+//! set of approvals (I7).
+//!
+//! A *whole key* is not split. A cosigner *approves* a vote by writing it to its watermark. The
+//! coordinator needs approvals from a majority in one session, including its own. A cosigner is
+//! *unproven* until it knows that its disk is not rolled back. An *incarnation* is a number that a
+//! cosigner raises in each state recovery, which *supersedes* its older processes.
 
 use std::time::Duration;
 
@@ -31,20 +36,20 @@ fn intercept_approval_requests(
     fields: Fields,
 ) -> Vec<(MemberId, ApprovalRequest)> {
     cluster.ask(id(1), fields, None);
-    let asks = cluster.wire.drain(..).filter_map(|(_, to, message)| match message {
-        Message::ApprovalRequest(ask) => Some((to, ask)),
+    let requests = cluster.wire.drain(..).filter_map(|(_, to, message)| match message {
+        Message::ApprovalRequest(request) => Some((to, request)),
         _ => None,
     });
-    asks.collect()
+    requests.collect()
 }
 
 /// Delivers one approval request to a cosigner, and returns its answer, if there is one.
-fn answer_to(cluster: &mut Cluster, to: MemberId, ask: ApprovalRequest) -> Option<AnswerBody> {
-    cluster.deaf.insert(id(1));
+fn answer_to(cluster: &mut Cluster, to: MemberId, request: ApprovalRequest) -> Option<AnswerBody> {
+    cluster.unresponsive.insert(id(1));
     cluster.held.clear();
-    cluster.wire.push_back((id(1), to, Message::ApprovalRequest(ask)));
+    cluster.wire.push_back((id(1), to, Message::ApprovalRequest(request)));
     cluster.run();
-    cluster.deaf.clear();
+    cluster.unresponsive.clear();
     cluster.held.drain(..).find_map(|(from, _, message)| match message {
         Message::Answer(answer) if from == to => Some(answer.body),
         _ => None,
@@ -114,7 +119,7 @@ fn extension_over_the_backend_limit_is_refused_before_any_write() {
     assert!(reason.contains("at most 4096 bytes"), "{reason}");
     let snapshot = cluster.cosigners[&id(1)].engine.snapshot();
     assert_eq!(snapshot.chains[&chain()].watermark, None);
-    assert_eq!(snapshot.chains[&chain()].key_fault, None, "the key itself is well");
+    assert_eq!(snapshot.chains[&chain()].key_fault, None, "the key must stay healthy");
 }
 
 #[test]
@@ -134,13 +139,13 @@ fn extension_exactly_at_the_backend_limit_is_signed() {
 #[test]
 fn approval_is_sent_only_after_the_watermark_is_durable() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, request) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
-    assert_eq!(answer_to(&mut cluster, to, ask.clone()), None);
-    assert_eq!(answer_to(&mut cluster, to, ask), None, "nor a second one that waits for it");
+    assert_eq!(answer_to(&mut cluster, to, request.clone()), None);
+    assert_eq!(answer_to(&mut cluster, to, request), None, "a duplicate must wait too");
     assert_eq!(cluster.cosigners[&to].writes.len(), 1, "one write covers both");
 
-    cluster.deaf.insert(id(1));
+    cluster.unresponsive.insert(id(1));
     cluster.write_all(to);
     cluster.run();
     let approvals = cluster.held.iter().filter(|(from, _, message)| {
@@ -159,7 +164,7 @@ fn whole_key_is_used_only_after_the_local_watermark_is_durable() {
     cluster.run();
     assert!(
         cluster.cosigners[&id(1)].key_calls.is_empty(),
-        "two others have approved; the own is missing"
+        "the key must wait for the local approval"
     );
 
     cluster.write_all(id(1));
@@ -214,9 +219,9 @@ fn approval_request_is_retried_soon_after_a_busy_answer() {
 #[test]
 fn cosigner_approves_only_one_content_per_step() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
-    let conflict = ApprovalRequest { fields: prevote(5, 2, 6), ..ask.clone() };
-    assert!(matches!(answer_to(&mut cluster, to, ask), Some(AnswerBody::Approval(_))));
+    let (to, request) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let conflict = ApprovalRequest { fields: prevote(5, 2, 6), ..request.clone() };
+    assert!(matches!(answer_to(&mut cluster, to, request), Some(AnswerBody::Approval(_))));
     let refused = answer_to(&mut cluster, to, conflict);
     let conflicting = matches!(&refused, Some(AnswerBody::Denied(Denial::ConflictingData { .. })));
     assert!(conflicting, "{refused:?}");
@@ -227,28 +232,28 @@ fn cosigner_approves_only_one_content_per_step() {
 #[test]
 fn invalid_approval_request_is_refused_without_a_write() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let (to, request) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
 
     let other = Incarnation { number: 0, id: [0; 16] };
-    let mut not_me = ask.clone();
+    let mut not_me = request.clone();
     not_me.asked.remove(&to);
-    let mut not_the_coordinator = ask.clone();
+    let mut not_the_coordinator = request.clone();
     not_the_coordinator.asked.remove(&id(1));
-    let mut stranger = ask.clone();
+    let mut stranger = request.clone();
     stranger.asked.insert(id(9), other);
-    let mut earlier_life = ask.clone();
-    earlier_life.asked.insert(to, other);
+    let mut earlier_incarnation = request.clone();
+    earlier_incarnation.asked.insert(to, other);
     let extension_of_a_prevote = ApprovalRequest {
         extension: Some(CarriedExtension::Whole(Extension::new("x"))),
-        ..ask.clone()
+        ..request.clone()
     };
-    let other_setup = ApprovalRequest { setup: SetupHash([9; 32]), ..ask.clone() };
+    let other_setup = ApprovalRequest { setup: SetupHash([9; 32]), ..request.clone() };
 
     let cases = [
         (not_me, Failure::Malformed),
         (not_the_coordinator, Failure::Malformed),
         (stranger, Failure::Malformed),
-        (earlier_life, Failure::OtherIncarnation),
+        (earlier_incarnation, Failure::OtherIncarnation),
         (extension_of_a_prevote, Failure::Malformed),
         (other_setup, Failure::OtherSetup),
     ];
@@ -263,11 +268,12 @@ fn invalid_approval_request_is_refused_without_a_write() {
 #[test]
 fn approval_request_naming_a_superseded_peer_is_refused() {
     let mut cluster = Cluster::whole(3);
-    let (to, ask) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
-    let third = ask.asked.keys().copied().find(|&member| member != to && member != id(1)).unwrap();
+    let (to, request) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
+    let third =
+        request.asked.keys().copied().find(|&member| member != to && member != id(1)).unwrap();
     let newer = Incarnation { number: 2, id: [0; 16] };
     cluster.ask_recovery(third, newer, to);
-    let answer = answer_to(&mut cluster, to, ask);
+    let answer = answer_to(&mut cluster, to, request);
     assert_eq!(answer, Some(AnswerBody::Failed(Failure::SupersededSigner)));
 }
 
@@ -275,9 +281,9 @@ fn approval_request_naming_a_superseded_peer_is_refused() {
 fn approval_request_for_a_split_key_is_malformed() {
     let mut split = Cluster::new(2, 3);
     let mut whole = Cluster::whole(3);
-    let (to, ask) = intercept_approval_requests(&mut whole, prevote(5, 1, 6)).remove(0);
-    let ask = ApprovalRequest { key: split.key.id, ..ask };
-    assert_eq!(answer_to(&mut split, to, ask), Some(AnswerBody::Failed(Failure::Malformed)));
+    let (to, request) = intercept_approval_requests(&mut whole, prevote(5, 1, 6)).remove(0);
+    let request = ApprovalRequest { key: split.key.id, ..request };
+    assert_eq!(answer_to(&mut split, to, request), Some(AnswerBody::Failed(Failure::Malformed)));
 }
 
 /// Requests a vote while `tamper` corrupts the peers' approvals, and returns the verdict.
@@ -303,7 +309,7 @@ fn approval_of(message: &mut Message) -> Option<(&mut Answer, Approval)> {
 
 #[test]
 fn mismatched_approvals_do_not_count() {
-    let spoilers: [fn(&mut Message, MemberId, MemberId); 3] = [
+    let corruptions: [fn(&mut Message, MemberId, MemberId); 3] = [
         |message, _, _| {
             if let Some((answer, approval)) = approval_of(message) {
                 answer.body = AnswerBody::Approval(Approval { content: [9; 32], ..approval });
@@ -322,10 +328,10 @@ fn mismatched_approvals_do_not_count() {
         },
     ];
 
-    for spoiler in spoilers {
+    for corruption in corruptions {
         let mut cluster = Cluster::whole(3);
         cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
-        let verdict = verdict_with_tampering(&mut cluster, spoiler);
+        let verdict = verdict_with_tampering(&mut cluster, corruption);
         assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
         assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "the key was used");
     }
@@ -340,14 +346,14 @@ fn approvals_from_different_sessions_are_not_combined() {
         cluster.kill(id(dead));
     }
 
-    cluster.deaf = [id(3)].into();
+    cluster.unresponsive = [id(3)].into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "two of five");
+    assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "two approvals are too few");
     let (_, _, first) = cluster.held.remove(0);
 
     // Cosigner 3 reconnects, which opens a new session. Cosigner 2 does not receive it.
-    cluster.deaf = [id(2)].into();
+    cluster.unresponsive = [id(2)].into();
     let three = id(3);
     let one = id(1);
     cluster.cut(one, three);
@@ -355,7 +361,7 @@ fn approvals_from_different_sessions_are_not_combined() {
     cluster.run();
     assert!(
         cluster.cosigners[&id(1)].key_calls.is_empty(),
-        "two of five, and one of another session"
+        "approvals from two sessions must not be combined"
     );
 
     // The late answer for the first session does not count either.
@@ -366,11 +372,11 @@ fn approvals_from_different_sessions_are_not_combined() {
 
 #[test]
 fn invalid_vote_signature_from_a_whole_key_is_not_released() {
-    let mut alone = Cluster::whole(1);
-    alone.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::SignsWrongBytes;
-    let reply = alone.answer(id(1), prevote(5, 1, 6), None);
+    let mut standalone = Cluster::whole(1);
+    standalone.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::SignsWrongBytes;
+    let reply = standalone.answer(id(1), prevote(5, 1, 6), None);
     assert!(matches!(reply.verdict, Verdict::NotNow(_)), "{:?}", reply.verdict);
-    let fault = alone.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
+    let fault = standalone.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
     assert_eq!(fault.unwrap().reason_code(), "bad_signature");
 
     // In a cluster, another cosigner's key signs instead.
@@ -392,7 +398,7 @@ fn leader_with_a_broken_key_fails_over_and_steps_down() {
     }
 
     cluster.advance(Duration::from_millis(900));
-    assert_eq!(cluster.cosigners[&id(1)].stepped_down, 0, "it may be well in a moment");
+    assert_eq!(cluster.cosigners[&id(1)].stepped_down, 0, "a brief fault is tolerated");
     cluster.advance(Duration::from_millis(1600));
     assert_eq!(cluster.cosigners[&id(1)].stepped_down, 1);
 
@@ -415,7 +421,7 @@ fn reply_gives_the_cause_when_every_key_backend_is_broken() {
         assert!(reason.contains("cannot be reached: gone"), "{reason}");
 
         cluster.advance(Duration::from_secs(3));
-        let stays = cluster.cosigners.values().all(|node| node.stepped_down == 0);
+        let stays = cluster.cosigners.values().all(|cosigner| cosigner.stepped_down == 0);
         assert!(stays, "no other leader could sign");
     }
 }
@@ -428,14 +434,14 @@ fn repeated_request_joins_the_running_key_call() {
     let first = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(1100));
     let Verdict::NotNow(reason) = cluster.reply(id(1), first).unwrap().verdict else { panic!() };
-    assert!(reason.contains("did not answer in time"), "not that members are missing: {reason}");
+    assert!(reason.contains("did not answer in time"), "expected a timeout: {reason}");
 
     let second = cluster.ask(id(1), prevote(5, 1, 9), None);
     cluster.run();
     assert_eq!(cluster.cosigners[&id(1)].key_calls.len(), 1, "one call for both");
 
     assert!(cluster.run_key_call(id(1)));
-    assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "and none after it");
+    assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "no second call may follow");
     let verdict = cluster.reply(id(1), second).unwrap().verdict;
     verified_signature(&cluster, &verdict, &prevote(5, 1, 6));
 }
@@ -469,7 +475,7 @@ fn repeated_vote_keeps_its_place_in_the_key_queue() {
 
     let again = cluster.ask(id(1), prevote(6, 1, 6), None);
     cluster.run();
-    assert!(cluster.reply(id(1), again).is_none(), "it waits as before");
+    assert!(cluster.reply(id(1), again).is_none(), "the request must stay queued");
 
     cluster.run_key_calls(id(1));
     let verdict = cluster.reply(id(1), again).expect("no reply").verdict;
@@ -587,7 +593,7 @@ fn peer_joins_a_pending_request_once_its_disk_is_proven() {
         }
 
         cluster.advance(Duration::from_millis(300));
-        let reply = cluster.reply(id(1), ticket).expect("it waits for the second member");
+        let reply = cluster.reply(id(1), ticket).expect("must not wait for cosigner 2");
         verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
     }
 }
@@ -608,7 +614,7 @@ fn late_approvals_for_a_lower_vote_do_not_displace_a_higher_one() {
     cluster.run();
 
     cluster.deliver_held();
-    assert!(cluster.run_key_call(id(1)), "the first");
+    assert!(cluster.run_key_call(id(1)), "expected the call for height 5");
     let next = cluster.cosigners[&id(1)].key_calls[0].vote();
     assert_eq!(next, Some(sign_bytes(&chain(), &prevote(7, 1, 6)).as_slice()));
 }
@@ -667,7 +673,7 @@ fn whole_key_applies_the_same_watermark_rules_as_shares() {
 fn leader_with_a_broken_key_declines_a_forwarded_request() {
     let mut cluster = Cluster::whole(3);
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Broken;
-    cluster.deaf = [id(3)].into();
+    cluster.unresponsive = [id(3)].into();
     cluster.ask(id(3), prevote(5, 1, 6), None);
     cluster.run();
     let is_declined = cluster.held.iter().any(|(_, _, message)| {
@@ -712,19 +718,19 @@ fn late_leader_signature_is_accepted_after_failover_to_a_deputy() {
 #[test]
 fn flapping_link_restarts_an_approval_session_only_once() {
     let mut cluster = Cluster::whole(5);
-    cluster.deaf = [id(2), id(3), id(4), id(5)].into();
+    cluster.unresponsive = [id(2), id(3), id(4), id(5)].into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
 
     let link = crate::protocol::LinkId(100 + 5);
-    let asked = |cluster: &Cluster| {
-        let asks = cluster
+    let request_count = |cluster: &Cluster| {
+        let requests = cluster
             .held
             .iter()
             .filter(|(_, _, message)| matches!(message, Message::ApprovalRequest(_)));
-        asks.count()
+        requests.count()
     };
-    let before = asked(&cluster);
+    let before = request_count(&cluster);
 
     cluster.input(id(1), Input::Down { peer: id(5), link });
     for _ in 0..5 {
@@ -742,7 +748,7 @@ fn flapping_link_restarts_an_approval_session_only_once() {
         cluster.run();
     }
 
-    assert_eq!(asked(&cluster), before + 3, "members 2, 3 and 4, once more");
+    assert_eq!(request_count(&cluster), before + 3, "members 2, 3 and 4, once more");
 }
 
 #[test]
@@ -759,7 +765,7 @@ fn hung_key_times_out_early_enough_for_a_peer_to_sign() {
 
     // The key finally responds, which clears the fault.
     cluster.run_key_calls(id(1));
-    assert!(cluster.cosigners[&id(1)].replicated.is_empty(), "that step has its signature");
+    assert!(cluster.cosigners[&id(1)].replicated.is_empty(), "the step is already signed");
     assert_eq!(cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault, None);
 }
 
@@ -768,10 +774,10 @@ fn hung_key_times_out_early_enough_for_a_peer_to_sign() {
 fn late_extension_signature_answers_the_retry() {
     for n in [1, 3] {
         let mut cluster = Cluster::whole(n);
-        for node in cluster.cosigners.values_mut() {
-            node.key_behaviour = KeyBehaviour::Slow;
+        for cosigner in cluster.cosigners.values_mut() {
+            cosigner.key_behaviour = KeyBehaviour::Slow;
         }
-        let ask = |cluster: &mut Cluster, extension: &'static [u8]| {
+        let request = |cluster: &mut Cluster, extension: &'static [u8]| {
             let ticket = cluster.ask(id(1), precommit(5, 1, 6), Some(extension));
             cluster.run();
             ticket
@@ -779,7 +785,7 @@ fn late_extension_signature_answers_the_retry() {
 
         for extension in [b"one", b"two"] {
             // The request times out before any key has signed.
-            let ticket = ask(&mut cluster, extension);
+            let ticket = request(&mut cluster, extension);
             cluster.advance(Duration::from_secs(2));
             let reply = cluster.reply(id(1), ticket).unwrap();
             assert!(matches!(reply.verdict, Verdict::NotNow(_)), "{:?}", reply.verdict);
@@ -788,7 +794,7 @@ fn late_extension_signature_answers_the_retry() {
 
             // The retry does not call the key again. The signature must be for this extension, and
             // not for the previous one.
-            let ticket = ask(&mut cluster, extension);
+            let ticket = request(&mut cluster, extension);
             assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "{n} members");
             let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
             let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = &verdict else {

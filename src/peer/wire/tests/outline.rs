@@ -1,4 +1,8 @@
 //! Tests of the limits on the memory that decoding a message needs.
+//!
+//! An empty list entry takes two bytes on the wire, such as `[0x12, 0]`, but far more once decoded.
+//! The size of the *outline*, the message without extensions and raw bytes, is therefore checked
+//! first. Lists of numbers such as `[2, 6]` are paths of protobuf field numbers.
 
 use super::super::codec::{MAX_OUTLINE_BYTES, MAX_RECOVERY_ANSWER_BYTES, Outlined};
 use super::*;
@@ -13,7 +17,7 @@ fn check(encoded: &[u8]) -> Result<(), WireError> {
 }
 
 /// Wraps content in nested fields with these numbers, the outermost first.
-fn within(fields: &[usize], content: &[u8]) -> Vec<u8> {
+fn nest(fields: &[usize], content: &[u8]) -> Vec<u8> {
     let mut encoded = content.to_vec();
     for number in fields.iter().rev() {
         let mut outer = Vec::with_capacity(encoded.len() + 8);
@@ -29,7 +33,7 @@ fn within(fields: &[usize], content: &[u8]) -> Vec<u8> {
 fn assert_too_many(encoded: &[u8], expected: &str) {
     match check(encoded) {
         Err(WireError::TooMany { field, .. }) => assert_eq!(field, expected),
-        other => panic!("too many, not {other:?}"),
+        other => panic!("expected TooMany, got {other:?}"),
     }
 }
 
@@ -40,7 +44,7 @@ fn huge_lists_of_empty_entries_are_refused_before_decoding() {
         [&[2, 6], &[2, 8], &[2, 9], &[20, 7], &[12], &[3, 3], &[21, 3], &[3], &[21]];
     for list in lists {
         for entry in [[0x12, 0], [0x3a, 0], [0x0a, 0], [0x10, 0]] {
-            let encoded = within(list, &entry.repeat(2_000_000));
+            let encoded = nest(list, &entry.repeat(2_000_000));
             assert_too_many(&encoded, WITHOUT_BULK);
         }
     }
@@ -48,31 +52,31 @@ fn huge_lists_of_empty_entries_are_refused_before_decoding() {
 
 #[test]
 fn size_limit_applies_to_a_list_split_across_fields() {
-    let piece = within(&[2, 6], &[0x12, 0].repeat(MAX_OUTLINE_BYTES / 8));
+    let piece = nest(&[2, 6], &[0x12, 0].repeat(MAX_OUTLINE_BYTES / 8));
     assert_eq!(check(&piece.repeat(3)), Ok(()));
     assert_too_many(&piece.repeat(5), WITHOUT_BULK);
 
-    let piece = within(&GIVEN, &[0x12, 0].repeat(1000));
+    let piece = nest(&GIVEN, &[0x12, 0].repeat(1000));
     assert_eq!(check(&piece.repeat(4)), Ok(()));
     assert_too_many(&piece.repeat(5), RECOVERY_ANSWER);
 
-    let inner = within(&GIVEN[1..], &[0x12, 0].repeat(1000));
-    assert_eq!(check(&within(&GIVEN[..1], &inner.repeat(4))), Ok(()));
-    assert_too_many(&within(&GIVEN[..1], &inner.repeat(5)), RECOVERY_ANSWER);
+    let inner = nest(&GIVEN[1..], &[0x12, 0].repeat(1000));
+    assert_eq!(check(&nest(&GIVEN[..1], &inner.repeat(4))), Ok(()));
+    assert_too_many(&nest(&GIVEN[..1], &inner.repeat(5)), RECOVERY_ANSWER);
 }
 
 #[test]
 fn recovery_answer_is_limited_in_entries_and_bytes() {
     let entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
-    assert_eq!(check(&within(&GIVEN, &[0x12, 0].repeat(entries))), Ok(()));
-    assert_too_many(&within(&GIVEN, &[0x12, 0].repeat(entries + 1)), RECOVERY_ANSWER);
-    assert_too_many(&within(&[14, 3, 2], &vec![0; MAX_RECOVERY_ANSWER_BYTES]), RECOVERY_ANSWER);
+    assert_eq!(check(&nest(&GIVEN, &[0x12, 0].repeat(entries))), Ok(()));
+    assert_too_many(&nest(&GIVEN, &[0x12, 0].repeat(entries + 1)), RECOVERY_ANSWER);
+    assert_too_many(&nest(&[14, 3, 2], &vec![0; MAX_RECOVERY_ANSWER_BYTES]), RECOVERY_ANSWER);
 }
 
 #[test]
 fn largest_valid_messages_pass_the_size_check() {
     let sets: Vec<SigningSet> = (0..16).map(|number| set(u32::MAX - number, 15)).collect();
-    let extension = Some(CarriedExtension::Whole(pair(MAX_EXTENSION_BYTES)));
+    let extension = Some(CarriedExtension::Whole(two_parts(MAX_EXTENSION_BYTES)));
     let sets_for = |part| sets.iter().map(move |set| SigningSet { part, ..set.clone() });
     let request = ShareRequest {
         sets: Part::ALL.into_iter().flat_map(sets_for).collect(),
@@ -83,7 +87,7 @@ fn largest_valid_messages_pass_the_size_check() {
         id: RequestId(u64::MAX),
         chain: chain(),
         fields: request.fields.clone(),
-        extension: Some(pair(MAX_EXTENSION_BYTES)),
+        extension: Some(two_parts(MAX_EXTENSION_BYTES)),
         deadline_ms: u32::MAX,
         deputy: true,
     };
@@ -104,6 +108,6 @@ fn size_check_refuses_invalid_protobuf() {
     for garbage in [&[0x80][..], &[0x12], &[0x12, 1], &[0x0d, 0], &[0x0b, 0x0c], &[0x0f]] {
         assert_eq!(check(garbage), Err(WireError::NotProtobuf), "{garbage:?}");
     }
-    assert_eq!(check(&within(&[2], &[0x12])), Err(WireError::NotProtobuf));
-    assert_eq!(check(&within(&[14], &[0x12])), Err(WireError::NotProtobuf));
+    assert_eq!(check(&nest(&[2], &[0x12])), Err(WireError::NotProtobuf));
+    assert_eq!(check(&nest(&[14], &[0x12])), Err(WireError::NotProtobuf));
 }

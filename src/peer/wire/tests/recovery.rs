@@ -1,4 +1,8 @@
 //! Tests of the encoding of incarnations and state recovery messages.
+//!
+//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
+//! its older processes. A peer answers a recovery request with its watermarks (`Given`), or with a
+//! conflicting incarnation (`Refused`).
 
 use std::sync::LazyLock;
 
@@ -126,7 +130,7 @@ fn bad_recovery_request(change: impl FnOnce(&mut pb::SignedIncarnation)) -> Wire
     let Some(Body::RecoveryRequest(mut ask)) =
         encode(Message::AskRecovery(signed_incarnation(1, 7))).unwrap().0.body
     else {
-        panic!("the question for a fence");
+        panic!("expected a recovery request");
     };
     change(ask.signed.as_mut().unwrap());
     bad(Body::RecoveryRequest(ask))
@@ -137,16 +141,16 @@ fn decode_changed_answer(change: impl FnOnce(&mut pb::Given)) -> Result<Recovery
     let body = given(every_watermark(), vec![]);
     let answer = Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(4), body });
     let Some(Body::RecoveryAnswer(mut answer)) = encode(answer).unwrap().0.body else {
-        panic!("an answer to a state recovery");
+        panic!("expected a recovery answer");
     };
     let Some(pb::recovery_answer::Body::Given(given)) = answer.body.as_mut() else {
-        panic!("what was given");
+        panic!("expected Given");
     };
 
     change(given);
     match decode(Envelope { body: Some(Body::RecoveryAnswer(answer)) })? {
         Message::RecoveryAnswer(answer) => Ok(answer.body),
-        other => panic!("an answer to a state recovery, not {other:?}"),
+        other => panic!("expected a recovery answer, got {other:?}"),
     }
 }
 
@@ -160,6 +164,7 @@ fn a_ceiling_of_1_from_0_2_0_means_that_the_key_is_inactive() {
         let Ok(RecoveryBody::Given { watermarks, .. }) = body else { panic!("{body:?}") };
         (watermarks[0].ceiling.map(Height::get), watermarks[0].elsewhere)
     };
+    // `signers` holds bit masks of member IDs. Release 0.2.0 leaves the upper 16 bits empty.
     let legacy = 0b1110;
     let current = 0b1110 << 16 | 0b1110;
 
@@ -171,7 +176,7 @@ fn a_ceiling_of_1_from_0_2_0_means_that_the_key_is_inactive() {
 fn decode_incarnations(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIncarnation> {
     match decode_changed_answer(|given| given.incarnations = incarnations) {
         Ok(RecoveryBody::Given { incarnations, .. }) => incarnations,
-        other => panic!("what was given, not {other:?}"),
+        other => panic!("expected Given, got {other:?}"),
     }
 }
 
@@ -282,13 +287,13 @@ fn invalid_incarnations_are_dropped_from_a_recovery_answer() {
     let mut stranger = on_the_wire(4, 9);
     stranger.member = 16;
     // Signed with a key that is not this member's.
-    let usurped = SignedIncarnation::sign(&IDENTITIES[15], id(5), incarnation(9)).unwrap();
-    let usurped = super::super::recovery::encode_signed_incarnation(&usurped).unwrap();
+    let wrong_key = SignedIncarnation::sign(&IDENTITIES[15], id(5), incarnation(9)).unwrap();
+    let wrong_key = super::super::recovery::encode_signed_incarnation(&wrong_key).unwrap();
     let long = pb::SignedIncarnation { certificate: vec![0; 2000], ..on_the_wire(6, 9) };
     let good = on_the_wire(7, 9);
 
     assert_eq!(
-        decode_incarnations(vec![forged, stranger, usurped, long, good]),
+        decode_incarnations(vec![forged, stranger, wrong_key, long, good]),
         [signed_incarnation(7, 9)]
     );
 }
@@ -310,15 +315,15 @@ fn refuses_invalid_recovery_answers() {
     assert_eq!(bad_watermark(|known| known.key.truncate(31)), length("key", 32, 31));
 
     // A malformed watermark must not be read as "never signed".
-    let hollow = |known: &mut pb::KnownWatermark| {
+    let without_fields = |known: &mut pb::KnownWatermark| {
         known.mark = Some(pb::known_watermark::Mark::Fields(pb::Fields { kind: None }));
     };
-    assert_eq!(bad_watermark(hollow), WireError::Missing("fields"));
-    let nowhere = |known: &mut pb::KnownWatermark| {
+    assert_eq!(bad_watermark(without_fields), WireError::Missing("fields"));
+    let invalid_step = |known: &mut pb::KnownWatermark| {
         let hrs = pb::Hrs { height: 1, round: 0, step: 0 };
         known.mark = Some(pb::known_watermark::Mark::BytesUnknown(hrs));
     };
-    assert_eq!(bad_watermark(nowhere), WireError::Hrs(HrsError::UnknownStep(0)));
+    assert_eq!(bad_watermark(invalid_step), WireError::Hrs(HrsError::UnknownStep(0)));
 
     let limit = MAX_KNOWN_WATERMARKS;
     let found = MAX_KNOWN_WATERMARKS + 1;
@@ -346,7 +351,7 @@ fn refuses_invalid_recovery_answers() {
     let unsendable =
         |body| encode(Message::RecoveryAnswer(RecoveryAnswer { asked, body })).unwrap_err();
     let many = given(vec![longest_watermark(); found], vec![]);
-    assert_eq!(unsendable(many), too_many, "nor is it sent");
+    assert_eq!(unsendable(many), too_many, "the encoder must refuse it too");
     let many = given(vec![], vec![signed_incarnation(1, 1); 16]);
     assert!(matches!(unsendable(many), WireError::TooMany { field: "incarnations", .. }));
 }

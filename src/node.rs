@@ -5,9 +5,9 @@
 //! runs Raft, the health endpoints, the gRPC service and the signal handlers. A signature never
 //! waits for it.
 //!
-//! Blocking work has threads of its own: one for incarnations and boot records (I8), one for each
-//! watermark file, one for each whole key (of a chain or of the gRPC service) and one for long
-//! computations. Nothing here decides what is signed.
+//! Blocking work has threads of its own: one for the state that detects a rolled-back disk, one for
+//! each watermark file, one for each whole (unsplit) key (of a chain or of the gRPC service) and
+//! one for long computations. Nothing here decides what is signed.
 //!
 //! The parts are layered, and each uses only those before it: `runtime` (threads), `control` (the
 //! protocol of commands), `chain_check`, `lifecycle`, `shares`, `key_state`, `membership`,

@@ -1,7 +1,10 @@
-//! Detects a disk that was rolled back (I8), and is the only source of writable watermark files.
+//! Detects a disk that was rolled back (restored from an older copy), and is the only source of
+//! writable watermark files.
 //!
-//! Every write raises the counts that reveal a rollback, so a write could hide one. A start and a
-//! command therefore take the same steps in the same order:
+//! Such a disk may have lost signatures, so it must not sign (invariant I8). Each watermark file
+//! counts its writes. The *boot record*, a file in memory that a restore does not affect, keeps the
+//! same counts, and *proves* a matching disk to be current. A new write could thus hide a rollback.
+//! A start and a command therefore take the same steps in the same order:
 //!
 //! 1. Read the evidence: the watermark files, the boot records, and what earlier verdicts recorded.
 //! 2. Let `cosigner_core::state_current` reach the [`Verdict`].

@@ -9,6 +9,10 @@
 //!
 //! The check has limits. An RPC can hide a vote, and the other signer can cause a double sign
 //! before its vote is found.
+//!
+//! A key's *holders* are the cosigners that sign with it. A *foreign* vote has a valid signature
+//! from the key, but the holders did not sign it. A *suspended* key signs nothing until `cosigner
+//! resume`.
 
 mod follow;
 mod gate;
@@ -51,8 +55,8 @@ pub(in crate::node) struct WatchedChain {
     algorithm: Algorithm,
     verifier: Verifier,
     encoding: VoteEncoding,
-    /// `None` without `rpc`. The cosigner then still testifies, and suspends its key when a peer
-    /// reports a vote that proves to be foreign.
+    /// `None` without `rpc`. The cosigner then still answers its peers about votes, and suspends
+    /// its key when a peer reports a vote that proves to be foreign.
     reader: Option<ChainReader>,
     /// The URLs without their secrets.
     urls: String,

@@ -1,4 +1,7 @@
 //! Prepares the loaded chains for signing: starts the threads of their keys and watermarks.
+//!
+//! A key is either split into threshold shares, or *whole*: kept in one piece in a file, a token or
+//! a KMS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,6 +42,7 @@ pub(in crate::node) struct KeyFacts {
     pub(in crate::node) writes: SharedDurations,
     /// The settings that should match on all cosigners.
     pub(in crate::node) settings: BTreeMap<String, String>,
+    /// The search of the chain for votes from another signer.
     pub(in crate::node) watched: Arc<WatchedChain>,
 }
 
@@ -56,6 +60,7 @@ pub(in crate::node) struct ChainParts {
     pub(in crate::node) facts: BTreeMap<ChainId, KeyFacts>,
     pub(in crate::node) writers: BTreeMap<ChainId, Writer>,
     pub(in crate::node) keys: BTreeMap<ChainId, KeyThread>,
+    /// Each chain's initial state for the engine, with its `give_up_after` setting.
     pub(in crate::node) starting: Vec<(InitialChainState, Option<Duration>)>,
     pub(in crate::node) history: History,
     /// A second handle to each writer, by the name of its file.
@@ -85,9 +90,9 @@ impl ChainParts {
         // A share stays with the engine. A whole key gets a thread, because its calls can block.
         let key = match key {
             LoadedKey::Share(share) => {
-                let listed = cluster.and_then(|cluster| cluster.keys().get(&chain));
-                let listed = listed.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
-                ChainKey::new(me, listed, share.key_hash, share.share)?
+                let cluster_key = cluster.and_then(|cluster| cluster.keys().get(&chain));
+                let cluster_key = cluster_key.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
+                ChainKey::new(me, cluster_key, share.key_hash, share.share)?
             }
             LoadedKey::Whole { key, approvals, setup } => {
                 let members = match cluster {

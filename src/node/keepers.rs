@@ -1,4 +1,6 @@
 //! The set of components that change a running cosigner.
+//!
+//! Each *keeper* owns one kind of change, and handles the operator's commands for it.
 
 use std::sync::Arc;
 
@@ -18,9 +20,13 @@ pub(in crate::node) struct Keepers {
     pub(in crate::node) certificates: Option<CertificateKeeper>,
     pub(in crate::node) shares: Option<Arc<ShareMaker>>,
     pub(in crate::node) members: Option<MemberKeeper>,
+    /// Carries out approved membership changes, using the three components above.
     pub(in crate::node) changes: Option<Arc<ChangeKeeper>>,
+    /// Activates imported keys (`cosigner begin`).
     pub(in crate::node) begins: Arc<BeginKeeper>,
+    /// Suspends a key that another signer is using.
     pub(in crate::node) checker: Arc<ChainChecker>,
+    /// Pauses, resumes, exports and removes chains.
     pub(in crate::node) actions: Arc<ChainActions>,
     pub(in crate::node) reloader: Reloader,
 }

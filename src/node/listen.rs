@@ -62,10 +62,10 @@ mod tests {
         for address in ["203.0.113.1:0", "[2001:db8::1]:0"] {
             let address: SocketAddr = address.parse().unwrap();
             let listener = open("[ops] listen", address).unwrap();
-            let taken = listener.local_addr().unwrap();
-            assert_eq!(taken.ip(), address.ip());
+            let bound_address = listener.local_addr().unwrap();
+            assert_eq!(bound_address.ip(), address.ip());
 
-            let refused = open("[ops] listen", taken).unwrap_err();
+            let refused = open("[ops] listen", bound_address).unwrap_err();
             let NodeError::Listen { source, .. } = refused else { panic!("{refused}") };
             assert_eq!(source.kind(), io::ErrorKind::AddrInUse);
         }

@@ -18,7 +18,7 @@ use tracing::{error, info, warn};
 use crate::home::{LoadedService, LoadedServiceKey};
 use crate::node::error::NodeError;
 use crate::node::runtime::key_threads::spawn_watched;
-use crate::node::runtime::tasks::run_until_error;
+use crate::node::runtime::tasks::run_and_log_error;
 use crate::ops::{KeyFaultStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus};
 use crate::service::{self, Callers, Directory, KeyStatus, ServerSetup, Worker};
 
@@ -78,7 +78,7 @@ impl RunningService {
             // A dropped sender also means stop.
             let _ = stopping.await;
         });
-        let server = tokio::spawn(run_until_error(serving, "the gRPC service has ended"));
+        let server = tokio::spawn(run_and_log_error(serving, "the gRPC service has ended"));
 
         info!(%listen, tls, keys = threads.len(), "the gRPC service has started");
         Ok(Some(Self { view, stop, server, threads }))

@@ -6,6 +6,10 @@
 //!
 //! The signing engine has its own thread and runtime. Raft, the gRPC service and the operator's
 //! endpoints run on the background runtime.
+//!
+//! The *boot record* is a file in memory that lets the next start detect a rollback. *Incarnations*
+//! are the numbered identities by which peers refuse older copies of a cosigner. *Keepers* handle
+//! the operator's changes at runtime.
 
 mod state;
 
@@ -39,7 +43,7 @@ use crate::node::runtime::event::{Event, RaftCommand};
 use crate::node::runtime::history_saver::HistorySaver;
 use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, KeeperStorage};
 use crate::node::runtime::raft_tasks::{
-    readmit_voters, report_leader_changes, serve_raft_commands,
+    reconcile_voters, report_leader_changes, serve_raft_commands,
 };
 use crate::node::server::control_socket::{ControlHandler, ControlSocket, DrainCalls};
 use crate::node::server::signing_thread::{
@@ -186,7 +190,7 @@ impl RunningCosigner {
         let (cluster, network, raft_parts, incarnations) = MemberState::split(startup.member);
 
         for (name, writer) in parts.handles {
-            startup.boot_record.add_writer(name, move |slot| writer.prove(slot));
+            startup.boot_record.add_writer(name, move |slot| writer.attach_boot_record_slot(slot));
         }
         let start = startup.options.start;
         let watermarks = startup.watermarks;
@@ -297,7 +301,7 @@ impl RunningCosigner {
                 let raft = Raft::start(me, &members, state, outgoing, Timing::default()).await?;
                 tokio::spawn(report_leader_changes(raft.leadership(), events));
                 slot.send_replace(Some(raft.clone()));
-                tokio::spawn(readmit_voters(raft, cluster, raft_generations));
+                tokio::spawn(reconcile_voters(raft, cluster, raft_generations));
             }
             std::future::pending().await
         })

@@ -1,10 +1,15 @@
 //! Writes the boot record of a process whose disk is known to be current. The boot record is a file
 //! in memory. The next start compares it with the disk, because a rolled-back disk must not sign
-//! (I8).
+//! (invariant I8).
 //!
-//! The record has one slot for each file on the disk. Each watermark's writer thread gets its slot,
-//! and counts every write there. If the record cannot be written, the process continues without
-//! one, but only if the old record no longer proves anything.
+//! The record has one slot for each watermark file, which holds the number of writes to that file.
+//! Each watermark's writer thread gets its slot, and counts every write there. If the record cannot
+//! be written, the process continues without one, but only if the old record can no longer make a
+//! stale disk look current.
+//!
+//! A cluster member's record also has a *tag*: a random ID of this start, which must match the one
+//! on the disk. A standalone signer uses a fixed tag. One more slot counts the writes to the stored
+//! *incarnations*, by which cosigners tell a member's current process from older copies of it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,28 +37,28 @@ pub struct BootRecordWriter {
     boot_record: Option<BootRecord>,
     /// A standalone signer's boot record from its previous start, if that start used another
     /// directory. It is kept up to date, because a restored disk points to that directory.
-    earlier_record: Option<BootRecord>,
+    previous_record: Option<BootRecord>,
     /// These stop other processes of this cosigner from using the boot records.
     locks: Vec<watermark::BootRecordLock>,
-    incarnations: Option<BootRecordSlot>,
-    /// The slots of files that this process does not write.
-    idle: Vec<BootRecordSlot>,
+    incarnation_slot: Option<BootRecordSlot>,
+    /// The slots of files without a writer thread, because their chains are not configured.
+    unconfigured_slots: Vec<BootRecordSlot>,
 }
 
 impl BootRecordWriter {
     pub(super) const fn new(
         boot_record: Option<BootRecord>,
-        earlier_record: Option<BootRecord>,
+        previous_record: Option<BootRecord>,
         watermarks: PathBuf,
     ) -> Self {
         Self {
             watermarks,
             writers: BTreeMap::new(),
             boot_record,
-            earlier_record,
+            previous_record,
             locks: Vec::new(),
-            incarnations: None,
-            idle: Vec::new(),
+            incarnation_slot: None,
+            unconfigured_slots: Vec::new(),
         }
     }
 
@@ -68,22 +73,23 @@ impl BootRecordWriter {
 
     /// Writes the boot record for all files on the disk, and hands out its slots. The disk must
     /// already hold `tag`. If the boot record cannot be written, the process continues without one,
-    /// provided that the old one no longer proves anything.
-    pub fn begin(&mut self, tag: &Tag, incarnations: u64) -> Result<(), PersistError> {
+    /// provided that the old one can no longer make a stale disk look current.
+    pub fn begin(&mut self, tag: &Tag, incarnation_write_count: u64) -> Result<(), PersistError> {
         // Drop these handles when this function returns, because a writer exits only after its last
         // handle is dropped.
         let mut writers = std::mem::take(&mut self.writers);
         let Some(boot_record) = self.boot_record.take() else { return Ok(()) };
 
         let files = Inventory::read(&self.watermarks)?;
-        let mut disk = files.counts(incarnations);
+        let mut disk = files.counts(incarnation_write_count);
+        // A standalone signer has no peers to ask, so it keeps the counts of earlier starts.
         if *tag == Tag::STANDALONE {
-            disk = self
-                .earlier_record
-                .iter()
-                .fold(boot_record.merge_counts(disk), |disk, record| record.merge_counts(disk));
-            // Include unreadable files. Otherwise an older disk, on which they are readable, would
-            // be refused only for its other chains (I8).
+            disk = boot_record.merge_counts(disk);
+            if let Some(previous_record) = &self.previous_record {
+                disk = previous_record.merge_counts(disk);
+            }
+            // Include unreadable files. Restoring an older, readable copy of one is then detected
+            // too.
             disk.extend(files.counts_of_damaged());
         }
 
@@ -95,30 +101,33 @@ impl BootRecordWriter {
                 "cannot read this watermark file, so no boot record is kept. The next start will \
                  run state recovery"
             );
+            // `disown` clears the tag and keeps the counts. The old record then matches no disk,
+            // but still reveals a rollback.
             return Ok(boot_record.disown()?);
         }
 
-        let mut earlier_slots = BTreeMap::new();
-        if let Some(boot_record) = self.earlier_record.take() {
+        let mut previous_slots = BTreeMap::new();
+        if let Some(boot_record) = self.previous_record.take() {
             let (lock, slots) = boot_record.begin(tag, &disk)?;
             self.locks.push(lock);
-            earlier_slots = slots;
+            previous_slots = slots;
         }
 
         match boot_record.begin(tag, &disk) {
             Ok((lock, slots)) => {
                 self.locks.push(lock);
                 for (name, slot) in slots {
-                    let slot = slot.with_mirror(earlier_slots.remove(&name));
+                    let slot = slot.with_mirror(previous_slots.remove(&name));
                     if name == INCARNATIONS {
-                        self.incarnations = Some(slot);
+                        self.incarnation_slot = Some(slot);
                     } else if let Some(receive) = writers.remove(&name) {
                         receive(slot);
                     } else {
-                        self.idle.push(slot);
+                        self.unconfigured_slots.push(slot);
                     }
                 }
             }
+            // The old record could not be invalidated, and would accept a stale copy of the disk.
             Err(error @ BootRecordError::StillProves { .. }) => return Err(error.into()),
             Err(error) => {
                 let consequence = if *tag == Tag::STANDALONE {
@@ -137,9 +146,11 @@ impl BootRecordWriter {
     /// created. After many unrecorded writes, the next start would mistake the files for another
     /// cosigner's.
     pub fn record_idle_counts(&mut self) -> Result<(), PersistError> {
-        let disk = Inventory::read(&self.watermarks)?.counts(0);
-        for slot in &mut self.idle {
-            disk.get(slot.name()).map_or(Ok(()), |seq| slot.note(*seq))?;
+        let write_counts = Inventory::read(&self.watermarks)?.counts(0);
+        for slot in &mut self.unconfigured_slots {
+            if let Some(write_count) = write_counts.get(slot.name()) {
+                slot.note(*write_count)?;
+            }
         }
         Ok(())
     }
@@ -161,8 +172,8 @@ impl BootRecordWriter {
     }
 
     /// Records the new write count of the incarnation records, if there is a boot record.
-    pub fn record_incarnation_count(&mut self, incarnations: u64) -> io::Result<()> {
-        self.incarnations.as_mut().map_or(Ok(()), |slot| slot.note(incarnations))
+    pub fn record_incarnation_count(&mut self, incarnation_write_count: u64) -> io::Result<()> {
+        self.incarnation_slot.as_mut().map_or(Ok(()), |slot| slot.note(incarnation_write_count))
     }
 }
 
@@ -175,12 +186,12 @@ mod tests {
 
     #[test]
     fn boot_record_does_not_prove_a_disk_with_an_unreadable_written_file() {
-        let run = tempfile::tempdir_in("/dev/shm").unwrap();
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let disk = tempfile::tempdir().unwrap();
-        let open = || BootRecord::open(run.path(), &[7; 32]).unwrap();
-        let before = Tag([1; 16]);
-        let now = Tag([2; 16]);
-        drop(open().begin(&before, &BTreeMap::new()).unwrap());
+        let open = || BootRecord::open(boot_record_dir.path(), &[7; 32]).unwrap();
+        let previous_tag = Tag([1; 16]);
+        let current_tag = Tag([2; 16]);
+        drop(open().begin(&previous_tag, &BTreeMap::new()).unwrap());
 
         let chain = ChainId::new("test-1").unwrap();
         let key = PublicKey::new(Algorithm::Ed25519, vec![1; 32]).unwrap().id();
@@ -188,12 +199,12 @@ mod tests {
         let mut boot_record_writer =
             BootRecordWriter::new(Some(open()), None, disk.path().to_owned());
         boot_record_writer.add_writer(name, drop);
-        boot_record_writer.begin(&now, 1).unwrap();
+        boot_record_writer.begin(&current_tag, 1).unwrap();
         drop(boot_record_writer);
 
         // These are all the readable files. The watermark file is not among them.
         let readable = [(INCARNATIONS.to_owned(), 1)].into();
-        for tag in [before, now] {
+        for tag in [previous_tag, current_tag] {
             assert!(open().proves(&tag, &readable).is_err());
         }
     }

@@ -2,11 +2,12 @@
 //! appear current (I8).
 //!
 //! The *verdict* says whether the disk is current. It rests on the *boot record*, a file in memory
-//! that keeps the write count of each watermark file.
+//! that keeps the write count of each watermark file. In a cluster, the record *proves* the disk to
+//! be current only if both also hold the same random *tag*. *Disowning* a record clears its tag.
 //!
 //! A command's write hides whether the disk was current. In a cluster, the write therefore makes
-//! the next start run state recovery. A standalone signer has no peers to ask, so its boot record
-//! counts the write, just as it counts a signature.
+//! the next start run *state recovery*, in which it asks its peers what it has signed. A standalone
+//! signer has no peers to ask, so its boot record counts the write, just as it counts a signature.
 
 use cosigner_core::state_current::Verdict;
 
@@ -41,6 +42,8 @@ enum Signer<'t> {
 struct Member<'t> {
     home: &'t Home,
     state: &'t Store,
+    /// The rollback state in the database. Its `proven_in` is the boot in which the disk was last
+    /// proven, and `refuted` marks a detected rollback.
     incarnations: &'t StoredIncarnations,
     evidence: MemberEvidence,
 }
@@ -56,10 +59,10 @@ impl<'t> StoppedDisk<'t> {
             (locked.name, &locked.state, &locked.incarnations)
         else {
             let keys = locked.keys.iter().map(|(chain, key)| (chain.clone(), key.id()));
-            let judged = Standalone::judge(home, places, keys.collect())?;
-            judged.lock()?;
-            let verdict = judged.disk.verdict();
-            return Ok(Self { home, verdict, signer: Signer::Standalone(judged) });
+            let standalone = Standalone::judge(home, places, keys.collect())?;
+            standalone.lock()?;
+            let verdict = standalone.disk.verdict();
+            return Ok(Self { home, verdict, signer: Signer::Standalone(standalone) });
         };
 
         let evidence = MemberEvidence::read(home, &places, name)?;
@@ -82,7 +85,7 @@ impl<'t> StoppedDisk<'t> {
     pub fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
         match &self.signer {
             Signer::Member(_) => FileCondition::Current,
-            Signer::Standalone(judged) => judged.disk.condition_of(chain, key),
+            Signer::Standalone(standalone) => standalone.disk.condition_of(chain, key),
         }
     }
 
@@ -90,7 +93,7 @@ impl<'t> StoppedDisk<'t> {
     pub fn check_standalone(&self) -> Result<(), RollbackError> {
         match &self.signer {
             Signer::Member(_) => Ok(()),
-            Signer::Standalone(judged) => judged.receipt().map(drop),
+            Signer::Standalone(standalone) => standalone.receipt().map(drop),
         }
     }
 
@@ -116,8 +119,8 @@ impl<'t> StoppedDisk<'t> {
         self.update(chain, |watermarks| watermarks.commit(chain, key, next))
     }
 
-    /// Like [`Self::commit`], for a handover. A proven disk stays proven, so that its other keys
-    /// can also be exported.
+    /// Like [`Self::commit`], for handing a key over to another signer. A proven disk stays proven,
+    /// so that its other keys can also be exported.
     pub fn hand_over(
         self,
         chain: &ChainId,
@@ -146,7 +149,8 @@ impl<'t> StoppedDisk<'t> {
     /// everything that a lost file contained, but "never signed" does not. Such a file is therefore
     /// stale if a boot record has seen the lost one.
     pub fn init(self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), RollbackError> {
-        let count = record.hrs().map_or(0, |_| self.count_above_every_copy(chain, key));
+        let has_height = record.hrs().is_some();
+        let count = if has_height { self.count_above_every_copy(chain, key) } else { 0 };
         self.forget_proving_boot()?;
         self.write(chain, |watermarks| watermarks.create_after(chain, key, record, count))
     }
@@ -163,7 +167,7 @@ impl<'t> StoppedDisk<'t> {
         self.write(chain, |watermarks| watermarks.replace(chain, key, next, count))?;
         match &self.signer {
             Signer::Member(_) => Ok(()),
-            Signer::Standalone(judged) => record_current_counts(judged),
+            Signer::Standalone(standalone) => record_current_counts(standalone),
         }
     }
 
@@ -184,8 +188,8 @@ impl<'t> StoppedDisk<'t> {
     /// no directory for a boot record.
     pub fn vouch(self) -> Result<Verdict, RollbackError> {
         let Signer::Member(member) = self.signer else { return Ok(self.verdict) };
-        let has_place = member.evidence.boot_records().next().is_some();
-        if matches!(self.verdict, Verdict::Lost | Verdict::RolledBack(_)) || !has_place {
+        let has_boot_record_dir = member.evidence.boot_records().next().is_some();
+        if matches!(self.verdict, Verdict::Lost | Verdict::RolledBack(_)) || !has_boot_record_dir {
             return Ok(self.verdict);
         }
 
@@ -229,12 +233,12 @@ impl<'t> StoppedDisk<'t> {
     /// Makes every earlier snapshot of a standalone signer's disk stale, by rewriting each served
     /// watermark and recording the new counts.
     fn invalidate_snapshots(&self) -> Result<(), RollbackError> {
-        let Signer::Standalone(judged) = &self.signer else { return Ok(()) };
+        let Signer::Standalone(standalone) = &self.signer else { return Ok(()) };
         let watermarks = Watermarks::after_verdict(self.home);
-        for (chain, key) in &judged.disk.served {
+        for (chain, key) in &standalone.disk.served {
             watermarks.rewrite(chain, key)?;
         }
-        record_current_counts(judged)
+        record_current_counts(standalone)
     }
 
     /// Stops `disk_is_never_restored` from applying, because that setting says nothing about a
@@ -246,17 +250,18 @@ impl<'t> StoppedDisk<'t> {
         }
     }
 
-    /// In a cluster the count does not matter here, because state recovery raises it.
+    /// A write count that makes every earlier copy of the file stale. In a cluster the count does
+    /// not matter here, because state recovery raises it.
     fn count_above_every_copy(&self, chain: &ChainId, key: &KeyId) -> u64 {
         match &self.signer {
             Signer::Member(_) => 0,
-            Signer::Standalone(judged) => judged.disk.count_above_every_copy(chain, key, now()),
+            Signer::Standalone(standalone) => standalone.disk.count_above_every_copy(chain, key, now()),
         }
     }
 }
 
-fn record_current_counts(judged: &Standalone) -> Result<(), RollbackError> {
-    judged.record(&judged.disk.served, &judged.current_counts()?)
+fn record_current_counts(standalone: &Standalone) -> Result<(), RollbackError> {
+    standalone.record(&standalone.disk.served, &standalone.current_counts()?)
 }
 
 impl Member<'_> {

@@ -51,10 +51,11 @@ impl Inventory {
         !self.damaged.is_empty()
     }
 
-    /// The write count of each readable file, plus the given count for the incarnation records.
-    pub(super) fn counts(&self, incarnations: u64) -> WriteCounts {
+    /// The write count of each readable file, plus the given count for the incarnation records (a
+    /// cluster member's rollback state in its database). A standalone signer passes 0.
+    pub(super) fn counts(&self, incarnation_write_count: u64) -> WriteCounts {
         let files = self.readable.iter().map(|file| (file.file_name(), file.seq));
-        files.chain([(INCARNATIONS.to_owned(), incarnations)]).collect()
+        files.chain([(INCARNATIONS.to_owned(), incarnation_write_count)]).collect()
     }
 
     /// For each unreadable file, a write count that is higher than in any earlier copy.
@@ -64,9 +65,9 @@ impl Inventory {
         names.map(|name| (name.to_owned(), sequence_at(now()))).collect()
     }
 
-    /// The readable files of all keys that are not in `served`.
-    pub(super) fn unconfigured_chains(&self, served: &Keys) -> Vec<UnconfiguredChain> {
-        let others = self.readable.iter().filter(|file| served.get(&file.chain) != Some(&file.key));
+    /// The readable files of all keys that are not in `configured`.
+    pub(super) fn unconfigured_chains(&self, configured: &Keys) -> Vec<UnconfiguredChain> {
+        let others = self.readable.iter().filter(|file| configured.get(&file.chain) != Some(&file.key));
         others
             .cloned()
             .map(|Stored { chain, key, record, .. }| UnconfiguredChain { chain, key, record })

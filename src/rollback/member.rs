@@ -1,5 +1,9 @@
 //! Reads the evidence on whether the disk of a cosigner in a cluster was rolled back: its watermark
 //! files, and its boot records, which are in memory and count the writes to those files.
+//!
+//! A boot record *proves* a disk to be current if the counts match, and both hold the same *tag*, a
+//! random ID of the previous start. [`StoredIncarnations`] is the disk's side of this: the tag, the
+//! database's own write count, and the results of earlier checks.
 
 use std::path::{Path, PathBuf};
 

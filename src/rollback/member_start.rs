@@ -2,10 +2,11 @@
 //! cosigner whose disk may be stale must release nothing until state recovery ends (I8).
 //!
 //! The cosigner may sign at once only if a boot record (a file in memory) from this boot proves
-//! that its disk is current. Otherwise it runs state recovery: it asks its peers what it has
-//! signed. It also begins a new *incarnation*, so that the peers refuse older copies of it.
-//! [`MemberStart::judge`] reads the evidence, and [`MemberStart::open`] records the verdict before
-//! it writes any watermark.
+//! that its disk is current: both hold the same *tag*, a random ID of the previous start, and their
+//! write counts match. Otherwise it runs state recovery: it asks its peers what it has signed. It
+//! also begins a new *incarnation* (a numbered identity of its process), so that the peers refuse
+//! older copies of it. [`MemberStart::judge`] reads the evidence, and [`MemberStart::open`] records
+//! the verdict before it writes any watermark.
 //!
 //! The operator can waive the peers' answers with `state trust-disk` or `disk_is_never_restored`.
 //! Safety then rests on the operator's claim that the disk is current.
@@ -39,7 +40,7 @@ pub struct MemberStart {
     evidence: MemberEvidence,
     start: Start,
     /// Whether a boot record shows that the disk was rolled back.
-    is_contradicted: bool,
+    is_rolled_back: bool,
     unconfigured_chains: Vec<UnconfiguredChain>,
 }
 
@@ -55,10 +56,10 @@ impl MemberStart {
         let is_never_restored = node.disk_is_never_restored;
 
         // The commands that a refusal suggests must find the same boot record.
-        let judged = Self::judge_in(home, places.clone(), membership, chains, is_never_restored)
+        let member_start = Self::judge_in(home, places.clone(), membership, chains, is_never_restored)
             .inspect_err(|_| places.save_if_unset(home))?;
         disown_forgotten_boot_records(&places, membership)?;
-        Ok(judged)
+        Ok(member_start)
     }
 
     fn judge_in(
@@ -84,7 +85,7 @@ impl MemberStart {
             ..evidence.disk(incarnations)
         };
         let start = disk.start(&holders(membership));
-        let is_contradicted = disk.contradiction().is_some();
+        let is_rolled_back = disk.contradiction().is_some();
 
         if !disk.is_proven() && !is_lost {
             log_unproven_reason(membership, &disk, start, current);
@@ -96,19 +97,19 @@ impl MemberStart {
 
         let unconfigured_chains = evidence.files.unconfigured_chains(&keys_of(chains));
         let home = home.clone();
-        Ok(Self { home, places, evidence, start, is_contradicted, unconfigured_chains })
+        Ok(Self { home, places, evidence, start, is_rolled_back, unconfigured_chains })
     }
 
-    /// Records the verdict, then marks the active keys of unconfigured chains as left out. Returns
-    /// the disk and the incarnation of this process.
+    /// Records the verdict, then deactivates ("leaves out") the keys of unconfigured chains, which
+    /// another signer may now use. Returns the disk and the incarnation of this process.
     pub fn open(
         self,
         membership: &Membership,
         store: &mut IncarnationStore,
     ) -> Result<(OpenDisk, Incarnation), RollbackError> {
-        let Self { home, places, evidence, start, is_contradicted, mut unconfigured_chains } = self;
+        let Self { home, places, evidence, start, is_rolled_back, mut unconfigured_chains } = self;
         let MemberEvidence { current, previous, .. } = evidence;
-        if is_contradicted {
+        if is_rolled_back {
             store.refute().map_err(RollbackError::persist)?;
         }
 
@@ -138,6 +139,7 @@ impl MemberStart {
     }
 }
 
+/// Clears the record's tag, so that it proves no disk. Its write counts still reveal a rollback.
 fn disown(boot_record: Option<&BootRecord>) -> Result<(), RollbackError> {
     boot_record.map_or(Ok(()), BootRecord::disown).map_err(RollbackError::persist)
 }
@@ -188,15 +190,15 @@ fn begin_incarnation(
 /// Whether this cosigner could sign with the key of a watermark. It also stores watermarks for its
 /// peers, for keys of which it never had a share.
 fn has_key(membership: &Membership, file: &UnconfiguredChain) -> bool {
-    let listed = membership.cluster.keys().get(&file.chain);
-    let split = listed.filter(|key| key.threshold.is_some() && key.public_key.id() == file.key);
-    let Some(split) = split else { return true };
+    let cluster_key = membership.cluster.keys().get(&file.chain);
+    let split_key = cluster_key.filter(|key| key.threshold.is_some() && key.public_key.id() == file.key);
+    let Some(split_key) = split_key else { return true };
 
     // The cosigner's first share may be stored but not active yet.
-    let is_holder = split.verifying_shares.contains_key(&membership.me);
+    let is_holder = split_key.verifying_shares.contains_key(&membership.me);
     let shares = membership.shares.unserved.get(&file.chain).into_iter();
     let mut held = shares.flat_map(|shares| shares.held.keys());
-    held.any(|held| is_holder || held.number <= split.generation)
+    held.any(|held| is_holder || held.number <= split_key.generation)
 }
 
 /// Invalidates this cosigner's boot records in directories that its state does not name, for
@@ -232,7 +234,8 @@ fn warn_if_setting_is_ignored(start: Start, current: Option<&BootRecord>) {
     }
 }
 
-/// The cosigners that may have signed, according to this disk.
+/// The cosigners that may have signed, according to this disk. After a membership change, a key is
+/// *unsettled* until this cosigner knows everything that its previous holders signed.
 fn holders(membership: &Membership) -> Holders {
     let Membership { cluster, shares, me, .. } = membership;
     let held = shares.generations.values().flatten().map(|held| &held.key);
@@ -434,9 +437,9 @@ pub(super) mod tests {
             MemberStart::judge_in(&home, places, membership, &chains, false).unwrap()
         };
 
-        let whole = judge(&membership);
-        assert!(matches!(whole.start, Start::StateRecovery(plan) if !plan.is_lost()));
-        assert_eq!(whole.evidence.files.readable.len(), 1);
+        let intact = judge(&membership);
+        assert!(matches!(intact.start, Start::StateRecovery(plan) if !plan.is_lost()));
+        assert_eq!(intact.evidence.files.readable.len(), 1);
 
         fs::write(watermarks.join(file_name(&chain, &key)), b"").unwrap();
         let damaged = judge(&membership);
@@ -449,19 +452,19 @@ pub(super) mod tests {
     #[test]
     fn rollback_evidence_survives_a_reboot_and_overrides_the_trust_setting() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());
         fs::create_dir_all(home.watermarks()).unwrap();
         let mut membership = membership(dir.path());
-        let places = BootRecordPlaces { current: Some(memory.path().to_owned()), previous: None };
+        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
         let owner = membership.name().0;
-        let boot_record = || BootRecord::open(memory.path(), &owner).unwrap();
+        let boot_record = || BootRecord::open(boot_record_dir.path(), &owner).unwrap();
 
         let mut is_operator_trusted = |tag: Option<Tag>, proven_in: Option<BootId>| {
             (membership.incarnations.tag, membership.incarnations.proven_in) = (tag, proven_in);
-            let judged =
+            let member_start =
                 MemberStart::judge_in(&home, places.clone(), &membership, &BTreeMap::new(), true);
-            matches!(judged.unwrap().start, Start::StateRecovery(plan) if plan.is_operator_trusted())
+            matches!(member_start.unwrap().start, Start::StateRecovery(plan) if plan.is_operator_trusted())
         };
 
         let tag = Some(Tag([1; 16]));
@@ -469,18 +472,18 @@ pub(super) mod tests {
         assert!(is_operator_trusted(tag, previous));
         assert!(
             !is_operator_trusted(None, previous),
-            "a start that asked in vain took the tag away"
+            "an unfinished state recovery clears the tag, so the disk must not be trusted"
         );
-        assert!(!is_operator_trusted(tag, None), "no boot has proven it yet");
+        assert!(!is_operator_trusted(tag, None), "a disk that was never proven must not be trusted");
         assert!(
             !is_operator_trusted(tag, BootId::present().ok()),
-            "within a boot the witness knows"
+            "within one boot, the boot record must decide"
         );
 
         drop(boot_record().begin(&Tag::NONE, &BTreeMap::new()).unwrap());
         assert!(
             !is_operator_trusted(tag, previous),
-            "an image from before this boot's first start"
+            "a snapshot from before this boot's first start must not be trusted"
         );
     }
 
@@ -497,7 +500,7 @@ pub(super) mod tests {
         assert_eq!(start(proven(), own), own);
         let first = start(recovery, own);
         assert_eq!(first.number, own.number + 1);
-        assert_eq!(stored(), first, "on the disk before anybody is asked");
+        assert_eq!(stored(), first, "the incarnation must be stored before peers are asked");
 
         // The process died before its disk was proven.
         let second = start(recovery, stored());

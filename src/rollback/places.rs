@@ -4,6 +4,9 @@
 //! Each start must find the boot record of the previous start, even if one runs as a service and
 //! the other from a shell. The directory is therefore saved in `state/`. A restored disk may name
 //! the wrong directory, so this user's default directories, and links from them, are also searched.
+//!
+//! A boot record *proves* (accepts as current) the disk that it last saw. A record that a later
+//! start overlooks would therefore accept a stale copy.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -26,6 +29,8 @@ const SAVED_DIR_FILE: &str = "witness_dir";
 /// A subdirectory of a default boot record directory. It links to every non-default directory that
 /// a cluster member has used in this boot.
 const LINKS_DIR: &str = "places";
+
+const ROOT_UID: u32 = 0;
 
 /// Where logind creates the directories of login sessions.
 const LOGIN_RUNTIME_ROOT: &str = "/run/user";
@@ -60,14 +65,14 @@ impl BootRecordPlaces {
     }
 
     fn choose(
-        wanted: [Option<PathBuf>; 2],
+        preferred: [Option<PathBuf>; 2],
         saved: Option<PathBuf>,
         fallback: impl FnOnce() -> Option<PathBuf>,
     ) -> Self {
         // A reboot or the end of a login session removes the directory.
         let saved = saved.filter(|dir| dir.is_dir());
-        let wanted = wanted.into_iter().flatten().next();
-        let current = wanted.or_else(|| saved.clone()).or_else(fallback);
+        let preferred = preferred.into_iter().flatten().next();
+        let current = preferred.or_else(|| saved.clone()).or_else(fallback);
         let previous = saved.filter(|dir| Some(dir) != current.as_ref());
         Self { current, previous }
     }
@@ -107,7 +112,7 @@ impl BootRecordPlaces {
     fn inaccessible_to(&self, user: u32) -> Option<&Path> {
         // Any user can create a directory with this name, so its owner proves nothing.
         let own = shared_memory_dir(user);
-        self.all().filter(|dir| user != 0 && *dir != own).find(|dir| {
+        self.all().filter(|dir| user != ROOT_UID && *dir != own).find(|dir| {
             let Ok(owner) = dir.metadata().map(|metadata| metadata.uid()) else { return false };
             let was_used =
                 self.previous.as_deref() == Some(*dir) || *dir == shared_memory_dir(owner);
@@ -220,7 +225,7 @@ fn is_hidden_from_services(dir: &Path) -> bool {
 /// The directories of `user` that systemd may have created for a unit with `RuntimeDirectory=NAME`
 /// or `NAME/INSTANCE`.
 fn runtime_directories(run: &Path, user: u32) -> Vec<PathBuf> {
-    let below = |dir: &Path| -> Vec<(PathBuf, u32)> {
+    let subdirs_with_owner = |dir: &Path| -> Vec<(PathBuf, u32)> {
         let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         let owned = |entry: fs::DirEntry| {
             Some((entry.path(), entry.metadata().ok().filter(fs::Metadata::is_dir)?.uid()))
@@ -228,8 +233,8 @@ fn runtime_directories(run: &Path, user: u32) -> Vec<PathBuf> {
         entries.filter_map(owned).collect()
     };
 
-    let outer = below(run);
-    let inner: Vec<_> = outer.iter().flat_map(|(dir, _)| below(dir)).collect();
+    let outer = subdirs_with_owner(run);
+    let inner: Vec<_> = outer.iter().flat_map(|(dir, _)| subdirs_with_owner(dir)).collect();
     outer.into_iter().chain(inner).filter(|(_, owner)| *owner == user).map(|(dir, _)| dir).collect()
 }
 
@@ -306,15 +311,15 @@ mod tests {
         let [unit, login] = ["run", "user"].map(|name| root.path().join(name));
         fs::create_dir(&unit).unwrap();
         let places =
-            |wanted| BootRecordPlaces::choose(wanted, saved_dir(&home), || Some(login.clone()));
+            |preferred| BootRecordPlaces::choose(preferred, saved_dir(&home), || Some(login.clone()));
 
-        let served = places([None, Some(unit.clone())]);
-        assert_eq!(served, BootRecordPlaces { current: Some(unit.clone()), previous: None });
-        served.save(&home);
+        let service_places = places([None, Some(unit.clone())]);
+        assert_eq!(service_places, BootRecordPlaces { current: Some(unit.clone()), previous: None });
+        service_places.save(&home);
         // A start from a login session, which may end before the next reboot, uses the same
         // directory.
-        assert_eq!(places([None, None]), served);
-        assert_eq!(places([Some(unit.clone()), None]), served);
+        assert_eq!(places([None, None]), service_places);
+        assert_eq!(places([Some(unit.clone()), None]), service_places);
 
         let elsewhere = places([Some(login.clone()), None]);
         let both = BootRecordPlaces { current: Some(login.clone()), previous: Some(unit.clone()) };

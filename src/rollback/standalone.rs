@@ -33,7 +33,7 @@ use crate::watermark::{BootRecord, BootRecordError, Sharing, Stored, file_name, 
 /// Returns whether a watermark is stale.
 pub fn record_rollback(home: &Home) -> bool {
     let judge = || Standalone::judge(home, BootRecordPlaces::locate(home, None), Keys::new());
-    !home.cluster_toml().exists() && judge().is_ok_and(|judged| !judged.disk.notes().is_empty())
+    !home.cluster_toml().exists() && judge().is_ok_and(|standalone| !standalone.disk.notes().is_empty())
 }
 
 /// Fails as a start would, if `loaded` is a standalone signer whose disk is refused.
@@ -43,9 +43,9 @@ pub fn check_disk_of(loaded: &Loaded) -> Result<(), RollbackError> {
     }
 
     let places = BootRecordPlaces::locate(&loaded.home, None);
-    let judged = Standalone::judge(&loaded.home, places, keys_of(&loaded.chains))?;
-    judged.lock()?;
-    judged.receipt().map(drop)
+    let standalone = Standalone::judge(&loaded.home, places, keys_of(&loaded.chains))?;
+    standalone.lock()?;
+    standalone.receipt().map(drop)
 }
 
 /// The disk of a standalone signer, with its verdict recorded.
@@ -63,7 +63,8 @@ pub(super) struct BootRecords {
 }
 
 impl Standalone {
-    /// Reads the evidence, and notes stale watermarks on the disk.
+    /// Reads the evidence, and notes stale watermarks on the disk. `served` holds the configured
+    /// keys.
     pub(super) fn judge(
         home: &Home,
         places: BootRecordPlaces,
@@ -81,10 +82,10 @@ impl Standalone {
 
         let started = served_in_this_boot(&places, &served);
         // After a reboot, only the history can show that a watermark was rolled back.
-        let is_unseen = |file: &&Stored| {
+        let is_first_use_in_this_boot = |file: &&Stored| {
             served.get(&file.chain) == Some(&file.key) && !started.contains(&file.chain)
         };
-        let behind = files.iter().filter(is_unseen).filter(|file| is_behind_history(home, file));
+        let behind = files.iter().filter(is_first_use_in_this_boot).filter(|file| is_behind_history(home, file));
         let behind_history = behind.map(Stored::file_name).collect();
 
         let disk = StandaloneDisk {
@@ -116,7 +117,7 @@ impl Standalone {
         Self { home: home.clone(), places, disk: StandaloneDisk::default() }
     }
 
-    /// The receipt for a disk on which no served watermark is stale.
+    /// Returns the token that permits signing. Fails if the watermark of a configured key is stale.
     pub(super) fn receipt(&self) -> Result<StateCurrent, RollbackError> {
         let stale = |chains| StaleWatermarks { home: self.home.root().to_owned(), chains };
         self.disk.start().map_err(stale).map_err(RollbackError::RolledBack)
@@ -168,13 +169,13 @@ fn counts_in_boot_records(places: &BootRecordPlaces) -> WriteCounts {
         // A cluster member that keeps its boot record in another directory is a different signer,
         // not an earlier start of this signer.
         let is_own_dir = places.contains(&dir);
-        for seen in BootRecord::writes_in(&dir) {
-            let is_from_member = seen.get(INCARNATIONS).is_some_and(|count| *count > 0);
+        for record_counts in BootRecord::writes_in(&dir) {
+            let is_from_member = record_counts.get(INCARNATIONS).is_some_and(|count| *count > 0);
             if is_from_member && !is_own_dir {
                 continue;
             }
 
-            for (name, count) in seen {
+            for (name, count) in record_counts {
                 // A cluster member may count its writes from 0, but a standalone signer always
                 // counts from its start time. So use the time at which the member began to sign.
                 let shared = BootRecord::shared_since(&dir, &name).filter(|_| is_from_member);
@@ -270,7 +271,7 @@ mod tests {
             }))
         };
 
-        assert!(matches!(opened(), Ok(None)), "there is none");
+        assert!(matches!(opened(), Ok(None)), "a missing boot record must not be an error");
 
         fs::write(&path, "").unwrap();
         let refused = opened().unwrap_err();

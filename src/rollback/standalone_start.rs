@@ -4,6 +4,9 @@
 //! signer may use them from now on. The boot records, which keep each watermark file's write count
 //! in memory, are updated before and after the marking. A restored disk snapshot thus cannot make
 //! such a key active again. Boot records last only until the next reboot.
+//!
+//! [`Standalone::judge`] runs the rollback check. Its result, `judged`, knows which files are stale
+//! and which write count each must reach.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +27,7 @@ use crate::home::{Home, LoadedChain};
 use crate::types::ChainId;
 use crate::watermark::{file_name, sequence_at};
 
-/// Opens the disk of a standalone signer, unless a served watermark is stale.
+/// Opens the disk of a standalone signer, unless the watermark of a configured chain is stale.
 pub fn start_standalone(
     home: &Home,
     chains: &BTreeMap<ChainId, LoadedChain>,
@@ -167,19 +170,19 @@ mod tests {
     #[test]
     fn standalone_rollback_is_detected_across_chain_list_changes() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());
         let watermarks = home.watermarks();
         fs::create_dir_all(&watermarks).unwrap();
-        let places = BootRecordPlaces { current: Some(memory.path().to_owned()), previous: None };
+        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
 
         let key = KeyId::from_bytes([8; 32]);
         let [a, b, c] = ["a-1", "b-1", "c-1"].map(|name| ChainId::new(name).unwrap());
         let record = Record::never_signed(UnixMillis(1));
         WatermarkFile::create(&watermarks, &a, &key, &record).unwrap();
         WatermarkFile::create(&watermarks, &b, &key, &record).unwrap();
-        let one = BTreeMap::from([(a.clone(), key)]);
-        let two = BTreeMap::from([(a.clone(), key), (b, key)]);
+        let one_chain = BTreeMap::from([(a.clone(), key)]);
+        let two_chains = BTreeMap::from([(a.clone(), key), (b, key)]);
 
         let begin = |keys: &BTreeMap<ChainId, KeyId>| {
             let boot_record = open_checked(&places, keys, &home)?.current.unwrap();
@@ -188,28 +191,28 @@ mod tests {
             Ok::<_, RollbackError>(())
         };
 
-        begin(&one).unwrap();
+        begin(&one_chain).unwrap();
         let old = fs::read(watermarks.join(file_name(&a, &key))).unwrap();
         // The signer gets a second chain, and signs.
-        begin(&two).unwrap();
+        begin(&two_chains).unwrap();
         let (mut file, ..) = WatermarkFile::open(&watermarks, &a, &key).unwrap();
         file.write(&Record::floor(Height::new(9).unwrap(), UnixMillis(2))).unwrap();
         drop(file);
 
-        begin(&two).unwrap();
-        begin(&one).unwrap();
-        begin(&two).unwrap();
+        begin(&two_chains).unwrap();
+        begin(&one_chain).unwrap();
+        begin(&two_chains).unwrap();
 
         let (mut file, ..) = WatermarkFile::open(&watermarks, &a, &key).unwrap();
         let before = fs::read(watermarks.join(file_name(&a, &key))).unwrap();
-        begin(&one).unwrap();
+        begin(&one_chain).unwrap();
         file.write(&Record::floor(Height::new(10).unwrap(), UnixMillis(3))).unwrap();
         drop(file);
-        begin(&two).unwrap();
+        begin(&two_chains).unwrap();
 
         // Simulate a disk from before the signer had one of the chains that it serves.
-        let taken = watermarks.join(file_name(&a, &key));
-        fs::rename(&taken, taken.with_extension("taken")).unwrap();
+        let watermark_path = watermarks.join(file_name(&a, &key));
+        fs::rename(&watermark_path, watermark_path.with_extension("taken")).unwrap();
         let refused = begin(&BTreeMap::from([(a.clone(), key), (c, key)]));
         assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");
 
@@ -217,7 +220,7 @@ mod tests {
         // has not seen the later writes.
         for old in [before, old] {
             fs::write(watermarks.join(file_name(&a, &key)), old).unwrap();
-            for keys in [&one, &two] {
+            for keys in [&one_chain, &two_chains] {
                 let refused = begin(keys);
                 assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");
             }
@@ -227,11 +230,11 @@ mod tests {
     #[test]
     fn other_chains_are_left_out_while_another_home_signs_one_chain() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());
         let watermarks = home.watermarks();
         fs::create_dir_all(&watermarks).unwrap();
-        save_boot_record_dir(&home, memory.path()).unwrap();
+        save_boot_record_dir(&home, boot_record_dir.path()).unwrap();
 
         let key = KeyId::from_bytes([8; 32]);
         let [b, a] = ["a-1", "b-1"].map(|name| ChainId::new(name).unwrap());
@@ -241,24 +244,24 @@ mod tests {
             WatermarkFile::open(&watermarks, chain, &key).unwrap();
         }
 
-        let signs = BootRecord::open(memory.path(), &[9; 32]).unwrap();
-        signs.lock_file(&file_name(&b, &key), Sharing::Nobody).unwrap();
+        let other_home_record = BootRecord::open(boot_record_dir.path(), &[9; 32]).unwrap();
+        other_home_record.lock_file(&file_name(&b, &key), Sharing::Nobody).unwrap();
 
         let before = fs::read(watermarks.join(file_name(&a, &key))).unwrap();
         leave_out_each(&home);
         fs::write(watermarks.join(file_name(&a, &key)), before).unwrap();
-        let places = BootRecordPlaces { current: Some(memory.path().to_owned()), previous: None };
+        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
         let refused = open_checked(&places, &BTreeMap::from([(a, key)]), &home).map(drop);
         assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");
     }
 
     /// Creates one chain with two keys, the earlier of which is not in use. The home keeps its boot
-    /// record in `memory`.
-    fn with_two_keys(home: &Home, memory: &Path) -> (ChainId, [KeyId; 2]) {
+    /// record in `boot_record_dir`.
+    fn with_two_keys(home: &Home, boot_record_dir: &Path) -> (ChainId, [KeyId; 2]) {
         let chain = ChainId::new("a-1").unwrap();
         let keys = [3, 9].map(|byte| KeyId::from_bytes([byte; 32]));
         fs::create_dir_all(home.watermarks()).unwrap();
-        save_boot_record_dir(home, memory).unwrap();
+        save_boot_record_dir(home, boot_record_dir).unwrap();
         for key in &keys {
             let record = Record::never_signed(UnixMillis(1));
             WatermarkFile::create(&home.watermarks(), &chain, key, &record).unwrap();
@@ -274,9 +277,9 @@ mod tests {
     #[test]
     fn all_keys_of_a_removed_chain_are_left_out_only_once() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());
-        let (chain, keys) = with_two_keys(&home, memory.path());
+        let (chain, keys) = with_two_keys(&home, boot_record_dir.path());
 
         leave_out_each(&home);
         for key in &keys {
@@ -288,12 +291,12 @@ mod tests {
         // restarts.
         let served = BTreeMap::from([(chain.clone(), keys[0])]);
         let name = file_name(&chain, &keys[0]);
-        let others = BootRecord::open(memory.path(), &owner_of(&served)).unwrap();
+        let others = BootRecord::open(boot_record_dir.path(), &owner_of(&served)).unwrap();
         others.begin(&Tag::STANDALONE, &BTreeMap::from([(name.clone(), u64::MAX - 9)])).unwrap();
         leave_out_each(&home);
 
         assert_eq!(
-            BootRecord::writes_in(memory.path())
+            BootRecord::writes_in(boot_record_dir.path())
                 .filter_map(|counts| counts.get(&name).copied())
                 .max()
                 .unwrap(),
@@ -304,13 +307,13 @@ mod tests {
     #[test]
     fn leaving_out_a_stale_key_also_rejects_images_with_more_writes() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());
-        let (chain, [key, _]) = with_two_keys(&home, memory.path());
+        let (chain, [key, _]) = with_two_keys(&home, boot_record_dir.path());
 
         let served = BTreeMap::from([(chain.clone(), key)]);
-        let seen = BootRecord::open(memory.path(), &owner_of(&served)).unwrap();
-        seen.begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &key), 9)])).unwrap();
+        let earlier_record = BootRecord::open(boot_record_dir.path(), &owner_of(&served)).unwrap();
+        earlier_record.begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &key), 9)])).unwrap();
         leave_out_each(&home);
 
         // A snapshot from an earlier boot, in which the key is active.
@@ -319,7 +322,7 @@ mod tests {
         let active = Record::never_signed(UnixMillis(1));
         WatermarkFile::create_after(&home.watermarks(), &chain, &key, &active, 1000).unwrap();
 
-        let places = BootRecordPlaces { current: Some(memory.path().to_owned()), previous: None };
+        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
         let refused = open_checked(&places, &served, &home).map(drop);
         assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");
     }
@@ -327,18 +330,18 @@ mod tests {
     #[test]
     fn rolled_back_file_stays_refused_after_its_chain_is_left_out() {
         let dir = tempfile::tempdir().unwrap();
-        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());
-        let (chain, keys) = with_two_keys(&home, memory.path());
+        let (chain, keys) = with_two_keys(&home, boot_record_dir.path());
         let served = BTreeMap::from([(chain.clone(), keys[0])]);
-        let seen = BootRecord::open(memory.path(), &owner_of(&served)).unwrap();
-        seen.begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &keys[0]), 9)])).unwrap();
+        let earlier_record = BootRecord::open(boot_record_dir.path(), &owner_of(&served)).unwrap();
+        earlier_record.begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &keys[0]), 9)])).unwrap();
         leave_out_each(&home);
 
         // After a reboot, the chain is back in the settings.
         let next = tempfile::tempdir_in("/dev/shm").unwrap();
         fs::remove_file(home.state().join("witness_dir")).unwrap();
-        drop(memory);
+        drop(boot_record_dir);
         let places = BootRecordPlaces { current: Some(next.path().to_owned()), previous: None };
         let refused = open_checked(&places, &served, &home).map(drop);
         assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");

@@ -1,11 +1,15 @@
 //! Opens watermark files for writing. `clippy.toml` forbids this everywhere else.
 //!
 //! Every write raises a file's *write count*, and so could hide a rollback. Write access is
-//! therefore given only after the *verdict* on whether the disk is current.
+//! therefore given only after the *verdict* (the result of the rollback check) has been recorded.
 //!
 //! If a file may be a stale copy, its write count jumps to the current time. Every earlier copy
 //! then has a lower count, however often it was written. The boot record, which keeps the counts in
-//! memory, thus never proves such a copy to be current (I8).
+//! memory, thus never accepts such a copy as current. The exception is a file that is *known* to be
+//! stale: it keeps its low count, so that it is still refused.
+//!
+//! A *receipt* ([`Watermarked`]) shows that a record is on disk, and signing requires one. *State
+//! recovery* rebuilds a watermark from what the peers know.
 
 #![expect(clippy::disallowed_methods, reason = "a `Watermarks` exists only after a verdict")]
 
@@ -27,7 +31,7 @@ use crate::watermark::{
 #[derive(Clone, Debug)]
 pub struct Watermarks {
     dir: PathBuf,
-    /// Whether a boot record has proven every file.
+    /// Whether a boot record has shown every file to be current.
     is_proven: bool,
 }
 
@@ -56,16 +60,18 @@ pub fn create_first_watermarks<'w>(
 }
 
 impl Watermarks {
+    /// Write access to files that may be stale copies.
     pub(super) fn after_verdict(home: &Home) -> Self {
         Self { dir: home.watermarks(), is_proven: false }
     }
 
+    /// Write access to files that are known to be current.
     pub(super) fn for_proven_disk(home: &Home) -> Self {
         Self { dir: home.watermarks(), is_proven: true }
     }
 
-    /// Opens the file of a served chain, and returns its record and the receipt for it. A damaged
-    /// or missing file has no receipt, and gets its record from state recovery (I2).
+    /// Opens the file of a configured chain, and returns its record and the receipt for it. A
+    /// damaged or missing file has no receipt, and gets its record from state recovery (I2).
     pub fn open(
         &self,
         chain: &ChainId,
@@ -74,7 +80,7 @@ impl Watermarks {
     ) -> Result<(WritableWatermark, Option<Record>, Option<Watermarked>), FileError> {
         let (state, record, receipt) = match loaded {
             LoadedWatermark::Whole(file) => {
-                let (file, record, receipt) = begin(file, !self.is_proven)?;
+                let (file, record, receipt) = open_for_writing(file, !self.is_proven)?;
                 (FileState::Open(Box::new(file)), Some(record), Some(receipt))
             }
             LoadedWatermark::Damaged { best, repair } => (FileState::Damaged(repair), best, None),
@@ -100,56 +106,56 @@ impl Watermarks {
         file.commit(next).map(drop)
     }
 
-    /// Stores what state recovery has found for a chain that is not in the settings.
+    /// Stores what state recovery has found for an unconfigured chain.
     pub fn store_recovered(
         &self,
         chain: &ChainId,
         key: &KeyId,
-        learnt: &Transition,
+        recovered: &Transition,
     ) -> Result<(), PersistError> {
-        let next = |own: Option<&Record>, is_damaged| {
-            transition(own, Event::StoreUnserved { learnt, is_damaged }, now())
+        let next = |local: Option<&Record>, is_damaged| {
+            transition(local, Event::StoreUnserved { learnt: recovered, is_damaged }, now())
         };
 
         match WatermarkFile::open_for_recovery(&self.dir, chain, key) {
             Ok(Opened::Whole(file)) => {
-                let (mut file, own, _) = begin(file, true)?;
-                file.commit(&next(Some(&own), false)?)?;
+                let (mut file, local, _) = open_for_writing(file, true)?;
+                file.commit(&next(Some(&local), false)?)?;
             }
             Ok(Opened::Damaged { best, mend: repair }) => {
                 repair.commit(&next(best.as_ref(), true)?, sequence_at(now()))?;
             }
             Err(FileError { fault: Fault::Missing, .. }) => {
-                self.create(chain, key, learnt.record())?;
+                self.create(chain, key, recovered.record())?;
             }
             Err(error) => return Err(error.into()),
         }
         Ok(())
     }
 
-    /// Marks an active key as left out, because another signer may use it from now on. A file that
-    /// is known to be stale keeps its low count, and so stays stale.
+    /// Deactivates ("leaves out") the key of an unconfigured chain, because another signer may use
+    /// it from now on. A file that is known to be stale keeps its low count, and so stays stale.
     pub(super) fn leave_out(
         &self,
-        unserved: &mut UnconfiguredChain,
+        unconfigured: &mut UnconfiguredChain,
         is_stale: bool,
     ) -> Result<(), RollbackError> {
-        let UnconfiguredChain { chain, key, .. } = &*unserved;
+        let UnconfiguredChain { chain, key, .. } = &*unconfigured;
         info!(
             %chain,
             "the chain is not in cosigner.toml, so it is marked as handed over to another signer"
         );
 
-        let (mut file, record, _) = begin(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
+        let (mut file, record, _) = open_for_writing(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
         let next = transition(Some(&record), Event::LeaveOut, now());
         file.commit(&next.map_err(RollbackError::persist)?)?;
-        unserved.record = file.record().clone();
+        unconfigured.record = file.record().clone();
         Ok(())
     }
 
-    /// Rewrites a file, if it exists, so that every earlier copy has a lower count. The count does
-    /// not jump to the current time, because a boot record that this user cannot see may show that
-    /// the disk is stale.
+    /// Rewrites a file, if it exists, so that every earlier copy has a lower count. The count must
+    /// not jump to the current time. Another Unix user may own a boot record with a higher count,
+    /// which this process cannot read, and a jump would hide the rollback from that record.
     pub(super) fn rewrite(&self, chain: &ChainId, key: &KeyId) -> Result<(), FileError> {
         match WatermarkFile::read(&self.dir, chain, key) {
             Err(FileError { fault: Fault::Missing, .. }) => Ok(()),
@@ -157,6 +163,7 @@ impl Watermarks {
         }
     }
 
+    /// Creates a file whose write count continues from `count`.
     pub(super) fn create_after(
         &self,
         chain: &ChainId,
@@ -178,14 +185,15 @@ impl Watermarks {
     }
 }
 
-fn begin(
+/// Opening counts as a write. With `jump_count_to_now`, the count also jumps to the current time.
+fn open_for_writing(
     file: ReadFile,
-    counts_from_now: bool,
+    jump_count_to_now: bool,
 ) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
-    if counts_from_now { file.begin_after(now()) } else { file.begin() }
+    if jump_count_to_now { file.begin_after(now()) } else { file.begin() }
 }
 
-/// The watermark file of a served chain. Holds `None` after a failed repair or creation.
+/// The watermark file of a configured chain. Holds `None` after a failed repair or creation.
 pub struct WritableWatermark(Option<FileState>);
 
 enum FileState {
@@ -259,13 +267,13 @@ mod tests {
         fs::create_dir_all(home.watermarks()).unwrap();
         let create = |name| {
             let chain = ChainId::new(name).unwrap();
-            create_first_watermark(&home, &chain, &KeyId::from_bytes([8; 32]), &at(5))
+            create_first_watermark(&home, &chain, &KeyId::from_bytes([8; 32]), &record_at(5))
         };
         create("a-1").unwrap();
         assert!(matches!(create("b-1").unwrap_err().fault, Fault::Exists));
     }
 
-    fn at(height: i64) -> Record {
+    fn record_at(height: i64) -> Record {
         let vote = Vote {
             kind: VoteKind::Prevote,
             height: Height::new(height).unwrap(),
@@ -277,7 +285,7 @@ mod tests {
     }
 
     /// The result of a state recovery in which no peer knows more than `record`.
-    fn learnt(record: &Record) -> Transition {
+    fn recovered(record: &Record) -> Transition {
         let reports = Reports {
             peer_reports: &[],
             threshold: Threshold::new(2, 3).unwrap(),
@@ -290,12 +298,12 @@ mod tests {
     fn repaired_unconfigured_watermark_keeps_the_recovered_limits() {
         let chain = ChainId::new("dormant-1").unwrap();
         let key = KeyId::from_bytes([8; 32]);
-        let found = at(9).with_ceiling(Height::new(70).ok()).with_min_generation(3);
+        let found = record_at(9).with_ceiling(Height::new(70).ok()).with_min_generation(3);
         for damage in [vec![], vec![0; SLOT_BYTES * 2]] {
             let dir = tempfile::tempdir().unwrap();
-            WatermarkFile::create(dir.path(), &chain, &key, &at(5)).unwrap();
+            WatermarkFile::create(dir.path(), &chain, &key, &record_at(5)).unwrap();
             fs::write(dir.path().join(file_name(&chain, &key)), damage).unwrap();
-            watermarks(dir.path()).store_recovered(&chain, &key, &learnt(&found)).unwrap();
+            watermarks(dir.path()).store_recovered(&chain, &key, &recovered(&found)).unwrap();
             let record = peek(dir.path(), &chain, &key).unwrap().record;
             assert_eq!(
                 (record.configured_ceiling(), record.min_generation()),
@@ -309,12 +317,12 @@ mod tests {
     fn state_recovery_never_lowers_an_unconfigured_chain_watermark() {
         let chain = ChainId::new("dormant-1").unwrap();
         let key = KeyId::from_bytes([8; 32]);
-        for case in ["missing", "whole", "one slot damaged", "empty"] {
-            for (own, found) in [(5, 9), (9, 5), (9, 9)] {
+        for case in ["missing", "intact", "one slot damaged", "empty"] {
+            for (local, found) in [(5, 9), (9, 5), (9, 9)] {
                 let dir = tempfile::tempdir().unwrap();
                 let path = dir.path().join(file_name(&chain, &key));
                 if case != "missing" {
-                    WatermarkFile::create(dir.path(), &chain, &key, &at(own)).unwrap();
+                    WatermarkFile::create(dir.path(), &chain, &key, &record_at(local)).unwrap();
                     let mut content = fs::read(&path).unwrap();
                     assert_eq!(content.len(), SLOT_BYTES * 2);
                     match case {
@@ -324,12 +332,12 @@ mod tests {
                     }
                     fs::write(&path, content).unwrap();
                 }
-                watermarks(dir.path()).store_recovered(&chain, &key, &learnt(&at(found))).unwrap();
-                let own_can_be_read = case == "whole" || case == "one slot damaged";
-                let expected = if own_can_be_read { own.max(found) } else { found };
+                watermarks(dir.path()).store_recovered(&chain, &key, &recovered(&record_at(found))).unwrap();
+                let own_can_be_read = case == "intact" || case == "one slot damaged";
+                let expected = if own_can_be_read { local.max(found) } else { found };
                 assert_eq!(
                     peek(dir.path(), &chain, &key).unwrap().record.hrs(),
-                    at(expected).hrs()
+                    record_at(expected).hrs()
                 );
             }
         }

@@ -1,4 +1,8 @@
 //! Follows the blocks of a chain while it is this cosigner's turn.
+//!
+//! Following has two jobs: *counting* the blocks that contain or lack the validator's vote, and
+//! *checking* that the cosigners signed each such vote. The cosigners take turns to spare the RPC.
+//! The lowest turn number goes first.
 
 use std::time::Duration;
 
@@ -21,7 +25,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(super) struct Turn {
     /// The last height that the cluster has signed.
-    signed: Option<i64>,
+    last_signed_height: Option<i64>,
     /// The highest turn number of any cosigner. After an RPC error, this cosigner queues behind it.
     last_turn: u64,
     /// Another cosigner counts the blocks, but does not check them.
@@ -34,10 +38,10 @@ impl WatchedChain {
         let statuses = view.chain_statuses(self.id.as_str()).map(|(_, chain)| chain);
         let id = self.id.as_str();
         let me = Some(view.me.get());
-        let is_caller = view.rpc_caller(id) == me;
+        let counts_blocks = view.rpc_caller(id) == me;
         let turn = Turn {
-            only_checks: !is_caller,
-            signed: statuses
+            only_checks: !counts_blocks,
+            last_signed_height: statuses
                 .clone()
                 .filter_map(|chain| Some(chain.last_signed.as_ref()?.height))
                 .max(),
@@ -47,7 +51,7 @@ impl WatchedChain {
                 .unwrap_or(0),
         };
 
-        let is_own_turn = is_caller || view.chain_checker(id) == me;
+        let is_own_turn = counts_blocks || view.chain_checker(id) == me;
         self.turn.send_replace(is_own_turn.then_some(turn));
     }
 
@@ -82,13 +86,13 @@ impl ChainChecker {
         let mut turns = chain.turn.subscribe();
         let mut comparison = Comparison::default();
         let mut delay = MAX_POLL_INTERVAL / 2;
-        let mut checked = None;
+        let mut checked_height = None;
 
         while let Ok(Some(turn)) = turns.wait_for(Option::is_some).await.map(|turn| *turn) {
             let counted = history.blocks(&chain.id).compared().map(|heights| heights.to);
-            let compared = if turn.only_checks { checked } else { counted };
-            let step = comparison.step(reader, compared, turn.signed).await;
-            checked = step.heights.last().map(|(heights, _)| heights.to).or(compared);
+            let compared = if turn.only_checks { checked_height } else { counted };
+            let step = comparison.step(reader, compared, turn.last_signed_height).await;
+            checked_height = step.heights.last().map(|(heights, _)| heights.to).or(compared);
 
             if chain.mode != ChainCheck::Off {
                 for (height, commit) in &step.commits {

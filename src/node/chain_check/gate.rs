@@ -1,4 +1,5 @@
-//! Holds back a node's signing requests until the initial chain check has ended.
+//! Holds back a node's signing requests until the initial chain check has ended. That check
+//! searches the chain for votes that another signer has made with the same key.
 //!
 //! Requests for the public key pass, because the RPC often belongs to the same node, which starts
 //! only after it has the key.
@@ -27,7 +28,8 @@ struct State {
     is_checked: bool,
     /// A node has asked for a signature while the gate was closed.
     is_requested: bool,
-    /// The key has voted at this height, but the cosigners have no record of that vote.
+    /// The key has voted at this height, but the cosigners have no record of that vote. Requests
+    /// for this height are refused even when the gate is open.
     held: Option<Height>,
 }
 

@@ -2,9 +2,9 @@
 //! key.
 //!
 //! It searches recent blocks, the blocks just above the watermark, and the *open height*, at which
-//! consensus is in progress. A foreign vote in a block suspends the key. A vote at the open height
-//! cannot be verified, so an unexplained one only holds back that height. A peer that has already
-//! checked the chain can vouch for it instead.
+//! consensus is in progress. A *foreign* vote (one with this key that the cosigners did not sign)
+//! in a block suspends the key. A vote at the open height cannot be verified, so an unexplained one
+//! only holds back that height. A peer that has already checked the chain can vouch for it instead.
 //!
 //! Unless the mode is `required`, signing starts without the check if the RPC fails or is slow.
 
@@ -68,7 +68,7 @@ impl ChainChecker {
 
         tokio::select! {
             () = self.retry_until_checked(chain, reader, &record) => {}
-            held = self.wait_for_voucher(chain) => held.into_iter().for_each(|height| hold(chain, height)),
+            held = self.wait_for_peer_check(chain) => held.into_iter().for_each(|height| hold(chain, height)),
             never = self.open_after_timeout(chain) => match never {},
         }
         info!(chain = %chain.id, "the chain was checked for another signer");
@@ -174,7 +174,8 @@ impl ChainChecker {
                 (Provenance::Foreign, _) => return Ok(()),
                 (Provenance::Undecided, _) | (_, Some((_, Provenance::Undecided))) => {}
                 _ => {
-                    // A node that lacks the block before our last vote cannot show a later one.
+                    // A node that lacks the block before our last vote cannot show a later one. A
+                    // floor is a watermark that was set to a height, and is not a vote.
                     let signed = record.hrs().filter(|hrs| !is_floor(*hrs));
                     let reached = node.check_reached(signed.map_or(0, |hrs| hrs.height.get() - 1));
                     return Ok(in_block.and(reached).and(open).map(drop)?);
@@ -189,7 +190,8 @@ impl ChainChecker {
         self.snapshot(&chain.id).await.is_some_and(|(engine, _)| engine.recovery.is_some())
     }
 
-    /// Whether a threshold of holders are running with a proven disk.
+    /// Whether a threshold of the key's cosigners are running with a disk that is known to be
+    /// current.
     async fn can_sign(&self, chain: &WatchedChain) -> bool {
         let Some((engine, own)) = self.snapshot(&chain.id).await else { return false };
         let is_proven = |member: &&_| match engine.reachable.get(member) {
@@ -202,7 +204,7 @@ impl ChainChecker {
 
     /// Waits for a running peer that has checked the chain. Returns the height that the peer is
     /// holding back, if any.
-    async fn wait_for_voucher(&self, chain: &WatchedChain) -> Option<Height> {
+    async fn wait_for_peer_check(&self, chain: &WatchedChain) -> Option<Height> {
         loop {
             let call = CheckCall::Vouch(chain.id.clone());
             let mut replies = self.ask_holders(chain, &call).await;
@@ -249,10 +251,10 @@ async fn latest_vote(
     let signed = watermark.map(|hrs| hrs.height.get());
     let lowest = signed.unwrap_or(1).max(status.earliest).max(1);
     let first_recent = lowest.max(status.latest.saturating_sub(RECENT_BLOCKS - 1));
-    let last_lost = signed.map_or(0, |signed| signed.saturating_add(BLOCKS_ABOVE_WATERMARK));
-    let lost = lowest..=last_lost.min(first_recent - 1).min(status.latest);
+    let last_above_watermark = signed.map_or(0, |signed| signed.saturating_add(BLOCKS_ABOVE_WATERMARK));
+    let above_watermark = lowest..=last_above_watermark.min(first_recent - 1).min(status.latest);
 
-    let mut commits = pin!(node.reader.commits(lost.chain(first_recent..=status.latest).rev()));
+    let mut commits = pin!(node.reader.commits(above_watermark.chain(first_recent..=status.latest).rev()));
     while let Some((_, commit)) = commits.next().await {
         if let Some(vote) = commit?.and_then(|commit| chain.verify(&commit.vote?)) {
             return Ok(Some(vote));
@@ -278,6 +280,7 @@ fn open_vote(chain: &WatchedChain, node: &Node, record: &Record) -> Result<Optio
     }
 }
 
+/// Reports an unexplained vote at the open height. If the check is enforced, blocks that height.
 fn hold(chain: &WatchedChain, height: Height) {
     error!(
         chain = %chain.id, %height,

@@ -1,4 +1,9 @@
 //! Asks the holders of a key whether they signed a vote, and answers the same calls from peers.
+//!
+//! The *holders* are the cosigners that sign with the key. Each *testifies* with a statement on
+//! whether it agreed to the vote. The vote is *foreign* if enough holders deny it, *explained* if
+//! the statements account for it, and otherwise *undecided*. A suspended key signs nothing until
+//! `cosigner resume`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -33,6 +38,7 @@ const SUSPEND_TIMEOUT: Duration = Duration::from_secs(3);
 #[serde(rename_all = "snake_case")]
 pub(in crate::node) enum CheckCall {
     Testify(ChainId, SentVote),
+    /// Like `Testify`, for a vote of which only the height, round and step are known.
     TestifyStep(ChainId, Hrs),
     /// The caller has found this vote to be foreign. The receiver verifies that independently.
     Suspend(ChainId, SentVote),
@@ -46,6 +52,7 @@ pub(in crate::node) enum CheckCall {
 #[serde(rename_all = "snake_case")]
 pub(in crate::node) enum CheckReply {
     Statement(Statement),
+    /// The peer's initial check has succeeded. `held` is a height that it refuses to sign.
     Vouched { held: Option<i64> },
     Key(KeyReport),
 }
@@ -95,8 +102,8 @@ impl ChainChecker {
 
     async fn suspend_if_foreign(&self, chain: &WatchedChain, vote: &SignedVote) -> Provenance {
         let hrs = vote.fields().hrs();
-        let sent = SentVote::new(&chain.id, vote);
-        let call = CheckCall::Testify(chain.id.clone(), sent);
+        let sent_vote = SentVote::new(&chain.id, vote);
+        let call = CheckCall::Testify(chain.id.clone(), sent_vote);
         let statements = self.collect(chain, vote.claim(), &call).await;
         let proof =
             statements.as_ref().and_then(|(own, others)| ForeignVote::prove(vote, own, others));
@@ -128,18 +135,18 @@ impl ChainChecker {
         hrs: Hrs,
         statements: Option<&Statements>,
     ) -> Provenance {
-        let judged = statements.map_or(Provenance::Undecided, |(own, others)| judge(own, others));
-        if judged != Provenance::Undecided {
-            return judged;
+        let verdict = statements.map_or(Provenance::Undecided, |(own, others)| judge(own, others));
+        if verdict != Provenance::Undecided {
+            return verdict;
         }
 
         // A peer on an older release gives no statement, but it reports its watermark.
-        let Some((engine, _)) = self.snapshot(&chain.id).await else { return judged };
-        let silent = engine.reachable.iter().filter(|(member, peer)| {
+        let Some((engine, _)) = self.snapshot(&chain.id).await else { return verdict };
+        let peers_without_statement = engine.reachable.iter().filter(|(member, peer)| {
             peer.state_current && statements.is_none_or(|(_, others)| !others.contains_key(member))
         });
-        let highest = silent.filter_map(|(_, peer)| peer.watermarks.get(&chain.id)).max();
-        if highest >= Some(&hrs) { Provenance::Explained } else { judged }
+        let highest = peers_without_statement.filter_map(|(_, peer)| peer.watermarks.get(&chain.id)).max();
+        if highest >= Some(&hrs) { Provenance::Explained } else { verdict }
     }
 
     /// Collects statements until further ones could not change the verdict.

@@ -17,6 +17,8 @@ impl Caller<'_> {
     /// may not have noticed yet.
     pub(in crate::node) fn has_ended(&self) -> bool {
         let peeked = recv(self.stream, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
-        !matches!(peeked, Err(Errno::AGAIN) | Ok((1.., _)))
+        // An open connection would block or has unread bytes. A closed one reads zero bytes.
+        let is_open = matches!(peeked, Err(Errno::AGAIN) | Ok((1.., _)));
+        !is_open
     }
 }

@@ -1,4 +1,8 @@
 //! The protocol of the socket: a request and its replies, each one line of JSON.
+//!
+//! A key's *holders* are the cosigners that sign with it. A *staged* key is imported, but waits for
+//! its old signer to stop. A *suspended* key has stopped because the chain showed a vote that the
+//! cosigners did not sign.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,8 +53,9 @@ pub enum ControlRequest {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rpc: Option<RpcUrls>,
     },
-    /// Adopt this cosigner's shard of a key that another program has split. If it is the last
-    /// shard, progress replies follow until all cosigners have shares of the key.
+    /// Import this cosigner's *shard*: its part of a key that another program has split, or a whole
+    /// key. If it is the last shard, progress replies follow until all cosigners have shares of the
+    /// key.
     AdoptShard(Shard),
     /// Reshare keys with all cosigners. Progress replies follow until the new shares are active.
     RenewShares {
@@ -79,6 +84,7 @@ pub enum ControlRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ControlReply {
+    /// This member is now the Raft leader.
     Leads {
         member: u16,
         term: u64,
@@ -94,6 +100,7 @@ pub enum ControlReply {
         change: Change,
         by: Vec<MemberId>,
     },
+    /// The progress of `cosigner begin`.
     Beginning(ActivationProgress),
     Withdrawn(Withdrawal),
     Keys(KeyReports),

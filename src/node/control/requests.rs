@@ -1,5 +1,9 @@
 //! The requests and replies of the individual commands on the control socket. Their serde names are
 //! part of the protocol.
+//!
+//! A key's *holders* are the cosigners that sign with it. In a migration, a *state* is the last
+//! message that the validator's old signer signed. The key is activated above that state once a
+//! threshold of operators have approved it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +13,7 @@ use crate::custody::{AbortCheck, Bytes, ChainProposal, Change, HolderReports, La
 use crate::rpc::RpcUrls;
 use crate::types::{ChainId, MemberId};
 
-/// A request from a command to the local cosigner.
+/// A request about activating an imported key (`cosigner begin`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum BeginRequest {
@@ -79,7 +83,7 @@ pub struct CutoverRpc {
     pub searched: i64,
 }
 
-/// A request from a command to the local cosigner.
+/// A request about pausing, resuming, exporting or removing a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ChainRequest {
@@ -130,7 +134,7 @@ pub struct KeyReports {
     pub holders: Vec<(MemberId, Option<KeyReport>)>,
 }
 
-/// A request from a command to the local cosigner.
+/// A request about a membership or certificate change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ChangeRequest {

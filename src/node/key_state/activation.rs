@@ -1,9 +1,12 @@
 //! `cosigner begin` in the running process: activates a staged key once its old signer has stopped.
+//! A *staged* key is imported, but does not sign yet. Its *holders* are the cosigners that sign
+//! with it, and the old signer's *state* is the last message that it signed.
 //!
-//! While a key is inactive, the keeper polls the other holders. If the local operator has approved
-//! the old signer's last state, [`ApprovedStates`] decides whether enough holders agree, and the
-//! keeper then asks the engine to activate the key above that state (I2). Otherwise the keeper
-//! passes on the watermarks of the peers that are signing, so that the engine can follow them.
+//! While a key is inactive, the [`BeginKeeper`] polls the other holders. If the local operator has
+//! approved the old signer's last state, [`ApprovedStates`] decides whether enough holders agree,
+//! and the keeper then asks the engine to activate the key above that state (I2). Otherwise the
+//! keeper passes on the watermarks of the peers that are signing, so that the engine can *follow*
+//! them: activate the key without a local approval.
 //!
 //! The keeper cannot prove that the old signer has stopped. It relies on the operators' approvals,
 //! and on a search of the chain for later votes if the command supplied an RPC. Approvals are kept
@@ -76,7 +79,7 @@ pub(in crate::node) struct BeginKeeper {
     approved: Mutex<ApprovedStates>,
     /// The highest [`Caller::number`] of a withdrawal. Used only under the lock of `approved`.
     withdrawn_by: AtomicU64,
-    has_approval: Notify,
+    approval_added: Notify,
     /// The inactive chains for which the operator of this cosigner has approved a state.
     approved_inactive: watch::Sender<Vec<ChainId>>,
     /// The chains whose nodes are not dialled yet, because a node could accept this cosigner in
@@ -88,6 +91,7 @@ fn is_inactive(chain: &ChainSnapshot) -> bool {
     chain.record.as_ref().is_some_and(|record| !record.state().is_active())
 }
 
+/// The threshold. If it is unknown, no number of approvals is enough.
 fn required_approvals(chain: &ChainSnapshot) -> u16 {
     chain.threshold.map_or(u16::MAX, Threshold::t)
 }
@@ -102,10 +106,10 @@ impl BeginKeeper {
         others: Option<PeerCaller>,
     ) -> Arc<Self> {
         let may_not_dial = |record: &Record| !record.state().permits(KeyUse::Dial);
-        let waiting =
+        let undialled_chains =
             chains.clone().filter(|chain| chain.record.as_ref().is_some_and(may_not_dial));
-        let waiting: BTreeSet<ChainId> = waiting.map(|chain| chain.key.chain.clone()).collect();
-        for chain in &waiting {
+        let undialled_chains: BTreeSet<ChainId> = undialled_chains.map(|chain| chain.key.chain.clone()).collect();
+        for chain in &undialled_chains {
             info!(%chain,
                 "the key is staged: not connecting to the chain's nodes until `cosigner begin` \
                  activates it");
@@ -125,9 +129,9 @@ impl BeginKeeper {
             others,
             approved: Mutex::default(),
             withdrawn_by: AtomicU64::new(0),
-            has_approval: Notify::new(),
+            approval_added: Notify::new(),
             approved_inactive: watch::Sender::default(),
-            not_dialled: watch::Sender::new(waiting),
+            not_dialled: watch::Sender::new(undialled_chains),
         });
 
         tokio::spawn(Arc::clone(&keeper).run());
@@ -158,7 +162,7 @@ impl BeginKeeper {
                     let all_are_signing = self.ask_holders(chain, own).await.are_all_signing();
                     if all_are_signing || since.elapsed() >= FOLLOW_TIMEOUT {
                         info!(%chain, "the key is active: connecting to the chain's nodes");
-                        self.not_dialled.send_modify(|waiting| drop(waiting.take(chain)));
+                        self.not_dialled.send_modify(|undialled_chains| drop(undialled_chains.take(chain)));
                     }
                 }
             }
@@ -171,7 +175,7 @@ impl BeginKeeper {
             let needs_polling =
                 chains.values().any(is_inactive) || !self.not_dialled.borrow().is_empty();
             tokio::select! {
-                () = self.has_approval.notified() => {}
+                () = self.approval_added.notified() => {}
                 () = sleep(POLL_INTERVAL), if needs_polling => {}
             }
         }
@@ -224,14 +228,17 @@ impl BeginKeeper {
             (last.hrs, approved.agreed(chain, replies, needed).is_some())
         };
 
-        // Once a threshold of peers are signing, later votes are theirs.
+        // Without an RPC, the approvals alone decide.
         let watch = self.watches.lock().await.get(chain).cloned();
         let Some(watch) = watch else { return true };
+
+        // Once a threshold of peers are signing, later votes are theirs.
         if replies.has_begun(needed) {
             return true;
         }
 
         let mut watch = watch.lock().await;
+        // Always search just before an activation. Until then, search only at intervals.
         if !is_agreed && !watch.is_due() {
             return false;
         }
@@ -268,6 +275,7 @@ impl BeginKeeper {
         false
     }
 
+    /// Sets the RPC that is searched for later votes. `None` ends the search.
     async fn watch(&self, chain: ChainId, rpc: Option<CutoverRpc>) -> Result<ControlReply, String> {
         let watch = rpc.zip(self.public_keys.get(&chain));
         let watch = watch.map(|(rpc, key)| CutoverWatch::new(&rpc, &chain, key)).transpose()?;
@@ -322,6 +330,7 @@ impl BeginKeeper {
         ControlReply::Changed { changed: false }
     }
 
+    /// Records the local operator's approval of `last` as the old signer's final state.
     async fn approve(
         &self,
         chain: ChainId,
@@ -369,7 +378,7 @@ impl BeginKeeper {
             .approve(&chain, last, own.record.as_ref(), &replies)
             .map_err(|error| format!("{given} is not approved: {error}"))?;
         info!(%chain, last = %last.hrs, "approved the old signer's state");
-        self.has_approval.notify_one();
+        self.approval_added.notify_one();
 
         let mut progress = self.activation_progress(chain, last, &own, &replies);
         progress.by.push(self.me);
@@ -388,6 +397,7 @@ impl BeginKeeper {
     ) -> Result<ControlReply, String> {
         let is_raised = match own.record.as_ref().map(|own| LateState::classify(&chain, &last, own))
         {
+            // The watermark already protects this state.
             Some(LateState::Covered) => false,
             Some(LateState::Raises(mark)) => {
                 // The send fails only if this process is stopping. Nothing is written then, so the
@@ -431,7 +441,9 @@ impl BeginKeeper {
             let last = last.clone();
             let synced = spawn_blocking(move || {
                 let record = peek(&dir, &chain, &key).ok()?.record;
-                (LateState::classify(&chain, &last, &record) == LateState::Covered).then_some(())?;
+                if LateState::classify(&chain, &last, &record) != LateState::Covered {
+                    return None;
+                }
                 sync(&dir.join(file_name(&chain, &key))).ok()
             });
             synced.await.ok()?
@@ -488,17 +500,17 @@ impl BeginKeeper {
         self.withdrawn_by.fetch_max(caller.number, Ordering::Relaxed);
 
         let chains = self.chains().await.unwrap_or_default();
-        let has_begun = |chain: &ChainId| chains.get(chain).is_some_and(|own| !is_inactive(own));
-        let mut concerned = approved.chains();
-        concerned.extend(self.keys.keys().filter(|chain| !has_begun(chain)).cloned());
-        let changed = approved.withdraw(has_begun);
+        let is_active = |chain: &ChainId| chains.get(chain).is_some_and(|own| !is_inactive(own));
+        let mut cutover_chains = approved.chains();
+        cutover_chains.extend(self.keys.keys().filter(|chain| !is_active(chain)).cloned());
+        let changed = approved.withdraw(is_active);
         drop(approved);
 
         let check_abort = async |chain: &ChainId| {
             (chain.clone(), self.check_abort(chain, chains.get(chain)).await)
         };
         let abort_checks = join_all(self.keys.keys().map(check_abort)).await.into_iter().collect();
-        ControlReply::Withdrawn(Withdrawal { changed, concerned, abort_checks })
+        ControlReply::Withdrawn(Withdrawal { changed, concerned: cutover_chains, abort_checks })
     }
 
     /// Asks the holders whether the chain's old signer may resume.

@@ -1,4 +1,7 @@
-//! `cosigner chain pause`, `resume`, `export` and `remove` in the running process.
+//! `cosigner chain pause`, `resume`, `export` and `remove` in the running process. Each is a
+//! *proposal*, which needs approvals from the operators of the key's *holders* (the cosigners that
+//! sign with it). A pause sets a *ceiling*, the highest height that may be signed. An export *hands
+//! over* the key: it stays inactive here, so that another signer can use it.
 //!
 //! The cosigner that receives the last approval asks all holders to apply the proposal. They do not
 //! trust that call: each holder collects the approvals itself, and [`ChainApprovals`] decides. A
@@ -61,7 +64,7 @@ pub(in crate::node) struct ChainActions {
     /// `None` for a standalone signer.
     others: Option<PeerCaller>,
     reloader: Reloader,
-    begins: Arc<BeginKeeper>,
+    activations: Arc<BeginKeeper>,
     approvals: Mutex<ChainApprovals>,
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one.
@@ -75,7 +78,7 @@ impl ChainActions {
         events: &UnboundedSender<Event>,
         others: Option<PeerCaller>,
         reloader: &Reloader,
-        begins: &Arc<BeginKeeper>,
+        activations: &Arc<BeginKeeper>,
     ) -> Self {
         Self {
             me,
@@ -83,7 +86,7 @@ impl ChainActions {
             events: events.clone(),
             others,
             reloader: reloader.clone(),
-            begins: Arc::clone(begins),
+            activations: Arc::clone(activations),
             approvals: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
         }
@@ -198,6 +201,7 @@ impl ChainActions {
         Ok(())
     }
 
+    /// The proposals that are waiting for approvals on the peers.
     async fn proposals(&self) -> Vec<ChainProposal> {
         let members = self.others.iter().flat_map(|others| others.channels.others()).collect();
         let answers = self
@@ -206,6 +210,7 @@ impl ChainActions {
         answers.into_iter().flat_map(|(_, open)| open.unwrap_or_default()).collect()
     }
 
+    /// Collects the holders' reports, and adds the newest signature that Raft has replicated.
     async fn reports_with_signature(
         &self,
         chain: &ChainId,
@@ -215,10 +220,10 @@ impl ChainActions {
         let holders = self.reports(chain).await?;
 
         let raft = raft.borrow().clone();
-        let settled = raft
+        let replicated = raft
             .zip(chains.get(chain))
             .and_then(|(raft, key)| raft.settled(chain, &key.public_key.id(), None));
-        let last_signed = settled
+        let last_signed = replicated
             .map(|signed| (Bytes(signed.sign_bytes), Bytes(signed.signature.as_bytes().to_vec())));
         Ok(ChainReply::Reports { holders, last_signed })
     }
@@ -245,12 +250,13 @@ impl ChainActions {
     async fn report(&self, chain: &ChainId) -> Option<HolderReport> {
         // Read both before the record, so that the record already reflects their effects.
         let applied = self.approvals().applied(chain).map(|proposal| proposal.id);
-        let may_begin = self.begins.may_begin(chain).await;
+        let may_begin = self.activations.may_begin(chain).await;
         let own = self.snapshot(chain).await.ok()?;
 
         let (done, written) = oneshot::channel();
         self.events.send(Event::Flush(chain.clone(), done)).ok()?;
         timeout(REPORT_TIMEOUT, written).await.ok()?.ok()?;
+        // `stopped` means that a watermark write has failed, so the record may not be on disk.
         if self.snapshot(chain).await.ok()?.stopped {
             return None;
         }

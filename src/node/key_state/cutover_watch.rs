@@ -1,5 +1,9 @@
-//! Keeps searching the chain for a later vote of the old signer, from an approval until the key is
-//! activated.
+//! Keeps searching the chain for a later vote of the old signer, from the operator's approval of
+//! `cosigner begin` until the key is activated.
+//!
+//! A *cutover* moves a validator from its old signer to this one. The operator approves the last
+//! height, round and step that the old signer signed. A later vote shows that this state is out of
+//! date, so activating the key could cause a double sign.
 
 use std::time::{Duration, Instant};
 
@@ -27,8 +31,12 @@ pub(in crate::node) enum SearchOutcome {
 
 pub(in crate::node) struct CutoverWatch {
     reader: ChainReader,
-    is_named: bool,
-    searched: i64,
+    /// Whether the operator passed the URLs on the command line, as nodes that are still running.
+    /// An unreachable or busy node then fails the search. Nodes from the settings need not answer,
+    /// because they may have stopped with the old signer.
+    must_respond: bool,
+    /// The blocks up to this height contain no later vote.
+    searched_through_height: i64,
     searched_at: Instant,
     /// The last search has failed.
     pub(in crate::node) is_failing: bool,
@@ -43,8 +51,8 @@ impl CutoverWatch {
         let reader = ChainReader::new(&rpc.urls, RPC_RETRY_TIMEOUT, chain, key)?;
         Ok(Self {
             reader,
-            is_named: rpc.is_named,
-            searched: rpc.searched,
+            must_respond: rpc.is_named,
+            searched_through_height: rpc.searched,
             searched_at: Instant::now(),
             is_failing: false,
         })
@@ -54,8 +62,10 @@ impl CutoverWatch {
         self.searched_at.elapsed() >= SEARCH_INTERVAL
     }
 
-    pub(in crate::node) async fn search(&mut self, last: Hrs) -> SearchOutcome {
-        let found = timeout(SEARCH_TIMEOUT, self.later_vote(last)).await;
+    /// Searches the new blocks, and the open height (where consensus is in progress), for a vote
+    /// after `last_signed`.
+    pub(in crate::node) async fn search(&mut self, last_signed: Hrs) -> SearchOutcome {
+        let found = timeout(SEARCH_TIMEOUT, self.later_vote(last_signed)).await;
         self.searched_at = Instant::now();
 
         match found {
@@ -66,7 +76,7 @@ impl CutoverWatch {
             Ok(Ok(LaterVote::NotSearched(height))) => {
                 SearchOutcome::Failed(format!("block {height} cannot be searched"))
             }
-            Ok(Err(RpcError::Unreachable(reason))) if !self.is_named => {
+            Ok(Err(RpcError::Unreachable(reason))) if !self.must_respond => {
                 SearchOutcome::NoNode(reason)
             }
             Ok(Err(error)) => SearchOutcome::Failed(error.to_string()),
@@ -74,18 +84,19 @@ impl CutoverWatch {
         }
     }
 
-    async fn later_vote(&mut self, last: Hrs) -> Result<LaterVote, RpcError> {
-        let search = self.reader.vote_after(last, self.searched).await?;
+    async fn later_vote(&mut self, last_signed: Hrs) -> Result<LaterVote, RpcError> {
+        let search = self.reader.vote_after(last_signed, self.searched_through_height).await?;
         let found = match search.found {
-            // The validator's own node is waiting for the old signer.
-            Err(RpcError::Busy) if !self.is_named => LaterVote::NoneInBlocks,
+            // CometBFT does not report the open height while it waits for its signer. That is
+            // expected once the old signer has stopped, so the blocks must suffice.
+            Err(RpcError::Busy) if !self.must_respond => LaterVote::NoneInBlocks,
             // This node answered a moment ago, so an error must not count as `NoNode`.
             found => found.map_err(|error| RpcError::Failed(error.to_string()))?,
         };
 
         if matches!(found, LaterVote::None | LaterVote::NoneInBlocks) {
             // The newest commit is not final, and may still gain the vote.
-            self.searched = self.searched.max(search.status.latest - 1);
+            self.searched_through_height = self.searched_through_height.max(search.status.latest - 1);
         }
         Ok(found)
     }

@@ -1,5 +1,8 @@
 //! Checks whether the peers can sign without this cosigner, and transfers leadership before it
 //! stops.
+//!
+//! A peer is *able* to sign if its disk is known to be current ("proven") and it reports no problem
+//! with the chain. *Findings* are the problems that `cosigner status` lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -257,8 +260,8 @@ mod tests {
 
         assert!(!waits(2, &[(true, true); 2]));
         assert!(waits(2, &[(true, true)]));
-        assert!(!waits(2, &[]), "nothing is signed anyway");
-        assert!(!waits(3, &[(true, true); 2]), "it would wait for ever");
+        assert!(!waits(2, &[]), "must not wait if there is no quorum anyway");
+        assert!(!waits(3, &[(true, true); 2]), "must not wait if all cosigners are required");
     }
 
     #[test]

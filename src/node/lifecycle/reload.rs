@@ -1,8 +1,8 @@
 //! Reloads the settings, shares and certificates of a running cosigner.
 //!
-//! Only startup loads them, because a second code path would have to uphold I2, I3 and I8 again.
-//! The cosigner therefore finishes what it is signing and re-executes itself, with the same process
-//! ID. For the disk, this is an ordinary restart.
+//! Only startup loads them, because a second code path would have to repeat the checks for missing,
+//! unwritten and rolled-back watermarks. The cosigner therefore finishes what it is signing and
+//! re-executes itself, with the same process ID. For the disk, this is an ordinary restart.
 //!
 //! - `changes`: finds what has changed, and checks that a start would accept it.
 //! - `keys`: checks that the next process can open the keys.

@@ -10,6 +10,9 @@
 //! - `mistakes`: valid changes that the operator cannot have meant.
 //! - `steps`: the loop that advances an approved change.
 //! - `welcome`: the data that a new machine receives.
+//!
+//! A *machine* in a change is a new certificate with an address. It joins as a new member, replaces
+//! a member, or rotates (`Renews`) a member's certificate. A *pin* is a certificate's fingerprint.
 
 mod calls;
 mod mistakes;
@@ -65,6 +68,7 @@ pub(in crate::node) struct ChangeKeeper {
     approval: watch::Sender<Option<Approval>>,
     /// Held while the approval changes, and while the keeper acts on it.
     acting: Mutex<()>,
+    /// Whether this cosigner is leading the change's reshare.
     is_leading: AtomicBool,
     is_removed: AtomicBool,
     /// What the change is waiting for.
@@ -134,8 +138,8 @@ pub fn check_change(
     Ok(())
 }
 
-/// Refuses while a key is staged or suspended, because a new machine would treat its chain as
-/// removed.
+/// Refuses while a key is staged or suspended (inactive until `cosigner begin` or `resume`),
+/// because a new machine would treat its chain as removed.
 fn check_no_staged_or_suspended_key(home: &Home, list: &Cluster) -> Result<(), String> {
     list.keys().values().try_for_each(|ClusterKey { chain, public_key, .. }| {
         let stored = peek(&home.watermarks(), chain, &public_key.id());
@@ -263,8 +267,8 @@ impl ChangeKeeper {
         }
 
         let _acting = self.acting.lock().await;
-        let before = self.approval.borrow().clone();
-        if before.as_ref().is_some_and(|approval| approval.change != change) {
+        let previous_approval = self.approval.borrow().clone();
+        if previous_approval.as_ref().is_some_and(|approval| approval.change != change) {
             return Err(
                 "this cosigner has already approved a different change. Run `cosigner approve` to \
                  see it, or `cosigner approve --withdraw` to withdraw that approval"
@@ -276,9 +280,9 @@ impl ChangeKeeper {
             change.machines.iter().map(|machine| machine.address.as_str()).collect();
         let leaving: Vec<u16> = change.leaving.iter().map(|member| member.get()).collect();
         info!(?machines, ?leaving, "approved a change");
-        let changed = before.is_none();
+        let changed = previous_approval.is_none();
         let new = Approval { change, is_before_first_start: false, validators: Validators::new() };
-        self.store(before.or(Some(new))).await?;
+        self.store(previous_approval.or(Some(new))).await?;
         Ok(ControlReply::Changed { changed })
     }
 

@@ -9,7 +9,7 @@ use crate::peer::{RaftChannels, Setup};
 use crate::protocol::{Certificates, Hello, Identity, PROTOCOL};
 use crate::types::{Cluster, Incarnation, MemberId};
 
-/// These channels open no link, so they take no part in signing.
+/// These channels carry only single calls, so they take no part in signing.
 pub(in crate::node) fn command_channels(
     list: &Cluster,
     me: MemberId,
@@ -22,6 +22,7 @@ pub(in crate::node) fn command_channels(
         serial: list.serial(),
         member_ids: list.members().keys().copied().collect(),
         members_hash: list.members_hash(),
+        // A placeholder: incarnations identify signing processes, and a command is not one.
         incarnation: Incarnation { number: 1, id: [0; 16] },
     };
 

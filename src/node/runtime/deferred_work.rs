@@ -30,8 +30,8 @@ pub(in crate::node) struct DeferredWork {
     replies: Vec<(Conclusion, Instant)>,
     raw_replies: Vec<(RawReply, Instant)>,
     coordinated: Vec<RequestTrace>,
-    settled: BTreeMap<ChainId, SettledSignature>,
-    since: Option<Instant>,
+    signatures: BTreeMap<ChainId, SettledSignature>,
+    oldest_queued_at: Option<Instant>,
     request_stats: RequestStats,
     history: History,
     newest: NewestSignatureFn,
@@ -50,8 +50,8 @@ impl DeferredWork {
             replies: Vec::new(),
             raw_replies: Vec::new(),
             coordinated: Vec::new(),
-            settled: BTreeMap::new(),
-            since: None,
+            signatures: BTreeMap::new(),
+            oldest_queued_at: None,
             request_stats,
             history,
             newest,
@@ -59,25 +59,25 @@ impl DeferredWork {
         }
     }
 
-    pub(in crate::node) fn reply(&mut self, reply: Conclusion, answered: Instant) {
-        self.since.get_or_insert(answered);
-        self.replies.push((reply, answered));
+    pub(in crate::node) fn reply(&mut self, reply: Conclusion, answered_at: Instant) {
+        self.oldest_queued_at.get_or_insert(answered_at);
+        self.replies.push((reply, answered_at));
     }
 
-    pub(in crate::node) fn raw_reply(&mut self, reply: RawReply, answered: Instant) {
-        self.since.get_or_insert(answered);
-        self.raw_replies.push((reply, answered));
+    pub(in crate::node) fn raw_reply(&mut self, reply: RawReply, answered_at: Instant) {
+        self.oldest_queued_at.get_or_insert(answered_at);
+        self.raw_replies.push((reply, answered_at));
     }
 
     pub(in crate::node) fn count(&mut self, coordinated: RequestTrace, now: Instant) {
-        self.since.get_or_insert(now);
+        self.oldest_queued_at.get_or_insert(now);
         self.coordinated.push(coordinated);
     }
 
     /// Queues a signature for replication, replacing any earlier one of the same chain.
-    pub(in crate::node) fn settle(&mut self, settled: SettledSignature, now: Instant) {
-        self.since.get_or_insert(now);
-        self.settled.insert(settled.chain.clone(), settled);
+    pub(in crate::node) fn replicate(&mut self, signature: SettledSignature, now: Instant) {
+        self.oldest_queued_at.get_or_insert(now);
+        self.signatures.insert(signature.chain.clone(), signature);
     }
 
     /// Asks Raft to give up leadership. This is not deferred: it costs the engine nothing.
@@ -91,16 +91,16 @@ impl DeferredWork {
     }
 
     pub(in crate::node) const fn is_empty(&self) -> bool {
-        self.since.is_none()
+        self.oldest_queued_at.is_none()
     }
 
     pub(in crate::node) fn is_overdue(&self, now: Instant) -> bool {
         self.replies.len() + self.raw_replies.len() + self.coordinated.len() >= MAX_DEFERRED_ENTRIES
-            || self.since.is_some_and(|since| now.saturating_duration_since(since) >= MAX_DEFERRAL)
+            || self.oldest_queued_at.is_some_and(|oldest_queued_at| now.saturating_duration_since(oldest_queued_at) >= MAX_DEFERRAL)
     }
 
     pub(in crate::node) fn flush(&mut self) {
-        self.since = None;
+        self.oldest_queued_at = None;
         let now = now();
 
         for trace in self.coordinated.drain(..) {
@@ -108,22 +108,22 @@ impl DeferredWork {
             self.history.add(&trace.chain, &Event::from_coordination(&trace, now));
         }
 
-        for (reply, answered) in self.replies.drain(..) {
-            self.request_stats.count(&reply, answered, &self.newest);
-            self.history.add(&reply.trace.chain, &Event::from_reply(&reply, answered, now));
-            write_line(&reply, answered);
+        for (reply, answered_at) in self.replies.drain(..) {
+            self.request_stats.count(&reply, answered_at, &self.newest);
+            self.history.add(&reply.trace.chain, &Event::from_reply(&reply, answered_at, now));
+            write_line(&reply, answered_at);
         }
 
-        for (reply, answered) in self.raw_replies.drain(..) {
+        for (reply, answered_at) in self.raw_replies.drain(..) {
             self.request_stats.count_raw(&reply);
-            write_raw_line(&reply, answered);
+            write_raw_line(&reply, answered_at);
         }
 
         // Replicate last, because the statistics compare each vote with what peers signed before
         // it.
-        for (_, settled) in std::mem::take(&mut self.settled) {
+        for (_, signature) in std::mem::take(&mut self.signatures) {
             // The receiver is gone in a standalone signer, and during shutdown.
-            let _ = self.raft.send(RaftCommand::Settle(settled));
+            let _ = self.raft.send(RaftCommand::Replicate(signature));
         }
     }
 }

@@ -1,5 +1,10 @@
 //! The signing engine's thread: receives events, lets the engine decide, and carries out its
 //! effects.
+//!
+//! The engine does no I/O: it takes *inputs* and returns *effects*. A *ticket* identifies a node's
+//! request, and a *link* is a connection to a peer. A *raw* request signs bytes that are not a vote
+//! or a proposal. A process is *superseded* when another copy of this cosigner has announced a
+//! later *incarnation* (a numbered process identity).
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
@@ -47,7 +52,7 @@ pub(in crate::node) struct EngineThread {
     threads: Threads,
     stop_reason: Option<StopReason>,
     raft_generations: watch::Sender<BTreeMap<MemberId, u64>>,
-    /// How many messages of each link are being prepared.
+    /// How many messages of each link are on the compute thread (see `input_or_prepare`).
     preparing: HashMap<LinkId, usize>,
     requests: HashMap<u64, (Instant, oneshot::Sender<Verdict>)>,
     raw_requests: HashMap<u64, oneshot::Sender<RawVerdict>>,
@@ -56,6 +61,7 @@ pub(in crate::node) struct EngineThread {
     control: Control,
     /// Pending watermark writes. They start after the messages have been queued on their links.
     writes: Vec<(ChainId, Transition)>,
+    /// Whether a message was queued since `run_pending_work` last checked.
     has_sent: bool,
 }
 
@@ -96,11 +102,11 @@ impl EngineThread {
         mut peers: mpsc::UnboundedReceiver<peer::Event>,
     ) -> Option<StopReason> {
         let mut idle_at = Instant::now() + IDLE_DELAY;
-        let mut may_prepare = true;
+        let mut has_idle_work = true;
         loop {
             // Sleep until the next timer, or until no event has arrived for a moment.
             let mut wake = self.engine.next_timer();
-            if may_prepare || !self.deferred_work.is_empty() {
+            if has_idle_work || !self.deferred_work.is_empty() {
                 wake = wake.min(idle_at);
             }
             if self.engine.has_raw_work() {
@@ -127,7 +133,7 @@ impl EngineThread {
                         self.apply_effects();
                         tokio::task::yield_now().await;
                     } else {
-                        may_prepare = self.use_idle_time(now);
+                        has_idle_work = self.use_idle_time(now);
                         // A timer in the past never suspends this task, so yield to the sockets'
                         // tasks.
                         tokio::task::yield_now().await;
@@ -155,7 +161,7 @@ impl EngineThread {
             // A node may ask again soon, so postpone deferred work unless it is overdue.
             let now = Instant::now();
             idle_at = now + IDLE_DELAY;
-            may_prepare = true;
+            has_idle_work = true;
             if self.deferred_work.is_overdue(now) {
                 self.deferred_work.flush();
             }
@@ -242,7 +248,7 @@ impl EngineThread {
                     writer.flush(done);
                 }
             }
-            Event::HomeChanges(counted) => {
+            Event::CountHomeChange(counted) => {
                 self.send_to_incarnation_keeper(Task::CountChange(counted))
             }
             Event::Stop(_) => {}
@@ -252,7 +258,7 @@ impl EngineThread {
     /// Fires the engine's timer. The timer retries requests, so first abandon those for which no
     /// node is waiting.
     fn handle_timer(&mut self) {
-        let abandoned = self.requests.iter().filter(|(_, (_, waiting))| waiting.is_closed());
+        let abandoned = self.requests.iter().filter(|(_, (_, reply_sender))| reply_sender.is_closed());
         for ticket in abandoned.map(|(ticket, _)| *ticket).collect::<Vec<u64>>() {
             self.handle_input(Input::Abandoned(ticket));
         }
@@ -398,7 +404,7 @@ impl EngineThread {
                 Effect::Reply(reply) => self.reply(reply),
                 Effect::Count(trace) => self.deferred_work.count(*trace, Instant::now()),
                 Effect::RawReply(reply) => self.raw_reply(reply),
-                Effect::Replicate(settled) => self.deferred_work.settle(settled, Instant::now()),
+                Effect::Replicate(settled) => self.deferred_work.replicate(settled, Instant::now()),
                 Effect::DisconnectNodes => self.control.disconnect_validators(),
                 Effect::DisconnectChainNodes(chain) => {
                     self.control.disconnect_validators_of(&chain)
@@ -413,18 +419,18 @@ impl EngineThread {
     }
 
     fn raw_reply(&mut self, reply: RawReply) {
-        if let Some(waiting) = self.raw_requests.remove(&reply.ticket) {
+        if let Some(reply_sender) = self.raw_requests.remove(&reply.ticket) {
             // The node's connection may have ended.
-            let _ = waiting.send(reply.verdict.clone());
+            let _ = reply_sender.send(reply.verdict.clone());
         }
         self.deferred_work.raw_reply(reply, Instant::now());
     }
 
     fn reply(&mut self, mut reply: Conclusion) {
         steps::reached("settled");
-        if let Some((received, waiting)) = self.requests.remove(&reply.ticket) {
+        if let Some((received, reply_sender)) = self.requests.remove(&reply.ticket) {
             reply.trace.received = received;
-            let is_gone = waiting.send(reply.verdict.clone()).is_err();
+            let is_gone = reply_sender.send(reply.verdict.clone()).is_err();
             if is_gone && matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
                 // The engine keeps the signature, and returns it if the node asks again.
                 let reason = "signed too late: the node had stopped waiting".to_owned();

@@ -19,7 +19,8 @@ pub(in crate::node) enum Event {
     SignRaw(ChainId, RawMessage, oneshot::Sender<RawVerdict>),
     /// An input that the engine handles directly.
     Input(Input),
-    /// An input that another thread has prepared, with the permit of its message.
+    /// An input that another thread has prepared by hashing its vote extension. The permit limits
+    /// how many peer messages are waiting.
     Prepared(Box<Input>, Option<Permit>),
     /// Asks for this cosigner's statement about a vote that was seen on a chain.
     Testify(ChainId, Box<Claim>, oneshot::Sender<Option<Statement>>),
@@ -28,7 +29,7 @@ pub(in crate::node) enum Event {
     EngineStatus(oneshot::Sender<EngineStatus>),
     /// The shares or the member list are about to change. The change must be counted first, so that
     /// an earlier copy of this disk is detected as rolled back.
-    HomeChanges(oneshot::Sender<()>),
+    CountHomeChange(oneshot::Sender<()>),
     Stop(oneshot::Sender<()>),
 }
 
@@ -43,8 +44,8 @@ pub(in crate::node) struct EngineStatus {
 /// Why the engine stopped on its own.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::node) enum StopReason {
-    /// Another process of this cosigner has started a later incarnation, so this process must
-    /// release no more shares (I8).
+    /// Another process of this cosigner has announced a later incarnation (a numbered process
+    /// identity) to the peers, so this process must release no more shares (I8).
     Superseded { own: Incarnation, begun: Incarnation },
     /// The result of state recovery could not be written.
     NotStarted,
@@ -53,7 +54,7 @@ pub(in crate::node) enum StopReason {
 /// A command from the signing engine to Raft. None is urgent.
 pub(in crate::node) enum RaftCommand {
     /// Replicate a signature.
-    Settle(SettledSignature),
+    Replicate(SettledSignature),
     /// Give up leadership.
     StepDown,
 }

@@ -7,6 +7,11 @@
 //!
 //! This module decides nothing. The engine runs state recovery, and `rollback` judges the disk at
 //! startup. A standalone signer does not have this thread.
+//!
+//! A cosigner whose disk may be stale runs *state recovery*: it asks its peers what it has signed.
+//! It does so under a new *incarnation*, a numbered identity that supersedes its older processes.
+//! The *boot record* is a file in memory with the write counts of the disk and a random *tag* of
+//! this start. If both match at the next start, the disk is *proven* to be current.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, mpsc};
@@ -64,14 +69,14 @@ pub(in crate::node) struct IncarnationKeeper {
 
 impl IncarnationKeeper {
     /// Starts the thread. If the disk is already known to be current, begins a new boot record
-    /// first. Sends on `report` as soon as the disk is known to be current.
+    /// first. Sends on `disk_is_current` as soon as the disk is known to be current.
     pub(in crate::node) fn start(
         mut storage: KeeperStorage,
         start: &Start,
         events: UnboundedSender<Event>,
-        report: oneshot::Sender<()>,
+        disk_is_current: oneshot::Sender<()>,
     ) -> Result<Self, NodeError> {
-        let mut sender = Some(report);
+        let mut sender = Some(disk_is_current);
         // The receiver is gone if the cosigner is stopping.
         let mut report_current = move || {
             let _ = sender.take().map(|sender| sender.send(()));
@@ -121,10 +126,10 @@ impl KeeperStorage {
                 }
                 return None;
             }
-            Task::CountChange(counted) => {
+            Task::CountChange(done) => {
                 match self.count_change() {
                     // The caller may have stopped waiting.
-                    Ok(()) => drop(counted.send(())),
+                    Ok(()) => drop(done.send(())),
                     Err(error) => {
                         error!(why = %error, "could not record a change to the home directory")
                     }

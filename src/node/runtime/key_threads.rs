@@ -1,4 +1,5 @@
-//! One thread for each whole key, because its calls block and cannot be cancelled.
+//! One thread for each whole key (an unsplit key in a file, a token or a KMS), because its calls
+//! block and cannot be cancelled.
 
 use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -28,7 +29,10 @@ const MAX_INLINE_BYTES: usize = 4096;
 /// How long a stopping cosigner waits for a call in progress.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A request to a key. Each holds the receipt that permits it (I7).
+/// Linux truncates longer thread names.
+const MAX_THREAD_NAME_LEN: usize = 15;
+
+/// A request to a key. Each holds the proof that its bytes may be signed.
 enum Job {
     Approved(Approved),
     Raw(RawAllowed),
@@ -101,7 +105,7 @@ pub(in crate::node) fn spawn_watched(
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<mpsc::Receiver<()>> {
     let (running, ended) = mpsc::channel();
-    std::thread::Builder::new().name(name.chars().take(15).collect()).spawn(move || {
+    std::thread::Builder::new().name(name.chars().take(MAX_THREAD_NAME_LEN).collect()).spawn(move || {
         work();
         drop(running);
     })?;
@@ -198,7 +202,7 @@ mod tests {
         let _thread = KeyThread::start(chain, key, events).unwrap();
 
         let Some(Event::Input(Input::KeyHealth { health, .. })) = received.blocking_recv() else {
-            panic!("something else")
+            panic!("expected a key health report")
         };
         (health, started.elapsed())
     }

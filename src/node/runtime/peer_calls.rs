@@ -1,8 +1,9 @@
 //! Calls to peers over Raft's connections, for creating shares and for other cluster operations.
 //!
-//! Each call names the incarnations of the caller and the receiver. The receiver refuses the call
-//! if either knows that the other has been superseded (I8). This cannot detect a newer process that
-//! neither of them has heard of.
+//! Each call names the incarnations of the caller and the receiver. An *incarnation* is a numbered
+//! identity that a cosigner renews whenever its disk may be stale. A higher one *supersedes* all
+//! lower ones. The receiver refuses the call if either knows that the other has been superseded
+//! (I8). This cannot detect a newer process that neither of them has heard of.
 
 use std::time::Duration;
 
@@ -148,7 +149,8 @@ mod tests {
     fn calls_from_or_to_a_superseded_process_are_refused() {
         let id = |member| MemberId::new(member).unwrap();
         let incarnation = |number| Incarnation { number, id: [7; 16] };
-        let knows = |own, other: (u64, u64)| Snapshot {
+        // Takes the cosigner's own incarnation, and one known `(member ID, incarnation)`.
+        let snapshot_with = |own, other: (u64, u64)| Snapshot {
             reachable: BTreeMap::new(),
             incarnation: incarnation(own),
             incarnations: BTreeMap::from([(id(other.0), incarnation(other.1))]),
@@ -165,12 +167,12 @@ mod tests {
             serde_json::from_slice::<Envelope<String>>(&sent).unwrap().open(id(1), &receiver)
         };
 
-        assert_eq!(opened(knows(2, (2, 3)), knows(3, (1, 2))), Ok("call".to_owned()));
-        assert_eq!(opened(knows(2, (3, 9)), knows(3, (3, 9))), Ok("call".to_owned()), "unknown");
+        assert_eq!(opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 2))), Ok("call".to_owned()));
+        assert_eq!(opened(snapshot_with(2, (3, 9)), snapshot_with(3, (3, 9))), Ok("call".to_owned()), "unknown incarnations must be accepted");
 
-        let reason = opened(knows(2, (2, 3)), knows(3, (1, 4))).unwrap_err();
+        let reason = opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 4))).unwrap_err();
         assert!(reason.contains("the calling cosigner"), "{reason}");
-        let reason = opened(knows(2, (2, 4)), knows(3, (1, 2))).unwrap_err();
+        let reason = opened(snapshot_with(2, (2, 4)), snapshot_with(3, (1, 2))).unwrap_err();
         assert!(reason.contains("the called cosigner"), "{reason}");
     }
 }

@@ -1,5 +1,8 @@
 //! The Raft tasks, which run in the background: voter membership, leader changes and the
 //! replication of signatures.
+//!
+//! A member's *Raft generation* rises when `cosigner state rejoin` replaces its state. It is part
+//! of the Raft ID, so a member that has lost its log returns as a new voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,9 +19,10 @@ use crate::signing::Input;
 use crate::types::{ChainId, Cluster, MemberId};
 
 /// How long to wait before trying again to make a re-added member a voter.
-const READMIT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RECONCILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The leader's warning about a peer whose Raft generation is older than that of its voter.
+/// The leader's warning about a peer whose Raft generation is older than the one in the Raft
+/// membership.
 const OLD_GENERATION_WARNING: &str = "that cosigner is using a state/ directory from before its `cosigner state rejoin`, so it \
      signs but never learns of a leader. Stop it, move state/ out of its home directory, and run \
      `cosigner state rejoin` on it again";
@@ -30,7 +34,7 @@ const MIN_ENTRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Keeps the Raft voters in line with the member list while this cosigner leads. Admits members
 /// that joined later or ran `state rejoin`, and dismisses members that have left.
-pub(in crate::node) async fn readmit_voters(
+pub(in crate::node) async fn reconcile_voters(
     raft: Raft,
     mut list: watch::Receiver<Arc<Cluster>>,
     mut raft_generations: watch::Receiver<BTreeMap<MemberId, u64>>,
@@ -66,7 +70,7 @@ pub(in crate::node) async fn readmit_voters(
 
         let retry = async {
             if failed {
-                tokio::time::sleep(READMIT_RETRY_INTERVAL).await;
+                tokio::time::sleep(RECONCILE_RETRY_INTERVAL).await;
             } else {
                 std::future::pending::<()>().await;
             }
@@ -114,12 +118,12 @@ pub(in crate::node) async fn report_leader_changes(
 /// Waits until Raft has started, which may never happen. Earlier commands are dropped, because the
 /// leader replicates the same signatures.
 async fn wait_for_raft(
-    slot: &mut watch::Receiver<Option<Raft>>,
+    raft_rx: &mut watch::Receiver<Option<Raft>>,
     raft_commands: &mut UnboundedReceiver<RaftCommand>,
 ) -> Option<Raft> {
     loop {
         tokio::select! {
-            raft = slot.wait_for(Option::is_some) => return raft.ok()?.clone(),
+            raft = raft_rx.wait_for(Option::is_some) => return raft.ok()?.clone(),
             command = raft_commands.recv() => command?,
         };
     }
@@ -128,10 +132,10 @@ async fn wait_for_raft(
 /// Proposes signatures to Raft. Each entry batches the newest signature of every chain, and at most
 /// one is proposed per [`MIN_ENTRY_INTERVAL`].
 pub(in crate::node) async fn serve_raft_commands(
-    mut slot: watch::Receiver<Option<Raft>>,
+    mut raft_rx: watch::Receiver<Option<Raft>>,
     mut raft_commands: UnboundedReceiver<RaftCommand>,
 ) {
-    let Some(raft) = wait_for_raft(&mut slot, &mut raft_commands).await else { return };
+    let Some(raft) = wait_for_raft(&mut raft_rx, &mut raft_commands).await else { return };
     let mut waiting: BTreeMap<ChainId, SettledSignature> = BTreeMap::new();
     let mut first_chain = None;
     // At most one proposal is in flight.
@@ -139,7 +143,7 @@ pub(in crate::node) async fn serve_raft_commands(
     loop {
         tokio::select! {
             command = raft_commands.recv() => match command {
-                Some(RaftCommand::Settle(next)) => {
+                Some(RaftCommand::Replicate(next)) => {
                     waiting.insert(next.chain.clone(), next);
                 }
                 Some(RaftCommand::StepDown) => raft.step_down(),
@@ -185,15 +189,15 @@ mod tests {
 
     #[tokio::test]
     async fn raft_commands_are_discarded_until_raft_starts() {
-        let (_slot, mut raft) = watch::channel(None);
+        let (_raft_tx, mut raft) = watch::channel(None);
         let (sender, mut raft_commands) = unbounded_channel();
         for _ in 0..10 {
             sender.send(RaftCommand::StepDown).unwrap();
         }
 
-        let begun =
+        let result =
             tokio::time::timeout(Duration::ZERO, wait_for_raft(&mut raft, &mut raft_commands))
                 .await;
-        assert!(begun.is_err() && raft_commands.is_empty());
+        assert!(result.is_err() && raft_commands.is_empty());
     }
 }

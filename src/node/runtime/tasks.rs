@@ -4,12 +4,12 @@ use std::fmt::Display;
 
 use tracing::error;
 
-/// Runs a service. If it fails, logs the error with `meaning` as the message.
-pub(in crate::node) async fn run_until_error<E: Display>(
+/// Runs a service. If it fails, logs the error with `failure_message` as the message.
+pub(in crate::node) async fn run_and_log_error<E: Display>(
     service: impl Future<Output = Result<(), E>>,
-    meaning: &'static str,
+    failure_message: &'static str,
 ) {
     if let Err(error) = service.await {
-        error!(why = %error, "{meaning}");
+        error!(why = %error, "{failure_message}");
     }
 }

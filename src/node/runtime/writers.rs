@@ -4,6 +4,9 @@
 //! The thread sends the engine a receipt after each durable write, and no share is released without
 //! one (I3). A queued write cannot be cancelled, whatever happens to its request. But a later
 //! record may replace it.
+//!
+//! The *boot record* is a file in memory that detects a rolled-back disk at the next start. Each
+//! writer counts its writes in its own *slot* of that record.
 
 use std::io;
 use std::sync::mpsc;
@@ -33,7 +36,7 @@ pub(in crate::node) struct WriterHandle(mpsc::Sender<Job>);
 enum Job {
     Write(Transition),
     /// The disk is known to be current: from now on every write also goes to the boot record (I8).
-    Prove(BootRecordSlot),
+    AttachSlot(BootRecordSlot),
     /// Reply when all earlier jobs are done.
     Flush(oneshot::Sender<()>),
 }
@@ -48,6 +51,7 @@ impl Writer {
         observe: impl Fn(Option<Hrs>, Duration) + Send + 'static,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
+        // Linux limits thread names to 15 bytes.
         let name = format!("watermark-{chain}").chars().take(15).collect();
 
         let thread = std::thread::Builder::new().name(name).spawn(move || {
@@ -57,7 +61,7 @@ impl Writer {
                 let started = Instant::now();
                 let (written, hrs) = match job {
                     Job::Write(next) => (file.commit(&next).map(Some), next.record().hrs()),
-                    Job::Prove(slot) => (file.prove(slot).map(|()| None), None),
+                    Job::AttachSlot(slot) => (file.prove(slot).map(|()| None), None),
                     Job::Flush(done) => {
                         // The caller may have stopped waiting.
                         let _ = done.send(());
@@ -111,9 +115,9 @@ impl Writer {
 
 impl WriterHandle {
     /// Passes the boot record's slot to the writer.
-    pub(in crate::node) fn prove(self, slot: BootRecordSlot) {
+    pub(in crate::node) fn attach_boot_record_slot(self, slot: BootRecordSlot) {
         // A writer that has exited writes nothing more.
-        let _ = self.0.send(Job::Prove(slot));
+        let _ = self.0.send(Job::AttachSlot(slot));
     }
 }
 
@@ -173,9 +177,9 @@ mod tests {
             Job::Write(transition(Some(&own), event, UnixMillis(1)).unwrap())
         };
 
-        let prove = Job::Prove(slots.remove("watermark").unwrap());
+        let attach_slot = Job::AttachSlot(slots.remove("watermark").unwrap());
         let (jobs, queue) = mpsc::channel();
-        for job in [write(1), write(2), write(3), prove, write(4), write(5)] {
+        for job in [write(1), write(2), write(3), attach_slot, write(4), write(5)] {
             jobs.send(job).unwrap();
         }
         drop(jobs);
@@ -185,7 +189,7 @@ mod tests {
         while let Some(job) = next_job(&queue, &mut lookahead) {
             done.push(match job {
                 Job::Write(next) => next.record().hrs(),
-                Job::Prove(_) | Job::Flush(_) => None,
+                Job::AttachSlot(_) | Job::Flush(_) => None,
             });
         }
 

@@ -150,7 +150,8 @@ async fn serve(listener: UnixListener, handler: ControlHandler) {
     }
 }
 
-/// Reads one line and answers with one line.
+/// Reads one request and answers it. `number` is higher for later connections, so that a delayed
+/// approval cannot undo a later withdrawal.
 async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler) {
     let reply = match timeout(CLIENT_IO_TIMEOUT, read_line(&mut stream)).await {
         Ok(Ok(line)) => handler.answer(&line, &mut stream, number).await,

@@ -115,6 +115,8 @@ impl CallDispatcher {
         }
     }
 
+    /// Parses a call. Refuses it if either process is known to be superseded by a newer copy of the
+    /// same cosigner (a later *incarnation*).
     async fn open(&self, from: MemberId, call: &[u8]) -> Result<PeerCall, String> {
         let envelope = PeerCall::parse(call).map_err(|error| wire_text::unknown_call(&error))?;
         envelope.open(from, &self.maker.vault().status().await?.snapshot)

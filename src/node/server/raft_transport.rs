@@ -59,6 +59,7 @@ impl RaftHandler for IncomingCalls {
             return Vec::new();
         }
         match HistoryQuery::decode(question.as_slice()) {
+            // `present` asks for the current status instead of past votes.
             Ok(question) if question.present => self.memory.live_report(question.only_recent).await,
             Ok(question) => self.memory.answer(question).await.encode_to_vec(),
             Err(_) => Vec::new(),

@@ -17,7 +17,7 @@ use crate::node::chains::KeyFacts;
 use crate::node::error::NodeError;
 use crate::node::runtime::engine_thread::EngineThread;
 use crate::node::runtime::event::{Event, StopReason};
-use crate::node::runtime::tasks::run_until_error;
+use crate::node::runtime::tasks::run_and_log_error;
 use crate::node::server::raft_transport::IncomingCalls;
 use crate::peer::{self, Setup};
 use crate::privval::noise::Identity;
@@ -124,10 +124,10 @@ impl Network {
             incoming,
             stopped(stop.clone()),
         );
-        services.spawn(run_until_error(serving, "the server for other cosigners has stopped"));
+        services.spawn(run_and_log_error(serving, "the server for other cosigners has stopped"));
 
         let dialling = peer::dial_all(setup, events.clone(), stopped(stop));
-        services.spawn(run_until_error(dialling, "this cosigner no longer connects to the others"));
+        services.spawn(run_and_log_error(dialling, "this cosigner no longer connects to the others"));
         Ok(())
     }
 }

@@ -1,8 +1,14 @@
 //! Connects `custody`, which creates shares together with the peers, to this cosigner's home
 //! directory and signing engine.
 //!
-//! A change of shares is first counted in the boot record (I8), then written to disk, and then
-//! passed to the engine. `custody` decides when each step may run.
+//! A change of shares is first counted in the boot record (a file in memory that detects a
+//! rolled-back disk), then written to disk, and then passed to the engine. `custody` decides when
+//! each step may run.
+//!
+//! Each reshare creates a *generation* of shares, which is first *held* (stored) and later
+//! activated. After its holders change, a key is *settled* once this cosigner knows everything that
+//! the previous holders signed. A key is *listed* if it is in `cluster.toml`, and its chain is
+//! *served* if this process loaded it at startup. A *whole* key is not split.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -233,11 +239,11 @@ impl Vault for HomeVault {
         &self,
         key: ClusterKey,
         share: KeyShare,
-        past: SigningHistory,
+        history: SigningHistory,
     ) -> Result<Generation, String> {
         let chain = key.chain.clone();
-        let first = self.first_record(&key, past);
-        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, &first, wall());
+        let initial_record = self.first_record(&key, history);
+        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, &initial_record, wall());
         self.change(&chain, hold).await
     }
 
@@ -264,8 +270,8 @@ impl Vault for HomeVault {
         chain: &ChainId,
         generation: Generation,
     ) -> Result<Option<String>, String> {
-        let changed = chain.clone();
-        self.change(chain, move |shares| shares.forget_previous(&changed, generation)).await?;
+        let changed_chain = chain.clone();
+        self.change(chain, move |shares| shares.forget_previous(&changed_chain, generation)).await?;
 
         let purged = self.blocking(|home, _| home.open()?.purge()).await;
         Ok(purged.err().map(|reason| {
@@ -313,11 +319,11 @@ impl Vault for HomeVault {
         // key permanently. With fewer than two records, measure from this cosigner's own.
         let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
         records.sort_by_key(|record| std::cmp::Reverse(record.hrs()));
-        let known = records.get(1).copied().or(own.as_ref().map(|own| &own.record));
+        let baseline = records.get(1).copied().or(own.as_ref().map(|own| &own.record));
         let is_too_far = |stored: &Stored| {
-            let hrs = stored.record.hrs().zip(known);
-            hrs.is_some_and(|(hrs, known)| {
-                !known.allows_rise_to(hrs.height, now, JumpLimit::default())
+            let hrs = stored.record.hrs().zip(baseline);
+            hrs.is_some_and(|(hrs, baseline)| {
+                !baseline.allows_rise_to(hrs.height, now, JumpLimit::default())
             })
         };
         if reported.iter().any(|stored| stored.chain != *chain || is_too_far(stored)) {
@@ -351,16 +357,16 @@ impl Vault for HomeVault {
     async fn list_whole(
         &self,
         key: ClusterKey,
-        past: SigningHistory,
+        history: SigningHistory,
     ) -> Result<Option<String>, String> {
         let chain = &key.chain.clone();
-        let first = self.first_record(&key, past);
+        let initial_record = self.first_record(&key, history);
 
         // I2: an interrupted run may already have listed the key here. Its watermark may be in use,
         // so it is not raised from here.
         let name = chain.clone();
-        let listed = self.blocking(move |home, _| home.watermark(&name)).await?;
-        if listed.is_some_and(|stored| !past.is_covered_by(&stored.record)) {
+        let existing = self.blocking(move |home, _| home.watermark(&name)).await?;
+        if existing.is_some_and(|stored| !history.is_covered_by(&stored.record)) {
             return Err(LISTED_WITH_EARLIER_STATE.to_owned());
         }
         if self.serves(chain) {
@@ -369,7 +375,7 @@ impl Vault for HomeVault {
 
         let tables = self.imported(&key).map(|imported| imported.tables);
         let list =
-            move |shares: &KeyShares<'_>| shares.list_whole(key, &first, tables.as_deref(), wall());
+            move |shares: &KeyShares<'_>| shares.list_whole(key, &initial_record, tables.as_deref(), wall());
         let warning = self.change(chain, list).await?.map(|reason| not_in_settings(chain, &reason));
 
         info!(%chain, "added the whole key to the member list");
@@ -391,8 +397,8 @@ impl Vault for HomeVault {
     }
 
     async fn settle(&self, chain: &ChainId) -> Result<(), String> {
-        let settled = chain.clone();
-        self.change(chain, move |shares| shares.settle(&settled)).await
+        let settled_chain = chain.clone();
+        self.change(chain, move |shares| shares.settle(&settled_chain)).await
     }
 }
 
@@ -418,8 +424,8 @@ impl HomeVault {
     }
 
     /// The watermark record that a new key starts with.
-    fn first_record(&self, key: &ClusterKey, past: SigningHistory) -> Record {
-        past.record(
+    fn first_record(&self, key: &ClusterKey, history: SigningHistory) -> Record {
+        history.record(
             self.imported(key).and_then(|imported| Some(imported.last?.mark(&key.chain))),
             wall(),
         )
@@ -475,7 +481,7 @@ impl HomeVault {
     /// before the change has to run state recovery (I8).
     pub(in crate::node) async fn count_change(&self) -> Result<(), String> {
         let (counted, done) = oneshot::channel();
-        let sent = self.events.send(Event::HomeChanges(counted)).is_ok();
+        let sent = self.events.send(Event::CountHomeChange(counted)).is_ok();
         let reason = "the cosigner could not record the change on its disk. Check its log";
         done.await.map_err(|_| if sent { reason } else { STOPPING }.to_owned())
     }
@@ -491,9 +497,9 @@ impl HomeVault {
         chain: &ChainId,
         min_generation: u32,
     ) -> Result<Stored, String> {
-        let promised = self.status().await?.snapshot.chains.remove(chain);
+        let engine_state = self.status().await?.snapshot.chains.remove(chain);
         let (highest, ceiling) =
-            promised.map_or((None, None), |state| (state.watermark, state.ceiling));
+            engine_state.map_or((None, None), |state| (state.watermark, state.ceiling));
 
         let written = timeout(WATERMARK_WRITE_TIMEOUT, async {
             loop {
@@ -535,19 +541,19 @@ impl HomeVault {
     ) -> Result<T, String> {
         self.count_change().await?;
 
-        let changed = chain.clone();
+        let changed_chain = chain.clone();
         let me = self.me;
         let served = self.chains.get(chain).cloned();
         let (output, input) = self
             .blocking(move |home, known| {
-                known.remove(&changed);
+                known.remove(&changed_chain);
                 let shares = home.open()?;
                 let output = change(&shares)?;
                 let input = match served {
-                    Some(facts) => generations_input(&shares, me, &facts, &changed).transpose()?,
+                    Some(facts) => generations_input(&shares, me, &facts, &changed_chain).transpose()?,
                     // The peers learn of the key at once, although this process does not serve the
                     // chain.
-                    None => unserved_input(home, &shares, me, &changed)?,
+                    None => unserved_input(home, &shares, me, &changed_chain)?,
                 };
                 Ok((output, input))
             })

@@ -6,6 +6,10 @@
 //! The checks here keep the signing sets of all held generations overlapping (I1), and keep a key
 //! from returning with other members or fewer approvals (I6). They use only this cosigner's disk.
 //! `custody` asks the peers, and decides when each step may run.
+//!
+//! Each reshare creates a *generation*. A key's *holders* are the members with a share, and a
+//! *signing set* is any threshold of them. A key is *listed* if it is in `cluster.toml`. A *whole*
+//! key is not split, and a *staged* key is waiting for `cosigner begin`.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -253,16 +257,18 @@ impl KeyShares<'_> {
     /// never with an earlier generation. Otherwise, backups of its old shares would not count as
     /// retired, and could sign alongside the new ones.
     fn check_readded_key(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
-        let last =
+        let last_generation =
             self.keystore.last_active_generation(&key.chain, &key.public_key).map_err(text)?;
         // A whole key leaves no share behind, only its watermark. A staged watermark counts too,
         // because `begin` would also activate it for older member lists.
         let stored = read_watermark(self.home, &key.chain, &key.public_key.id())?;
         let is_inactive = |Stored { record, .. }| !record.state().is_active();
-        let has_left =
-            last.is_some() || (key.threshold.is_none() && stored.is_some_and(is_inactive));
+        let was_dropped =
+            last_generation.is_some() || (key.threshold.is_none() && stored.is_some_and(is_inactive));
 
-        if !has_left || (cluster.name().is_none() && last <= Some(key.generation)) {
+        // A cluster gets a name only when its members or its share holders first change.
+        let has_original_members = cluster.name().is_none();
+        if !was_dropped || (has_original_members && last_generation <= Some(key.generation)) {
             return Ok(());
         }
 

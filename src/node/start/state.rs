@@ -1,5 +1,9 @@
 //! What a process starts with once `rollback` has judged its disk: the engine's options, the
 //! connections to the other cosigners, and the keepers.
+//!
+//! The *keepers* handle the operator's changes at runtime. An *incarnation* is the numbered
+//! identity by which peers tell this process from older copies. An *unserved* key is in the member
+//! list, but its chain is not configured here.
 
 use crate::config::NodeSettings;
 use crate::frost::HedgeSecret;
@@ -203,13 +207,13 @@ impl StartupState {
         raft: &watch::Receiver<Option<Raft>>,
         memory: &HistoryResponder,
     ) -> Result<Self, NodeError> {
-        let judged = MemberStart::judge(home, node, &membership, chains)?;
+        let member_start = MemberStart::judge(home, node, &membership, chains)?;
         // Open the port first: if it is in use, nothing on the disk may change.
         let listener = listen::open("[node] listen", membership.listen)?;
 
         let mut incarnation_store =
             IncarnationStore::new(membership.state.clone(), &membership.incarnations);
-        let (disk, incarnation) = judged.open(&membership, &mut incarnation_store)?;
+        let (disk, incarnation) = member_start.open(&membership, &mut incarnation_store)?;
         let OpenDisk { start, watermarks, unconfigured_chains, boot_record, places } = disk;
         let Membership {
             cluster,
@@ -248,7 +252,7 @@ impl StartupState {
         // Prepare the connections to the other members.
         let hello = hello(&cluster, incarnation);
         let cluster = watch::Sender::new(Arc::new(cluster));
-        let listed = cluster.subscribe();
+        let member_list_rx = cluster.subscribe();
         let setup = Arc::new(Setup {
             me,
             identity,
@@ -267,7 +271,7 @@ impl StartupState {
         let network = Network { setup, listener, incoming };
 
         let member = MemberState {
-            cluster: listed,
+            cluster: member_list_rx,
             network,
             channels,
             state,

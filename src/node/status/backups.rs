@@ -95,13 +95,13 @@ pub(in crate::node) fn watch_backup(home: &Home) -> watch::Receiver<BackupFacts>
     let home = home.clone();
 
     tokio::spawn(async move {
-        let mut seen = Vec::new();
+        let mut previous_stamps = Vec::new();
         while !sender.is_closed() {
             let home = home.clone();
             let sender = sender.clone();
             let check = spawn_blocking(move || {
                 let stamps = file_stamps(&home);
-                if stamps != seen {
+                if stamps != previous_stamps {
                     let obsolete = changes_since_backup(&home).map(|changes| changes.to_string());
                     sender.send_replace(BackupFacts {
                         inventory: inventory_of(&home).ok(),
@@ -110,7 +110,7 @@ pub(in crate::node) fn watch_backup(home: &Home) -> watch::Receiver<BackupFacts>
                 }
                 stamps
             });
-            seen = check.await.unwrap_or_default();
+            previous_stamps = check.await.unwrap_or_default();
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     });

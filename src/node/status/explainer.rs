@@ -25,6 +25,9 @@ const MAX_READERS: usize = 2;
 /// Limits the memory that a peer's answer takes. This many fields are enough for 10 000 votes.
 const MAX_FIELDS: usize = 300_000;
 
+/// How many levels of nested messages are counted in a history answer.
+const HISTORY_DEPTH: u32 = 3;
+
 /// Serves this cosigner's history and current status to peers and operators.
 #[derive(Clone)]
 pub(in crate::node) struct HistoryResponder {
@@ -61,13 +64,13 @@ impl HistoryResponder {
         };
 
         let history = self.history.clone();
-        let answered = self.background.spawn_blocking(move || {
-            let remembered = history.answer(&question);
+        let read_task = self.background.spawn_blocking(move || {
+            let recorded_events = history.answer(&question);
             // Hold the permit until the read ends, even if the caller has disconnected.
             drop(permit);
-            remembered
+            recorded_events
         });
-        answered.await.unwrap_or_default()
+        read_task.await.unwrap_or_default()
     }
 }
 
@@ -139,7 +142,7 @@ impl Explainer {
         let answer = channels.history(to, question.encode_to_vec(), PEER_TIMEOUT).await?;
 
         // Events are nested one level deeper here than in a history answer.
-        let report = Some(answer).filter(|answer| count_fields(answer, 4) <= MAX_FIELDS);
+        let report = Some(answer).filter(|answer| count_fields(answer, HISTORY_DEPTH + 1) <= MAX_FIELDS);
         let report = report.and_then(|answer| LiveReport::decode(answer.as_slice()).ok());
         let reason = "its answer is too long or malformed".to_owned();
         let mut report = report.ok_or(RaftCallError::Refused { to, reason })?;
@@ -162,7 +165,7 @@ impl Explainer {
 
 /// Decodes and sanitises a peer's answer, which is untrusted.
 fn decode_answer(answer: &[u8], from: i64, to: i64) -> HistoryResponse {
-    if count_fields(answer, 3) > MAX_FIELDS {
+    if count_fields(answer, HISTORY_DEPTH) > MAX_FIELDS {
         return unreachable(&"its answer is too long");
     }
 

@@ -1,7 +1,7 @@
 //! Polls the peers for their status once a second.
 //!
-//! Everything that shows findings reads these cached results. It therefore uses the same data, and
-//! never waits for a peer.
+//! Everything that shows findings (the problems that `cosigner status` lists) reads these cached
+//! results. It therefore uses the same data, and never waits for a peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl Observer {
         // runtime.
         let me = self.source.me;
         let history = explainer.memory.history().clone();
-        let read = spawn_blocking(move || {
+        let parse_task = spawn_blocking(move || {
             let status = |(member, answer): (&MemberId, &Result<LiveReport, String>)| {
                 (
                     *member,
@@ -111,7 +111,7 @@ impl Observer {
                 answers,
             )
         });
-        let Ok((others, votes, answers)) = read.await else { return };
+        let Ok((others, votes, answers)) = parse_task.await else { return };
 
         self.answers = answers
             .into_iter()

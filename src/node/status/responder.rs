@@ -25,10 +25,10 @@ const ENGINE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Answers the peers' status requests until the channel closes.
 pub(in crate::node) async fn answer(mut requests: StatusRequests, source: StatusSource) {
-    let mut last: Option<(Instant, LiveReport)> = None;
+    let mut cached: Option<(Instant, LiveReport)> = None;
     while let Some((only_recent, reply)) = requests.recv().await {
-        let (at, report) = match last.take().filter(|(at, _)| at.elapsed() < MAX_ANSWER_AGE) {
-            Some(last) => last,
+        let (at, report) = match cached.take().filter(|(at, _)| at.elapsed() < MAX_ANSWER_AGE) {
+            Some(cached) => cached,
             None => {
                 let engine = timeout(ENGINE_TIMEOUT, source.engine_status()).await.ok().flatten();
                 let status =
@@ -47,7 +47,7 @@ pub(in crate::node) async fn answer(mut requests: StatusRequests, source: Status
 
         // The peer may have stopped waiting.
         let _ = reply.send(answer);
-        last = Some((at, report));
+        cached = Some((at, report));
     }
 }
 
@@ -58,12 +58,12 @@ pub(in crate::node) fn combine_recent_votes(
     history: &History,
     others: &BTreeMap<MemberId, Result<LiveReport, String>>,
 ) -> BTreeMap<String, Vec<Vote>> {
-    let remembered = |newest: NewestVotes| {
+    let to_response = |newest: NewestVotes| {
         HistoryResponse::Remembered(RecordedEvents::new(newest.events, newest.since))
     };
     let votes = |own: NewestVotes| {
         let chain = ChainId::new(&own.chain).ok()?;
-        let mut members = vec![MemberHistory { member: me.get(), part: remembered(own) }];
+        let mut members = vec![MemberHistory { member: me.get(), part: to_response(own) }];
         for (member, answer) in others {
             let part = match answer {
                 Ok(report) => {
@@ -71,7 +71,7 @@ pub(in crate::node) fn combine_recent_votes(
                         report.chains.iter().find(|newest| newest.chain == chain.as_str());
                     let reported = reported.cloned().unwrap_or_default();
                     history.update_blocks(&chain, |blocks| blocks.merge(&reported.blocks));
-                    remembered(reported)
+                    to_response(reported)
                 }
                 Err(reason) => HistoryResponse::Unreachable { unreachable: reason.clone() },
             };

@@ -1,4 +1,9 @@
 //! Assembles `/status` and `/metrics` from the engine, Raft and the connections to the nodes.
+//!
+//! A *view* combines the statuses of all cosigners, and *findings* are the problems derived from
+//! it. A block is *compared* once it has been searched for the validator's vote. Some status fields
+//! keep older names: `fence` is the progress of state recovery, and `proven` means that a disk is
+//! known to be current.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -229,8 +234,8 @@ impl StatusSource {
         }
 
         let me = self.me;
-        let is_listed = split.next()?.verifying_shares.contains_key(&me);
-        Some(if is_listed {
+        let is_holder = split.next()?.verifying_shares.contains_key(&me);
+        Some(if is_holder {
             "run `cosigner reshare` on another cosigner".to_owned()
         } else {
             format!("run `cosigner reshare --add {me}` on every cosigner")
@@ -242,39 +247,39 @@ impl StatusSource {
         let observed = self.observed.borrow();
 
         let status = |member: &crate::types::Member| {
-            let seen = own.reachable.get(&member.id);
-            let lag = seen.and_then(|seen| {
-                let lags = seen.watermarks.iter().filter_map(|(chain, theirs)| {
+            let peer = own.reachable.get(&member.id);
+            let lag = peer.and_then(|peer| {
+                let lags = peer.watermarks.iter().filter_map(|(chain, peer_watermark)| {
                     let watermark = own.chains.get(chain)?.watermark?;
-                    Some(watermark.height.get().saturating_sub(theirs.height.get()))
+                    Some(watermark.height.get().saturating_sub(peer_watermark.height.get()))
                 });
                 lags.max()
             });
 
             let is_me = member.id == self.me;
-            let version = match seen {
+            let version = match peer {
                 _ if is_me => Some(VERSION.to_owned()),
                 Some(_) => engine.versions.get(&member.id).cloned(),
                 None => None,
             };
-            let (state_current, incarnation) = match seen {
+            let (state_current, incarnation) = match peer {
                 _ if is_me => (Some(own.recovery.is_none()), Some(own.incarnation)),
-                Some(seen) => (Some(seen.state_current), seen.incarnation),
+                Some(peer) => (Some(peer.state_current), peer.incarnation),
                 None => (None, None),
             };
 
             MemberStatus {
                 id: member.id.get(),
                 address: member.address.clone(),
-                connected: is_me || seen.is_some(),
-                rtt_ms: seen.and_then(|seen| seen.rtt).map(|rtt| rtt.as_secs_f64() * 1000.0),
+                connected: is_me || peer.is_some(),
+                rtt_ms: peer.and_then(|peer| peer.rtt).map(|rtt| rtt.as_secs_f64() * 1000.0),
                 proven: state_current,
                 incarnation: incarnation.map(|incarnation| incarnation.to_string()),
                 version,
                 watermark_lag: if is_me { Some(0) } else { lag },
-                clock_ahead_ms: seen.and_then(|seen| seen.clock_ahead_ms),
-                unable: seen.map_or_else(BTreeMap::new, |seen| {
-                    seen.unable
+                clock_ahead_ms: peer.and_then(|peer| peer.clock_ahead_ms),
+                unable: peer.map_or_else(BTreeMap::new, |peer| {
+                    peer.unable
                         .iter()
                         .map(|(chain, reason)| (chain.to_string(), reason.clone()))
                         .collect()

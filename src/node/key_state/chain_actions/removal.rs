@@ -1,4 +1,8 @@
 //! Removes a chain from `cosigner.toml`, and reloads. The chain's share and watermark are kept.
+//!
+//! Each *holder* (a cosigner that signs with the chain's key) decides for itself. It requires
+//! either the operators' approvals, or that the key is *handed over*: deactivated for another
+//! signer's use.
 
 use std::time::Instant;
 
@@ -50,8 +54,8 @@ impl ChainActions {
         }
 
         let home = self.home.clone();
-        let removed = chain.clone();
-        let edit = spawn_blocking(move || remove_from_settings(&home, &removed));
+        let removed_chain = chain.clone();
+        let edit = spawn_blocking(move || remove_from_settings(&home, &removed_chain));
         edit.await.map_err(|error| error.to_string())??;
         info!(%chain, "removed the chain from cosigner.toml");
 

@@ -37,19 +37,19 @@ fn service_key_name(id: &str) -> String {
 
 fn keys_in(home: &Home, settings: &Settings) -> Vec<Key> {
     let cluster = settings.node.as_ref().and_then(|_| home.cluster().ok());
-    let of_chains = settings.chains.iter().filter_map(|chain| {
+    let chain_keys = settings.chains.iter().filter_map(|chain| {
         let KeySource::Whole(source) = &chain.key else { return None };
-        let listed = cluster.as_ref().and_then(|cluster| cluster.keys().get(&chain.id));
-        let public_key = listed.map(|key| &key.public_key).or(chain.public_key.as_ref()).cloned();
+        let cluster_key = cluster.as_ref().and_then(|cluster| cluster.keys().get(&chain.id));
+        let public_key = cluster_key.map(|key| &key.public_key).or(chain.public_key.as_ref()).cloned();
         Some(Key { name: chain_key_name(chain.id.as_str()), source: source.clone(), public_key })
     });
 
-    let of_service = settings.service.iter().flat_map(|service| &service.keys).map(|key| Key {
+    let service_keys = settings.service.iter().flat_map(|service| &service.keys).map(|key| Key {
         name: service_key_name(&key.id),
         source: key.source.clone(),
         public_key: key.public_key.clone(),
     });
-    of_chains.chain(of_service).collect()
+    chain_keys.chain(service_keys).collect()
 }
 
 /// The names of the keys that are currently failing. They must not prevent a reload.
@@ -58,8 +58,8 @@ pub(super) fn failing_keys(status: &Status) -> BTreeSet<String> {
     let service_keys = status.service.iter().flat_map(|service| &service.keys);
     let service_keys = service_keys.filter(|key| key.key_fault.is_some());
 
-    let of_chains = chains.map(|chain| chain_key_name(&chain.id));
-    of_chains.chain(service_keys.map(|key| service_key_name(&key.id))).collect()
+    let chain_keys = chains.map(|chain| chain_key_name(&chain.id));
+    chain_keys.chain(service_keys.map(|key| service_key_name(&key.id))).collect()
 }
 
 /// Refuses the `next` settings if a key file cannot be read, or if another key that works now would

@@ -1,4 +1,6 @@
-//! Coordinates reloads, so that the cosigners of a cluster restart one at a time.
+//! Coordinates reloads, so that the cosigners of a cluster restart one at a time. The *turn* is the
+//! right to restart next. A cosigner *serves* a chain only if it loaded the chain at startup, so a
+//! share for a new chain needs a restart.
 //!
 //! This affects only liveness. A malicious peer can delay a cosigner's reload, or make it start
 //! using a share that it already holds.
@@ -69,9 +71,9 @@ impl ReloadPeers {
     async fn first_in_turn(&self) -> Option<MemberId> {
         let ask = async |member| (member, self.ask(member, ReloadCall::WantsTurn).await);
         let replies = join_all(self.ids().into_iter().map(ask)).await;
-        let wanting =
+        let restarting_peers =
             replies.into_iter().filter(|(_, reply)| *reply == Some(ReloadReply::WantsTurn(true)));
-        wanting.map(|(member, _)| member).min()
+        restarting_peers.map(|(member, _)| member).min()
     }
 
     /// Waits until a peer serves every chain for which it has a share. Returns a message for the
@@ -142,8 +144,8 @@ impl Reloader {
         }
 
         // Check the quorum only now, because a peer that had the turn may just have gone offline.
-        let kept = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
-        let obstacle = restart_obstacle(kept, &source.snapshot_with_findings().await?)?;
+        let remaining_keys = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
+        let obstacle = restart_obstacle(remaining_keys, &source.snapshot_with_findings().await?)?;
         self.give_up_turn();
         Some(obstacle)
     }

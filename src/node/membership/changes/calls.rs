@@ -1,4 +1,5 @@
-//! The calls between cosigners about a change.
+//! The calls between cosigners about a membership or certificate change, which the operator of each
+//! cosigner approves separately.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -103,14 +104,16 @@ impl ChangeKeeper {
             list.keys().values().filter(|key| key.verifying_shares.contains_key(&self.context.me))
         {
             let local = self.context.shares.vault().local_state(&key.chain).await?;
+            // The reshare is complete once the previous holders' signatures are known here, and
+            // only the active generation of shares remains.
             if !local.is_settled || !local.held.keys().eq(&local.active) {
                 return Ok(false);
             }
         }
 
-        let has_dropped = change.leaving.iter().all(|member| !list.members().contains_key(member));
-        let will_drop = has_dropped || self.change().as_ref() == Some(change);
-        Ok(will_drop && change.has_its_holders(&list) && !self.is_leading.load(Ordering::SeqCst))
+        let has_removed_leavers = change.leaving.iter().all(|member| !list.members().contains_key(member));
+        let will_remove_leavers = has_removed_leavers || self.change().as_ref() == Some(change);
+        Ok(will_remove_leavers && change.has_its_holders(&list) && !self.is_leading.load(Ordering::SeqCst))
     }
 
     /// Asks the leaving members to disconnect from their nodes. They have forwarded their nodes'
@@ -232,7 +235,7 @@ impl ChangeKeeper {
     pub(super) async fn move_member(&self, member: MemberId, address: &str) -> Result<(), String> {
         let address = address.parse::<HostPort>().map_err(super::error_text)?.to_string();
         let list = self.context.certificates.cluster.borrow().clone();
-        if list.members().get(&member).is_some_and(|listed| listed.address == address) {
+        if list.members().get(&member).is_some_and(|entry| entry.address == address) {
             return Ok(());
         }
         reply_to_result(self.context.members.change(MemberChange::Move(member, address)).await)

@@ -1,4 +1,4 @@
-//! Refuses valid changes that the operator cannot have meant.
+//! Refuses valid membership changes that the operator cannot have meant.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::types::{MemberId, members_and_verb};
 impl ChangeKeeper {
     pub(super) async fn check_mistakes(&self, change: &Change) -> Result<(), String> {
         let others = self.ask_all(None).await;
-        self.check_replaced_are_lost(change, &others).await?;
+        self.check_replaced_members_are_offline(change, &others).await?;
         self.check_no_other_change(change, &others).await
     }
 
     /// Replacing a running cosigner while another is offline would stop signing.
-    async fn check_replaced_are_lost(
+    async fn check_replaced_members_are_offline(
         &self,
         change: &Change,
         others: &BTreeMap<MemberId, Progress>,

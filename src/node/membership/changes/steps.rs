@@ -1,4 +1,9 @@
 //! Advances an approved change step by step, as the progress of the peers permits.
+//!
+//! A *change* adds, replaces or removes members, or rotates a certificate. The current members
+//! approve it, and then accept the new certificates. Unless it is a rotation, one cosigner then
+//! *leads* a reshare of every split key. Finally, the leaving members are removed from the member
+//! list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -230,7 +235,7 @@ impl ChangeKeeper {
         if let Some(own) =
             own.filter(|own| is_accepted && self.certificates().current(me) != Some(*own))
         {
-            let used = self.in_home(move |home| {
+            let switch_certificate = self.in_home(move |home| {
                 let next =
                     read_certificate_key(&home.next_certificate_key()).map_err(error_text)?;
                 let is_next = next.is_some_and(|next| next.pin() == own);
@@ -240,7 +245,7 @@ impl ChangeKeeper {
                     Ok(false)
                 }
             });
-            if used.await? {
+            if switch_certificate.await? {
                 self.context.reloader.request(Reload::Asked).await;
             }
             reply_to_result(self.context.reloader.outcome())?;
@@ -278,14 +283,14 @@ impl ChangeKeeper {
         )));
         self.is_leading.store(true, Ordering::SeqCst);
         let result = self.reshare_all(change).await;
-        let served = self.context.reloader.wait_until_peers_serve().await;
-        served.iter().for_each(|message| info!("{message}"));
+        let restart_messages = self.context.reloader.wait_until_peers_serve().await;
+        restart_messages.iter().for_each(|message| info!("{message}"));
         self.is_leading.store(false, Ordering::SeqCst);
 
         match result {
             Ok(()) => attempts.has_succeeded = true,
             // A new member had to restart before the next one can get its share.
-            Err(CustodyError::NotServing(_)) if !served.is_empty() => {}
+            Err(CustodyError::NotServing(_)) if !restart_messages.is_empty() => {}
             // A peer has approved, but passes that on to its share maker only at its next poll.
             Err(error) if error.waits_for_others().is_some() => {
                 return waiting_status(error.to_string(), "wait a moment");

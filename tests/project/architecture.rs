@@ -2,6 +2,9 @@
 //! with code and tests that exist.
 //!
 //! The tables in this file are authoritative. docs/internals/design.md must show the same ones.
+//!
+//! The *invariants* are the safety promises on that page, tagged I1 to I8. A *guard* is a check in
+//! the code that enforces one, listed in `tests/guards/guards.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -317,7 +320,7 @@ fn sources() -> Vec<Source> {
         sources.push(Source { path: path.to_str().unwrap().to_owned(), text });
     }
 
-    assert!(sources.len() > 50, "the walk over src/ lost its way");
+    assert!(sources.len() > 50, "too few source files were found");
     sources
 }
 
@@ -424,7 +427,7 @@ fn every_module_is_listed_and_depends_only_on_earlier_ones() {
             for used in *uses {
                 assert!(
                     above.contains(used),
-                    "{name} may not use {used}: it does not stand above it"
+                    "{name} may not use {used}: it must be listed earlier"
                 );
             }
             above.insert(name);
@@ -464,7 +467,7 @@ fn the_core_needs_no_runtime_socket_or_database_and_has_no_features() {
     assert!(packages.contains("curve25519-dalek"), "{tree}");
     assert_eq!(FORBIDDEN_CORE_DEPENDENCIES.iter().find(|name| packages.contains(**name)), None);
     // A feature could expose the constructor of a write receipt.
-    assert!(!page("core/Cargo.toml").contains("[features]"), "a feature could open a receipt");
+    assert!(!page("core/Cargo.toml").contains("[features]"), "the core must have no features");
 }
 
 /// `core/README.md` lists each guard of the core next to its file, and names no unknown file or
@@ -528,7 +531,7 @@ fn decision_modules_use_no_clock_or_io() {
             for word in IO_MARKERS {
                 assert!(
                     !code.contains(word),
-                    "{}: {word} has no place in this module",
+                    "{}: {word} is not allowed in this module",
                     source.path
                 );
             }
@@ -612,7 +615,7 @@ fn every_invariant_names_code_and_tests_that_exist() {
         assert!(!row.code.is_empty() && !row.tests.is_empty(), "{tag}: code or tests are missing");
         for file in &row.code {
             let text = code.get(file).unwrap_or_else(|| panic!("{tag}: there is no {file}"));
-            assert!(tags(text).contains(&tag), "{tag}: {file} does not speak of it");
+            assert!(tags(text).contains(&tag), "{tag}: {file} does not mention it");
         }
         for test in &row.tests {
             let exists = if test.ends_with(".rs") {
@@ -663,7 +666,8 @@ fn the_methods_of_a_type_are_in_its_file_or_in_the_folder_of_that_file() {
                 && !parent.is_some_and(declares)
                 && !children.any(|(_, text)| declares(text))
             {
-                let _ = writeln!(problems, "{path}: methods of {name}, which is elsewhere");
+                let _ =
+                    writeln!(problems, "{path}: methods of {name}, which is declared elsewhere");
             }
         }
     }

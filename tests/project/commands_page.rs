@@ -26,7 +26,7 @@ fn commands_page_matches_the_help_output() {
     let found = fs::read_to_string(&path).unwrap_or_default();
     assert!(
         found == page,
-        "{PAGE} is not what --help says; paste this, or have it written:\n\
+        "{PAGE} does not match --help; paste the text below, or regenerate it:\n\
          {WRITE}=1 cargo test --test project commands_page\n\n{page}"
     );
 }

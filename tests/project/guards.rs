@@ -3,6 +3,8 @@
 //! `tests/guards/guards.toml` lists each guard with its code, the replacement that disables it, and
 //! the tests that must then fail. The fast tests in this file check that the list matches the code.
 //! `scripts/guards` disables each guard and runs its tests, which takes minutes.
+//!
+//! The invariants are the safety promises I1 to I8 in docs/internals/design.md.
 
 pub mod list;
 pub mod run;
@@ -30,7 +32,7 @@ fn every_guard_occurs_exactly_once_in_its_listed_file() {
             if occurrences != 1 {
                 let _ = writeln!(
                     problems,
-                    "{}: `old` stands {occurrences} times in {file}",
+                    "{}: `old` occurs {occurrences} times in {file}",
                     guard.name
                 );
             }
@@ -68,12 +70,8 @@ fn every_test_listed_for_a_guard_exists() {
 fn every_invariant_has_guards_and_guard_names_are_unique() {
     let guards = guards();
     let names: BTreeSet<&str> = guards.iter().map(|guard| guard.name.as_str()).collect();
-    assert_eq!(names.len(), guards.len(), "a name is there twice");
-    assert!(
-        guards.len() >= MIN_GUARDS,
-        "{} guards, at least {MIN_GUARDS} were there",
-        guards.len()
-    );
+    assert_eq!(names.len(), guards.len(), "duplicate guard name");
+    assert!(guards.len() >= MIN_GUARDS, "{} guards, expected at least {MIN_GUARDS}", guards.len());
 
     for number in 1..=8 {
         let tag = format!("I{number}");

@@ -59,6 +59,6 @@ fn every_documentation_link_and_anchor_resolves() {
         }
     }
 
-    assert!(broken.is_empty(), "links that lead nowhere:\n{}", broken.join("\n"));
-    assert!(links > 100, "the search for links lost its way");
+    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+    assert!(links > 100, "only {links} links were found");
 }

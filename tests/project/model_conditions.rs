@@ -1,8 +1,10 @@
-//! Ties the model to the code through `tests/model/conditions.toml`.
+//! Ties the model checker (`tests/model`) to the code through `tests/model/conditions.toml`. A
+//! *condition* is a safety rule that a model depends on. A *guard* is a safety check in the
+//! product's code, listed in `tests/guards/guards.toml`.
 //!
-//! Each condition that the model needs must have a guard in the code, or a reason why it has none.
-//! Each guard of I1 and I8 must be in the model, or have a reason why it is not. The model itself
-//! checks that the file lists all its conditions.
+//! Each condition must have a guard, or a reason why it has none. Each guard of the invariants I1
+//! (no double sign) and I8 (no signing from a stale disk) must be modelled, or have a reason why it
+//! is not. The model checker itself checks that the file lists all its conditions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,32 +14,41 @@ use serde::Deserialize;
 use crate::code::root;
 use crate::guards::list::guards;
 
+/// The conditions of each model, by name.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct Conditions {
+    /// Signing, restarts and state recovery.
     fence: BTreeMap<String, Enforcement>,
+    /// Reshares and membership changes.
     handover: BTreeMap<String, Enforcement>,
+    /// Handing the key over to another signer.
     another_signer: BTreeMap<String, Enforcement>,
+    /// Operators' approval of a membership change.
     approval: BTreeMap<String, Enforcement>,
+    /// Activating a key after its old signer has stopped.
     begin: BTreeMap<String, Enforcement>,
+    /// Removing a chain from the settings.
     removal: BTreeMap<String, Enforcement>,
+    /// Setting and lifting a handover or a maximum height.
     epochs: BTreeMap<String, Enforcement>,
+    /// Detecting votes that another signer made with our key.
     chain_check: BTreeMap<String, Enforcement>,
-    outside: Vec<Outside>,
+    outside: Vec<UnmodelledGuards>,
 }
 
 /// The guards that enforce a condition in the code, or the reason why there is none.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Enforcement {
-    By(Vec<String>),
-    ByNoGuard(String),
+    Guards(Vec<String>),
+    Exempt(String),
 }
 
 /// Guards that enforce no condition of the model.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Outside {
+struct UnmodelledGuards {
     why: String,
     guards: Vec<String>,
 }
@@ -47,10 +58,10 @@ fn the_model_and_the_code_have_the_same_conditions() {
     let text = fs::read_to_string(root().join("tests/model/conditions.toml")).unwrap();
     let list: Conditions = toml::from_str(&text).unwrap_or_else(|error| panic!("{error}"));
     let guards = guards();
-    let known: BTreeSet<&str> = guards.iter().map(|guard| guard.name.as_str()).collect();
+    let guard_names: BTreeSet<&str> = guards.iter().map(|guard| guard.name.as_str()).collect();
 
     let mut in_model = BTreeSet::new();
-    let parts = [
+    let models = [
         &list.fence,
         &list.handover,
         &list.another_signer,
@@ -60,34 +71,35 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.epochs,
         &list.chain_check,
     ];
-    for (condition, enforcement) in parts.into_iter().flatten() {
+    for (condition, enforcement) in models.into_iter().flatten() {
         match enforcement {
-            Enforcement::By(guards) => {
+            Enforcement::Guards(guards) => {
                 assert!(!guards.is_empty(), "{condition}: no guard, and no reason");
                 in_model.extend(guards.iter().map(String::as_str));
             }
-            Enforcement::ByNoGuard(reason) => assert!(!reason.is_empty(), "{condition}: no reason"),
+            Enforcement::Exempt(reason) => assert!(!reason.is_empty(), "{condition}: no reason"),
         }
     }
 
     let mut outside = BTreeSet::new();
-    for Outside { why: reason, guards } in &list.outside {
+    for UnmodelledGuards { why: reason, guards } in &list.outside {
         assert!(!reason.is_empty(), "{guards:?}: no reason");
         outside.extend(guards.iter().map(String::as_str));
     }
 
-    let named: BTreeSet<&str> = in_model.union(&outside).copied().collect();
-    let unknown: Vec<_> = named.difference(&known).collect();
+    let referenced_names: BTreeSet<&str> = in_model.union(&outside).copied().collect();
+    let unknown: Vec<_> = referenced_names.difference(&guard_names).collect();
     assert!(
         unknown.is_empty(),
         "conditions.toml names guards that are not in guards.toml: {unknown:?}"
     );
     let both: Vec<_> = in_model.intersection(&outside).collect();
-    assert!(both.is_empty(), "in the model and outside of it: {both:?}");
+    assert!(both.is_empty(), "guards listed as both modelled and unmodelled: {both:?}");
 
-    let must_be_listed = |keeps: &str| matches!(keeps, "I1" | "I8");
-    let missing =
-        guards.iter().filter(|guard| must_be_listed(&guard.keeps) && !named.contains(&*guard.name));
+    let must_be_listed = |invariant: &str| matches!(invariant, "I1" | "I8");
+    let missing = guards
+        .iter()
+        .filter(|guard| must_be_listed(&guard.keeps) && !referenced_names.contains(&*guard.name));
     let missing: Vec<_> = missing.map(|guard| &guard.name).collect();
     assert!(
         missing.is_empty(),

@@ -18,7 +18,7 @@ fn text(path: &str) -> String {
 
 #[test]
 fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
-    let known: BTreeSet<&str> =
+    let metric_names: BTreeSet<&str> =
         descriptions().map(|metric| metric.name.trim_start_matches("cosigner_")).collect();
     let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
 
@@ -27,7 +27,10 @@ fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
         let words = text.split(|c| !is_name(c)).filter_map(|word| word.strip_prefix("cosigner_"));
         for name in words {
             let base = ["_total", "_bucket"].iter().find_map(|end| name.strip_suffix(end));
-            assert!(known.contains(base.unwrap_or(name)), "{path}: no metric is cosigner_{name}");
+            assert!(
+                metric_names.contains(base.unwrap_or(name)),
+                "{path}: no metric is cosigner_{name}"
+            );
         }
     }
 }
@@ -36,7 +39,7 @@ fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
 #[test]
 fn dashboard_panels_have_unique_ids_and_do_not_overlap() {
     let dashboard: Value = serde_json::from_str(&text("deploy/monitoring/dashboard.json")).unwrap();
-    let mut taken = BTreeSet::new();
+    let mut occupied_cells = BTreeSet::new();
     let mut ids = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         let [x, y, w, h] =
@@ -44,7 +47,7 @@ fn dashboard_panels_have_unique_ids_and_do_not_overlap() {
         let title = &panel["title"];
         assert!(x + w <= 24 && ids.insert(panel["id"].as_u64().unwrap()), "{title}");
         for cell in (x..x + w).flat_map(|x| (y..y + h).map(move |y| (x, y))) {
-            assert!(taken.insert(cell), "{title} covers another panel");
+            assert!(occupied_cells.insert(cell), "{title} covers another panel");
         }
     }
 }
@@ -84,7 +87,7 @@ fn each_alert_has_a_section_that_begins_with_its_command() {
         assert_eq!(shown, Some(command.trim_end_matches(" --home /var/lib/cosigner")), "{name}");
     }
 
-    let named: BTreeSet<&str> = alerts.iter().map(|[name, ..]| name.as_str()).collect();
-    let described = sections.iter().filter_map(|section| section.lines().next()).collect();
-    assert_eq!(named, described);
+    let alert_names: BTreeSet<&str> = alerts.iter().map(|[name, ..]| name.as_str()).collect();
+    let section_names = sections.iter().filter_map(|section| section.lines().next()).collect();
+    assert_eq!(alert_names, section_names);
 }

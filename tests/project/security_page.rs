@@ -1,4 +1,7 @@
 //! Checks that every test, file and guard named by SECURITY.md and its two test pages exists.
+//!
+//! A *guard* is a safety check listed in `tests/guards/guards.toml`. Its `keeps` field names what
+//! it protects: an invariant (I1 to I8), or another property, listed in the row "around them".
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,7 +36,7 @@ fn every_test_that_a_page_names_exists() {
     for name in PAGES {
         let text = page(name);
         let tests: Vec<&str> = quoted(&text).into_iter().filter(|word| is_test(word)).collect();
-        assert!(tests.len() > 20, "{name} names tests");
+        assert!(tests.len() > 20, "{name} names too few tests");
         for test in tests {
             assert!(code.contains(&format!("fn {test}(")), "{name}: there is no test {test}");
         }
@@ -90,14 +93,14 @@ fn every_threat_has_its_row_with_tests() {
     let threats = threats.split("### The supply chain").next().unwrap();
     let is_row = |line: &&str| line.starts_with("| ") && !line.contains("| what happens |");
 
-    let mut seen = 0;
+    let mut count = 0;
     for line in threats.lines().filter(is_row) {
         let threat = line.split('|').nth(1).unwrap();
         let [_, _, named, _] = row(&tests, &format!("|{threat}|"))[..] else { panic!("{threat}") };
         assert!(quoted(named).into_iter().any(is_test), "{threat}");
-        seen += 1;
+        count += 1;
     }
-    assert!(seen > 30, "{seen}");
+    assert!(count > 30, "only {count} threats were found");
 }
 
 /// `tests/invariants.md` lists exactly the guards of `guards.toml`, each under its own invariant.

@@ -217,8 +217,12 @@ fn settings_page_lists_exactly_the_accepted_settings() {
         let heading = table.heading;
         let named: Vec<&str> = rows(&page, heading).iter().map(|row| row.name).collect();
         let names: BTreeSet<String> = named.iter().map(|name| (*name).to_owned()).collect();
-        assert_eq!(names.len(), named.len(), "{PAGE}, {heading}: a name stands there twice");
-        assert_eq!(names, table.known(), "{PAGE}, {heading}: left the page, right the program");
+        assert_eq!(names.len(), named.len(), "{PAGE}, {heading}: duplicate setting");
+        assert_eq!(
+            names,
+            table.known(),
+            "{PAGE}, {heading}: page (left) and parser (right) differ"
+        );
     }
 
     let error = parse("no_such_name = 1").unwrap_err();
@@ -244,7 +248,7 @@ fn settings_page_has_correct_defaults_and_required_settings() {
             let place = format!("{PAGE}, {}, {name}", table.heading);
             if default.starts_with('`') {
                 let text = table.text(&[], Some(&format!("{name} = {}", quoted(default)[0])));
-                assert_eq!(accepted(&text), baseline, "{place}: another default");
+                assert_eq!(accepted(&text), baseline, "{place}: wrong default");
             } else if default.starts_with("required") {
                 let without = [quoted(default), vec![name]].concat();
                 let text = table.text(&without, None);
@@ -267,7 +271,7 @@ fn settings_page_lists_every_default_that_config_show_prints() {
     fs::write(home.path().join("cosigner.toml"), text).unwrap();
 
     let page = page();
-    let mut seen = 0;
+    let mut count = 0;
     for setting in Home::new(home.path()).effective_settings(&Overrides::default()).unwrap() {
         // `validator` is shown as an empty list if no node is configured.
         if setting.in_file || setting.key == "validator" {
@@ -281,9 +285,9 @@ fn settings_page_lists_every_default_that_config_show_prints() {
         let rows = rows(&page, table.heading);
         let row = rows.iter().find(|row| row.name == name).unwrap();
         assert!(row.default.starts_with('`'), "{PAGE}: {key} is {} by default", setting.value);
-        seen += 1;
+        count += 1;
     }
-    assert!(seen > 12, "{seen}");
+    assert!(count > 12, "only {count} defaults were checked");
 }
 
 #[test]
@@ -331,6 +335,6 @@ fn settings_page_lists_exactly_the_environment_variables() {
     assert_eq!(
         words.map(str::to_owned).collect::<BTreeSet<_>>(),
         variables,
-        "left {PAGE}, right the program"
+        "{PAGE} (left) and the CLI (right) differ"
     );
 }

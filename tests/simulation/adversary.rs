@@ -1,6 +1,10 @@
-//! A malicious member: a real process whose outgoing messages are corrupted.
+//! A malicious member: a simulated process that runs the real engine, but whose outgoing messages
+//! are randomly corrupted or dropped.
 //!
-//! If 2t > n + 1, it also bypasses its watermark and sends arbitrary requests and messages.
+//! If 2t > n + 1, any two signing sets share at least two members, so one of them is honest. Such a
+//! cluster must also withstand a member that *equivocates*: it ignores its watermark, requests
+//! conflicting blocks and injects messages. An *incarnation*, which it also forges, is the ID that
+//! a cosigner raises for each state recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,11 +27,15 @@ use super::world::World;
 /// The limit on remembered messages, and on remembered commitments per peer.
 const MAX_REMEMBERED: usize = 64;
 
+// Arbitrary timestamps for forged votes, as seconds and nanoseconds into the run.
+const FORGED_TIME: (i64, i32) = (7, 0);
+const CONFLICTING_TIME: (i64, i32) = (9, 0);
+
 /// The state of the malicious member, if the schedule has one.
 pub struct Adversary {
     malicious: Option<(MemberId, ByzantineMode)>,
     /// The probability that an outgoing message is corrupted.
-    per_mille: u64,
+    tamper_per_mille: u64,
     /// The commitments that it has received from each peer.
     commitments: BTreeMap<MemberId, Vec<RawCommitment>>,
     incarnations: BTreeMap<MemberId, Incarnation>,
@@ -39,7 +47,7 @@ impl Adversary {
     pub fn new(plan: &Plan, rng: &mut Rng) -> Self {
         Self {
             malicious: plan.malicious,
-            per_mille: rng.between(20, 500),
+            tamper_per_mille: rng.between(20, 500),
             commitments: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             received: Vec::new(),
@@ -56,8 +64,8 @@ impl Adversary {
         self.is_disabled = true;
     }
 
-    fn is_lawless(&self) -> bool {
-        matches!(self.malicious, Some((_, ByzantineMode::Lawless)))
+    fn is_equivocating(&self) -> bool {
+        matches!(self.malicious, Some((_, ByzantineMode::Equivocating)))
     }
 
     /// Remembers a message that the malicious member received, for later misuse.
@@ -89,17 +97,18 @@ impl Adversary {
 impl World {
     /// Randomly passes on, corrupts or drops a message from the malicious member.
     pub fn tamper(&mut self, conn: usize, side: usize, message: Message) -> Option<Message> {
-        if !self.rng.chance(self.adversary.per_mille) {
+        if !self.rng.per_mille(self.adversary.tamper_per_mille) {
             return Some(message);
         }
 
         self.stats.tampered += 1;
-        if self.rng.chance(100) {
+        if self.rng.per_mille(100) {
             return None;
         }
 
         let from = self.conns[conn].ends[side].pid;
-        self.trace.log(self.now, from, || format!("spoils: {}", super::trace::summarize(&message)));
+        self.trace
+            .log(self.now, from, || format!("corrupts: {}", super::trace::summarize(&message)));
         Some(match message {
             Message::Answer(answer) => Message::Answer(self.corrupt_answer(answer)),
             Message::Commitments(list) => Message::Commitments(self.corrupt_commitments(list)),
@@ -112,15 +121,17 @@ impl World {
                 Message::ShareRequest(self.corrupt_share_request(request))
             }
             Message::Standing(standing) => {
+                // A status announcement: forge the incarnation, and whether the disk is current.
                 let number = standing.incarnation.number + self.rng.below(3) - self.rng.below(2);
                 let incarnation = self.rng.incarnation(number);
                 Message::Standing(Standing {
                     incarnation,
-                    state_current: self.rng.chance(700),
+                    state_current: self.rng.per_mille(700),
                     ..standing
                 })
             }
             Message::Forward(forward) => {
+                // `deputy` asks the receiver to coordinate the request even if it is not leader.
                 let deputy = !forward.deputy;
                 Message::Forward(Forward { deputy, ..forward })
             }
@@ -134,7 +145,7 @@ impl World {
                 for share in &mut shares {
                     // Either a scalar below the group order, or arbitrary bytes.
                     let mut bytes: [u8; 32] = self.rng.bytes();
-                    bytes[31] &= if self.rng.chance(700) { 0x0f } else { 0xff };
+                    bytes[31] &= if self.rng.per_mille(700) { 0x0f } else { 0xff };
                     share.share = RawShare(bytes);
                 }
                 AnswerBody::Shares(shares)
@@ -186,14 +197,18 @@ impl World {
         let step = self.rng.below(3);
         let block = self.rng.below(3);
         let fields = self.forged_fields(height, step, block);
-        if self.rng.chance(300) { Mark::bytes_unknown(fields.hrs()) } else { Mark::signed(fields) }
+        if self.rng.per_mille(300) {
+            Mark::bytes_unknown(fields.hrs())
+        } else {
+            Mark::signed(fields)
+        }
     }
 
     fn forged_fields(&mut self, height: i64, step: u64, block: u64) -> Fields {
         let height = Height::new(height.max(1)).unwrap();
         let step = u8::try_from(step).unwrap();
         let block = u8::try_from(block).unwrap();
-        fields(height, Round::new(0).unwrap(), step, block, (7, 0))
+        fields(height, Round::new(0).unwrap(), step, block, FORGED_TIME)
     }
 
     fn corrupt_recovery_answer(&mut self, answer: RecoveryAnswer) -> RecoveryAnswer {
@@ -211,7 +226,7 @@ impl World {
                     1 => self.rng.incarnation(0),
                     _ => incarnation,
                 };
-                let incarnations = if self.rng.chance(300) { Vec::new() } else { incarnations };
+                let incarnations = if self.rng.per_mille(300) { Vec::new() } else { incarnations };
                 RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced }
             }
         };
@@ -249,17 +264,17 @@ impl World {
     }
 
     fn corrupt_share_request(&mut self, mut request: ShareRequest) -> ShareRequest {
-        if self.adversary.is_lawless() && self.rng.chance(700) {
+        if self.adversary.is_equivocating() && self.rng.per_mille(700) {
             // Send different content to each peer.
             let hrs = request.fields.hrs();
             let block = self.rng.below(3);
             let step = hrs.step.number();
             let block = u8::try_from(block).unwrap();
-            request.fields = fields(hrs.height, hrs.round, step - 1, block, (9, 0));
+            request.fields = fields(hrs.height, hrs.round, step - 1, block, CONFLICTING_TIME);
             return request;
         }
         for signer in request.sets.iter_mut().flat_map(|set| set.signers.values_mut()) {
-            if self.rng.chance(500) {
+            if self.rng.per_mille(500) {
                 match self.rng.below(3) {
                     0 => signer.commitment = RawCommitment(self.rng.bytes()),
                     1 => signer.incarnation = self.rng.incarnation(signer.incarnation.number),
@@ -278,9 +293,9 @@ impl World {
             return;
         };
 
-        self.stats.lies += 1;
+        self.stats.injections += 1;
         let draw = self.rng.below(12);
-        self.trace.log(self.now, pid, || format!("lies ({draw})"));
+        self.trace.log(self.now, pid, || format!("injects a message ({draw})"));
 
         match draw {
             0..=5 => self.request_conflicting_shares(me),
@@ -289,7 +304,7 @@ impl World {
                 let signed_incarnation =
                     SignedIncarnation::sign(identity(me), me, self.rng.incarnation(number))
                         .unwrap();
-                let message = if self.rng.chance(500) {
+                let message = if self.rng.per_mille(500) {
                     Message::AskRecovery(signed_incarnation)
                 } else {
                     Message::Superseded(signed_incarnation)
@@ -336,7 +351,7 @@ impl World {
         message: &Message,
     ) {
         for &conn in links.values() {
-            if self.rng.chance(600) {
+            if self.rng.per_mille(600) {
                 self.inject(me, conn, message.clone());
             }
         }
@@ -362,13 +377,13 @@ impl World {
                 fields,
                 extension: None,
                 deadline_ms: 1000,
-                deputy: self.rng.chance(800),
+                deputy: self.rng.per_mille(800),
             };
             self.inject(me, conn, Message::Forward(forward));
         }
     }
 
-    /// Requests shares for two contents at one height, round and step, each from t − 1 peers.
+    /// Requests shares for two blocks at one height, round and step, each from t − 1 peers.
     fn request_conflicting_shares(&mut self, me: MemberId) {
         let Some(process) = self.processes.values().find(|process| process.member == me) else {
             return;
@@ -408,7 +423,7 @@ impl World {
                 let known =
                     self.adversary.commitments.get_mut(member).filter(|list| !list.is_empty());
                 // Sometimes leave the commitment in the list, so that it is used again.
-                let commitment = match (known, self.rng.chance(200)) {
+                let commitment = match (known, self.rng.per_mille(200)) {
                     (Some(known), true) => known.last().copied(),
                     (Some(known), false) => known.pop(),
                     (None, _) => None,

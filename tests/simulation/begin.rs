@@ -1,6 +1,10 @@
 //! Migration from an old signer: the key is staged until the operators activate it.
 //!
 //! This runs the real `custody::ApprovedStates` inside a model of `node::key_state::activation`.
+//!
+//! A *staged* key is installed but signs nothing. Each operator approves the old signer's last
+//! height (`cosigner begin`), and a cosigner activates the key once a threshold agrees. Without
+//! that agreement it may *follow*: activate the key because enough peers are already signing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,9 +72,9 @@ impl World {
     /// the old signer's heights. Reschedules itself.
     fn migration_step(&mut self) {
         match self.old_signer.last_height {
-            None if self.faults_ended || self.rng.chance(200) => self.stop_old_signer(),
+            None if self.faults_ended || self.rng.per_mille(200) => self.stop_old_signer(),
             // Start an abort, or resume the migration if an abort has not succeeded.
-            Some(_) if self.faults_ended || self.rng.chance(100) => {
+            Some(_) if self.faults_ended || self.rng.per_mille(100) => {
                 self.old_signer.is_aborting = !self.faults_ended && !self.old_signer.is_aborting;
             }
             _ => {}

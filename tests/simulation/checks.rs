@@ -1,5 +1,9 @@
 //! The points at which invariants are checked: released shares, sent messages, disks and
 //! signatures.
+//!
+//! I1 to I8 are the invariants in docs/internals/design.md. A violation is reported as the property
+//! that should have held. The *oracle* remembers everything released so far, a *content* is a vote
+//! without its timestamp, and the *boot record* holds each file's write count in tmpfs.
 
 use cosigner::backend::Approved;
 use cosigner::privval::{Fields, parse_sign_bytes};
@@ -28,7 +32,7 @@ impl World {
         self.stats.given += 1;
         let Some(process) = self.processes.get(&pid) else { return };
         let member = process.member;
-        if self.oracle.is_lawless(member) {
+        if self.oracle.is_equivocating(member) {
             return;
         }
 
@@ -57,16 +61,17 @@ impl World {
         let durable = durable.map(|hrs| hrs.to_string());
         if durable.as_ref().is_none_or(|durable| is_above(&release.hrs, durable)) {
             let property =
-                format!("a share leaves after its write (I3); on the disk is {durable:?}");
+                format!("a share is released only after its write (I3); on disk: {durable:?}");
             self.report_violation(property, Some(release.hrs.clone()));
         }
 
         let path = boot_record_path(&self.machines[machine].boot_records, &owner(member));
         if has_boot_record && boot_record_seq(&path) < seq {
-            let property = "a share leaves after its write was witnessed (I8)";
+            let property = "a share is released only after the boot record is updated (I8)";
             self.report_violation(property, Some(release.hrs.clone()));
         }
 
+        // This is the product's audit message for the approval of a whole key.
         let result = if release.message == "gave a grant" {
             self.oracle.record_approval(member, &release.hrs, &release.content, &release.session)
         } else if is_bls {
@@ -84,7 +89,7 @@ impl World {
         let member = process.member;
         let durable = process.writer.durable();
         let serves = process.serves;
-        if self.oracle.is_lawless(member) {
+        if self.oracle.is_equivocating(member) {
             return;
         }
 
@@ -93,13 +98,13 @@ impl World {
                 let session = hex::encode(answer.session.0);
                 let is_bls = matches!(answer.body, AnswerBody::BlsShares(_));
                 if is_bls && !self.oracle.released.contains(&(pid, session.clone(), 0)) {
-                    self.report_violation("a share leaves only through the rule", None);
+                    self.report_violation("every share sent has passed the signing rule", None);
                 }
 
                 let AnswerBody::Shares(shares) = &answer.body else { return };
                 for share in shares.iter().filter(|share| share.part == Part::Vote) {
                     if !self.oracle.released.contains(&(pid, session.clone(), share.set)) {
-                        self.report_violation("a share leaves only through the rule", None);
+                        self.report_violation("every share sent has passed the signing rule", None);
                     }
                 }
                 for share in shares.iter().filter(|share| share.part != Part::Vote) {
@@ -114,7 +119,7 @@ impl World {
                     for share in shares {
                         if !self.oracle.released.contains(&(pid, session.clone(), share.set)) {
                             self.report_violation(
-                                "a share of raw bytes leaves only when it is noted",
+                                "every raw-bytes share sent has an audit event",
                                 None,
                             );
                         }
@@ -138,7 +143,7 @@ impl World {
                     self.oracle.durable_when_asked.get(&(pid, answer.asked)).copied().flatten();
 
                 if reported < known {
-                    let property = "a fence is answered with all that was given before it (I8)";
+                    let property = "a recovery answer covers all earlier shares (I8)";
                     self.report_violation(property, known.map(|hrs| hrs.to_string()));
                 }
 
@@ -146,8 +151,7 @@ impl World {
                     let stopped =
                         self.processes.get(&pid).is_some_and(|process| process.writer.failed);
                     if durable < Some(hrs) && !stopped {
-                        let property =
-                            "a fence is answered when all that is promised is on the disk (I8)";
+                        let property = "a recovery answer reports only durable watermarks (I8)";
                         self.report_violation(property, Some(hrs.to_string()));
                     }
                 }
@@ -179,7 +183,7 @@ impl World {
                     && !self.oracle.on_disk.contains_key(&home) => {}
             Err(error) => {
                 self.report_violation(
-                    format!("what a crash leaves of member {member} can be read: {error}"),
+                    format!("the watermark of member {member} is readable after a crash: {error}"),
                     None,
                 );
             }

@@ -1,4 +1,8 @@
 //! Operator commands on a stopped cosigner: `cosigner state …` and `cosigner member replace`.
+//!
+//! A *seat* is a home directory on a machine. A start skips state recovery only if the machine's
+//! boot record (write counts in tmpfs) has the same random *tag* as the disk. Commands therefore
+//! clear the tag to force a state recovery, and `state trust-disk` writes a matching one.
 
 use cosigner::types::{Height, MemberId};
 use cosigner::watermark::{
@@ -51,13 +55,13 @@ impl World {
 
         for member in self.plan.members() {
             let home = &self.homes[self.seats[self.own_seat(member)].home];
-            self.copies.push((member, home.copy()));
+            self.backups.push((member, home.copy()));
         }
 
-        if self.rng.chance(500) {
+        if self.rng.per_mille(500) {
             self.hand_over.ceiling = Height::new(self.highest_height() + 2).ok();
         } else if !self.initial_key.is_whole() && !self.has_fault(FaultKind::Holders) {
-            self.hand_over.removes_chain = self.rng.chance(500);
+            self.hand_over.removes_chain = self.rng.per_mille(500);
         }
 
         self.limit_next_member();

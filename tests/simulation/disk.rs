@@ -1,4 +1,7 @@
 //! A real two-slot watermark file on a disk with injectable write failures.
+//!
+//! Writes alternate between two copies of the record, the *slots*. The *boot record* is a tmpfs
+//! file with the latest sequence number, so a disk that is behind it looks rolled back.
 
 use std::cell::Cell;
 use std::io;
@@ -14,7 +17,7 @@ const SECTOR_BYTES: usize = 512;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WriteOutcome {
     #[default]
-    Whole,
+    Complete,
     /// The write fails, and nothing reaches the disk.
     Lost,
     /// The data reaches the disk, but the process dies or the disk reports an error.
@@ -65,6 +68,8 @@ impl SimulatedDisk {
 /// `watermark::boot_record::format`).
 pub fn boot_record_seq(path: &Path) -> Option<u64> {
     let content = std::fs::read(path).ok()?;
+    // After the header, each 128-byte entry has a sequence number (8 bytes), a name length (1 byte)
+    // and a file name.
     let mut entries = content.chunks_exact(128).skip(1);
     let watermark_entry = entries.find(|entry| {
         let length = usize::from(entry[8]);
@@ -82,7 +87,7 @@ impl SlotDisk for SimulatedDisk {
         self.check_order(slot);
 
         match self.injector.0.take() {
-            WriteOutcome::Whole => return self.real.write_slot(index, slot),
+            WriteOutcome::Complete => return self.real.write_slot(index, slot),
             WriteOutcome::Lost => {}
             WriteOutcome::Unacknowledged => self.real.write_slot(index, slot)?,
             WriteOutcome::Torn(sectors) => {

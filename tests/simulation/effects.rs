@@ -1,4 +1,8 @@
 //! Feeds inputs to an engine and executes its effects. The process may die between any two effects.
+//!
+//! Each process has two simulated storage threads. The *writer* stores watermarks. The *keeper*
+//! stores incarnations (IDs that rise with each state recovery), and *proves* the disk: it starts
+//! the tmpfs boot record that lets a restart skip state recovery. Rates are in thousandths.
 
 use cosigner::backend::{KeyFault, Signatures};
 use cosigner::privval::parse_sign_bytes;
@@ -57,7 +61,7 @@ impl World {
         }
 
         for effect in effects {
-            if !self.faults_ended && self.rng.chance(self.plan.rates.die_at_effect) {
+            if !self.faults_ended && self.rng.per_mille(self.plan.rates.die_at_effect) {
                 self.die(pid, "between two effects");
                 return false;
             }
@@ -72,13 +76,14 @@ impl World {
     fn die(&mut self, pid: Pid, when: &str) {
         self.trace.log(self.now, pid, || format!("dies {when}"));
         self.stats.crashes += 1;
-        let is_power_cut = self.has_fault(FaultKind::PowerCut) && self.rng.chance(500);
+        let is_power_cut = self.has_fault(FaultKind::PowerCut) && self.rng.per_mille(500);
         self.kill(pid, is_power_cut);
     }
 
     /// Kills the process at random if a write is in progress. Returns whether it died.
     fn maybe_die_writing(&mut self, pid: Pid, busy: bool) -> bool {
-        let dies = busy && !self.faults_ended && self.rng.chance(2 * self.plan.rates.die_at_effect);
+        let dies =
+            busy && !self.faults_ended && self.rng.per_mille(2 * self.plan.rates.die_at_effect);
         if dies {
             self.die(pid, "while it writes");
         }
@@ -141,7 +146,7 @@ impl World {
         match process.writer.advance_to_write() {
             Ok(true) => process.writer.busy = true,
             Ok(false) => return,
-            Err(error) => panic!("the witness: {error}"),
+            Err(error) => panic!("cannot update the boot record: {error}"),
         }
 
         let latency = match self.rng.below(1000) {
@@ -159,7 +164,7 @@ impl World {
             return;
         }
 
-        let fails = !self.faults_ended && self.rng.chance(self.plan.rates.failed_write);
+        let fails = !self.faults_ended && self.rng.per_mille(self.plan.rates.failed_write);
         let outcome = if fails {
             self.rng.pick(&[
                 WriteOutcome::Lost,
@@ -167,7 +172,7 @@ impl World {
                 WriteOutcome::Torn(0b0101_0101),
             ])
         } else {
-            WriteOutcome::Whole
+            WriteOutcome::Complete
         };
 
         let Some(process) = self.processes.get_mut(&pid) else { return };
@@ -184,7 +189,7 @@ impl World {
         self.stats.writes += 1;
         self.check_disk(home);
         if wrong_order {
-            self.report_violation("the witness is never ahead of its disk (I8)", None);
+            self.report_violation("the boot record is never ahead of its disk (I8)", None);
         }
 
         self.begin_write(pid);
@@ -217,7 +222,7 @@ impl World {
     }
 
     fn persist_latency(&mut self) -> Micros {
-        if !self.faults_ended && self.rng.chance(self.plan.rates.slow_write) {
+        if !self.faults_ended && self.rng.per_mille(self.plan.rates.slow_write) {
             self.rng.between(5, 400) * MS
         } else {
             self.rng.between(100, 5000)
@@ -230,7 +235,7 @@ impl World {
             return;
         }
 
-        let full = !self.faults_ended && self.rng.chance(self.plan.rates.full_store);
+        let full = !self.faults_ended && self.rng.per_mille(self.plan.rates.full_store);
         let Some(process) = self.processes.get_mut(&pid).filter(|process| process.keeper.busy)
         else {
             return;
@@ -246,7 +251,9 @@ impl World {
         } else {
             let keeper = &mut process.keeper;
             let writer = &mut process.writer;
-            keeper.execute_next(home, writer, &mut self.rng, None).expect("nothing was wished")
+            keeper
+                .execute_next(home, writer, &mut self.rng, None)
+                .expect("a request must be queued")
         };
 
         process.keeper.busy = !process.keeper.queue.is_empty();
@@ -258,7 +265,7 @@ impl World {
         let failed = matches!(input, Input::AdoptionFailed);
         let state_current = matches!(input, Input::Proven);
         self.trace.log(self.now, pid, || {
-            format!("{} {description}", if failed { "could not keep" } else { "has kept" })
+            format!("{} {description}", if failed { "could not store" } else { "has stored" })
         });
         self.stats.recoveries += u64::from(state_current);
 
@@ -271,7 +278,7 @@ impl World {
     fn queue_key_use(&mut self, pid: Pid, key_use: KeyUse) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         process.key_uses.push_back(key_use);
-        let latency = if !self.faults_ended && self.rng.chance(self.plan.rates.bad_key) {
+        let latency = if !self.faults_ended && self.rng.per_mille(self.plan.rates.bad_key) {
             self.rng.between(50, 1500) * MS
         } else {
             self.rng.between(20, 20_000)
@@ -280,8 +287,8 @@ impl World {
     }
 
     pub fn use_key(&mut self, pid: Pid) {
-        let is_bad = !self.faults_ended && self.rng.chance(self.plan.rates.bad_key);
-        let signs_wrong_bytes = self.rng.chance(500);
+        let is_bad = !self.faults_ended && self.rng.per_mille(self.plan.rates.bad_key);
+        let signs_wrong_bytes = self.rng.per_mille(500);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         let Some(key_use) = process.key_uses.pop_front() else { return };
 
@@ -345,9 +352,9 @@ impl World {
 
         let others: Vec<Pid> = self.processes.keys().copied().collect();
         for other in others {
-            if self.rng.chance(700) {
+            if self.rng.per_mille(700) {
                 let delay =
-                    self.rng.below(if self.rng.clone().chance(200) { 800 } else { 30 } * MS);
+                    self.rng.below(if self.rng.clone().per_mille(200) { 800 } else { 30 } * MS);
                 let settled = Box::new(settled.clone());
                 self.after(delay, Event::Replicated { pid: other, settled });
             }
@@ -383,7 +390,7 @@ impl World {
 
         self.adversary.learn(process.member, peer, &message);
         self.trace.log(self.now, pid, || {
-            let late = if is_current_link { "" } else { " (on a link that it has no more)" };
+            let late = if is_current_link { "" } else { " (on a previous link)" };
             format!("hears from {peer}{late}: {}", super::trace::summarize(&message))
         });
         self.stats.messages += 1;

@@ -1,5 +1,8 @@
 //! Injects random faults, but never more at once than the design tolerates: only one member at a
 //! time has a faulty disk.
+//!
+//! A *seat* is a home directory on a machine; each member has one, and each clone another. A
+//! *holder* is a member with a key share.
 
 use cosigner::types::MemberId;
 
@@ -8,7 +11,7 @@ use super::plan::{FaultKind, MS};
 use super::world::{Event, Machine, Pid, Seat, World};
 
 /// The limit on backups taken at random times.
-const MAX_COPIES: usize = 16;
+const MAX_BACKUPS: usize = 16;
 /// The limit on cloned disks in one schedule.
 const MAX_CLONES: usize = 2;
 
@@ -19,7 +22,7 @@ impl World {
         }
 
         let fault = self.rng.pick(&self.plan.faults);
-        self.trace.log(self.now, 0, || format!("trouble: {fault:?}"));
+        self.trace.log(self.now, 0, || format!("fault: {fault:?}"));
         match fault {
             FaultKind::Kill => {
                 if let Some(pid) = self.random_process() {
@@ -39,14 +42,14 @@ impl World {
             }
             FaultKind::Partition => self.partition(),
             FaultKind::OneWay => self.partition_one_way(),
-            FaultKind::Turn => self.rotate_quorum(),
+            FaultKind::RotateQuorum => self.rotate_quorum(),
             FaultKind::Leader => self.change_leader(),
             FaultKind::TwoLeaders => self.two_leaders(),
             FaultKind::RollBack => self.roll_back(),
             FaultKind::Clone => self.clone_disk(),
             FaultKind::Damage => self.damage(),
-            FaultKind::Copy => self.take_backup(),
-            FaultKind::Cut => {
+            FaultKind::Backup => self.take_backup(),
+            FaultKind::BreakLink => {
                 if !self.conns.is_empty() {
                     let conn = self.rng.below(self.conns.len() as u64);
                     self.close(usize::try_from(conn).unwrap(), false);
@@ -54,7 +57,7 @@ impl World {
             }
             // The simulated operators run these on their own schedule.
             FaultKind::Reshare | FaultKind::Holders | FaultKind::OldSigner => {}
-            FaultKind::Lies => self.send_malicious_message(),
+            FaultKind::InjectMessages => self.send_malicious_message(),
             FaultKind::Raise => self.raise(),
             FaultKind::TrustDisk => self.trust_disk(),
             FaultKind::Rejoin => self.rejoin(),
@@ -79,7 +82,7 @@ impl World {
 
     /// Splits the machines into two groups that cannot reach each other.
     fn partition(&mut self) {
-        let side: Vec<bool> = (0..self.machines.len()).map(|_| self.rng.chance(500)).collect();
+        let side: Vec<bool> = (0..self.machines.len()).map(|_| self.rng.per_mille(500)).collect();
         let mut pairs = Vec::new();
         for (one, &own_side) in side.iter().enumerate() {
             let others = side.iter().enumerate().filter(|&(_, &other_side)| other_side != own_side);
@@ -132,7 +135,7 @@ impl World {
     fn change_leader(&mut self) {
         self.stats.leaders += 1;
         let leader = self.random_member();
-        let leader = (!self.rng.chance(150)).then_some(leader);
+        let leader = (!self.rng.per_mille(150)).then_some(leader);
         self.elect(leader);
     }
 
@@ -152,7 +155,7 @@ impl World {
         self.validators.leader = leader;
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             // Some processes learn of the new leader late, and some never do.
-            if self.faults_ended || self.rng.chance(800) {
+            if self.faults_ended || self.rng.per_mille(800) {
                 let delay = self.rng.below(200 * MS);
                 self.after(delay, Event::Leader { pid, leader });
             }
@@ -171,8 +174,8 @@ impl World {
     fn take_backup(&mut self) {
         let home = self.rng.below(self.plan.members().len() as u64);
         let home = &self.homes[usize::try_from(home).unwrap()];
-        if self.copies.len() < MAX_COPIES {
-            self.copies.push((home.member, home.copy()));
+        if self.backups.len() < MAX_BACKUPS {
+            self.backups.push((home.member, home.copy()));
         }
     }
 
@@ -233,13 +236,13 @@ impl World {
         }
 
         let Some(member) = self.pick_fault_target() else { return };
-        let copies = self.copies.iter().filter(|(owner, _)| *owner == member);
-        let copies: Vec<_> = copies.map(|(_, copy)| copy.clone()).collect();
-        if copies.is_empty() || (self.has_stale_share() && self.rng.chance(900)) {
+        let backups = self.backups.iter().filter(|(owner, _)| *owner == member);
+        let backups: Vec<_> = backups.map(|(_, copy)| copy.clone()).collect();
+        if backups.is_empty() || (self.has_stale_share() && self.rng.per_mille(900)) {
             return;
         }
 
-        let copy = self.rng.pick(&copies);
+        let copy = self.rng.pick(&backups);
         let seat = self.own_seat(member);
         self.stop_for_fault(seat, member);
         let home = self.seats[seat].home;
@@ -253,7 +256,7 @@ impl World {
         self.start_later(seat);
 
         self.stats.roll_backs += u64::from(has_changed);
-        self.trace.log(self.now, 0, || format!("the disk of member {member} goes back"));
+        self.trace.log(self.now, 0, || format!("the disk of member {member} is rolled back"));
         self.oracle.note_rollback(member, home);
     }
 
@@ -273,7 +276,7 @@ impl World {
 
     pub fn stop_for_fault(&mut self, seat: usize, member: MemberId) {
         if let Some(pid) = self.seats[seat].process {
-            let is_power_cut = self.rng.chance(500);
+            let is_power_cut = self.rng.per_mille(500);
             self.kill(pid, is_power_cut);
         }
 
@@ -294,13 +297,13 @@ impl World {
         let own = self.own_seat(member);
         let dir = self.root.join(format!("clone-{clones}"));
         let mut home = self.homes[self.seats[own].home].cloned(dir);
-        let older = self.copies.iter().filter(|(owner, _)| *owner == member);
+        let older = self.backups.iter().filter(|(owner, _)| *owner == member);
         let older: Vec<_> = older.map(|(_, copy)| copy.clone()).collect();
-        if !older.is_empty() && self.rng.chance(500) {
+        if !older.is_empty() && self.rng.per_mille(500) {
             home.restore(&self.rng.pick(&older));
         }
 
-        let machine = if self.rng.chance(500) {
+        let machine = if self.rng.per_mille(500) {
             self.seats[own].machine
         } else {
             let boot_records = self.root.join(format!("run-clone-{clones}"));

@@ -1,4 +1,8 @@
 //! A cosigner's home directory, its backups, and the location of its boot record.
+//!
+//! The *boot record* holds each file's write count in tmpfs, so that a start can detect a rollback.
+//! An *incarnation* is the ID that a cosigner raises for each state recovery. A chain is *served*
+//! if it is in the settings that the process started with.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -20,8 +24,11 @@ use super::keys::{InitialKey, chain};
 #[derive(Clone, Debug)]
 pub struct StoredIncarnations {
     pub own: Incarnation,
+    /// The highest known incarnation of each peer.
     pub recorded: BTreeMap<MemberId, SignedIncarnation>,
+    /// The random ID that ties this disk to a boot record. `None` forces a state recovery.
     pub tag: Option<Tag>,
+    /// The write count.
     pub seq: u64,
     /// The operator has confirmed that this disk is current. Valid for one start.
     pub trusted: bool,

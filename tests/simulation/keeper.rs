@@ -1,5 +1,8 @@
 //! A model of the thread that stores incarnations (`node::runtime::incarnation_keeper` and
 //! `rollback::boot_record_writer`). It writes the disk, then the boot record, and then replies.
+//!
+//! An *incarnation* is the ID that a cosigner raises for each state recovery. The *boot record* is
+//! a tmpfs file with one write count (a *slot*) per state file, tied to the disk by a random *tag*.
 
 use std::collections::VecDeque;
 
@@ -19,9 +22,13 @@ pub const INCARNATIONS_ENTRY: &str = "incarnations";
 /// A request from the engine to store something.
 #[derive(Clone, Debug)]
 pub enum PersistRequest {
+    /// Records a peer's incarnation.
     Store(SignedIncarnation),
+    /// Starts a local incarnation with this number.
     Begin(u64),
+    /// Stores what state recovery found: incarnations, and watermarks of unconfigured chains.
     Adopt(Vec<SignedIncarnation>, Vec<(ChainId, KeyId, Transition)>),
+    /// Marks the disk as current, with a new tag and boot record.
     Prove,
 }
 
@@ -34,7 +41,7 @@ pub struct Keeper {
     lock: Option<BootRecordLock>,
     incarnations: Option<BootRecordSlot>,
     /// The slots of files that this process does not write.
-    idle: Vec<BootRecordSlot>,
+    unused_slots: Vec<BootRecordSlot>,
 }
 
 impl Keeper {
@@ -48,7 +55,7 @@ impl Keeper {
             boot_record,
             lock: None,
             incarnations: None,
-            idle: Vec::new(),
+            unused_slots: Vec::new(),
         }
     }
 
@@ -66,17 +73,17 @@ impl Keeper {
         writer: &mut Writer,
     ) {
         let Some(boot_record) = self.boot_record.take() else { return };
-        let disk = home.sequences(incarnations);
-        let (lock, slots) = boot_record.begin(tag, &disk).unwrap();
+        let write_counts = home.sequences(incarnations);
+        let (lock, slots) = boot_record.begin(tag, &write_counts).unwrap();
         self.lock = Some(lock);
 
         for (name, slot) in slots {
             if name == INCARNATIONS_ENTRY {
                 self.incarnations = Some(slot);
             } else if writer.is_open() {
-                writer.queue.push_back(WriterCommand::Prove(slot));
+                writer.queue.push_back(WriterCommand::AttachBootRecord(slot));
             } else {
-                self.idle.push(slot);
+                self.unused_slots.push(slot);
             }
         }
     }

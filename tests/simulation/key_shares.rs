@@ -1,5 +1,7 @@
 //! A model of `keys/` and the member list, as `node::shares::storage` changes them. The member list
 //! determines which shares are active, and is written last.
+//!
+//! Each reshare creates a new *generation* of shares, and a *holder* is a member with a share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,9 +33,9 @@ impl KeyShares {
     /// The initial state. A member that is not a holder gets only the member list.
     pub fn new(me: MemberId, initial_key: &InitialKey) -> Self {
         let cluster = initial_key.cluster.clone();
-        let listed = cluster.keys().get(chain()).cloned();
+        let cluster_key = cluster.keys().get(chain()).cloned();
         let share = initial_key.shares.get(&me).copied();
-        let held = generation_of(&cluster).zip(listed.zip(share)).into_iter().collect();
+        let held = generation_of(&cluster).zip(cluster_key.zip(share)).into_iter().collect();
         let is_served = initial_key.is_whole() || share.is_some();
         Self { me, cluster, held, unsettled: None, is_served }
     }
@@ -75,11 +77,12 @@ impl KeyShares {
         all.next().filter(|_| self.is_holder())
     }
 
+    /// Stores a new share, unless its quorums could be disjoint from those of a known generation.
     /// Mirrors `KeyShares::hold`.
     pub fn hold(&mut self, key: ClusterKey, share: &KeyShare) -> Result<Generation, String> {
         let signers = |key: &ClusterKey| (holders(key), key.threshold.unwrap());
-        let listed = self.cluster.keys().get(chain()).filter(|key| self.holds(key));
-        let mut known = self.held.values().map(|(key, _)| key).chain(listed).map(signers);
+        let cluster_key = self.cluster.keys().get(chain()).filter(|key| self.holds(key));
+        let mut known = self.held.values().map(|(key, _)| key).chain(cluster_key).map(signers);
         let next = signers(&key);
         if !known.all(|other| quorums_intersect((&next.0, next.1), (&other.0, other.1))) {
             return Err("has shares of an unfinished change".to_owned());
@@ -127,22 +130,22 @@ impl KeyShares {
     /// What peers learn about the key while the chain is unserved. Mirrors
     /// `node::shares::unserved_key`.
     pub fn unserved(&self) -> Option<UnservedKey> {
-        let listed = self.cluster.keys().get(chain())?;
-        let all = self.held.values().map(|(key, _)| key).chain([listed]).map(holders);
+        let cluster_key = self.cluster.keys().get(chain())?;
+        let all = self.held.values().map(|(key, _)| key).chain([cluster_key]).map(holders);
         let is_changing = self.unsettled.is_some();
         let all = all.chain(self.unsettled.clone());
 
         let signers = if self.is_holder() || self.has_share() {
-            let present = holders(listed);
+            let present = holders(cluster_key);
             let known = |members| KnownSigners { members, is_changing, present: present.clone() };
             KnownSigners::from_keys(all.map(known))
         } else {
             KnownSigners::default()
         };
 
-        let key = listed.public_key.id();
-        let threshold = listed.threshold?;
-        let generation = listed.generation;
+        let key = cluster_key.public_key.id();
+        let threshold = cluster_key.threshold?;
+        let generation = cluster_key.generation;
         let has_share = self.is_holder() && self.has_share();
         Some(UnservedKey { chain: chain().clone(), key, signers, threshold, generation, has_share })
     }
@@ -169,9 +172,9 @@ impl KeyShares {
     /// Mirrors `node::shares::maker::generations_input`.
     pub fn engine_input(&self) -> Option<Input> {
         let present = self.active_generation().filter(|_| self.is_holder())?;
-        let key = |(generation, (listed, share)): (&Generation, &(ClusterKey, [u8; 32]))| {
-            let share = share_of(listed, share);
-            let key = ChainKey::new(self.me, listed, generation.setup, share).unwrap();
+        let key = |(generation, (cluster_key, share)): (&Generation, &(ClusterKey, [u8; 32]))| {
+            let share = share_of(cluster_key, share);
+            let key = ChainKey::new(self.me, cluster_key, generation.setup, share).unwrap();
             Arc::new(key.with_dialect(dialect()))
         };
 

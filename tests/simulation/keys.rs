@@ -1,4 +1,6 @@
 //! Keys, shares and identities, which are generated once and shared by all schedules.
+//!
+//! A *schedule* is one seeded run. A *whole key* is not split; a majority approves each use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -61,11 +63,11 @@ pub fn initial_key(plan: &Plan) -> InitialKey {
 }
 
 fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
-    let listed = |id: u64| {
+    let new_member = |id: u64| {
         let id = MemberId::new(id).unwrap();
         Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }
     };
-    let members = |n: u16| (1..=u64::from(n)).map(listed).collect::<Vec<Member>>();
+    let members = |n: u16| (1..=u64::from(n)).map(new_member).collect::<Vec<Member>>();
     let mut cluster = Cluster::new(1, members(key_setup.n()), Vec::new()).unwrap();
 
     let KeySetup::Shares(t, n) = key_setup else {
@@ -86,7 +88,7 @@ fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
     let holders = (threshold, &cluster.members().keys().copied().collect());
     let (public_key, dealt) =
         split(algorithm, &[3; 32], holders, &mut Rng::new(7), |_, _| ()).unwrap();
-    let listed = ClusterKey {
+    let cluster_key = ClusterKey {
         chain: chain().clone(),
         public_key,
         threshold: Some(threshold),
@@ -94,7 +96,7 @@ fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
         verifying_shares: dealt.iter().map(|(&id, share)| (id, share.public().clone())).collect(),
     };
 
-    cluster = cluster.with_key(listed.clone()).unwrap();
+    cluster = cluster.with_key(cluster_key.clone()).unwrap();
     if others > 0 {
         cluster = cluster.with_members(members(n + others)).unwrap();
     }
@@ -102,7 +104,7 @@ fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
     let shares = dealt.iter().map(|(id, share)| (*id, *share.to_bytes())).collect();
     let (me, share) = dealt.into_iter().next().unwrap();
     let setup = cluster.key_hash(chain()).unwrap();
-    let key = ChainKey::new(me, &listed, setup, share).unwrap().with_dialect(dialect());
+    let key = ChainKey::new(me, &cluster_key, setup, share).unwrap().with_dialect(dialect());
     InitialKey { cluster, shares, key: Arc::new(key) }
 }
 

@@ -1,4 +1,7 @@
 //! The liveness check: after all faults are repaired, every member must sign a fresh vote in time.
+//!
+//! A *fresh* vote is one above every watermark. A *seat* is a home directory on a machine; each
+//! member has one, and each clone of its disk another.
 
 use cosigner::privval::Fields;
 use cosigner::types::Height;

@@ -48,7 +48,7 @@ impl World {
         if self.faults_ended {
             return (self.plan.base_latency + jitter).min(5 * MS);
         }
-        if self.rng.chance(self.plan.rates.slow_message) {
+        if self.rng.per_mille(self.plan.rates.slow_message) {
             self.rng.between(20, 400) * MS
         } else {
             self.plan.base_latency + jitter
@@ -151,7 +151,7 @@ impl World {
         for side in 0..2 {
             let max_delay_ms = if silently { 2500 } else { 30 };
             let delay = self.rng.below(max_delay_ms * MS);
-            self.conns[conn].ends[side].is_cut = self.rng.chance(500);
+            self.conns[conn].ends[side].is_cut = self.rng.per_mille(500);
             self.after(delay, Event::Down { conn, side });
         }
     }
@@ -214,7 +214,7 @@ impl World {
             return;
         }
 
-        if !self.faults_ended && self.rng.chance(self.plan.rates.lose) {
+        if !self.faults_ended && self.rng.per_mille(self.plan.rates.lose) {
             self.stats.lost += 1;
             return self.close(conn, false);
         }
@@ -229,7 +229,7 @@ impl World {
         if reorder > 0 {
             self.duplicate_and_replay(conn, side, &message, reorder);
         }
-        if reorder == 0 || !self.rng.chance(reorder) {
+        if reorder == 0 || !self.rng.per_mille(reorder) {
             // A stream is ordered.
             let end = &mut self.conns[conn].ends[side];
             end.last_arrival = end.last_arrival.max(self.now + delay) + 1;
@@ -272,7 +272,7 @@ impl World {
         per_mille: u64,
     ) {
         let [to, from] = [side, 1 - side].map(|side| self.conns[conn].ends[side].member);
-        if self.rng.chance(per_mille) {
+        if self.rng.per_mille(per_mille) {
             self.stats.doubled += 1;
             let delay = self.network_latency() * self.rng.between(1, 20);
             let message = Box::new(message.clone());
@@ -283,7 +283,7 @@ impl World {
             self.archive.push((from, to, message.clone()));
         }
 
-        if self.rng.chance(per_mille / 2) {
+        if self.rng.per_mille(per_mille / 2) {
             self.stats.replayed += 1;
             let (from, to, message) = self.rng.pick(&self.archive);
             let message = Box::new(message);

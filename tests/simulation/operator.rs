@@ -1,5 +1,7 @@
 //! The simulated operator, who follows the manual and the commands' output. The operator runs one
 //! command at a time, on any member.
+//!
+//! A *holder* is a member with a key share, and a *seat* is a member's home directory on a machine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,7 +48,9 @@ impl World {
         for seat in 0..self.seats.len() {
             let Some(pid) = self.seats[seat].process else { continue };
             let is_served = self.homes[self.seats[seat].home].keys.is_served;
-            if is_served && !self.processes[&pid].serves && self.rng.chance(self.plan.rates.restart)
+            if is_served
+                && !self.processes[&pid].serves
+                && self.rng.per_mille(self.plan.rates.restart)
             {
                 self.trace.log(self.now, pid, || "is restarted, to sign for the chain".to_owned());
                 self.kill(pid, false);
@@ -62,7 +66,7 @@ impl World {
             let home = self.seats[seat].home;
             let has_left = self.homes[home].keys.is_served && !self.homes[home].keys.is_holder();
             let is_down = self.seats[seat].process.is_none() && !self.seats[seat].starting;
-            if has_left && is_down && self.may_fail(member) && self.rng.chance(100) {
+            if has_left && is_down && self.may_fail(member) && self.rng.per_mille(100) {
                 self.replace(member);
             }
         }
@@ -150,7 +154,7 @@ impl World {
     fn pause_after_reshare(&mut self) {
         let delay = self.rng.between(100, 1000) * MS;
         self.operator.idle_until = self.now + delay;
-        if self.has_fault(FaultKind::RollBack) && self.rng.chance(600) {
+        if self.has_fault(FaultKind::RollBack) && self.rng.per_mille(600) {
             let at = self.rng.below(delay);
             self.after(at, Event::Do(Box::new(Self::roll_back)));
         }
@@ -169,14 +173,14 @@ impl World {
             return request;
         }
 
-        if !others.is_empty() && self.rng.chance(800) {
+        if !others.is_empty() && self.rng.per_mille(800) {
             request.add.insert(self.rng.pick(&others));
         }
-        if holders.len() > 2 && self.rng.chance(800) {
+        if holders.len() > 2 && self.rng.per_mille(800) {
             let leaving = self.rng.pick(&holders);
             request.remove.insert(leaving);
             // The operator believes that the member is dead, but it is only partitioned.
-            if self.rng.chance(700) {
+            if self.rng.per_mille(700) {
                 self.cut_off(leaving);
             }
         }

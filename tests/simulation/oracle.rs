@@ -2,8 +2,10 @@
 //!
 //! It records every share, approval and signature. A double sign is reported as soon as enough
 //! shares exist for two contents at one height, round and step, even if no cosigner combines them.
-//! A member in `Lawless` mode counts as having released every share. The oracle sees only the
+//! A member in `Equivocating` mode counts as having released every share. The oracle sees only the
 //! events that `checks` and `effects` pass to it.
+//!
+//! A *schedule* is one seeded run, and a *content* is a vote or proposal without its timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,8 +34,8 @@ pub struct RequestedSet {
 type Contents = BTreeMap<String, BTreeSet<String>>;
 
 pub struct Oracle {
-    /// The malicious member, if it is in `Lawless` mode.
-    lawless: Option<MemberId>,
+    /// The malicious member, if it is in `Equivocating` mode.
+    equivocator: Option<MemberId>,
     /// The number of shares or approvals that a signature needs.
     pub threshold: usize,
     /// The requested signing sets, by process, session (in hex) and set ID.
@@ -62,6 +64,7 @@ pub struct Oracle {
     /// By seat, whether the next start must find the state current. No entry means either is
     /// allowed.
     expected: BTreeMap<usize, bool>,
+    /// The last watermark that each process has sent to a peer.
     pub reported: BTreeMap<Pid, Hrs>,
     /// A process's durable watermark when a peer's incarnation first asked it for state recovery.
     pub durable_when_asked: BTreeMap<(Pid, Incarnation), Option<Hrs>>,
@@ -76,9 +79,9 @@ pub fn content_hash(fields: &Fields) -> String {
 impl Oracle {
     pub fn new(plan: &Plan) -> Self {
         Self {
-            lawless: plan
+            equivocator: plan
                 .malicious
-                .filter(|(_, mode)| *mode == ByzantineMode::Lawless)
+                .filter(|(_, mode)| *mode == ByzantineMode::Equivocating)
                 .map(|(member, _)| member),
             threshold: plan.key_setup.t().into(),
             requested_sets: BTreeMap::new(),
@@ -100,8 +103,8 @@ impl Oracle {
         }
     }
 
-    pub fn is_lawless(&self, member: MemberId) -> bool {
-        self.lawless == Some(member)
+    pub fn is_equivocating(&self, member: MemberId) -> bool {
+        self.equivocator == Some(member)
     }
 
     pub fn set_expected_current(&mut self, seat: usize, state_current: Option<bool>) {
@@ -178,7 +181,7 @@ impl Oracle {
             requested.fields.as_ref().map(content_hash).as_deref() == content
         };
         let Some(requested) = known.iter().find(matches_content) else {
-            return Err("a share is given only for what was ordered".to_owned());
+            return Err("a share is released only on request".to_owned());
         };
 
         self.spend_nonce((pid, member), requested, (session, set))?;
@@ -188,18 +191,18 @@ impl Oracle {
         let commitments =
             requested.set.signers.iter().map(|(&id, signer)| (id, signer.commitment)).collect();
         let package: Package = (commitments, sign_bytes(chain(), fields));
-        let lawless = self.lawless;
+        let equivocator = self.equivocator;
         let contributors = self.packages.entry(package).or_default();
         contributors.insert(member);
 
-        let missing = |id: &&MemberId| !contributors.contains(id) && lawless != Some(**id);
+        let missing = |id: &&MemberId| !contributors.contains(id) && equivocator != Some(**id);
         if requested.set.signers.keys().find(missing).is_none() {
             self.check_no_other_signer(hrs)?;
             Self::insert_unique(
                 &mut self.completed,
                 hrs,
                 content,
-                "two contents are never complete",
+                "conflicting votes never both have enough shares",
             )?;
         }
 
@@ -243,7 +246,7 @@ impl Oracle {
             .unwrap_or_default();
         match known.first() {
             Some(requested) => self.spend_nonce(signer, requested, (session, set)),
-            None => Err("a share of an extension is given only for what was ordered".to_owned()),
+            None => Err("a share of an extension is released only on request".to_owned()),
         }
     }
 
@@ -275,12 +278,17 @@ impl Oracle {
     ) -> Result<(), String> {
         self.record_approval(member, hrs, content, session)?;
         let contributors = &self.approvals[&(session.to_owned(), content.to_owned())];
-        if contributors.len() + usize::from(self.lawless.is_some()) < self.threshold {
+        if contributors.len() + usize::from(self.equivocator.is_some()) < self.threshold {
             return Ok(());
         }
 
         self.check_no_other_signer(hrs)?;
-        Self::insert_unique(&mut self.completed, hrs, content, "two contents are never complete")
+        Self::insert_unique(
+            &mut self.completed,
+            hrs,
+            content,
+            "conflicting votes never both have enough shares",
+        )
     }
 
     /// Whether a quorum that includes `member` has approved the content in one session (I7).
@@ -301,9 +309,9 @@ impl Oracle {
         contents.insert(content.to_owned());
         if contents.len() > 1
             && !self.rolled_back_members.contains(&member)
-            && !self.is_lawless(member)
+            && !self.is_equivocating(member)
         {
-            return Err(format!("member {member} gives for one content at each height (I1)"));
+            return Err(format!("member {member} never releases conflicting shares (I1)"));
         }
         Ok(())
     }
@@ -313,7 +321,7 @@ impl Oracle {
     /// # Errors
     /// Returns the violated property.
     pub fn record_signature(&mut self, hrs: &str, content: &str) -> Result<(), String> {
-        Self::insert_unique(&mut self.signed, hrs, content, "two contents are never signed")
+        Self::insert_unique(&mut self.signed, hrs, content, "conflicting votes are never signed")
     }
 
     /// Checks that no other signer uses the key at this height.

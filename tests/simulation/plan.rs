@@ -1,4 +1,7 @@
 //! The parameters of one schedule, drawn from its seed: cluster size, faults and fault rates.
+//!
+//! A *schedule* is one simulation run, and a *holder* is a member with a key share. Probabilities
+//! are in thousandths. `rate(p, max)` enables a fault with probability `p`, at a rate up to `max`.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +13,9 @@ use super::random::Rng;
 pub type Micros = u64;
 pub const MS: Micros = 1_000;
 pub const SECOND: Micros = 1_000_000;
+
+/// The offset of a correct clock. Offsets are unsigned, so a slow clock has a smaller one.
+const NORMAL_SKEW_MS: u64 = 10_000_000;
 
 /// How the key is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,7 +52,7 @@ pub enum ByzantineMode {
     /// The member obeys its watermark, but its messages are corrupted. Used unless 2t > n + 1.
     Corrupting,
     /// The member also counts as signing anything, and sends arbitrary requests and messages.
-    Lawless,
+    Equivocating,
 }
 
 /// Fault probabilities in thousandths. 0 disables a fault.
@@ -72,7 +78,9 @@ pub struct Rates {
     pub bad_key: u64,
     /// A node requests a random block, which may conflict with the other nodes' requests.
     pub conflict: u64,
+    /// A request that may carry a vote extension has one.
     pub extension: u64,
+    /// A node also requests a signature of raw bytes.
     pub raw: u64,
     /// The operator restarts a member that has just received a share. Drawn at every check.
     pub restart: u64,
@@ -81,7 +89,7 @@ pub struct Rates {
 impl Rates {
     fn draw(key_setup: KeySetup, rng: &mut Rng) -> Self {
         let mut rate = |per_mille: u64, max: u64| {
-            if rng.chance(per_mille) { rng.between(1, max) } else { 0 }
+            if rng.per_mille(per_mille) { rng.between(1, max) } else { 0 }
         };
 
         Self {
@@ -114,13 +122,14 @@ pub struct Plan {
     pub faults: Vec<FaultKind>,
     pub fault_interval: Micros,
     pub malicious: Option<(MemberId, ByzantineMode)>,
+    /// The number of CometBFT nodes.
     pub validators: usize,
     /// The mean delay between a response to a node and its next request.
     pub pace: Micros,
     /// The base one-way network latency.
     pub base_latency: Micros,
     /// The time at which fault injection ends.
-    pub active: Micros,
+    pub faults_end_at: Micros,
     /// The clock offset of each member, in milliseconds.
     pub skews: Vec<u64>,
 }
@@ -134,7 +143,7 @@ pub enum FaultKind {
     Partition,
     OneWay,
     /// Only t randomly chosen members can reach each other.
-    Turn,
+    RotateQuorum,
     Leader,
     TwoLeaders,
     RollBack,
@@ -143,15 +152,15 @@ pub enum FaultKind {
     /// One slot of a watermark file is corrupted.
     Damage,
     /// A backup is taken, for a later rollback or clone.
-    Copy,
+    Backup,
     /// A link breaks.
-    Cut,
+    BreakLink,
     /// The operator reshares the key among the same holders.
     Reshare,
     /// The operator reshares the key, adding and removing holders.
     Holders,
     /// The malicious member sends unsolicited messages.
-    Lies,
+    InjectMessages,
     /// The operator raises a watermark above the chain's height.
     Raise,
     /// The operator confirms that a disk is current.
@@ -190,7 +199,7 @@ impl Plan {
             KeySetup::Whole(1),
         ]);
         // 4-of-6 is rare because it costs three times as much to compute.
-        let key_setup = if rng.chance(15) { KeySetup::Shares(4, 6) } else { key_setup };
+        let key_setup = if rng.per_mille(15) { KeySetup::Shares(4, 6) } else { key_setup };
 
         if key_setup.n() > 1 && seed % 20 == 11 {
             return Self::with_old_signer(seed, key_setup, rng);
@@ -200,18 +209,20 @@ impl Plan {
         }
 
         let malicious = Self::draw_malicious_member(key_setup, &mut rng);
-        if !key_setup.is_whole() && malicious.is_none() && rng.chance(500) {
+        if !key_setup.is_whole() && malicious.is_none() && rng.per_mille(500) {
             return Self::with_other_holders(seed, key_setup, rng);
         }
-        if key_setup.n() > 1 && malicious.is_none() && rng.chance(60) {
+        if key_setup.n() > 1 && malicious.is_none() && rng.per_mille(60) {
             return Self::with_hand_over(seed, key_setup, rng);
         }
 
         let rates = Rates::draw(key_setup, &mut rng);
         let faults = FaultKind::draw(key_setup, malicious, &mut rng);
-        let turns = faults.contains(&FaultKind::Turn);
+        let rotates_quorum = faults.contains(&FaultKind::RotateQuorum);
         let skews = (0..key_setup.n())
-            .map(|_| if rng.chance(100) { rng.below(20_000_000) } else { 10_000_000 })
+            .map(
+                |_| if rng.per_mille(100) { rng.below(2 * NORMAL_SKEW_MS) } else { NORMAL_SKEW_MS },
+            )
             .collect();
 
         Self {
@@ -225,7 +236,7 @@ impl Plan {
             validators: usize::try_from(rng.between(1, 3)).unwrap(),
             pace: rng.between(20, 150) * MS,
             base_latency: rng.pick(&[50, 200, 1000, 5000, 20_000]),
-            active: rng.between(600, if turns { 3000 } else { 2000 }) * MS,
+            faults_end_at: rng.between(600, if rotates_quorum { 3000 } else { 2000 }) * MS,
             skews,
         }
     }
@@ -233,10 +244,10 @@ impl Plan {
     /// A cluster whose holders change. A reshare takes many steps, so the fault rates are lower.
     fn with_other_holders(seed: u64, key_setup: KeySetup, mut rng: Rng) -> Self {
         // Prefer the smallest cluster, in which one holder makes the most difference.
-        let key_setup = if rng.chance(500) { KeySetup::Shares(2, 3) } else { key_setup };
-        let others = 1 + u16::from(rng.chance(300));
+        let key_setup = if rng.per_mille(500) { KeySetup::Shares(2, 3) } else { key_setup };
+        let others = 1 + u16::from(rng.per_mille(300));
         let mut rate = |per_mille: u64, max: u64| {
-            if rng.chance(per_mille) { rng.between(1, max) } else { 0 }
+            if rng.per_mille(per_mille) { rng.between(1, max) } else { 0 }
         };
 
         let rates = Rates {
@@ -254,18 +265,18 @@ impl Plan {
             (FaultKind::Kill, 300),
             (FaultKind::PowerCut, 200),
             (FaultKind::Partition, 200),
-            (FaultKind::Turn, 200),
+            (FaultKind::RotateQuorum, 200),
             (FaultKind::Leader, 300),
             (FaultKind::RollBack, 900),
             (FaultKind::Clone, 100),
-            (FaultKind::Copy, 500),
+            (FaultKind::Backup, 500),
             (FaultKind::Raise, 100),
             (FaultKind::TrustDisk, 200),
             (FaultKind::Rejoin, 200),
             (FaultKind::LoseMachine, 200),
             (FaultKind::HandOver, 150),
         ];
-        let faults = all.into_iter().filter(|(_, per_mille)| rng.chance(*per_mille));
+        let faults = all.into_iter().filter(|(_, per_mille)| rng.per_mille(*per_mille));
         let faults = faults.map(|(fault, _)| fault).chain([FaultKind::Holders]).collect();
 
         Self {
@@ -279,8 +290,8 @@ impl Plan {
             validators: usize::try_from(rng.between(2, 3)).unwrap(),
             pace: rng.between(20, 150) * MS,
             base_latency: rng.pick(&[50, 200, 1000]),
-            active: rng.between(2000, 8000) * MS,
-            skews: vec![10_000_000; usize::from(key_setup.n() + others)],
+            faults_end_at: rng.between(2000, 8000) * MS,
+            skews: vec![NORMAL_SKEW_MS; usize::from(key_setup.n() + others)],
         }
     }
 
@@ -300,7 +311,7 @@ impl Plan {
     /// A cluster that takes a key over from an old signer. If the key is split, its holders also
     /// change in half of these schedules.
     fn with_old_signer(seed: u64, key_setup: KeySetup, mut rng: Rng) -> Self {
-        let mut plan = if !key_setup.is_whole() && rng.chance(500) {
+        let mut plan = if !key_setup.is_whole() && rng.per_mille(500) {
             Self::with_other_holders(seed, key_setup, rng)
         } else {
             Self::with_same_holders(seed, key_setup, rng)
@@ -315,8 +326,8 @@ impl Plan {
     fn with_same_holders(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
         let mut plan = Self::with_other_holders(seed, key_setup, rng);
         plan.faults.retain(|fault| ![FaultKind::Holders, FaultKind::LoseMachine].contains(fault));
-        let skews = vec![10_000_000; key_setup.n().into()];
-        Self { key_setup, others: 0, skews, active: plan.active + 3 * SECOND, ..plan }
+        let skews = vec![NORMAL_SKEW_MS; key_setup.n().into()];
+        Self { key_setup, others: 0, skews, faults_end_at: plan.faults_end_at + 3 * SECOND, ..plan }
     }
 
     fn draw_malicious_member(
@@ -326,12 +337,13 @@ impl Plan {
         // A whole key has no defence against a malicious member, which either has the key or can
         // claim that its use was approved.
         let KeySetup::Shares(t, n) = key_setup else { return None };
-        if !rng.chance(300) {
+        if !rng.per_mille(300) {
             return None;
         }
 
         let member = MemberId::new(rng.between(1, n.into())).unwrap();
-        let mode = if 2 * t > n + 1 { ByzantineMode::Lawless } else { ByzantineMode::Corrupting };
+        let mode =
+            if 2 * t > n + 1 { ByzantineMode::Equivocating } else { ByzantineMode::Corrupting };
         Some((member, mode))
     }
 
@@ -360,18 +372,18 @@ impl FaultKind {
             (FaultKind::PowerCutOfAll, 80),
             (FaultKind::Partition, 250),
             (FaultKind::OneWay, 200),
-            (FaultKind::Turn, if key_setup.n() > 1 { 300 } else { 0 }),
+            (FaultKind::RotateQuorum, if key_setup.n() > 1 { 300 } else { 0 }),
             (FaultKind::Leader, 500),
             (FaultKind::TwoLeaders, 300),
             (FaultKind::RollBack, 450),
             (FaultKind::Clone, 250),
             (FaultKind::Damage, 150),
-            (FaultKind::Cut, 200),
+            (FaultKind::BreakLink, 200),
             (FaultKind::Reshare, if key_setup.is_whole() { 0 } else { 400 }),
         ];
         let mut faults: BTreeSet<FaultKind> = all
             .into_iter()
-            .filter(|&(_, per_mille)| rng.chance(per_mille))
+            .filter(|&(_, per_mille)| rng.per_mille(per_mille))
             .map(|(fault, _)| fault)
             .collect();
 
@@ -383,10 +395,10 @@ impl FaultKind {
         }
 
         if faults.contains(&FaultKind::RollBack) || faults.contains(&FaultKind::Clone) {
-            faults.insert(FaultKind::Copy);
+            faults.insert(FaultKind::Backup);
         }
-        if matches!(malicious, Some((_, ByzantineMode::Lawless))) {
-            faults.insert(FaultKind::Lies);
+        if matches!(malicious, Some((_, ByzantineMode::Equivocating))) {
+            faults.insert(FaultKind::InjectMessages);
         }
 
         faults

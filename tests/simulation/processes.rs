@@ -1,4 +1,8 @@
 //! The life cycle of processes: starts, kills, power cuts, and exits after being superseded.
+//!
+//! A *seat* is a home directory on a machine. The machine's *boot record* holds write counts in
+//! tmpfs. After a plain restart it must show that the disk is current; after a rollback it must
+//! not, so that the cosigner recovers its state from its peers.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,7 +31,7 @@ impl World {
         }
 
         let member = self.seats[seat].member;
-        let dies = !self.faults_ended && self.rng.chance(self.plan.rates.die_at_start);
+        let dies = !self.faults_ended && self.rng.per_mille(self.plan.rates.die_at_start);
         let now = self.instant();
         let wall = self.wall(seat);
         let home = self.seats[seat].home;
@@ -70,7 +74,7 @@ impl World {
             started;
         let member = self.seats[seat].member;
         self.trace.log(self.now, pid, || {
-            let how = if is_state_current { "proven by its witness" } else { "with a fence" };
+            let how = if is_state_current { "with a current disk" } else { "in state recovery" };
             let keys = &self.homes[self.seats[seat].home].keys;
             format!("of member {member} begins, {how}, at seat {seat}, serves {serves}, {keys:?}")
         });
@@ -80,11 +84,13 @@ impl World {
         let unseen = std::mem::take(&mut self.homes[self.seats[seat].home].unseen_writes);
         match self.oracle.expected_current(seat) {
             Some(true) if !is_state_current && unseen < MANY_UNSEEN_WRITES => {
-                let property = format!("member {member} is restarted in one boot and asks nobody");
+                let property =
+                    format!("member {member} needs no state recovery after a plain restart");
                 self.report_violation(property, None);
             }
             Some(false) if is_state_current => {
-                let property = format!("the disk of member {member} went back, and it asks (I8)");
+                let property =
+                    format!("member {member} enters state recovery after a rollback (I8)");
                 self.report_violation(property, None);
             }
             _ => {}
@@ -165,7 +171,7 @@ impl World {
                 self.rng.pick(&[
                     WriteOutcome::Lost,
                     WriteOutcome::Unacknowledged,
-                    WriteOutcome::Whole,
+                    WriteOutcome::Complete,
                 ])
             };
             self.stats.torn += u64::from(outcome == torn && is_power_cut);
@@ -220,7 +226,7 @@ impl World {
             self.faulty = Some((self.seats[seat].member, self.now));
         }
 
-        if !self.seats[seat].is_clone || (!self.faults_ended && self.rng.chance(300)) {
+        if !self.seats[seat].is_clone || (!self.faults_ended && self.rng.per_mille(300)) {
             self.start_later(seat);
         }
     }
@@ -258,7 +264,7 @@ impl World {
         }
         self.homes[home].incarnations.mark_superseded();
         while !process.writer.failed && process.writer.advance_to_write().unwrap_or(false) {
-            let _ = process.writer.write(&self.homes[home], WriteOutcome::Whole);
+            let _ = process.writer.write(&self.homes[home], WriteOutcome::Complete);
         }
 
         self.trace.log(self.now, pid, || "stops: it is superseded".to_owned());

@@ -1,4 +1,7 @@
 //! Replays the cluster's own votes, as an RPC would. No chain check may judge one of them foreign.
+//!
+//! A vote is *foreign* if it has our key but another signer made it. The chain check concludes that
+//! when enough cosigners deny having taken part. An equivocating member denies every vote.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,7 @@ impl World {
     pub fn replay_after(&mut self, fields: &Fields) {
         self.own_votes.push(fields.clone());
         let count = self.own_votes.len();
+        // A multiplicative hash of the count picks the earlier vote.
         let earlier = self.own_votes[count.wrapping_mul(0x9e37_79b9) / 7 % count].clone();
         self.examine(fields);
         self.examine(&earlier);
@@ -29,7 +33,7 @@ impl World {
         let claim = Claim::Vote(fields.clone(), VoteEncoding::Standard);
         let statement = |process: &Process| {
             let mut statement = process.engine.testify(chain(), &claim)?;
-            if self.oracle.is_lawless(process.member) {
+            if self.oracle.is_equivocating(process.member) {
                 statement.testimony = Testimony::Denied;
             }
             Some((process.member, statement))

@@ -38,7 +38,7 @@ impl Rng {
     }
 
     /// Returns `true` with a probability of `per_mille` / 1000.
-    pub fn chance(&mut self, per_mille: u64) -> bool {
+    pub fn per_mille(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 

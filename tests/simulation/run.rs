@@ -1,4 +1,4 @@
-//! Runs one schedule, or many on all cores.
+//! Runs one schedule (a seeded simulation of a cluster), or many on all cores.
 
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -129,11 +129,11 @@ fn failure_report(seed: u64) -> String {
     let result = run_traced(seed);
     let hrs = result.hrs.as_deref();
     let property =
-        result.violation.unwrap_or_else(|| "the same seed does the same (it did not)".to_owned());
+        result.violation.unwrap_or_else(|| "the failure is reproducible from its seed".to_owned());
     let place = hrs.map(|hrs| format!(" at {hrs}")).unwrap_or_default();
     format!(
         "\n{}\n\nseed {seed} breaks{place}: {property}\n\
-         COSIGNER_SIM_SEED={seed} cargo test --test simulation no_schedule -- --nocapture tells all of it\n",
+         COSIGNER_SIM_SEED={seed} cargo test --test simulation no_schedule -- --nocapture prints the full trace\n",
         result.trace.excerpt(hrs)
     )
 }

@@ -1,5 +1,10 @@
 //! Process startup, with the real boot record and watermark files. It follows the steps of
 //! `node::start`, `rollback::member_start` and `rollback::watermarks` in order.
+//!
+//! The *boot record* holds write counts in tmpfs, and is tied to the disk by a random *tag*. If it
+//! shows that the disk is current, the start writes a new tag. Otherwise the start clears the tag,
+//! raises the cosigner's *incarnation* (an ID that supersedes its earlier processes), and begins a
+//! state recovery. A *receipt* is the evidence that a watermark is on disk.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -196,7 +201,7 @@ impl Startup<'_> {
     }
 
     fn maybe_die(&mut self) -> Result<(), StartError> {
-        if self.may_die && self.rng.chance(400) { Err(StartError::Died) } else { Ok(()) }
+        if self.may_die && self.rng.per_mille(400) { Err(StartError::Died) } else { Ok(()) }
     }
 
     /// Decides whether state recovery is needed, without writing. Mirrors `MemberStart::judge`.
@@ -206,10 +211,11 @@ impl Startup<'_> {
         opened: Option<&Opened>,
     ) -> Result<Start, StartError> {
         if self.is_standalone() {
-            let seen = BootRecord::writes_in(self.boot_records).next().unwrap_or_default();
+            let recorded_writes =
+                BootRecord::writes_in(self.boot_records).next().unwrap_or_default();
             let verdict = StateCurrent::standalone(
                 [(chain(), &self.initial_key.key.id)],
-                &seen,
+                &recorded_writes,
                 &self.home.sequences(0),
             );
             return verdict

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-macro_rules! figures {
+macro_rules! counters {
     ($($name:ident: $what:literal,)*) => {
         /// The counters of one schedule, or the totals of many.
         #[derive(Clone, Debug, Default)]
@@ -34,9 +34,9 @@ macro_rules! figures {
     };
 }
 
-figures! {
+counters! {
     schedules: "schedules",
-    with_malicious: "of them with a member that cheats",
+    with_malicious: "of them with a malicious member",
     events: "events",
     messages: "messages delivered",
     requests: "requests",
@@ -54,8 +54,8 @@ figures! {
     key_uses: "uses of whole keys",
     places: "heights, rounds and steps signed",
     starts: "starts",
-    proven_starts: "of them proven by the witness",
-    recoveries: "fences finished",
+    proven_starts: "of them proven by the boot record",
+    recoveries: "state recoveries finished",
     superseded: "processes superseded",
     crashes: "crashes",
     power_cuts: "power cuts",
@@ -67,7 +67,7 @@ figures! {
     clones: "disks cloned",
     damages: "slots damaged",
     replaced: "machines replaced",
-    rejoined: "states made anew",
+    rejoined: "rejoins after lost state",
     trusted: "disks trusted",
     handed_over_keys: "keys handed over to another signer",
     removed_chains: "chains taken out of a member's settings",
@@ -81,6 +81,6 @@ figures! {
     lost: "messages lost",
     doubled: "messages doubled",
     replayed: "messages replayed",
-    tampered: "messages spoilt by a cheat",
-    lies: "lies of a cheat's own",
+    tampered: "messages corrupted by a malicious member",
+    injections: "injections by a malicious member",
 }

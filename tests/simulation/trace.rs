@@ -57,8 +57,8 @@ impl Trace {
             mentions_hrs
                 || line.contains("Plan {")
                 || line.contains("begins")
-                || line.contains("trouble")
-                || line.contains("goes back")
+                || line.contains("fault:")
+                || line.contains("is rolled back")
         };
 
         let before = lines[..end].iter().filter(|line| is_relevant(line)).cloned();
@@ -76,7 +76,7 @@ pub fn summarize(message: &Message) -> String {
                 request.fields.block_id().and_then(|block| block.hash).map_or(0, |hash| hash[0]);
             let hrs = request.fields.hrs();
             let session = hex::encode(request.session.0);
-            format!("order of {hrs} block {block}, sets {sets:?} in {session}")
+            format!("share request for {hrs} block {block}, sets {sets:?} in {session}")
         }
         Message::ApprovalRequest(request) => {
             let block =
@@ -111,21 +111,24 @@ pub fn summarize(message: &Message) -> String {
             format!("watermark {:?}", report.fields.as_ref().map(|fields| fields.hrs().to_string()))
         }
         Message::AskRecovery(signed_incarnation) => {
-            format!("fence of {}?", signed_incarnation.incarnation())
+            format!("state recovery of {}?", signed_incarnation.incarnation())
         }
         Message::RecoveryAnswer(answer) => match &answer.body {
             RecoveryBody::Refused(signed_incarnation) => {
-                format!("fence refused: {} is known", signed_incarnation.incarnation())
+                format!("state recovery refused: {} is known", signed_incarnation.incarnation())
             }
             RecoveryBody::Given { incarnation, watermarks, .. } => {
                 let marks = watermarks
                     .iter()
                     .map(|known| known.mark.as_ref().map(|mark| mark.hrs().to_string()));
-                format!("fence answered as {incarnation}: {:?}", marks.collect::<Vec<_>>())
+                format!("state recovery answered as {incarnation}: {:?}", marks.collect::<Vec<_>>())
             }
         },
         Message::Standing(standing) => {
-            format!("stands as {}, proven {}", standing.incarnation, standing.state_current)
+            format!(
+                "status: incarnation {}, state current {}",
+                standing.incarnation, standing.state_current
+            )
         }
         Message::Superseded(signed_incarnation) => {
             format!(
@@ -135,7 +138,7 @@ pub fn summarize(message: &Message) -> String {
             )
         }
         Message::AskWatermark { .. } => "watermark?".to_owned(),
-        Message::RawShareRequest(_) => "order of raw bytes".to_owned(),
+        Message::RawShareRequest(_) => "share request for raw bytes".to_owned(),
         Message::RawAnswer(_) => "answer about raw bytes".to_owned(),
         Message::NeedCommitments(count) => format!("needs {count} commitments"),
         Message::Ping(number) => format!("ping {number}"),

@@ -1,5 +1,8 @@
 //! Simulated CometBFT nodes (`Validator` here). They send requests in order, and in every faulty
 //! order that one node, or several with the same key, can produce.
+//!
+//! A node connects to a *seat*, a cosigner's home directory on a machine. A *fresh vote* is the
+//! request above every watermark with which the liveness check tests a seat after the faults.
 
 use std::collections::BTreeMap;
 
@@ -57,9 +60,11 @@ pub struct Validators {
     next_ticket: u64,
     /// The leader according to the simulated Raft.
     pub leader: Option<MemberId>,
+    /// The highest height that the chain has reached.
     pub highest: i64,
+    /// When a cosigner last started. The liveness deadline counts from then at the earliest.
     pub last_start: Micros,
-    /// Liveness checks whose process died before it answered, as `(seat, since, begun)`.
+    /// Liveness checks whose process died before it answered, as `(seat, since, first_asked_at)`.
     pub unanswered: Vec<(usize, Micros, Micros)>,
 }
 
@@ -144,26 +149,26 @@ impl World {
 
         self.validators.all[validator].turn += 1;
         let turn = turn + 1;
-        if self.rng.chance(self.plan.rates.raw) {
+        if self.rng.per_mille(self.plan.rates.raw) {
             self.ask_raw(validator);
         }
 
         let fields = self.choose_request(validator);
         let has_extension =
-            fields.may_carry_extension() && self.rng.chance(self.plan.rates.extension);
+            fields.may_carry_extension() && self.rng.per_mille(self.plan.rates.extension);
         let extension = has_extension.then(|| {
-            let length = if self.rng.chance(50) { 5000 } else { self.rng.below(60) };
+            let length = if self.rng.per_mille(50) { 5000 } else { self.rng.below(60) };
             let byte = u8::try_from(self.rng.below(3)).unwrap();
             Extension::new(vec![byte; usize::try_from(length).unwrap()])
         });
         self.validators.all[validator].last = Some(fields.clone());
 
-        if self.rng.chance(100) {
+        if self.rng.per_mille(100) {
             self.validators.all[validator].seat = self.random_seat();
         }
         self.after(RESPONSE_TIMEOUT, Event::ValidatorTurn { validator, turn });
 
-        if self.rng.chance(50) {
+        if self.rng.per_mille(50) {
             // Send the request to all cosigners at once.
             for seat in 0..self.seats.len() {
                 if let Some(pid) = self.serving(seat) {
@@ -195,7 +200,7 @@ impl World {
     fn choose_request(&mut self, validator: usize) -> Fields {
         let time = self.request_time();
         let draw = self.rng.below(1000);
-        let conflict = self.rng.chance(self.plan.rates.conflict);
+        let conflict = self.rng.per_mille(self.plan.rates.conflict);
         let own = &self.validators.all[validator];
         let mut height = own.height;
         let mut round = own.round;
@@ -352,6 +357,7 @@ impl World {
                 if height < own.height + 100 {
                     own.height = own.height.max(height);
                 }
+                // Usually go to the next step or height, and sometimes to a new round.
                 match (own.step, draw) {
                     (0 | 1, 50..) => own.step += 1,
                     (_, 0..100) => (own.round, own.step) = (own.round + 1, 0),

@@ -2,6 +2,8 @@
 //!
 //! Everything that happens is an event in one queue. Events run in order of time, and the seed
 //! breaks ties.
+//!
+//! A *schedule* is one seeded run of the simulation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -70,12 +72,17 @@ pub struct Process {
     pub seat: usize,
     pub member: MemberId,
     pub engine: Engine<Rng>,
+    /// The simulated thread that stores watermarks.
     pub writer: Writer,
+    /// The simulated thread that stores the results of state recovery.
     pub keeper: Keeper,
+    /// The highest signature that Raft has delivered.
     pub replica: Arc<Mutex<Option<SettledSignature>>>,
     /// Whether the process signs for the chain.
     pub serves: bool,
+    /// Runs reshares.
     pub maker: Arc<ShareMaker>,
+    /// The old signer's last state, as approved by the operator for a migration.
     pub approved: ApprovedStates,
     pub timer_at: Micros,
     pub key_uses: VecDeque<KeyUse>,
@@ -200,7 +207,7 @@ pub struct World {
     /// Messages that may be replayed later, as `(from, to, message)`.
     pub archive: Vec<(MemberId, MemberId, Message)>,
     /// Backups that a disk may be rolled back to.
-    pub copies: Vec<(MemberId, DiskCopy)>,
+    pub backups: Vec<(MemberId, DiskCopy)>,
     /// The member whose disk was rolled back or cloned, and when that happened.
     pub faulty: Option<(MemberId, Micros)>,
     pub oracle: Oracle,
@@ -274,7 +281,7 @@ impl World {
             by_link: BTreeMap::new(),
             blocked: BTreeSet::new(),
             archive: Vec::new(),
-            copies: Vec::new(),
+            backups: Vec::new(),
             faulty: None,
             oracle,
             trace,
@@ -295,7 +302,7 @@ impl World {
 
     fn schedule_initial_events(&mut self) {
         // Back up every disk before anything is signed, so that it can be rolled back that far.
-        self.copies = self.homes.iter().map(|home| (home.member, home.copy())).collect();
+        self.backups = self.homes.iter().map(|home| (home.member, home.copy())).collect();
 
         for seat in 0..self.seats.len() {
             self.seats[seat].starting = true;
@@ -322,8 +329,8 @@ impl World {
             self.start_migration();
         }
 
-        let active = self.plan.active;
-        self.after(active, Event::EndFaults);
+        let faults_end_at = self.plan.faults_end_at;
+        self.after(faults_end_at, Event::EndFaults);
     }
 
     /// Schedules an event after `delay`.
@@ -356,7 +363,7 @@ impl World {
             }
         }
 
-        Err(Violation { property: "the schedule comes to its end".to_owned(), hrs: None })
+        Err(Violation { property: "the schedule finishes within 60 s".to_owned(), hrs: None })
     }
 
     fn handle_event(&mut self, event: Event) {

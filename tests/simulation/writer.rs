@@ -1,5 +1,8 @@
 //! A model of the watermark writer thread (`node::runtime::writers`). Writes run in order, one at a
 //! time, and cannot be cancelled.
+//!
+//! The *boot record* holds the file's write count in tmpfs, so that a restart can detect a
+//! rollback.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -29,7 +32,8 @@ pub enum FileState {
 
 pub enum WriterCommand {
     Write(Transition),
-    Prove(BootRecordSlot),
+    /// From now on, counts every write in this entry of the boot record.
+    AttachBootRecord(BootRecordSlot),
 }
 
 pub struct Writer {
@@ -39,6 +43,7 @@ pub struct Writer {
     pub busy: bool,
     pub failed: bool,
     injector: FaultInjector,
+    /// Set if a write found the boot record ahead of the disk.
     pub wrong_order: Rc<Cell<bool>>,
     boot_record: PathBuf,
     key: KeyId,
@@ -78,11 +83,11 @@ impl Writer {
 
     /// Executes the queued commands that need no disk access. Returns `true` if a write is next.
     pub fn advance_to_write(&mut self) -> Result<bool, FileError> {
-        while let Some(WriterCommand::Prove(_)) = self.queue.front() {
-            let Some(WriterCommand::Prove(slot)) = self.queue.pop_front() else { break };
+        while let Some(WriterCommand::AttachBootRecord(_)) = self.queue.front() {
+            let Some(WriterCommand::AttachBootRecord(slot)) = self.queue.pop_front() else { break };
             match &mut self.state {
                 FileState::Intact(file) => file.prove(slot)?,
-                _ => panic!("nothing was written, and it is proven"),
+                _ => panic!("a boot record slot requires an intact watermark file"),
             }
         }
         Ok(!self.queue.is_empty())
@@ -96,7 +101,7 @@ impl Writer {
 
         self.injector.set_next(outcome);
         let written = self.commit(home, &next);
-        self.injector.set_next(WriteOutcome::Whole);
+        self.injector.set_next(WriteOutcome::Complete);
         self.failed |= written.is_err();
         written
     }
@@ -125,7 +130,7 @@ impl Writer {
                 );
 
                 // The old boot record proves nothing about a file that was damaged.
-                self.injector.set_next(WriteOutcome::Whole);
+                self.injector.set_next(WriteOutcome::Complete);
                 let (file, _, receipt) = WatermarkFile::open_on(disk, &path, chain(), &self.key)?;
                 wrong_order.set(false);
                 self.wrong_order = wrong_order;
@@ -133,7 +138,7 @@ impl Writer {
                 Ok(receipt)
             }
             FileState::Unserved | FileState::Broken => {
-                panic!("a file that could not be made whole is written again")
+                panic!("write to an unserved or broken watermark file")
             }
         }
     }

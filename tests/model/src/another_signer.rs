@@ -2,13 +2,16 @@
 //! height, while the cluster keeps its disks. The cluster must never sign a height that the other
 //! signer may sign, even if members join or disks lose state.
 //!
-//! Each height has one content, and a height that both sides sign counts as a double sign. State
+//! Each height has one block, and a height that both sides sign counts as a double sign. State
 //! recovery is one step, because the main model has already checked it.
+//!
+//! A *ceiling* is the highest height that a cosigner may sign; it and the handed-over flag are the
+//! key's *limits*. A disk is *proven* once it is known not to be stale.
 
 mod cases;
 mod steps;
 
-use crate::key::{self, Height, Key, apply, reports, served};
+use crate::key::{self, Height, Key, apply, peer_reports_of, reports};
 use cosigner_core::types::Threshold;
 use cosigner_core::watermark::Event;
 
@@ -47,6 +50,7 @@ pub enum Condition {
     RaisedAbove,
 }
 
+/// The members that hold shares, and their threshold.
 #[derive(Clone, Copy, Debug)]
 pub struct List {
     pub members: &'static [Member],
@@ -69,8 +73,9 @@ pub struct AnotherSigner {
     /// How many state recoveries may happen, one at a time.
     pub recoveries: u8,
     /// Whether a disk may lose state before such a recovery.
-    pub forgets: bool,
-    pub liar: Option<Member>,
+    pub may_lose_state: bool,
+    /// The malicious cosigner, if there is one.
+    pub malicious: Option<Member>,
     pub without: Option<Condition>,
 }
 
@@ -90,27 +95,27 @@ impl List {
 }
 
 impl AnotherSigner {
-    fn keeps(&self, condition: Condition) -> bool {
+    fn enforces(&self, condition: Condition) -> bool {
         self.without != Some(condition)
     }
 
     /// The number of cosigners whose state must be exported.
     fn required_exports(&self, list: List) -> usize {
-        let is_all = list.max_malicious() > 0 && self.keeps(Condition::AllExported);
+        let is_all = list.max_malicious() > 0 && self.enforces(Condition::AllExported);
         if is_all { list.members.len() } else { list.max_offline() + 1 }
     }
 
     /// The sets of reports that these peers may send. A malicious peer claims either a handover or
     /// a new key.
     fn possible_reports(&self, state: &steps::State, members: &[Member]) -> Vec<Vec<Key>> {
-        let honest = members.iter().filter(|member| Some(**member) != self.liar);
+        let honest = members.iter().filter(|member| Some(**member) != self.malicious);
         let honest: Vec<Key> = honest.map(|member| state.disks[*member]).collect();
         if honest.len() == members.len() {
             return vec![honest];
         }
 
-        let lies = [Key::NEW.after(Event::HandOver).unwrap(), Key::NEW];
-        lies.map(|lie| honest.iter().copied().chain([lie]).collect()).to_vec()
+        let forged_reports = [Key::NEW.after(Event::HandOver).unwrap(), Key::NEW];
+        forged_reports.map(|lie| honest.iter().copied().chain([lie]).collect()).to_vec()
     }
 
     /// The reports as the product gets them. A condition is taken out by distorting them, so that
@@ -129,8 +134,10 @@ impl AnotherSigner {
         keys.iter().map(|key| if drops_limits { key.without_limits() } else { *key }).collect()
     }
 
+    /// The key after a state recovery in which the peers report `keys`. `own` is `None` if the
+    /// local state is lost.
     fn recovered(&self, own: Option<Key>, keys: &[Key], list: List, keeps_limits: bool) -> Key {
-        let keys = served(&self.distorted(keys, list, keeps_limits));
+        let keys = peer_reports_of(&self.distorted(keys, list, keeps_limits));
         apply(own, Event::Learn(reports(&keys, list.threshold()))).unwrap()
     }
 }

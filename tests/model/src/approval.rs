@@ -5,12 +5,14 @@
 //!
 //! Dealing shares is one step for each cosigner, because `handover` checks the steps in between.
 //! This model only checks for which changes an honest cosigner deals.
+//!
+//! A restored disk is not *proven* (known to be current), so it must lose its approvals.
 
 use std::fmt;
 
 use stateright::{Model, Property};
 
-use crate::small::{Expected, Options};
+use crate::small::{Expected, FULL_PROTOCOL, Runner};
 
 /// The number of honest cosigners.
 const HONEST: usize = 3;
@@ -75,7 +77,7 @@ pub enum Step {
     Approve(usize, Change),
     Withdraw(usize),
     BackUp(usize),
-    PutBack(usize),
+    Restore(usize),
     Deal(usize, Change),
     /// The members or keys change, through a completed change or through other commands.
     OtherList,
@@ -94,22 +96,22 @@ pub fn conditions() -> impl Iterator<Item = Condition> {
 const CASE: &str = "four members approve, one of them lies";
 
 /// Searches the case exhaustively.
-pub fn check(options: &Options) {
-    options.run("-", CASE, Expected::Holds, |_| Approval { without: None });
+pub fn check(runner: &Runner) {
+    runner.run(FULL_PROTOCOL, CASE, Expected::Holds, |_| Approval { without: None });
 }
 
 /// Searches the case, and then searches it without each condition.
-pub fn run(options: &Options) {
-    check(options);
+pub fn run(runner: &Runner) {
+    check(runner);
     for condition in conditions() {
-        options.run(&format!("{condition:?}"), CASE, Expected::Missed, |_| Approval {
+        runner.run(&format!("{condition:?}"), CASE, Expected::Violated, |_| Approval {
             without: Some(condition),
         });
     }
 }
 
 impl Approval {
-    fn keeps(self, condition: Condition) -> bool {
+    fn enforces(self, condition: Condition) -> bool {
         self.without != Some(condition)
     }
 }
@@ -123,21 +125,21 @@ impl Model for Approval {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        for (at, member) in state.members.iter().enumerate() {
-            let is_free =
-                member.approvals == ApprovedChanges::default() || !self.keeps(Condition::OnePlace);
+        for (index, member) in state.members.iter().enumerate() {
+            let is_free = member.approvals == ApprovedChanges::default()
+                || !self.enforces(Condition::OnePlace);
             for change in CHANGES {
-                let has_code = change != Change::Intrude || !self.keeps(Condition::OwnNumber);
+                let has_code = change != Change::Intrude || !self.enforces(Condition::OwnNumber);
                 if is_free && has_code && !state.has_changed {
-                    steps.push(Step::Approve(at, change));
+                    steps.push(Step::Approve(index, change));
                 }
 
                 // The malicious cosigner claims that every change is approved.
-                if member.approvals[change as usize] || !self.keeps(Condition::OwnApproval) {
-                    steps.push(Step::Deal(at, change));
+                if member.approvals[change as usize] || !self.enforces(Condition::OwnApproval) {
+                    steps.push(Step::Deal(index, change));
                 }
             }
-            steps.extend([Step::Withdraw(at), Step::BackUp(at), Step::PutBack(at)]);
+            steps.extend([Step::Withdraw(index), Step::BackUp(index), Step::Restore(index)]);
         }
 
         steps.push(Step::OtherList);
@@ -146,28 +148,28 @@ impl Model for Approval {
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut state = last.clone();
         match step {
-            Step::Approve(at, change) => {
-                let member = &mut state.members[at];
+            Step::Approve(index, change) => {
+                let member = &mut state.members[index];
                 member.approvals[change as usize] = true;
                 // The operator intends to approve the genuine machine.
                 member.wanted = Some(if change == Change::Intrude { Change::Grow } else { change });
             }
-            Step::Withdraw(at) => {
-                (state.members[at].wanted, state.members[at].approvals) = Default::default()
+            Step::Withdraw(index) => {
+                (state.members[index].wanted, state.members[index].approvals) = Default::default()
             }
-            Step::BackUp(at) => state.members[at].backup = state.members[at].approvals,
-            Step::PutBack(at) if self.keeps(Condition::ProvenDisk) => {
-                state.members[at].approvals = ApprovedChanges::default()
+            Step::BackUp(index) => state.members[index].backup = state.members[index].approvals,
+            Step::Restore(index) if self.enforces(Condition::ProvenDisk) => {
+                state.members[index].approvals = ApprovedChanges::default()
             }
-            Step::PutBack(at) => state.members[at].approvals = state.members[at].backup,
-            Step::Deal(at, change) => {
-                state.has_dealt_unwanted |= state.members[at].wanted != Some(change);
+            Step::Restore(index) => state.members[index].approvals = state.members[index].backup,
+            Step::Deal(index, change) => {
+                state.has_dealt_unwanted |= state.members[index].wanted != Some(change);
             }
             Step::OtherList => {
                 state.has_changed = true;
                 for member in &mut state.members {
                     member.wanted = None;
-                    if self.keeps(Condition::SameList) {
+                    if self.enforces(Condition::SameList) {
                         member.approvals = ApprovedChanges::default();
                     }
                 }
@@ -187,13 +189,13 @@ impl Model for Approval {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::Approve(at, change) => {
-                write!(f, "the operator of member {at} approves {change:?}")
+            Self::Approve(index, change) => {
+                write!(f, "the operator of member {index} approves {change:?}")
             }
-            Self::Withdraw(at) => write!(f, "the operator of member {at} withdraws"),
-            Self::BackUp(at) => write!(f, "the disk of member {at} is copied"),
-            Self::PutBack(at) => write!(f, "the copy of member {at} is put back"),
-            Self::Deal(at, change) => write!(f, "member {at} deals for {change:?}"),
+            Self::Withdraw(index) => write!(f, "the operator of member {index} withdraws"),
+            Self::BackUp(index) => write!(f, "the disk of member {index} is copied"),
+            Self::Restore(index) => write!(f, "the copy of member {index} is put back"),
+            Self::Deal(index, change) => write!(f, "member {index} deals for {change:?}"),
             Self::OtherList => write!(f, "members or keys change"),
         }
     }

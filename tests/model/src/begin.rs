@@ -6,8 +6,11 @@
 //! or approve too early. If every state recovery hears at least one careful operator's cosigner,
 //! the careless operators may also load a stale state with `state import`.
 //!
-//! Each height has one content, and a height that both sides sign counts as a double sign. State
+//! Each height has one block, and a height that both sides sign counts as a double sign. State
 //! recovery is one step, because the main model has already checked it.
+//!
+//! A *staged* key is installed but signs nothing; `cosigner begin` activates it. A cosigner without
+//! an approval may instead *follow*: it activates the key because enough peers are signing.
 
 mod cases;
 mod state;
@@ -58,7 +61,7 @@ pub struct Begin {
     pub threshold: usize,
     pub members: usize,
     /// One of the careless cosigners is malicious: it reports anything and releases any share.
-    pub has_liar: bool,
+    pub has_malicious: bool,
     /// The highest height that is approved or signed.
     pub highest: Height,
     /// How often a cosigner may restart, in addition to the fault.
@@ -68,7 +71,7 @@ pub struct Begin {
 }
 
 impl Begin {
-    fn keeps(&self, condition: Condition) -> bool {
+    fn enforces(&self, condition: Condition) -> bool {
         self.without != Some(condition)
     }
 }

@@ -1,5 +1,10 @@
 //! The boot record, which proves to a starting process that its disk is current without asking any
 //! peer.
+//!
+//! The record lives in memory, so it survives a restart but not a reboot. It holds the write count
+//! (`_seq`) of each file and a *tag*, a random ID that is also on the disk. A disk is *proven* if
+//! the tags match and no count has gone down. A *slot* indexes a disk and its process. Each
+//! [`Mutation`] breaks one rule on purpose; `Witness` in their names means the boot record.
 
 use crate::mutation::Mutation;
 use crate::protocol::Protocol;
@@ -24,7 +29,7 @@ impl Protocol {
         let others = (0..=self.members).filter(|other| *other != slot);
         let on_machine = others.filter(|other| self.machine(*other) == self.machine(slot));
         let holds_lock = |other: Slot| state.process(other).is_some_and(|process| process.lock);
-        !self.is(Mutation::NoLock) && on_machine.into_iter().any(holds_lock)
+        !self.has_mutation(Mutation::NoLock) && on_machine.into_iter().any(holds_lock)
     }
 
     pub fn boot_record_proves(&self, state: &State, slot: Slot) -> bool {
@@ -36,7 +41,7 @@ impl Protocol {
             return false;
         };
 
-        let tag = self.is(Mutation::NoTag) || disk.tag == Some(record.tag);
+        let tag = self.has_mutation(Mutation::NoTag) || disk.tag == Some(record.tag);
         tag && match self.mutation {
             Some(Mutation::NoSequence) => true,
             Some(Mutation::OneSequence) => {
@@ -107,7 +112,7 @@ impl Protocol {
         let write = *target.progress(process);
 
         // The disk is normally written first.
-        let on_disk = if self.is(Mutation::WitnessFirst) && has_record {
+        let on_disk = if self.has_mutation(Mutation::WitnessFirst) && has_record {
             write == Write::Halfway
         } else {
             write == Write::Begun

@@ -7,6 +7,9 @@
 //!
 //! The memory, the testimony and the verdict are the product's. Members change their shares in one
 //! step here; `handover` searches the steps in between.
+//!
+//! A vote is *foreign* if it has our key but this cluster did not sign it. A cosigner *denies* a
+//! vote if it is sure that it took no part, which needs a disk that is *proven* to be current.
 
 mod steps;
 
@@ -42,7 +45,7 @@ pub struct ChainCheck {
     changes: u8,
     resets: u8,
     /// Member 0 takes part in signatures, and denies them all.
-    has_liar: bool,
+    has_malicious: bool,
     without: Option<Condition>,
 }
 
@@ -55,7 +58,7 @@ const THREE: ChainCheck = ChainCheck {
     faults: 0,
     changes: 0,
     resets: 0,
-    has_liar: false,
+    has_malicious: false,
     without: None,
 };
 
@@ -64,14 +67,14 @@ const CHANGES: Case =
     case("2-of-3, holders and thresholds change", ChainCheck { votes: 1, changes: 4, ..THREE });
 const RESET: Case = case("2-of-3, a reset", ChainCheck { resets: 1, faults: 1, ..THREE });
 const LIAR: Case =
-    case("3-of-4, one lies", ChainCheck { threshold: 3, members: 4, has_liar: true, ..THREE });
+    case("3-of-4, one lies", ChainCheck { threshold: 3, members: 4, has_malicious: true, ..THREE });
 
 const fn case(name: &'static str, protocol: ChainCheck) -> Case {
     Case { name, protocol }
 }
 
 impl ChainCheck {
-    fn keeps(&self, condition: Condition) -> bool {
+    fn enforces(&self, condition: Condition) -> bool {
         self.without != Some(condition)
     }
 }
@@ -95,7 +98,7 @@ impl Cases for ChainCheck {
         ]
     }
 
-    fn missed() -> Vec<(Condition, Case)> {
+    fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
             (Condition::ThresholdDenies, CHANGES),
             (Condition::ThresholdDenies, LIAR),

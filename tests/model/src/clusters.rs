@@ -1,4 +1,8 @@
 //! The cluster configurations that the main model searches.
+//!
+//! A killed process keeps its machine's boot record, which can show that the disk is current. After
+//! a reboot it needs a state recovery. Deaths are given as `(slot, times)`, where a *slot* is a
+//! member's index, or n for a clone. A `*` in a name marks a search reduced by `answers_once`.
 
 use std::sync::Arc;
 
@@ -16,7 +20,7 @@ pub struct Cluster {
     pub name: &'static str,
     pub suite: Suite,
     /// The cluster is expected to get stuck, as `docs/restarts.md` documents.
-    pub blocks: bool,
+    pub gets_stuck: bool,
     pub protocol: Protocol,
 }
 
@@ -39,9 +43,9 @@ fn cluster(members: usize, threshold: usize) -> Protocol {
         offline: None,
         liveness: Liveness::Signs,
         mutation: None,
-        until: None,
+        deadline: None,
         searched: Arc::default(),
-        sought: None,
+        only_property: None,
         found: Arc::default(),
     }
 }
@@ -75,133 +79,177 @@ impl Protocol {
 
     fn cloned_from(mut self, member: Member) -> Self {
         self.faults.push(Fault::Clone(member));
-        Self { liveness: Liveness::NotAsked, ..self }
+        Self { liveness: Liveness::NotRequired, ..self }
     }
 }
 
 pub fn clusters() -> Vec<Cluster> {
-    let two = || cluster(3, 2);
-    let three = || cluster(4, 3);
-    let whole = || Protocol { approvals: true, ..cluster(3, 2) };
-    let check = |name, protocol| Cluster { name, suite: Suite::Check, blocks: false, protocol };
-    let blocks = |name, protocol| Cluster { name, suite: Suite::Check, blocks: true, protocol };
-    let deep = |name, protocol| Cluster { name, suite: Suite::Deep, blocks: false, protocol };
+    let two_of_three = || cluster(3, 2);
+    let three_of_four = || cluster(4, 3);
+    let whole_key = || Protocol { approvals: true, ..cluster(3, 2) };
+    let check = |name, protocol| Cluster { name, suite: Suite::Check, gets_stuck: false, protocol };
+    let gets_stuck =
+        |name, protocol| Cluster { name, suite: Suite::Check, gets_stuck: true, protocol };
+    let deep = |name, protocol| Cluster { name, suite: Suite::Deep, gets_stuck: false, protocol };
     let once = |protocol| Protocol { answers_once: true, ..protocol };
-    let one = |protocol| Protocol { contents: 1, ..protocol };
+    let one_block = |protocol| Protocol { contents: 1, ..protocol };
     let offline = |protocol: Protocol, member| Protocol { offline: Some(member), ..protocol };
-    let in_all = |max_total_deaths, protocol: Protocol| Protocol { max_total_deaths, ..protocol };
-    let here = |protocol: Protocol| Protocol { same_machine: true, ..protocol };
+    let max_deaths =
+        |max_total_deaths, protocol: Protocol| Protocol { max_total_deaths, ..protocol };
+    let on_same_machine = |protocol: Protocol| Protocol { same_machine: true, ..protocol };
     let heights = |protocol: Protocol| Protocol { heights: 2, ..protocol };
     let kills = |protocol: Protocol| protocol.each_dies_once().killed(&[]);
     let reboots = |protocol: Protocol| protocol.each_dies_once().rebooted(&[]);
 
     vec![
-        check("2-of-3, nothing fails", two()),
-        check("2-of-3, one killed", two().killed(&[(0, 1)])),
-        check("2-of-3, each killed", kills(two())),
-        check("2-of-3, one rebooted", in_all(1, reboots(two()))),
-        check("2-of-3, one rebooted twice", two().rebooted(&[(0, 2)])),
-        check("2-of-3, one away, one killed, one block", offline(one(two().killed(&[(0, 1)])), 2)),
-        blocks("2-of-3, one away, one rebooted", offline(one(two().rebooted(&[(0, 1)])), 2)),
-        check("2-of-3, rolled back after a kill", two().killed(&[(0, 1)]).rolled_back(0)),
-        check("2-of-3, rolled back after a reboot", two().rebooted(&[(0, 1)]).rolled_back(0)),
-        check("2-of-3, rolled back, killed twice", two().killed(&[(0, 2)]).rolled_back(0)),
-        check("2-of-3, rolled back, rebooted twice", two().rebooted(&[(0, 2)]).rolled_back(0)),
-        check("2-of-3, rolled back, killed three times", two().killed(&[(0, 3)]).rolled_back(0)),
-        check("2-of-3, rolled back, each killed", kills(two()).rolled_back(0)),
+        check("2-of-3, nothing fails", two_of_three()),
+        check("2-of-3, one killed", two_of_three().killed(&[(0, 1)])),
+        check("2-of-3, each killed", kills(two_of_three())),
+        check("2-of-3, one rebooted", max_deaths(1, reboots(two_of_three()))),
+        check("2-of-3, one rebooted twice", two_of_three().rebooted(&[(0, 2)])),
+        check(
+            "2-of-3, one away, one killed, one block",
+            offline(one_block(two_of_three().killed(&[(0, 1)])), 2),
+        ),
+        gets_stuck(
+            "2-of-3, one away, one rebooted",
+            offline(one_block(two_of_three().rebooted(&[(0, 1)])), 2),
+        ),
+        check("2-of-3, rolled back after a kill", two_of_three().killed(&[(0, 1)]).rolled_back(0)),
+        check(
+            "2-of-3, rolled back after a reboot",
+            two_of_three().rebooted(&[(0, 1)]).rolled_back(0),
+        ),
+        check("2-of-3, rolled back, killed twice", two_of_three().killed(&[(0, 2)]).rolled_back(0)),
+        check(
+            "2-of-3, rolled back, rebooted twice",
+            two_of_three().rebooted(&[(0, 2)]).rolled_back(0),
+        ),
+        check(
+            "2-of-3, rolled back, killed three times",
+            two_of_three().killed(&[(0, 3)]).rolled_back(0),
+        ),
+        check("2-of-3, rolled back, each killed", kills(two_of_three()).rolled_back(0)),
         deep(
             "2-of-3, rolled back after a kill, a peer rebooted",
-            two().killed(&[(0, 1)]).rebooted(&[(1, 1)]).rolled_back(0),
+            two_of_three().killed(&[(0, 1)]).rebooted(&[(1, 1)]).rolled_back(0),
         ),
-        check("2-of-3, rolled back, two heights", heights(two().killed(&[(0, 1)]).rolled_back(0))),
-        check("2-of-3, cloned", two().cloned_from(0)),
-        check("2-of-3, cloned, the original killed", two().killed(&[(0, 1)]).cloned_from(0)),
-        check("2-of-3, cloned, the original rebooted", two().rebooted(&[(0, 1)]).cloned_from(0)),
+        check(
+            "2-of-3, rolled back, two heights",
+            heights(two_of_three().killed(&[(0, 1)]).rolled_back(0)),
+        ),
+        check("2-of-3, cloned", two_of_three().cloned_from(0)),
+        check(
+            "2-of-3, cloned, the original killed",
+            two_of_three().killed(&[(0, 1)]).cloned_from(0),
+        ),
+        check(
+            "2-of-3, cloned, the original rebooted",
+            two_of_three().rebooted(&[(0, 1)]).cloned_from(0),
+        ),
         check(
             "2-of-3, cloned, a peer killed",
-            in_all(1, two().killed(&[(1, 1), (2, 1)])).cloned_from(0),
+            max_deaths(1, two_of_three().killed(&[(1, 1), (2, 1)])).cloned_from(0),
         ),
         check(
             "2-of-3, cloned, a peer rebooted",
-            in_all(1, two().rebooted(&[(1, 1), (2, 1)])).cloned_from(0),
+            max_deaths(1, two_of_three().rebooted(&[(1, 1), (2, 1)])).cloned_from(0),
         ),
         check(
             "2-of-3, cloned on its machine, one killed",
-            here(two().killed(&[(0, 1)]).cloned_from(0)),
+            on_same_machine(two_of_three().killed(&[(0, 1)]).cloned_from(0)),
         ),
         deep(
             "2-of-3, cloned on its machine, both killed",
-            here(two().killed(&[(0, 1), (3, 1)]).cloned_from(0)),
+            on_same_machine(two_of_three().killed(&[(0, 1), (3, 1)]).cloned_from(0)),
         ),
         check(
             "2-of-3, cloned, then a peer rolled back",
-            once(two().rebooted(&[(1, 1)]).cloned_from(0).rolled_back(1)),
+            once(two_of_three().rebooted(&[(1, 1)]).cloned_from(0).rolled_back(1)),
         ),
-        check("whole key of 3, each killed", kills(whole())),
-        check("whole key of 3, rolled back after a kill", whole().killed(&[(0, 1)]).rolled_back(0)),
+        check("whole key of 3, each killed", kills(whole_key())),
+        check(
+            "whole key of 3, rolled back after a kill",
+            whole_key().killed(&[(0, 1)]).rolled_back(0),
+        ),
         check(
             "whole key of 3, rolled back after a reboot",
-            whole().rebooted(&[(0, 1)]).rolled_back(0),
+            whole_key().rebooted(&[(0, 1)]).rolled_back(0),
         ),
-        check("whole key of 3, rolled back, each killed", in_all(2, kills(whole()).rolled_back(0))),
-        check("whole key of 3, cloned", whole().cloned_from(0)),
-        check("3-of-4, nothing fails", three()),
-        check("3-of-4, each killed", kills(three())),
+        check(
+            "whole key of 3, rolled back, each killed",
+            max_deaths(2, kills(whole_key()).rolled_back(0)),
+        ),
+        check("whole key of 3, cloned", whole_key().cloned_from(0)),
+        check("3-of-4, nothing fails", three_of_four()),
+        check("3-of-4, each killed", kills(three_of_four())),
         check(
             "3-of-4, one away, one rebooted, one block",
-            offline(one(three().rebooted(&[(0, 1)])), 3),
+            offline(one_block(three_of_four().rebooted(&[(0, 1)])), 3),
         ),
-        check("3-of-4, rolled back after a kill", three().killed(&[(0, 1)]).rolled_back(0)),
-        check("3-of-4, rolled back after a reboot", three().rebooted(&[(0, 1)]).rolled_back(0)),
-        check("3-of-4, rolled back, killed twice", three().killed(&[(0, 2)]).rolled_back(0)),
-        check("3-of-4, rolled back, each killed", kills(three()).rolled_back(0)),
-        check("3-of-4, cloned", three().cloned_from(0)),
-        deep("2-of-3, two rebooted", in_all(2, reboots(two()))),
-        deep("2-of-3, each rebooted, one block", one(reboots(two()))),
-        deep("2-of-3, each rebooted *", once(reboots(two()))),
-        deep("2-of-3, rolled back, two rebooted *", in_all(2, once(reboots(two()).rolled_back(0)))),
-        deep("2-of-3, rolled back, each rebooted *", once(reboots(two()).rolled_back(0))),
+        check("3-of-4, rolled back after a kill", three_of_four().killed(&[(0, 1)]).rolled_back(0)),
+        check(
+            "3-of-4, rolled back after a reboot",
+            three_of_four().rebooted(&[(0, 1)]).rolled_back(0),
+        ),
+        check(
+            "3-of-4, rolled back, killed twice",
+            three_of_four().killed(&[(0, 2)]).rolled_back(0),
+        ),
+        check("3-of-4, rolled back, each killed", kills(three_of_four()).rolled_back(0)),
+        check("3-of-4, cloned", three_of_four().cloned_from(0)),
+        deep("2-of-3, two rebooted", max_deaths(2, reboots(two_of_three()))),
+        deep("2-of-3, each rebooted, one block", one_block(reboots(two_of_three()))),
+        deep("2-of-3, each rebooted *", once(reboots(two_of_three()))),
+        deep(
+            "2-of-3, rolled back, two rebooted *",
+            max_deaths(2, once(reboots(two_of_three()).rolled_back(0))),
+        ),
+        deep("2-of-3, rolled back, each rebooted *", once(reboots(two_of_three()).rolled_back(0))),
         deep(
             "2-of-3, rolled back, each killed or rebooted *",
-            once(kills(reboots(two())).rolled_back(0)),
+            once(kills(reboots(two_of_three())).rolled_back(0)),
         ),
         deep(
             "2-of-3, rolled back and cloned, killed",
-            two().killed(&[(0, 1)]).rolled_back(0).cloned_from(0),
+            two_of_three().killed(&[(0, 1)]).rolled_back(0).cloned_from(0),
         ),
         deep(
             "2-of-3, cloned and rolled back, killed",
-            two().killed(&[(0, 1)]).cloned_from(0).rolled_back(0),
+            two_of_three().killed(&[(0, 1)]).cloned_from(0).rolled_back(0),
         ),
         deep(
             "2-of-3, cloned, both rebooted *",
-            once(two().rebooted(&[(0, 1), (3, 1)]).cloned_from(0)),
+            once(two_of_three().rebooted(&[(0, 1), (3, 1)]).cloned_from(0)),
         ),
         deep(
             "2-of-3, cloned, the original rebooted twice *",
-            once(two().rebooted(&[(0, 2)]).cloned_from(0)),
+            once(two_of_three().rebooted(&[(0, 2)]).cloned_from(0)),
         ),
-        deep("whole key of 3, each rebooted *", once(reboots(whole()))),
+        deep("whole key of 3, each rebooted *", once(reboots(whole_key()))),
         deep(
             "whole key of 3, cloned, the original rebooted",
-            whole().rebooted(&[(0, 1)]).cloned_from(0),
+            whole_key().rebooted(&[(0, 1)]).cloned_from(0),
         ),
-        deep("3-of-4, one rebooted", in_all(1, reboots(three()))),
-        deep("3-of-4, two rebooted *", in_all(2, once(reboots(three())))),
-        deep("3-of-4, rolled back, two killed", in_all(2, kills(three()).rolled_back(0))),
+        deep("3-of-4, one rebooted", max_deaths(1, reboots(three_of_four()))),
+        deep("3-of-4, two rebooted *", max_deaths(2, once(reboots(three_of_four())))),
+        deep(
+            "3-of-4, rolled back, two killed",
+            max_deaths(2, kills(three_of_four()).rolled_back(0)),
+        ),
         deep(
             "3-of-4, rolled back, two rebooted *",
-            in_all(2, once(reboots(three()).rolled_back(0))),
+            max_deaths(2, once(reboots(three_of_four()).rolled_back(0))),
         ),
         deep(
             "3-of-4, cloned, the original rebooted *",
-            once(three().rebooted(&[(0, 1)]).cloned_from(0)),
+            once(three_of_four().rebooted(&[(0, 1)]).cloned_from(0)),
         ),
         deep(
             "3-of-4, cloned, a peer rebooted *",
-            in_all(1, once(three().rebooted(&[(1, 1), (2, 1), (3, 1)]).cloned_from(0))),
+            max_deaths(1, once(three_of_four().rebooted(&[(1, 1), (2, 1), (3, 1)]).cloned_from(0))),
         ),
-        deep("3-of-4, each rebooted *", once(reboots(three()))),
+        deep("3-of-4, each rebooted *", once(reboots(three_of_four()))),
     ]
 }
 
@@ -210,7 +258,7 @@ pub fn clusters() -> Vec<Cluster> {
 pub fn two_rolled_back() -> Cluster {
     let protocol = cluster(3, 2).killed(&[(0, 1), (1, 1)]).rolled_back(0).rolled_back(1);
     let protocol = Protocol { in_any_order: true, ..protocol };
-    Cluster { name: "2-of-3, two rolled back", suite: Suite::Check, blocks: false, protocol }
+    Cluster { name: "2-of-3, two rolled back", suite: Suite::Check, gets_stuck: false, protocol }
 }
 
 /// A cluster with 2t = n, which the product refuses to create.
@@ -218,7 +266,7 @@ pub fn half() -> Cluster {
     Cluster {
         name: "2-of-4, nothing fails",
         suite: Suite::Check,
-        blocks: false,
+        gets_stuck: false,
         protocol: cluster(4, 2),
     }
 }

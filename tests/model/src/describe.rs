@@ -1,4 +1,7 @@
 //! Describes the steps of the main model in words, for traces.
+//!
+//! A *slot* indexes a disk and its process. An *incarnation* is the ID that a cosigner raises for
+//! each state recovery, and a cosigner is *proven* once its disk is known to be current.
 
 use std::fmt;
 
@@ -8,60 +11,57 @@ use crate::state::{Answer, Incarnation, MAX_MEMBERS, Mark, Member, Names, Slot};
 use crate::steps::{Files, Step};
 
 impl Step {
-    /// Describes the step with the members' original IDs. `copy` is the slot of the clone.
-    pub fn describe(&self, names: &Names, copy: Slot) -> String {
+    /// Describes the step with the members' original IDs. `clone_slot` is the slot of the clone.
+    pub fn describe(&self, names: &Names, clone_slot: Slot) -> String {
         let name = |slot: Slot| {
-            if slot == copy { "the copy".to_owned() } else { member(names, slot) }
+            if slot == clone_slot { "the clone".to_owned() } else { member(names, slot) }
         };
 
         match self {
-            Self::Order(slot, mark) => format!("{} agrees to {mark}", name(*slot)),
+            Self::Agree(slot, mark) => format!("{} agrees to {mark}", name(*slot)),
             Self::Write(slot, WriteTarget::Mark) => {
-                format!("{}: a write of its mark has returned", name(*slot))
+                format!("{}: a write of its watermark has returned", name(*slot))
             }
             Self::Write(slot, WriteTarget::Incarnations) => {
-                format!("{}: a write of its records of lives has returned", name(*slot))
+                format!("{}: a write of its incarnations has returned", name(*slot))
             }
             Self::Answer(slot, caller, asked) => {
                 format!(
-                    "{} hears that {} has begun life {asked}, and answers",
+                    "{} hears that {} has begun incarnation {asked}, and answers",
                     name(*slot),
                     member(names, *caller)
                 )
             }
-            Self::BeginAgain(slot, above, id) => {
+            Self::RestartRecovery(slot, above, id) => {
                 let incarnation = Incarnation { number: above + 1, id: *id };
                 format!(
-                    "{} hears of a higher life of its own, and begins {incarnation}",
+                    "{} hears of a higher incarnation of its own, and begins {incarnation}",
                     name(*slot)
                 )
             }
-            Self::TakeOver(slot, answers) => {
+            Self::AdoptAnswers(slot, answers) => {
                 let answers: Vec<String> =
                     answers.iter().map(|answer| describe_answer(names, answer)).collect();
-                format!("{} has heard enough: {}", name(*slot), answers.join("; "))
+                format!("{} has enough answers: {}", name(*slot), answers.join("; "))
             }
             Self::Prove(slot) => format!("{} is proven", name(*slot)),
-            Self::Start(slot, 0) => format!("{} starts, proven by its witness", name(*slot)),
-            Self::Start(slot, id) => format!(
-                "{} starts; if the witness does not prove it, with a new life of id {id}",
-                name(*slot)
-            ),
+            Self::Start(slot, 0) => format!("{} starts, proven by its boot record", name(*slot)),
+            Self::Start(slot, id) => {
+                format!("{} starts, and any new incarnation gets ID {id}", name(*slot))
+            }
             Self::Kill(slot) => format!("{} is killed", name(*slot)),
             Self::Reboot(slot) => format!("the machine of {} reboots", name(*slot)),
-            Self::Snapshot(_) => {
-                "somebody copies the disk of the member that the fault is about".to_owned()
-            }
+            Self::Snapshot(_) => "a snapshot is taken for a later disk fault".to_owned(),
             Self::Fault(Fault::RollBack(target), files) => {
                 let what = match files {
                     Files::All => "disk",
-                    Files::Mark => "mark",
-                    Files::Incarnations => "record of lives",
+                    Files::Mark => "watermark",
+                    Files::Incarnations => "incarnation file",
                 };
-                format!("the {what} of {} goes back to the copy", member(names, *target))
+                format!("the {what} of {} is rolled back to the snapshot", member(names, *target))
             }
             Self::Fault(Fault::Clone(target), _) => {
-                format!("the copy of {}'s disk is put into another place", member(names, *target))
+                format!("the snapshot of {}'s disk becomes a clone", member(names, *target))
             }
         }
     }
@@ -76,8 +76,8 @@ fn describe_answer(names: &Names, answer: &Answer) -> String {
     let from = member(names, answer.from);
     match answer.body {
         Ok(report) => match report.mark {
-            Some(mark) => format!("{from} in life {} says {mark}", report.own),
-            None => format!("{from} in life {} says nothing was asked", report.own),
+            Some(mark) => format!("{from} in incarnation {} says {mark}", report.own),
+            None => format!("{from} in incarnation {} reports no watermark", report.own),
         },
         Err(known) => format!("{from} refuses, it knows {known}"),
     }

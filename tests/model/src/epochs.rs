@@ -1,4 +1,4 @@
-//! Operators set a limit, a handover or a ceiling, and lift it again on some of the cosigners.
+//! Operators set a limit (a handover or a ceiling), and lift it again on some of the cosigners.
 //! Meanwhile machines reboot, are restored, lose their state or are replaced.
 //!
 //! Two properties must hold. While another signer relies on the limit, no threshold of cosigners
@@ -6,6 +6,9 @@
 //!
 //! Only the order of epochs matters, so each step renumbers them. Watermarks are left to
 //! `another_signer`.
+//!
+//! An *epoch* is the clock-based version of a limit, by which state recovery tells whether setting
+//! or lifting it came last. A *handover* stops all signing, and a *ceiling* is a maximum height.
 
 mod cases;
 mod steps;
@@ -50,12 +53,12 @@ pub struct Limits {
     /// Member 0 switches between this release and the previous one, which has no epochs.
     pub has_mixed_releases: bool,
     /// Member 0 signs anything and reports anything.
-    pub has_liar: bool,
+    pub has_malicious: bool,
     pub without: Option<Condition>,
 }
 
 impl Limits {
-    fn keeps(&self, condition: Condition) -> bool {
+    fn enforces(&self, condition: Condition) -> bool {
         self.without != Some(condition)
     }
 }

@@ -4,6 +4,10 @@
 //! numbers are only compared, so they are counted from the lowest. Messages that no process will
 //! read and sessions that can never complete are dropped. A search with a missing condition skips
 //! most of this pruning, because the pruning could rely on that condition.
+//!
+//! A *slot* indexes a disk and its process, a *content* is the block voted for, and an
+//! *incarnation* is the ID that a cosigner raises for each state recovery. A disk's *tag* ties it
+//! to its machine's boot record, which lets a restart skip state recovery.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +20,7 @@ use crate::state::{
 
 impl Protocol {
     pub fn forget(&self, state: &mut State) {
-        if !self.is(Mutation::SameIncarnation) {
+        if !self.has_mutation(Mutation::SameIncarnation) {
             self.forget_answers(state);
         }
         if self.mutation.is_none() {
@@ -33,8 +37,9 @@ impl Protocol {
         let asks = |slot: &Slot| {
             state.process(*slot).is_some_and(|process| process.phase == RecoveryPhase::Asking)
         };
-        let listening =
-            (0..=self.members).filter(asks).map(|slot| (self.member(slot), self.own(state, slot)));
+        let listening = (0..=self.members)
+            .filter(asks)
+            .map(|slot| (self.member(slot), self.own_incarnation(state, slot)));
         let listening: BTreeSet<_> = listening.collect();
         state.answers.retain(|answer| listening.contains(&(answer.to, answer.asked)));
     }
@@ -42,8 +47,8 @@ impl Protocol {
     /// Drops requests that no process is waiting on, once every peer has recorded that incarnation
     /// or a higher one.
     fn forget_questions(&self, state: &mut State) {
-        let State { asked, places, snapshots, .. } = state;
-        asked.retain(|(member, asked)| {
+        let State { recovery_requests, places, snapshots, .. } = state;
+        recovery_requests.retain(|(member, asked)| {
             let disks = places
                 .iter()
                 .enumerate()
@@ -94,9 +99,9 @@ impl Protocol {
         };
 
         let threshold = self.threshold;
-        state.shares.retain(|session, givers| {
+        state.shares.retain(|session, contributors| {
             let possible = (0..MAX_MEMBERS).filter(|member| {
-                *givers & (1 << member) != 0
+                *contributors & (1 << member) != 0
                     || (*member < held.len() && can_release(session, *member))
             });
             possible.count() >= threshold
@@ -173,8 +178,11 @@ impl Protocol {
     fn sort_interchangeable(&self, state: &mut State) {
         let mut order: Vec<Member> = (0..self.members).collect();
         let key = |member: Member| {
-            let gives =
-                state.shares.values().filter(|givers| **givers & (1 << member) != 0).count();
+            let gives = state
+                .shares
+                .values()
+                .filter(|contributors| **contributors & (1 << member) != 0)
+                .count();
             let answers = state.answers.iter().filter(|answer| answer.from == member).count();
             (&state.places[member], state.boot_records[member], gives, answers)
         };
@@ -238,8 +246,8 @@ impl Protocol {
             if let Some(process) = &mut place.process {
                 process.incarnations = permute(&process.incarnations);
                 process.withheld = process.withheld.iter().map(session).collect();
-                process.due = process
-                    .due
+                process.pending_answers = process
+                    .pending_answers
                     .iter()
                     .map(|(caller, asked, mark)| (to[*caller], *asked, *mark))
                     .collect();
@@ -251,7 +259,8 @@ impl Protocol {
             .flatten()
             .for_each(|disk| disk.incarnations = permute(&disk.incarnations));
 
-        renamed.asked = state.asked.iter().map(|(caller, asked)| (to[*caller], *asked)).collect();
+        renamed.recovery_requests =
+            state.recovery_requests.iter().map(|(caller, asked)| (to[*caller], *asked)).collect();
         let answers = state.answers.iter().map(|answer| {
             let mut answer = *answer;
             (answer.to, answer.from) = (to[answer.to], to[answer.from]);
@@ -265,7 +274,7 @@ impl Protocol {
         renamed.shares = state
             .shares
             .iter()
-            .map(|(original, givers)| (session(original), mask(*givers)))
+            .map(|(original, contributors)| (session(original), mask(*contributors)))
             .collect();
         renamed.released = state
             .released

@@ -22,6 +22,7 @@ pub struct Key {
     pub mark: Height,
     /// The watermark is a vote that may be repeated. Otherwise it covers its whole height.
     pub has_content: bool,
+    /// The highest height that may be signed.
     ceiling: Option<Height>,
     flag: Flag,
 }
@@ -30,7 +31,9 @@ pub struct Key {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Flag {
     None,
+    /// The key is staged, or its chain was removed from the settings.
     LeftOut,
+    /// The state was exported for another signer.
     HandedOver,
 }
 
@@ -54,7 +57,7 @@ fn vote(at: Height) -> Fields {
 }
 
 /// The reports of peers that serve the chain.
-pub fn served(keys: &[Key]) -> Vec<PeerReport> {
+pub fn peer_reports_of(keys: &[Key]) -> Vec<PeerReport> {
     keys.iter().map(|key| key.record().into()).collect()
 }
 
@@ -71,6 +74,7 @@ pub fn apply(own: Option<Key>, event: Event<'_>) -> Option<Key> {
 impl Key {
     pub const NEW: Self = Self { mark: 0, has_content: false, ceiling: None, flag: Flag::None };
 
+    /// A key that is installed, but signs nothing until it is activated.
     pub fn staged() -> Self {
         Self::from_record(&Record::staged(NOW))
     }

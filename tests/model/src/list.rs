@@ -1,5 +1,7 @@
 //! Checks the models against `conditions.toml`, which maps each condition to its guards in the
 //! code.
+//!
+//! A *condition* is a safety rule of a model, and a *guard* is a check that enforces it.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -1,5 +1,9 @@
 //! A model checker that searches small clusters for a double sign, and shows that each condition of
 //! the protocol is necessary. `README.md` explains what each step stands for.
+//!
+//! A *condition* is a safety rule. Searching without it must find a violation, which the output
+//! calls being "missed". The *main model* covers signing, restarts and state recovery; each *small
+//! model* covers one procedure, such as a reshare.
 
 mod another_signer;
 mod approval;
@@ -31,11 +35,11 @@ use another_signer::AnotherSigner;
 use begin::Begin;
 use chain_check::ChainCheck;
 use clusters::{Cluster, Suite, clusters};
-use guards::{Expected, Guard, guards};
+use guards::{Expected, MutationCase, guards};
 use properties::NOT_STUCK;
 use removal::Removal;
 use search::{Limits, Outcome, Summary, search};
-use small::{Cases as _, Options};
+use small::{Cases as _, Runner};
 
 const HELP: &str = "\
 Searches every state that a small cluster of cosigners can reach, in the model of the rule and the fence (docs/restarts.md).
@@ -142,14 +146,14 @@ fn main() -> ExitCode {
     let Summary { passed, count } = match arguments.command.as_str() {
         "check" => {
             let clusters = check(&arguments, Suite::Check);
-            clusters.and(run_small_models(&arguments, |options| {
-                handover::check(handover::quick(), options);
-                AnotherSigner::check(options);
-                approval::check(options);
-                Begin::check(options);
-                Removal::check(options);
-                epochs::Limits::check(options);
-                ChainCheck::check(options);
+            clusters.and(run_small_models(&arguments, |runner| {
+                handover::check(handover::quick(), runner);
+                AnotherSigner::check(runner);
+                approval::check(runner);
+                Begin::check(runner);
+                Removal::check(runner);
+                epochs::Limits::check(runner);
+                ChainCheck::check(runner);
             }))
         }
         "deep" => check(&arguments, Suite::Deep),
@@ -172,7 +176,7 @@ fn main() -> ExitCode {
     }
 
     let are_listed = [
-        list::is_complete("fence", guards().iter().map(|guard| guard.mutation)),
+        list::is_complete("fence", guards().iter().map(|case| case.mutation)),
         list::is_complete("handover", handover::conditions()),
         list::is_complete("another-signer", AnotherSigner::conditions()),
         list::is_complete("approval", approval::conditions()),
@@ -200,7 +204,7 @@ fn check(arguments: &Arguments, suite: Suite) -> Summary {
     println!("{:<52} {:>9} {:>5} {:>7}  result", "cluster", "states", "depth", "seconds");
     for cluster in clusters().into_iter().filter(chosen) {
         let outcome = search(cluster.protocol, None, &limits);
-        let (result, is_as_expected) = judge(&outcome, cluster.blocks, suite);
+        let (result, is_as_expected) = judge(&outcome, cluster.gets_stuck, suite);
 
         println!(
             "{:<52} {:>9} {:>5} {:>7.1}  {result}",
@@ -220,22 +224,22 @@ fn check(arguments: &Arguments, suite: Suite) -> Summary {
 }
 
 /// Searches the small models that `run` selects.
-fn run_small_models(arguments: &Arguments, run: impl Fn(&Options)) -> Summary {
-    let options = Options::new(&arguments.only, arguments.limits(), arguments.story);
-    run(&options);
-    options.finish()
+fn run_small_models(arguments: &Arguments, run: impl Fn(&Runner)) -> Summary {
+    let runner = Runner::new(&arguments.only, arguments.limits(), arguments.story);
+    run(&runner);
+    runner.finish()
 }
 
 /// Describes the outcome of a search, and returns whether that outcome is the expected one.
-fn judge(outcome: &Outcome, blocks: bool, suite: Suite) -> (String, bool) {
+fn judge(outcome: &Outcome, gets_stuck: bool, suite: Suite) -> (String, bool) {
     match &outcome.found {
-        Some(found) if blocks && found.property == NOT_STUCK => {
+        Some(found) if gets_stuck && found.property == NOT_STUCK => {
             ("waits for the one that is away".to_owned(), true)
         }
         Some(found) => (format!("BROKEN: {}", found.property), false),
         None if !outcome.finished => ("holds as far as searched".to_owned(), suite == Suite::Deep),
         None if !outcome.has_signed => ("NOTHING IS SIGNED".to_owned(), false),
-        None if blocks => ("DOES NOT WAIT".to_owned(), false),
+        None if gets_stuck => ("DOES NOT WAIT".to_owned(), false),
         None => ("holds, exhausted".to_owned(), true),
     }
 }
@@ -251,7 +255,7 @@ fn mutations(arguments: &Arguments) -> Summary {
         "{:<20} {:<48} {:>8} {:>5} {:>7}  result",
         "without", "cluster", "states", "steps", "seconds"
     );
-    for Guard { mutation, cluster, expected } in guards() {
+    for MutationCase { mutation, cluster, expected } in guards() {
         let name = format!("{mutation:?}");
         if !name.contains(&arguments.only) {
             continue;
@@ -267,11 +271,9 @@ fn mutations(arguments: &Arguments) -> Summary {
 
         let outcome = search(found.protocol, Some((mutation, expected)), &limits);
         let (result, is_as_expected) = match (expected, &outcome.found) {
-            (Expected::NotMissed, None) if outcome.finished => {
-                ("holds without it, exhausted", true)
-            }
-            (Expected::NotMissed, None) => ("NOT EXHAUSTED", false),
-            (Expected::NotMissed, Some(_)) => ("MISSED AFTER ALL", false),
+            (Expected::Holds, None) if outcome.finished => ("holds without it, exhausted", true),
+            (Expected::Holds, None) => ("NOT EXHAUSTED", false),
+            (Expected::Holds, Some(_)) => ("MISSED AFTER ALL", false),
             (_, None) => ("NOT MISSED", false),
             (Expected::DoubleSign, Some(_)) => ("two signatures", true),
             (Expected::Stuck, Some(_)) => ("stuck", true),

@@ -42,9 +42,10 @@ impl Protocol {
             Property::sometimes(SIGNED, |_: &Self, state: &State| !state.signed.is_empty()),
         ];
 
-        let sought =
-            |property: &Property<Self>| self.sought.is_none_or(|sought| property.name == sought);
-        all.into_iter().filter(sought).collect()
+        let only_property = |property: &Property<Self>| {
+            self.only_property.is_none_or(|only_property| property.name == only_property)
+        };
+        all.into_iter().filter(only_property).collect()
     }
 
     /// Records a violation if a watermark has gone down (I2). Runs after every step except a
@@ -65,7 +66,7 @@ impl Protocol {
 
     /// Whether a cosigner is still waiting although only faults can happen from here.
     fn is_stuck(&self, state: &State) -> bool {
-        if self.liveness == Liveness::NotAsked || !self.is_waiting(state) {
+        if self.liveness == Liveness::NotRequired || !self.is_waiting(state) {
             return false;
         }
 
@@ -96,7 +97,7 @@ impl Protocol {
             let member = self.member(*slot);
             let others = (0..self.members).filter(|other| *other != member);
             let mut disks = others.filter_map(|other| state.disk(other));
-            let own = self.own(state, *slot);
+            let own = self.own_incarnation(state, *slot);
             state.faults > 0 && disks.any(|disk| disk.incarnations[member] > own)
         };
 

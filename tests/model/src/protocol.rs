@@ -1,9 +1,14 @@
-//! The cluster of the main model, and how its cosigners sign. State recovery is in `fence`, and the
-//! boot record is in `witness`.
+//! The cluster of the main model, and how its cosigners sign. State recovery is in `recovery`, and
+//! the boot record is in `boot_record`.
 //!
 //! Any cosigner may coordinate at any time, so every possible share request may arrive at any time
 //! and any number of times. The model therefore has no coordinators and no request messages. It
 //! also omits nonces, which permits more behaviour than the product does.
+//!
+//! A *slot* indexes a disk and its process, a [`Mark`] is a watermark, and a *content* is the block
+//! voted for. A session names each signer's *incarnation*, an ID that rises with each state
+//! recovery. Only a *proven* cosigner, whose disk is known to be current, signs. Each [`Mutation`]
+//! breaks one rule on purpose.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -39,7 +44,7 @@ pub enum Liveness {
     /// contents.
     Signs,
     /// Nothing is required, because two processes run as one member.
-    NotAsked,
+    NotRequired,
 }
 
 /// A cluster, with the faults that may happen to it and their bounds.
@@ -77,22 +82,22 @@ pub struct Protocol {
     pub liveness: Liveness,
     pub mutation: Option<Mutation>,
     /// The deadline of the search.
-    pub until: Option<Instant>,
+    pub deadline: Option<Instant>,
     /// Set when the search has ended, so that the deadline does not stop the replay of a trace.
     pub searched: Arc<AtomicBool>,
     /// The only property to check, or `None` for all.
-    pub sought: Option<&'static str>,
+    pub only_property: Option<&'static str>,
     /// Set at the first violation, which is the one with the shortest trace.
     pub found: Arc<AtomicBool>,
 }
 
 impl Protocol {
-    pub fn is(&self, mutation: Mutation) -> bool {
+    pub fn has_mutation(&self, mutation: Mutation) -> bool {
         self.mutation == Some(mutation)
     }
 
     /// The slot of the clone.
-    pub const fn copy(&self) -> Slot {
+    pub const fn clone_slot(&self) -> Slot {
         self.members
     }
 
@@ -104,7 +109,7 @@ impl Protocol {
     }
 
     pub fn member(&self, slot: Slot) -> Member {
-        if slot == self.copy() { self.cloned().unwrap_or(slot) } else { slot }
+        if slot == self.clone_slot() { self.cloned().unwrap_or(slot) } else { slot }
     }
 
     /// The machine of a slot, as an index into the boot records.
@@ -128,13 +133,13 @@ impl Protocol {
     /// between the disk and the boot record is observable: by a process that dies in it and whose
     /// disk is then rolled back.
     pub fn writes_atomically(&self, state: &State, slot: Slot) -> bool {
-        let touched = self.faults.iter().any(|fault| fault.member() == self.member(slot));
-        let between = self.kills && touched && self.may_die(state, slot);
+        let has_disk_fault = self.faults.iter().any(|fault| fault.member() == self.member(slot));
+        let may_die_mid_write = self.kills && has_disk_fault && self.may_die(state, slot);
         let waits = !self.mutation.is_some_and(Mutation::is_about_writes);
-        waits && !between
+        waits && !may_die_mid_write
     }
 
-    pub fn own(&self, state: &State, slot: Slot) -> Incarnation {
+    pub fn own_incarnation(&self, state: &State, slot: Slot) -> Incarnation {
         state.disk(slot).map_or(Incarnation::FIRST, |disk| disk.own)
     }
 
@@ -153,11 +158,12 @@ impl Protocol {
         let copies =
             self.faults.iter().zip(&state.snapshots).filter(|(fault, _)| fault.member() == member);
         let disks = disks.chain(copies.filter_map(|(_, snapshot)| snapshot.as_ref()));
-        let has_given = state.shares.iter().filter(|(_, givers)| **givers & (1 << member) != 0);
+        let has_released =
+            state.shares.iter().filter(|(_, contributors)| **contributors & (1 << member) != 0);
 
         let mut all: Vec<Incarnation> = disks
             .map(|disk| disk.own)
-            .chain(has_given.filter_map(|(session, _)| session.signers[member]))
+            .chain(has_released.filter_map(|(session, _)| session.signers[member]))
             .collect();
         all.sort_unstable();
         all.dedup();
@@ -172,7 +178,7 @@ impl Protocol {
         height: Height,
         content: Content,
     ) -> Vec<Session> {
-        let living: Vec<Vec<Incarnation>> =
+        let incarnations_by_member: Vec<Vec<Incarnation>> =
             (0..self.members).map(|member| self.possible_incarnations(state, member)).collect();
 
         let mut all = Vec::new();
@@ -187,7 +193,9 @@ impl Protocol {
                 partial = partial
                     .iter()
                     .flat_map(|session| {
-                        living[signer].iter().map(move |incarnation| with(session, incarnation))
+                        incarnations_by_member[signer]
+                            .iter()
+                            .map(move |incarnation| with(session, incarnation))
                     })
                     .collect();
             }
@@ -198,22 +206,22 @@ impl Protocol {
     }
 
     /// The double-sign rule. Returns the new watermark, or `None` for a denial.
-    pub fn rule(&self, mark: Option<Mark>, asked: Mark) -> Option<Mark> {
+    pub fn rule(&self, mark: Option<Mark>, request: Mark) -> Option<Mark> {
         match mark {
-            _ if self.is(Mutation::NoRule) => Some(asked),
-            None => Some(asked),
-            Some(mark) if asked.height > mark.height => Some(asked),
-            Some(mark) if mark == asked => Some(asked),
+            _ if self.has_mutation(Mutation::NoRule) => Some(request),
+            None => Some(request),
+            Some(mark) if request.height > mark.height => Some(request),
+            Some(mark) if mark == request => Some(request),
             Some(_) => None,
         }
     }
 
     /// Raises the watermark for a request that the rule permits.
-    pub fn order(&self, state: &mut State, slot: Slot, asked: Mark) {
+    pub fn agree(&self, state: &mut State, slot: Slot, request: Mark) {
         let at_once = self.writes_atomically(state, slot);
         let place = &mut state.places[slot];
         let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
-        process.mark = Some(asked);
+        process.mark = Some(request);
 
         if at_once {
             disk.mark = process.mark;
@@ -232,15 +240,18 @@ impl Protocol {
         own: Incarnation,
         session: &Session,
     ) -> bool {
-        if process.phase != RecoveryPhase::Proven && !self.is(Mutation::NoProof) {
+        if process.phase != RecoveryPhase::Proven && !self.has_mutation(Mutation::NoProof) {
             return false;
         }
 
         session.signers.iter().enumerate().all(|(signer, incarnation)| match incarnation {
             None => true,
-            Some(named) if signer == member => self.is(Mutation::NoOwnIncarnation) || *named == own,
+            Some(named) if signer == member => {
+                self.has_mutation(Mutation::NoOwnIncarnation) || *named == own
+            }
             Some(named) => {
-                self.is(Mutation::NoOtherIncarnations) || *named >= process.incarnations[signer]
+                self.has_mutation(Mutation::NoOtherIncarnations)
+                    || *named >= process.incarnations[signer]
             }
         })
     }
@@ -253,7 +264,7 @@ impl Protocol {
             let Some(process) = state.process(slot) else { continue };
             let Some(Mark { height, content: Some(content) }) = process.mark else { continue };
             let member = self.member(slot);
-            let own = self.own(state, slot);
+            let own = self.own_incarnation(state, slot);
 
             let given = |session: &Session| {
                 state.shares.get(session).is_some_and(|by| by & (1 << member) != 0)
@@ -274,8 +285,8 @@ impl Protocol {
         let member = self.member(slot);
         let Some(process) = &mut state.places[slot].process else { return };
         let gives = process.mark_write == Write::Done
-            || self.is(Mutation::NoWait)
-            || (self.is(Mutation::NoWitnessWait) && process.mark_write == Write::Halfway);
+            || self.has_mutation(Mutation::NoWait)
+            || (self.has_mutation(Mutation::NoWitnessWait) && process.mark_write == Write::Halfway);
         if !gives {
             return;
         }
@@ -285,9 +296,9 @@ impl Protocol {
             let other = |(signer, other_height, other_content): &(Member, Height, Content)| {
                 (*signer, *other_height) == (member, height) && *other_content != content
             };
-            let touched =
+            let has_disk_fault =
                 self.faults.iter().take(state.faults).any(|fault| fault.member() == member);
-            if !touched && state.released.iter().any(other) {
+            if !has_disk_fault && state.released.iter().any(other) {
                 state.violation = Some(Violation::ConflictingShares);
             }
 
@@ -299,18 +310,20 @@ impl Protocol {
     /// Records the signatures of complete sessions, and drops the sessions that they make
     /// irrelevant.
     pub fn sign(&self, state: &mut State) {
-        let enough = |givers: u8| givers.count_ones() as usize >= self.threshold;
+        let enough = |contributors: u8| contributors.count_ones() as usize >= self.threshold;
         let mut complete: Vec<(Height, Content)> = Vec::new();
-        for (session, givers) in &state.shares {
+        for (session, contributors) in &state.shares {
             let subject = (session.height, session.content);
             let added = || {
                 let alike = state
                     .shares
                     .iter()
                     .filter(|(other, _)| (other.height, other.content) == subject);
-                alike.fold(0, |all, (_, givers)| all | givers)
+                alike.fold(0, |all, (_, contributors)| all | contributors)
             };
-            if enough(*givers) || (self.is(Mutation::ApprovalsAddUp) && enough(added())) {
+            if enough(*contributors)
+                || (self.has_mutation(Mutation::ApprovalsAddUp) && enough(added()))
+            {
                 complete.push(subject);
             }
         }

@@ -1,4 +1,9 @@
-//! Process starts and state recovery (I8): requests, answers and adopting the result.
+//! Process starts and state recovery (invariant I8): requests, answers and adopting the result.
+//!
+//! A process signs only once its disk is *proven* to be current. The machine's in-memory boot
+//! record can prove that, if it has the disk's random *tag*. Otherwise the process takes a higher
+//! *incarnation* (an ID that supersedes its earlier ones) and adopts its peers' watermarks. A
+//! *slot* indexes a disk and its process. Each [`Mutation`] breaks one rule on purpose.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +26,11 @@ impl Protocol {
     /// The IDs that a new incarnation of a member may draw: one for each position in the order of
     /// the existing incarnations with the same number.
     pub fn ids(&self, state: &State, member: Member, number: u8) -> Vec<u8> {
-        let asked =
-            state.asked.iter().filter(|(caller, _)| *caller == member).map(|(_, asked)| *asked);
+        let asked = state
+            .recovery_requests
+            .iter()
+            .filter(|(caller, _)| *caller == member)
+            .map(|(_, asked)| *asked);
         let copies =
             self.faults.iter().zip(&state.snapshots).filter(|(fault, _)| fault.member() == member);
         let copies = copies.filter_map(|(_, snapshot)| snapshot.as_ref());
@@ -61,17 +69,17 @@ impl Protocol {
         place.process = Some(Process {
             phase: RecoveryPhase::Asking,
             lock,
-            mark: if self.is(Mutation::BeginsAtZero) { None } else { disk.mark },
+            mark: if self.has_mutation(Mutation::BeginsAtZero) { None } else { disk.mark },
             mark_write: Write::Done,
             incarnations: disk.incarnations,
             incarnations_write: Write::Done,
             withheld: BTreeSet::new(),
-            due: BTreeSet::new(),
+            pending_answers: BTreeSet::new(),
         });
 
         let number = disk.own.number;
         if proven {
-            if self.is(Mutation::NewLifeIfProven) {
+            if self.has_mutation(Mutation::NewLifeIfProven) {
                 disk.own = Incarnation { number: number + 1, id };
             }
             self.prove(state, slot);
@@ -83,24 +91,25 @@ impl Protocol {
     /// Begins a new incarnation, which is on disk before any peer is asked.
     pub fn begin_incarnation(&self, state: &mut State, slot: Slot, above: u8, id: u8) {
         let Some(disk) = &mut state.places[slot].disk else { return };
-        if !self.is(Mutation::SameIncarnation) {
+        if !self.has_mutation(Mutation::SameIncarnation) {
             disk.own = Incarnation { number: above + 1, id };
         }
         disk.incarnations_seq += 1;
-        if !self.is(Mutation::TagStays) {
+        if !self.has_mutation(Mutation::TagStays) {
             disk.tag = None;
         }
 
         let own = disk.own;
-        if self.is(Mutation::UnprovenWitness) {
+        if self.has_mutation(Mutation::UnprovenWitness) {
             self.write_boot_record(state, slot, true);
         }
-        state.asked.insert((self.member(slot), own));
+        state.recovery_requests.insert((self.member(slot), own));
     }
 
     pub fn prove(&self, state: &mut State, slot: Slot) {
         let Some(process) = &mut state.places[slot].process else { return };
-        let renew = process.phase != RecoveryPhase::Asking || !self.is(Mutation::TagNotRenewed);
+        let renew =
+            process.phase != RecoveryPhase::Asking || !self.has_mutation(Mutation::TagNotRenewed);
         process.phase = RecoveryPhase::Proven;
         self.write_boot_record(state, slot, renew);
     }
@@ -111,7 +120,7 @@ impl Protocol {
         let at_once = self.writes_atomically(state, slot);
         let place = &mut state.places[slot];
         let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
-        if process.phase != RecoveryPhase::Proven && self.is(Mutation::UnprovenSilent) {
+        if process.phase != RecoveryPhase::Proven && self.has_mutation(Mutation::UnprovenSilent) {
             return;
         }
 
@@ -125,7 +134,7 @@ impl Protocol {
             return;
         }
 
-        if known > asked && !self.is(Mutation::LatestCounts) {
+        if known > asked && !self.has_mutation(Mutation::LatestCounts) {
             state.answers.insert(Answer { to: caller, asked, from, body: Err(known) });
             return;
         }
@@ -140,8 +149,9 @@ impl Protocol {
             }
         }
 
-        let mark = if self.is(Mutation::AnswersFromDisk) { disk.mark } else { process.mark };
-        process.due.insert((caller, asked, mark));
+        let mark =
+            if self.has_mutation(Mutation::AnswersFromDisk) { disk.mark } else { process.mark };
+        process.pending_answers.insert((caller, asked, mark));
         if at_once {
             self.update_boot_record(state, slot);
         }
@@ -150,17 +160,17 @@ impl Protocol {
 
     /// Sends the pending answers once all writes are on disk.
     pub fn send_answers(&self, state: &mut State, slot: Slot) {
-        let own = self.own(state, slot);
+        let own = self.own_incarnation(state, slot);
         let from = self.member(slot);
         let Some(process) = &mut state.places[slot].process else { return };
-        let recorded =
-            process.incarnations_write == Write::Done || self.is(Mutation::VolatileRecord);
-        let promised = process.mark_write == Write::Done
-            || self.is(Mutation::AnswersBeforeWrites)
-            || self.is(Mutation::AnswersFromDisk);
+        let recorded = process.incarnations_write == Write::Done
+            || self.has_mutation(Mutation::VolatileRecord);
+        let is_mark_durable = process.mark_write == Write::Done
+            || self.has_mutation(Mutation::AnswersBeforeWrites)
+            || self.has_mutation(Mutation::AnswersFromDisk);
 
-        if recorded && promised {
-            for (to, asked, mark) in std::mem::take(&mut process.due) {
+        if recorded && is_mark_durable {
+            for (to, asked, mark) in std::mem::take(&mut process.pending_answers) {
                 let report = RecoveryReport { own, mark, incarnations: process.incarnations };
                 state.answers.insert(Answer { to, asked, from, body: Ok(report) });
             }
@@ -169,10 +179,11 @@ impl Protocol {
 
     /// The incarnation numbers above which a state recovery may have to restart.
     pub fn higher_incarnation_numbers(&self, state: &State, slot: Slot) -> BTreeSet<u8> {
-        let own = self.own(state, slot);
+        let own = self.own_incarnation(state, slot);
         let member = self.member(slot);
-        let mine = state.answers.iter().filter(|answer| answer.to == member && answer.asked == own);
-        let known = mine.map(|answer| match answer.body {
+        let own_answers =
+            state.answers.iter().filter(|answer| answer.to == member && answer.asked == own);
+        let known = own_answers.map(|answer| match answer.body {
             Err(known) => known,
             Ok(report) => report.incarnations[member],
         });
@@ -182,7 +193,7 @@ impl Protocol {
     /// Every sufficient set of answers that may have arrived, with at most one answer from each
     /// peer.
     pub fn sufficient_answer_sets(&self, state: &State, slot: Slot) -> Vec<Vec<Answer>> {
-        let own = self.own(state, slot);
+        let own = self.own_incarnation(state, slot);
         let member = self.member(slot);
         let Some(process) = state.process(slot) else { return Vec::new() };
 
@@ -212,19 +223,20 @@ impl Protocol {
 
     /// The reports that count. A report from a superseded incarnation does not.
     fn counted(&self, process: &Process, answers: &[Answer]) -> Vec<RecoveryReport> {
-        let given = |answer: &Answer| answer.body.ok();
+        let report_of = |answer: &Answer| answer.body.ok();
         let counts = |answer: &&Answer| {
             let incarnations =
-                answers.iter().filter_map(given).map(|other| other.incarnations[answer.from]);
+                answers.iter().filter_map(report_of).map(|other| other.incarnations[answer.from]);
             let highest = incarnations.chain([process.incarnations[answer.from]]).max();
-            self.is(Mutation::SupersededCounts) || highest <= given(answer).map(|given| given.own)
+            self.has_mutation(Mutation::SupersededCounts)
+                || highest <= report_of(answer).map(|report| report.own)
         };
-        answers.iter().filter(counts).filter_map(given).collect()
+        answers.iter().filter(counts).filter_map(report_of).collect()
     }
 
     /// Adopts the highest of the local and the counted watermarks, and the highest incarnation that
     /// any answer reports for each peer.
-    pub fn take_over(&self, state: &mut State, slot: Slot, answers: &[Answer]) {
+    pub fn adopt_answers(&self, state: &mut State, slot: Slot, answers: &[Answer]) {
         let at_once = self.writes_atomically(state, slot);
         let member = self.member(slot);
         let place = &mut state.places[slot];
@@ -232,7 +244,7 @@ impl Protocol {
 
         let own = process.mark;
         let marks = self.counted(process, answers).into_iter().map(|report| report.mark);
-        let mark = if self.is(Mutation::OwnDiskWins) {
+        let mark = if self.has_mutation(Mutation::OwnDiskWins) {
             self.adopt(marks)
                 .filter(|reported| Some(reported.height) > own.map(|own| own.height))
                 .or(own)
@@ -241,7 +253,7 @@ impl Protocol {
         };
 
         let others = (0..self.members).filter(|other| *other != member);
-        for other in others.filter(|_| !self.is(Mutation::LivesNotAdopted)) {
+        for other in others.filter(|_| !self.has_mutation(Mutation::LivesNotAdopted)) {
             let reported =
                 answers.iter().filter_map(|answer| Some(answer.body.ok()?.incarnations[other]));
             process.incarnations[other] =
@@ -271,7 +283,8 @@ impl Protocol {
         let highest = marks.clone().flatten().map(|mark| mark.height).max()?;
         let mut holding = marks.flatten().filter(|mark| mark.height == highest);
         let first = holding.next()?;
-        let agree = holding.all(|mark| mark == first) || self.is(Mutation::FirstAnswerWins);
+        let agree =
+            holding.all(|mark| mark == first) || self.has_mutation(Mutation::FirstAnswerWins);
         Some(if agree { first } else { Mark { height: highest, content: None } })
     }
 
@@ -279,6 +292,6 @@ impl Protocol {
         let written =
             process.mark_write == Write::Done && process.incarnations_write == Write::Done;
         process.phase == RecoveryPhase::Adopting
-            && (written || self.is(Mutation::ProvenBeforeWrites))
+            && (written || self.has_mutation(Mutation::ProvenBeforeWrites))
     }
 }

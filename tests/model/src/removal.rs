@@ -48,7 +48,7 @@ pub struct Removal {
 }
 
 impl Removal {
-    fn keeps(&self, condition: Condition) -> bool {
+    fn enforces(&self, condition: Condition) -> bool {
         self.without != Some(condition)
     }
 }

@@ -60,7 +60,8 @@ pub struct Counterexample {
     pub property: &'static str,
     /// Each step, with the members' original IDs at that point.
     pub steps: Vec<(Names, Step)>,
-    copy: Slot,
+    /// The index that stands for a cloned cosigner in `steps`.
+    clone_slot: Slot,
 }
 
 /// Searches until a property is violated. With a missing condition, checks only the property that
@@ -71,13 +72,13 @@ pub fn search(
     limits: &Limits,
 ) -> Outcome {
     let started = Instant::now();
-    let until = limits.deadline();
+    let deadline = limits.deadline();
     let mutation = without.map(|(mutation, _)| mutation);
-    let sought = without
+    let only_property = without
         .map(|(_, expected)| if expected == Expected::Stuck { NOT_STUCK } else { ONE_SIGNATURE });
-    let protocol = Protocol { mutation, until, sought, ..protocol };
+    let protocol = Protocol { mutation, deadline, only_property, ..protocol };
 
-    let copy = protocol.copy();
+    let clone_slot = protocol.clone_slot();
     let searched = Arc::clone(&protocol.searched);
     let checker = protocol
         .checker()
@@ -85,7 +86,7 @@ pub fn search(
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
         .join();
-    let finished = until.is_none_or(|until| Instant::now() < until);
+    let finished = deadline.is_none_or(|deadline| Instant::now() < deadline);
     searched.store(true, Ordering::Relaxed);
 
     let mut discoveries = checker.discoveries();
@@ -93,7 +94,7 @@ pub fn search(
     let found = discoveries.into_iter().next().map(|(property, path)| {
         let steps = path.into_vec().into_iter();
         let steps = steps.filter_map(|(state, step)| Some((state.names, step?))).collect();
-        Counterexample { property, steps, copy }
+        Counterexample { property, steps, clone_slot }
     });
 
     Outcome {
@@ -109,9 +110,9 @@ pub fn search(
 impl Outcome {
     pub fn print_trace(&self) {
         let Some(found) = &self.found else { return };
-        println!("  not so: {}", found.property);
+        println!("  violated: {}", found.property);
         for (number, (names, step)) in found.steps.iter().enumerate() {
-            println!("  {:>3}. {}", number + 1, step.describe(names, found.copy));
+            println!("  {:>3}. {}", number + 1, step.describe(names, found.clone_slot));
         }
     }
 }

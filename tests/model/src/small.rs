@@ -1,5 +1,8 @@
 //! The runner that the small models share. It searches each case exhaustively, and prints one line
 //! for it.
+//!
+//! A *small model* covers one procedure, such as a reshare. Its *conditions* are safety rules, each
+//! of which is shown to be necessary by a search that fails without it.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -11,11 +14,16 @@ use stateright::{Checker as _, HasDiscoveries, Model};
 
 use crate::search::{Limits, Summary};
 
+/// The entry in the "without" column if no condition is removed.
+pub const FULL_PROTOCOL: &str = "-";
+
 /// The expected outcome of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
+    /// No property is violated.
     Holds,
-    Missed,
+    /// The search must find a violation, because a condition has been removed.
+    Violated,
     /// The product is known to break this property.
     KnownFault(&'static str),
 }
@@ -47,58 +55,58 @@ pub trait Cases:
     }
 
     /// Each condition, with a case that holds only with it.
-    fn missed() -> Vec<(Self::Condition, Case<Self>)>;
+    fn cases_without_a_condition() -> Vec<(Self::Condition, Case<Self>)>;
 
     fn without(self, condition: Self::Condition) -> Self;
 
     fn conditions() -> impl Iterator<Item = Self::Condition> {
-        Self::missed().into_iter().map(|(condition, _)| condition)
+        Self::cases_without_a_condition().into_iter().map(|(condition, _)| condition)
     }
 
     /// Searches every case exhaustively.
-    fn check(options: &Options) {
+    fn check(runner: &Runner) {
         for Case { name, protocol } in Self::cases() {
-            options.run("-", name, Expected::Holds, |_| protocol);
+            runner.run(FULL_PROTOCOL, name, Expected::Holds, |_| protocol);
         }
         for (property, Case { name, protocol }) in Self::known_faults() {
-            options.run("(KNOWN FAULT)", name, Expected::KnownFault(property), |_| protocol);
+            runner.run("(KNOWN FAULT)", name, Expected::KnownFault(property), |_| protocol);
         }
     }
 
     /// Searches every case, then one without each condition.
-    fn run(options: &Options) {
-        Self::check(options);
-        for (condition, Case { name, protocol }) in Self::missed() {
+    fn run(runner: &Runner) {
+        Self::check(runner);
+        for (condition, Case { name, protocol }) in Self::cases_without_a_condition() {
             let without = format!("{condition:?}");
-            options.run(&without, name, Expected::Missed, |_| protocol.without(condition));
+            runner.run(&without, name, Expected::Violated, |_| protocol.without(condition));
         }
     }
 }
 
-pub struct Options<'o> {
+pub struct Runner<'o> {
     /// Selects the conditions and cases whose names contain this text.
     only: &'o str,
     limits: Limits,
     prints_traces: bool,
     started: Instant,
-    searched: Cell<Summary>,
+    summary: Cell<Summary>,
 }
 
-impl<'o> Options<'o> {
+impl<'o> Runner<'o> {
     /// Prints the heading.
     pub fn new(only: &'o str, limits: Limits, prints_traces: bool) -> Self {
         println!(
             "{:<18} {:<48} {:>9} {:>5} {:>7}  result",
             "without", "case", "states", "steps", "seconds"
         );
-        Self { only, limits, prints_traces, started: Instant::now(), searched: Cell::default() }
+        Self { only, limits, prints_traces, started: Instant::now(), summary: Cell::default() }
     }
 
     /// Prints how many cases were searched.
     pub fn finish(self) -> Summary {
-        let searched = self.searched.get();
-        println!("{} cases, {:.0} s", searched.count, self.started.elapsed().as_secs_f64());
-        searched
+        let summary = self.summary.get();
+        println!("{} cases, {:.0} s", summary.count, self.started.elapsed().as_secs_f64());
+        summary
     }
 
     /// Searches a case, unless the filter excludes it. `model` receives the deadline, if there is
@@ -119,8 +127,8 @@ impl<'o> Options<'o> {
         }
 
         let started = Instant::now();
-        let until = self.limits.deadline();
-        let checker = model(until)
+        let deadline = self.limits.deadline();
+        let checker = model(deadline)
             .checker()
             .threads(self.limits.threads)
             .finish_when(HasDiscoveries::AnyFailures)
@@ -128,7 +136,7 @@ impl<'o> Options<'o> {
             .join();
 
         // After the deadline a model offers no steps, so a trace cannot be replayed.
-        let is_finished = until.is_none_or(|until| Instant::now() < until);
+        let is_finished = deadline.is_none_or(|deadline| Instant::now() < deadline);
         let discoveries = if is_finished { checker.discoveries() } else { HashMap::new() };
         let found = discoveries.into_iter().next();
         let steps = found.as_ref().map_or_else(Vec::new, |(_, path)| path.clone().into_actions());
@@ -136,10 +144,10 @@ impl<'o> Options<'o> {
         let (result, passed) = match (&found, expected) {
             (None, _) if !is_finished => ("NOT EXHAUSTED", false),
             (None, Expected::Holds) => ("holds, exhausted", true),
-            (None, Expected::Missed) => ("NOT MISSED", false),
+            (None, Expected::Violated) => ("NOT MISSED", false),
             (None, Expected::KnownFault(_)) => ("NOT FOUND", false),
             (Some((property, _)), Expected::KnownFault(known)) => (*property, *property == known),
-            (Some((property, _)), expected) => (*property, expected == Expected::Missed),
+            (Some((property, _)), expected) => (*property, expected == Expected::Violated),
         };
 
         let states = checker.unique_state_count();
@@ -151,6 +159,6 @@ impl<'o> Options<'o> {
             lines.for_each(|(number, step)| println!("  {:>3}. {step}", number + 1));
         }
 
-        self.searched.set(self.searched.get().and(Summary { passed, count: 1 }));
+        self.summary.set(self.summary.get().and(Summary { passed, count: 1 }));
     }
 }

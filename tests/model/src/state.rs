@@ -1,4 +1,8 @@
 //! The state of the main model: disks, boot records, processes and every message that was sent.
+//!
+//! A disk is *proven* once it is known to be current: by the boot record, an in-memory copy of its
+//! write counts, or by a state recovery from peers. Each state recovery begins a higher
+//! *incarnation*, an ID that lets peers refuse the cosigner's earlier signing sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -100,7 +104,7 @@ pub struct Process {
     /// Shares or approvals that are waiting for the watermark write.
     pub withheld: BTreeSet<Session>,
     /// State recovery answers that are waiting for all pending writes.
-    pub due: BTreeSet<(Member, Incarnation, Option<Mark>)>,
+    pub pending_answers: BTreeSet<(Member, Incarnation, Option<Mark>)>,
 }
 
 /// What a peer reports in answer to a state recovery.
@@ -115,6 +119,7 @@ pub struct RecoveryReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
     pub to: Member,
+    /// The incarnation that sent the request.
     pub asked: Incarnation,
     pub from: Member,
     /// `Err` is a refusal, with the higher incarnation that the peer has recorded.
@@ -151,7 +156,7 @@ pub struct State {
     /// How many of the faults have happened.
     pub faults: usize,
     /// Every state recovery request that was sent.
-    pub asked: BTreeSet<(Member, Incarnation)>,
+    pub recovery_requests: BTreeSet<(Member, Incarnation)>,
     pub answers: BTreeSet<Answer>,
     /// For each incomplete session, a bit mask of the members that have released a share or
     /// approval.

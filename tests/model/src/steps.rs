@@ -1,4 +1,8 @@
 //! The steps of the main model: which are enabled in a state, and what each does.
+//!
+//! A *slot* indexes a disk and its process, and a [`Mark`] is a watermark. A process signs only
+//! once its disk is *proven* to be current, by the in-memory boot record or by a state recovery.
+//! Each state recovery begins a higher *incarnation*, which is a number and a random ID.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,18 +21,22 @@ use crate::state::{
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// A cosigner is asked to sign something that its rule permits.
-    Order(Slot, Mark),
+    Agree(Slot, Mark),
     /// A write to the disk or to the boot record finishes.
     Write(Slot, WriteTarget),
     /// A peer receives a state recovery request, and answers as soon as its writes are on disk.
     Answer(Slot, Member, Incarnation),
     /// A recovering cosigner learns of a higher incarnation of itself, and restarts above it.
-    BeginAgain(Slot, u8, u8),
-    TakeOver(Slot, Vec<Answer>),
+    RestartRecovery(Slot, u8, u8),
+    /// A recovering cosigner merges these answers into its state.
+    AdoptAnswers(Slot, Vec<Answer>),
+    /// The merged state is on disk, and state recovery ends.
     Prove(Slot),
+    /// A process starts. The number is its new incarnation's ID, or 0 if it needs none.
     Start(Slot, u8),
     Kill(Slot),
     Reboot(Slot),
+    /// A disk is copied for the fault with this index.
     Snapshot(usize),
     Fault(Fault, Files),
 }
@@ -72,7 +80,7 @@ impl Model for Protocol {
             incarnations: initial,
             incarnations_write: Write::Done,
             withheld: BTreeSet::new(),
-            due: BTreeSet::new(),
+            pending_answers: BTreeSet::new(),
         };
 
         let place = |member: Member| Place {
@@ -91,7 +99,7 @@ impl Model for Protocol {
             boot_records,
             snapshots: vec![None; self.faults.len()],
             faults: 0,
-            asked: BTreeSet::new(),
+            recovery_requests: BTreeSet::new(),
             answers: BTreeSet::new(),
             shares: Default::default(),
             signed: BTreeSet::new(),
@@ -141,7 +149,7 @@ impl Model for Protocol {
 impl Protocol {
     fn is_past_deadline(&self) -> bool {
         !self.searched.load(Ordering::Relaxed)
-            && self.until.is_some_and(|until| Instant::now() >= until)
+            && self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
     pub fn all_steps(&self, state: &State, steps: &mut Vec<Step>) {
@@ -175,7 +183,7 @@ impl Protocol {
         if self.offline == Some(slot) {
             return;
         }
-        if self.boot_record_proves(state, slot) && !self.is(Mutation::NewLifeIfProven) {
+        if self.boot_record_proves(state, slot) && !self.has_mutation(Mutation::NewLifeIfProven) {
             return steps.push(Step::Start(slot, 0));
         }
 
@@ -185,7 +193,7 @@ impl Protocol {
 
     fn process_steps(&self, state: &State, slot: Slot, process: &Process, steps: &mut Vec<Step>) {
         let member = self.member(slot);
-        self.order_steps(state, slot, process, steps);
+        self.agree_steps(state, slot, process, steps);
 
         if process.mark_write != Write::Done {
             steps.push(Step::Write(slot, WriteTarget::Mark));
@@ -194,18 +202,18 @@ impl Protocol {
             steps.push(Step::Write(slot, WriteTarget::Incarnations));
         }
 
-        let others = state.asked.iter().filter(|(caller, _)| *caller != member);
+        let others = state.recovery_requests.iter().filter(|(caller, _)| *caller != member);
         steps.extend(others.map(|(caller, asked)| Step::Answer(slot, *caller, *asked)));
 
         if process.phase == RecoveryPhase::Asking {
             if state.recovery_restarts < self.max_recovery_restarts {
                 for above in self.higher_incarnation_numbers(state, slot) {
                     let ids = self.ids(state, member, above + 1);
-                    steps.extend(ids.into_iter().map(|id| Step::BeginAgain(slot, above, id)));
+                    steps.extend(ids.into_iter().map(|id| Step::RestartRecovery(slot, above, id)));
                 }
             }
             let enough = self.sufficient_answer_sets(state, slot);
-            steps.extend(enough.into_iter().map(|answers| Step::TakeOver(slot, answers)));
+            steps.extend(enough.into_iter().map(|answers| Step::AdoptAnswers(slot, answers)));
         }
 
         if self.may_prove(process) {
@@ -222,8 +230,8 @@ impl Protocol {
         }
     }
 
-    fn order_steps(&self, state: &State, slot: Slot, process: &Process, steps: &mut Vec<Step>) {
-        if process.phase != RecoveryPhase::Proven && !self.is(Mutation::NoProof) {
+    fn agree_steps(&self, state: &State, slot: Slot, process: &Process, steps: &mut Vec<Step>) {
+        if process.phase != RecoveryPhase::Proven && !self.has_mutation(Mutation::NoProof) {
             return;
         }
 
@@ -238,7 +246,7 @@ impl Protocol {
             for content in (0..self.contents).filter(|content| *content == 0 || was_requested) {
                 let asked = Mark { height, content: Some(content) };
                 if process.mark != Some(asked) && self.rule(process.mark, asked).is_some() {
-                    steps.push(Step::Order(slot, asked));
+                    steps.push(Step::Agree(slot, asked));
                 }
             }
         }
@@ -253,7 +261,7 @@ impl Protocol {
             || last.is_none_or(|last| last == fault.member() || self.has_recovered(state, last));
         let dead = match fault {
             Fault::RollBack(member) => state.process(member).is_none(),
-            Fault::Clone(_) => state.disk(self.copy()).is_none(),
+            Fault::Clone(_) => state.disk(self.clone_slot()).is_none(),
         };
         settled && dead
     }
@@ -264,20 +272,21 @@ impl Protocol {
             self.slots_of(member).max_by_key(|slot| state.disk(*slot).map(|disk| disk.own));
         let process = newest.and_then(|slot| state.process(slot).map(|process| (slot, process)));
         process.is_some_and(|(slot, process)| {
-            process.phase == RecoveryPhase::Proven && self.own(state, slot) > Incarnation::FIRST
+            process.phase == RecoveryPhase::Proven
+                && self.own_incarnation(state, slot) > Incarnation::FIRST
         })
     }
 
     fn apply(&self, state: &mut State, step: Step) {
         match step {
-            Step::Order(slot, asked) => self.order(state, slot, asked),
+            Step::Agree(slot, asked) => self.agree(state, slot, asked),
             Step::Write(slot, what) => self.advance_write(state, slot, what),
             Step::Answer(slot, caller, asked) => self.answer(state, slot, caller, asked),
-            Step::BeginAgain(slot, above, id) => {
+            Step::RestartRecovery(slot, above, id) => {
                 state.recovery_restarts += 1;
                 self.begin_incarnation(state, slot, above, id);
             }
-            Step::TakeOver(slot, answers) => self.take_over(state, slot, &answers),
+            Step::AdoptAnswers(slot, answers) => self.adopt_answers(state, slot, &answers),
             Step::Prove(slot) => self.prove(state, slot),
             Step::Start(slot, id) => self.start(state, slot, id),
             Step::Kill(slot) => self.die(state, slot),
@@ -295,7 +304,7 @@ impl Protocol {
             Step::Fault(fault, files) => {
                 let slot = match fault {
                     Fault::RollBack(member) => member,
-                    Fault::Clone(_) => self.copy(),
+                    Fault::Clone(_) => self.clone_slot(),
                 };
                 let old = state.snapshots[state.faults].take();
                 let disk = &mut state.places[slot].disk;

@@ -1,4 +1,7 @@
 //! Parses the list of guards in `guards.toml`.
+//!
+//! A *guard* is a safety check in the product. Mutation tests disable each one in a scratch copy of
+//! the project, where the injected function `is_out(name)` says whether it is disabled.
 
 use std::fs;
 
@@ -74,7 +77,7 @@ impl Guard {
                 if is_statement { switchable } else { format!("({switchable})") }
             }
             (None, Some(either)) => either.replace(DISABLED_PLACEHOLDER, &is_disabled),
-            _ => panic!("{name}: one of `new` and `either`"),
+            _ => panic!("{name}: set exactly one of `new` and `either`"),
         };
 
         let own = Edit { file: file.clone(), old: old.clone(), new: switchable };

@@ -1,4 +1,6 @@
 //! Disables the guards one at a time, and checks that their tests fail.
+//!
+//! A *guard* is a safety check in the product, listed with its tests in `tests/guards/guards.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -18,7 +20,7 @@ fn by_file<'t>(tests: impl IntoIterator<Item = &'t Test>) -> BTreeMap<&'t str, V
     files
 }
 
-fn chosen() -> Vec<Guard> {
+fn selected_guards() -> Vec<Guard> {
     let filter = std::env::var(FILTER_VARIABLE).unwrap_or_default();
     let words: Vec<&str> = filter.split([',', ' ']).filter(|word| !word.is_empty()).collect();
     let mut guards = guards();
@@ -34,7 +36,7 @@ fn assert_baseline_passes(scratch: &Scratch, guards: &[Guard]) {
         let TestRun { failed, aborted } = scratch.run(file, &tests, None);
         assert!(
             aborted.is_none() && failed.is_empty(),
-            "fail with all guards: {failed:?} {aborted:?}"
+            "tests fail with all guards enabled: {failed:?} {aborted:?}"
         );
     }
 }
@@ -74,7 +76,7 @@ fn the_copy_has_a_switch_for_every_guard() {
 #[test]
 #[ignore = "needs minutes; step: guards"]
 fn disabling_any_guard_fails_its_tests() {
-    let guards = chosen();
+    let guards = selected_guards();
     let started_at = Instant::now();
     println!("building a copy in which guards can be taken out");
     let scratch = Scratch::build(&guards);

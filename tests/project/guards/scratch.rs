@@ -3,6 +3,8 @@
 //!
 //! The copy has its own target directory, so that a binary with switchable guards can never be
 //! mistaken for the real one.
+//!
+//! A *guard* is a safety check in the product, listed in `tests/guards/guards.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -112,7 +114,7 @@ impl Scratch {
             let from = root().join(file);
             let mut content = fs::read(&from).unwrap();
             if let Some(edits) = edits.get(file) {
-                content = edited(String::from_utf8(content).unwrap(), edits).into_bytes();
+                content = apply_edits(String::from_utf8(content).unwrap(), edits).into_bytes();
             }
             if file.ends_with("src/lib.rs") {
                 content = [b"#![allow(unused)]\n", content.as_slice(), SWITCH.as_bytes()].concat();
@@ -133,13 +135,13 @@ impl Scratch {
 
     /// All files that Git tracks or does not ignore.
     fn files(&self) -> BTreeSet<String> {
-        let listed = Command::new("git")
+        let git_output = Command::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
             .current_dir(root())
             .output()
             .unwrap();
-        assert!(listed.status.success(), "git ls-files");
-        let text = String::from_utf8(listed.stdout).unwrap();
+        assert!(git_output.status.success(), "git ls-files");
+        let text = String::from_utf8(git_output.stdout).unwrap();
         let files = text.split('\0').filter(|file| root().join(file).is_file());
         files.map(str::to_owned).collect()
     }
@@ -212,8 +214,8 @@ impl Scratch {
         let failed = failed.filter_map(|line| line.strip_prefix("test ")?.rsplit("::").next());
         let failed: BTreeSet<String> = failed.map(str::to_owned).collect();
         let aborted = match exit_status {
-            None => Some("did not end"),
-            Some(status) if !status.success() && failed.is_empty() => Some("ended the process"),
+            None => Some("timed out"),
+            Some(status) if !status.success() && failed.is_empty() => Some("the test process died"),
             Some(_) => None,
         };
         TestRun { failed, aborted }
@@ -267,7 +269,7 @@ fn binary_of(file: &str) -> &'static str {
 }
 
 /// Applies all edits, each located in the original text.
-fn edited(text: String, edits: &[Edit]) -> String {
+fn apply_edits(text: String, edits: &[Edit]) -> String {
     let mut positions: Vec<(usize, &Edit)> = Vec::new();
     for edit in edits {
         let mut found = text.match_indices(&edit.old);

@@ -1,4 +1,6 @@
-//! The clusters that are searched, and the case that needs each condition.
+//! The clusters that the handover model searches. In each, another signer takes the key over,
+//! either above a ceiling (the cluster's maximum height) or after `state export`. Each safety rule
+//! (a [`Condition`]) is paired with a case that must fail without it.
 
 use super::{AnotherSigner, Condition, HandoverMethod, List};
 use crate::small::{self, Cases};
@@ -11,15 +13,22 @@ const fn list(members: &'static [usize], threshold: usize) -> List {
 
 const fn ceiling(lists: &'static [List], recoveries: u8) -> AnotherSigner {
     let method = HandoverMethod::Ceiling(1);
-    AnotherSigner { method, lists, recoveries, forgets: true, liar: None, without: None }
+    AnotherSigner {
+        method,
+        lists,
+        recoveries,
+        may_lose_state: true,
+        malicious: None,
+        without: None,
+    }
 }
 
 const fn exports(lists: &'static [List], recoveries: u8) -> AnotherSigner {
     AnotherSigner { method: HandoverMethod::Exports, ..ceiling(lists, recoveries) }
 }
 
-const fn one_lies(protocol: AnotherSigner) -> AnotherSigner {
-    AnotherSigner { liar: Some(0), forgets: false, ..protocol }
+const fn one_malicious(protocol: AnotherSigner) -> AnotherSigner {
+    AnotherSigner { malicious: Some(0), may_lose_state: false, ..protocol }
 }
 
 const TWO_OF_TWO: &[List] = &[list(&[0, 1], 2)];
@@ -48,7 +57,7 @@ impl Cases for AnotherSigner {
             case("2-of-3, a ceiling", ceiling(TWO_OF_THREE, 5)),
             case("3-of-3, a ceiling", ceiling(THREE_OF_THREE, 5)),
             case("3-of-4, a ceiling", ceiling(THREE_OF_FOUR, 5)),
-            case("3-of-4, a ceiling, one lies", one_lies(ceiling(THREE_OF_FOUR, 5))),
+            case("3-of-4, a ceiling, one lies", one_malicious(ceiling(THREE_OF_FOUR, 5))),
             case("3-of-5, a ceiling", ceiling(THREE_OF_FIVE, 5)),
             case("4-of-5, a ceiling", ceiling(FOUR_OF_FIVE, 5)),
             case("2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 5)),
@@ -60,7 +69,7 @@ impl Cases for AnotherSigner {
     }
 
     /// Each condition, with the smallest case that fails without it.
-    fn missed() -> Vec<(Condition, Case)> {
+    fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         use Condition::{
             AllExported, BeginsBelow, ExportMarks, JoinsBelow, MarkStays, NoMoreThanStop,
             OneMoreThanLie, ProvenExport, RaisedAbove, RecoversBelow, TrustOnce,
@@ -68,13 +77,13 @@ impl Cases for AnotherSigner {
         let without = |condition, name, protocol| (condition, Case { name, protocol });
         let below = "2-of-3, a ceiling";
         let exported = "2-of-3, exported";
-        let lies = one_lies(ceiling(THREE_OF_FOUR, 3));
+        let with_malicious = one_malicious(ceiling(THREE_OF_FOUR, 3));
 
         vec![
             without(JoinsBelow, "2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 0)),
             without(RecoversBelow, below, ceiling(TWO_OF_THREE, 2)),
             without(BeginsBelow, below, ceiling(TWO_OF_THREE, 2)),
-            without(OneMoreThanLie, "3-of-4, a ceiling, one lies", lies),
+            without(OneMoreThanLie, "3-of-4, a ceiling, one lies", with_malicious),
             without(NoMoreThanStop, "2-of-2, a ceiling", ceiling(TWO_OF_TWO, 2)),
             without(TrustOnce, below, ceiling(TWO_OF_THREE, 2)),
             without(ProvenExport, exported, exports(TWO_OF_THREE, 1)),

@@ -1,4 +1,8 @@
 //! The steps of the handover model: which are enabled in a state, and what each does.
+//!
+//! Another signer takes the key over, above a *ceiling* (the cluster's maximum height) or above the
+//! highest exported watermark (`mark`). A cosigner in state recovery signs nothing until its disk
+//! is *proven*, that is, known to be current. Properties are named after their violation.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -25,28 +29,30 @@ pub struct State {
     /// All members are subject to the same faults.
     is_symmetric: bool,
     /// For each height, a bit mask of the members that have released a share.
-    given: [u8; MAX_HEIGHT as usize + 1],
+    released: [u8; MAX_HEIGHT as usize + 1],
     /// The cosigner that is in state recovery, and what its disk has lost.
     recovering: Option<(Member, Loss)>,
     recoveries: u8,
+    /// The index of the current member list.
     list: usize,
     /// A bit mask of the cosigners that have been stopped and have had their state exported.
     exported: u8,
     /// The highest export.
     highest: Height,
     /// The other signer has had the key, and the cluster is running again.
-    is_back: bool,
+    has_resumed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    Give(Member, Height),
+    ReleaseShare(Member, Height),
     Export(Member),
-    PutBack,
+    /// The other signer has signed and stopped, and the cluster runs again.
+    ResumeCluster,
     Raise(Member),
     /// The next member list receives shares.
-    Next,
-    Ask(Member, Loss),
+    NextMemberList,
+    StartRecovery(Member, Loss),
     Trust(Member),
     Recover(Vec<Member>, Key),
 }
@@ -55,16 +61,16 @@ pub enum Step {
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let summary = |(member, disk): (Member, &Key)| {
-            let given = self.given.map(|givers| givers & 1 << member != 0);
+            let released = self.released.map(|contributors| contributors & 1 << member != 0);
             let loss =
                 self.recovering.filter(|(asking, _)| *asking == member).map(|(_, loss)| loss);
-            (*disk, given, loss, self.exported & 1 << member != 0)
+            (*disk, released, loss, self.exported & 1 << member != 0)
         };
         let mut members: Vec<_> = self.disks.iter().enumerate().map(summary).collect();
         if self.is_symmetric {
             members.sort_unstable();
         }
-        (members, self.recoveries, self.list, self.highest, self.is_back).hash(hasher);
+        (members, self.recoveries, self.list, self.highest, self.has_resumed).hash(hasher);
     }
 }
 
@@ -81,41 +87,41 @@ impl Model for AnotherSigner {
         };
         vec![State {
             disks: vec![Key::NEW.after(Event::SetCeiling(ceiling)).unwrap(); members],
-            is_symmetric: self.lists.len() == 1 && self.liar.is_none(),
-            given: Default::default(),
+            is_symmetric: self.lists.len() == 1 && self.malicious.is_none(),
+            released: Default::default(),
             recovering: None,
             recoveries: 0,
             list: 0,
             exported: 0,
             highest: 0,
-            is_back: false,
+            has_resumed: false,
         }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let List { members, .. } = self.lists[state.list];
-        let is_up = |member: Member| state.is_back || state.exported & 1 << member == 0;
-        let is_asking =
+        let is_up = |member: Member| state.has_resumed || state.exported & 1 << member == 0;
+        let is_recovering =
             |member: Member| state.recovering.is_some_and(|(requester, _)| requester == member);
-        let honest = || members.iter().copied().filter(|member| Some(*member) != self.liar);
+        let honest = || members.iter().copied().filter(|member| Some(*member) != self.malicious);
 
-        for member in honest().filter(|member| !is_asking(*member) && is_up(*member)) {
+        for member in honest().filter(|member| !is_recovering(*member) && is_up(*member)) {
             let heights = state.disks[member].mark + 1..=MAX_HEIGHT;
-            steps.extend(heights.map(|height| Step::Give(member, height)));
-            if state.is_back && !state.disks[member].is_active() {
+            steps.extend(heights.map(|height| Step::ReleaseShare(member, height)));
+            if state.has_resumed && !state.disks[member].is_active() {
                 steps.push(Step::Raise(member));
             }
         }
 
-        if self.method == HandoverMethod::Exports && !state.is_back {
+        if self.method == HandoverMethod::Exports && !state.has_resumed {
             let may_export = |member: &Member| {
-                let is_proven = !is_asking(*member) || !self.keeps(Condition::ProvenExport);
+                let is_proven = !is_recovering(*member) || !self.enforces(Condition::ProvenExport);
                 is_proven && state.exported & 1 << member == 0
             };
             steps.extend(honest().filter(may_export).map(Step::Export));
             if state.exported.count_ones() as usize >= self.required_exports(self.lists[state.list])
             {
-                steps.push(Step::PutBack);
+                steps.push(Step::ResumeCluster);
             }
         }
 
@@ -124,43 +130,46 @@ impl Model for AnotherSigner {
         }
 
         if state.recoveries < self.recoveries {
-            let losses: &[Loss] = if self.forgets {
+            let losses: &[Loss] = if self.may_lose_state {
                 &[Loss::Nothing, Loss::Older, Loss::All]
             } else {
                 &[Loss::Nothing]
             };
-            let asks = |member| losses.iter().map(move |loss| Step::Ask(member, *loss));
+            let asks = |member| losses.iter().map(move |loss| Step::StartRecovery(member, *loss));
             steps.extend(honest().filter(|candidate| is_up(*candidate)).flat_map(asks));
         }
 
-        if (state.exported == 0 || state.is_back) && state.list + 1 < self.lists.len() {
-            steps.push(Step::Next);
+        if (state.exported == 0 || state.has_resumed) && state.list + 1 < self.lists.len() {
+            steps.push(Step::NextMemberList);
         }
     }
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut state = last.clone();
         match step {
-            Step::Give(member, height) => {
+            Step::ReleaseShare(member, height) => {
                 state.disks[member] = state.disks[member].after_vote(height)?;
-                state.given[usize::from(height)] |= 1 << member;
+                state.released[usize::from(height)] |= 1 << member;
             }
             Step::Export(member) => {
                 state.exported |= 1 << member;
                 state.highest = state.highest.max(state.disks[member].mark);
-                if self.keeps(Condition::ExportMarks) {
+                if self.enforces(Condition::ExportMarks) {
                     state.disks[member] = state.disks[member].after(Event::HandOver)?;
                 }
             }
-            Step::PutBack => state.is_back = true,
+            Step::ResumeCluster => state.has_resumed = true,
             Step::Raise(member) => {
                 let own = state.disks[member];
-                let to =
-                    if self.keeps(Condition::RaisedAbove) { MAX_HEIGHT } else { own.mark.max(1) };
+                let to = if self.enforces(Condition::RaisedAbove) {
+                    MAX_HEIGHT
+                } else {
+                    own.mark.max(1)
+                };
                 let event = Event::Raise(key::height(to), FileCondition::Current);
                 state.disks[member] = own.after(event)?;
             }
-            Step::Next => {
+            Step::NextMemberList => {
                 let previous = self.lists[state.list];
                 state.list += 1;
                 let members = self.lists[state.list].members;
@@ -180,13 +189,13 @@ impl Model for AnotherSigner {
                 // Shares of different generations never combine. A cosigner that has agreed to a
                 // height releases a new share for it.
                 for height in 1..=MAX_HEIGHT {
-                    let gives = |member: &&Member| gives_again(state.disks[**member], height);
-                    let givers = members.iter().filter(gives);
-                    state.given[usize::from(height)] =
-                        givers.fold(0, |all, giver| all | 1 << giver);
+                    let gives = |member: &&Member| releases_again(state.disks[**member], height);
+                    let contributors = members.iter().filter(gives);
+                    state.released[usize::from(height)] =
+                        contributors.fold(0, |all, contributor| all | 1 << contributor);
                 }
             }
-            Step::Ask(member, loss) => {
+            Step::StartRecovery(member, loss) => {
                 state.recoveries += 1;
                 state.recovering = Some((member, loss));
                 if loss != Loss::Nothing {
@@ -203,11 +212,11 @@ impl Model for AnotherSigner {
                 // height.
                 let answered = others.iter().fold(0, |all, member| all | 1 << member);
                 for height in 1..=MAX_HEIGHT {
-                    let given = &mut state.given[usize::from(height)];
-                    if gives_again(disk, height) {
-                        *given |= 1 << member;
-                    } else if *given & answered == 0 {
-                        *given &= !(1 << member);
+                    let released = &mut state.released[usize::from(height)];
+                    if releases_again(disk, height) {
+                        *released |= 1 << member;
+                    } else if *released & answered == 0 {
+                        *released &= !(1 << member);
                     }
                 }
             }
@@ -218,25 +227,27 @@ impl Model for AnotherSigner {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("both sign a height", |model: &Self, state: &State| {
-                let begins = match model.method {
+                let handover_height = match model.method {
                     HandoverMethod::Ceiling(ceiling) => ceiling,
-                    HandoverMethod::Exports if state.is_back => state.highest,
+                    HandoverMethod::Exports if state.has_resumed => state.highest,
                     HandoverMethod::Exports => MAX_HEIGHT,
                 };
                 let List { members, threshold } = model.lists[state.list];
-                let liar = model
-                    .liar
-                    .filter(|liar| members.contains(liar))
+                let malicious = model
+                    .malicious
+                    .filter(|malicious| members.contains(malicious))
                     .map_or(0, |member| 1 << member);
-                let mut above =
-                    (begins + 1..=MAX_HEIGHT).map(|height| state.given[usize::from(height)]);
-                above.all(|givers| ((givers | liar).count_ones() as usize) < threshold)
+                let mut above = (handover_height + 1..=MAX_HEIGHT)
+                    .map(|height| state.released[usize::from(height)]);
+                above.all(|contributors| {
+                    ((contributors | malicious).count_ones() as usize) < threshold
+                })
             }),
             Property::always("too few sign below the ceiling", |model: &Self, state: &State| {
                 let HandoverMethod::Ceiling(ceiling) = model.method else { return true };
                 let List { members, threshold } = model.lists[state.list];
                 let signs = |member: &&Member| {
-                    Some(**member) != model.liar && state.disks[**member].permits(ceiling)
+                    Some(**member) != model.malicious && state.disks[**member].permits(ceiling)
                 };
                 members.iter().filter(signs).count() >= threshold
             }),
@@ -250,7 +261,7 @@ impl AnotherSigner {
     fn learn(&self, state: &State, own: Option<Key>, member: Member, list: List) -> Key {
         let others = list.members.iter().filter(|other| **other != member);
         let keys: Vec<Key> = others.map(|other| state.disks[*other]).collect();
-        let keys = self.distorted(&keys, list, self.keeps(Condition::JoinsBelow));
+        let keys = self.distorted(&keys, list, self.enforces(Condition::JoinsBelow));
         let records: Vec<_> = keys.into_iter().map(Key::record).collect();
         let threshold = list.threshold();
         let has_share = own.is_some();
@@ -265,17 +276,17 @@ impl AnotherSigner {
     fn recovery_steps(&self, state: &State, member: Member, loss: Loss, steps: &mut Vec<Step>) {
         let list = self.lists[state.list];
         // The operator knows that this disk is current. At a second start it could be stale.
-        if loss == Loss::Nothing || (loss == Loss::Older && !self.keeps(Condition::TrustOnce)) {
+        if loss == Loss::Nothing || (loss == Loss::Older && !self.enforces(Condition::TrustOnce)) {
             steps.push(Step::Trust(member));
         }
 
-        let is_up = |other: &Member| state.is_back || state.exported & 1 << other == 0;
+        let is_up = |other: &Member| state.has_resumed || state.exported & 1 << other == 0;
         let others = list.members.iter().copied().filter(|other| *other != member && is_up(other));
         let others: Vec<Member> = others.collect();
         let needed = list.members.len() - list.members.len() / 2;
         let limits = match loss {
-            Loss::Nothing | Loss::Older => self.keeps(Condition::RecoversBelow),
-            Loss::All => self.keeps(Condition::BeginsBelow),
+            Loss::Nothing | Loss::Older => self.enforces(Condition::RecoversBelow),
+            Loss::All => self.enforces(Condition::BeginsBelow),
         };
         let own = (loss != Loss::All).then_some(state.disks[member]);
 
@@ -288,26 +299,27 @@ impl AnotherSigner {
     }
 }
 
-fn gives_again(key: Key, height: Height) -> bool {
+/// Whether the watermark is a vote at this height that the cosigner would sign again.
+fn releases_again(key: Key, height: Height) -> bool {
     key.mark == height && key.after_vote(height).is_some()
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Give(member, height) => {
+            Self::ReleaseShare(member, height) => {
                 write!(f, "member {member} gives a share at height {height}")
             }
             Self::Export(member) => write!(f, "member {member} is stopped, and exported from"),
-            Self::PutBack => {
+            Self::ResumeCluster => {
                 write!(
                     f,
                     "another signer signs above the highest export; then the cluster runs again"
                 )
             }
             Self::Raise(member) => write!(f, "`state raise` on member {member}"),
-            Self::Next => write!(f, "the next members have shares"),
-            Self::Ask(member, loss) => {
+            Self::NextMemberList => write!(f, "the next members have shares"),
+            Self::StartRecovery(member, loss) => {
                 let loss = match loss {
                     Loss::Nothing => "the machine reboots",
                     Loss::Older => "the disk goes back to the beginning",

@@ -1,4 +1,6 @@
-//! The clusters that are searched, and the case that needs each condition.
+//! The clusters that the key activation model (`cosigner begin`) searches. Each safety rule (a
+//! [`Condition`]) is paired with a case that must fail without it. `CONTESTED` is the height that
+//! both the old signer and the cluster might sign.
 
 use super::{Begin, CONTESTED, Condition, Fault};
 use crate::small::{self, Cases};
@@ -8,14 +10,14 @@ type Case = small::Case<Begin>;
 const THREE: Begin = Begin {
     threshold: 2,
     members: 3,
-    has_liar: false,
+    has_malicious: false,
     highest: CONTESTED + 1,
     restarts: 2,
     fault: None,
     without: None,
 };
 const FIVE: Begin = Begin { threshold: 3, members: 5, highest: CONTESTED, restarts: 1, ..THREE };
-const WITH_LIAR: Begin = Begin { threshold: 4, has_liar: true, ..FIVE };
+const WITH_LIAR: Begin = Begin { threshold: 4, has_malicious: true, ..FIVE };
 
 const RESTARTS: Case = Case { name: "2-of-3, restarts", protocol: THREE };
 const LOST: Case = with_fault("2-of-3, a state is lost", THREE, Fault::Lost);
@@ -51,7 +53,7 @@ impl Cases for Begin {
         ]
     }
 
-    fn missed() -> Vec<(Condition, Case)> {
+    fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
             (Condition::OwnOperator, RESTARTS),
             (Condition::EnoughMembers, LIES_AND_LOST),

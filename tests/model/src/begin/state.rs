@@ -1,4 +1,7 @@
 //! The state of the activation model: the cosigners and the old signer.
+//!
+//! The key is *staged* (installed but not signing) until the operators approve the old signer's
+//! last height. The *contested* height is the one that both sides might sign.
 
 use std::hash::{Hash, Hasher};
 
@@ -6,15 +9,18 @@ use crate::key::{Height, Key};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
+    /// The operator may approve a stale height, or approve while the old signer is running.
     pub is_careless: bool,
     /// `None` if the state is lost.
     pub record: Option<Key>,
-    pub copy: Option<Key>,
+    /// A backup of `record`, for a later rollback.
+    pub backup: Option<Key>,
     /// The height that the operator has approved. It is kept only in memory.
     pub approved: Option<Height>,
+    /// The disk is known to be current, so no state recovery is pending.
     pub is_proven: bool,
     /// The cosigner has released a share at the contested height.
-    pub has_given: bool,
+    pub has_released: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +32,7 @@ pub struct State {
     pub last: Height,
     pub has_stopped: bool,
     pub restarts: u8,
+    /// The case's single fault has happened.
     pub has_failed: bool,
 }
 
@@ -41,7 +48,14 @@ impl Hash for State {
 impl Member {
     pub const fn new(is_careless: bool, record: Key) -> Self {
         let record = Some(record);
-        Self { is_careless, record, copy: None, approved: None, is_proven: true, has_given: false }
+        Self {
+            is_careless,
+            record,
+            backup: None,
+            approved: None,
+            is_proven: true,
+            has_released: false,
+        }
     }
 
     pub fn mark(&self) -> Height {

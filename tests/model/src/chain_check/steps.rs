@@ -1,4 +1,10 @@
 //! The steps of the chain check model: which are enabled in a state, and what each does.
+//!
+//! Each cosigner remembers the votes that it agreed to sign (`Agreements`), and *denies* a vote if
+//! it is sure that it took no part. Enough denials make the vote *foreign*: signed with our key by
+//! another signer. A restored disk is not *proven* until state recovery ends. A membership change
+//! is *settled* once the holders have merged watermarks. Properties are named after their
+//! violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,7 +27,7 @@ const SECOND_CHAIN: u16 = 2000;
 
 /// A height and a timestamp in seconds. Each height has one content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Signed(Height, u16);
+pub struct SignedVote(Height, u16);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Member {
@@ -35,7 +41,7 @@ struct Member {
 
 /// The vote that is being examined, and the generation, threshold and number of holders of each
 /// cosigner that has denied it. Other testimonies never make a vote foreign.
-type Inquiry = (Signed, BTreeMap<usize, (u8, usize, usize)>);
+type Inquiry = (SignedVote, BTreeMap<usize, (u8, usize, usize)>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
@@ -44,7 +50,7 @@ pub struct State {
     generation: u8,
     /// The holders have not yet learnt what was signed before the last change.
     is_unsettled: bool,
-    signed: BTreeSet<Signed>,
+    signed: BTreeSet<SignedVote>,
     inquiry: Option<Inquiry>,
     votes: u8,
     faults: u8,
@@ -53,7 +59,7 @@ pub struct State {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    Sign(Signed, Vec<usize>),
+    Sign(SignedVote, Vec<usize>),
     Restart(usize),
     Restore(usize),
     Recover(usize, Vec<usize>),
@@ -62,11 +68,11 @@ pub enum Step {
     Threshold(usize),
     Settle,
     Reset,
-    Show(Signed),
+    Show(SignedVote),
     Ask(usize),
 }
 
-impl Signed {
+impl SignedVote {
     fn fields(self) -> Fields {
         Fields::Vote(Vote {
             kind: VoteKind::Precommit,
@@ -79,7 +85,7 @@ impl Signed {
 }
 
 fn hrs(mark: Height) -> Option<Hrs> {
-    (mark > 0).then(|| Signed(mark, 0).fields().hrs())
+    (mark > 0).then(|| SignedVote(mark, 0).fields().hrs())
 }
 
 impl Member {
@@ -103,18 +109,18 @@ impl State {
 }
 
 impl ChainCheck {
-    fn testimony(&self, state: &State, at: usize, vote: Signed) -> Testimony {
+    fn testimony(&self, state: &State, at: usize, vote: SignedVote) -> Testimony {
         let member = &state.members[at];
-        if self.has_liar && at == 0 {
+        if self.has_malicious && at == 0 {
             return Testimony::Denied;
         }
-        if !member.is_proven && self.keeps(Condition::OnlyProven) {
+        if !member.is_proven && self.enforces(Condition::OnlyProven) {
             return Testimony::Unknown;
         }
 
         // A testimony about a vote reads only the state of the key and the time of its reset.
         let mut record = Record::never_signed(UnixMillis(0));
-        if member.is_reset && self.keeps(Condition::KnowsReset) {
+        if member.is_reset && self.enforces(Condition::KnowsReset) {
             record = transition(Some(&record), Event::Reset, RESET_AT).unwrap().record().clone();
         }
         member.agreements.testify(&record, &Claim::Vote(vote.fields(), VoteEncoding::Standard))
@@ -123,7 +129,7 @@ impl ChainCheck {
     /// Whether any of the cosigners that have denied a vote would judge it foreign.
     fn is_foreign(&self, denials: &BTreeMap<usize, (u8, usize, usize)>) -> bool {
         let statement = |(at, &(generation, t, n)): (&usize, &(u8, usize, usize))| {
-            let needed = if self.keeps(Condition::ThresholdDenies) { t } else { n - t + 1 };
+            let needed = if self.enforces(Condition::ThresholdDenies) { t } else { n - t + 1 };
             Statement {
                 member: MemberId::new(*at as u64 + 1).unwrap(),
                 incarnations: BTreeMap::new(),
@@ -144,7 +150,7 @@ impl ChainCheck {
         &self,
         state: &State,
         at: usize,
-        vote: Signed,
+        vote: SignedVote,
     ) -> Option<(usize, (u8, usize, usize))> {
         let shares = (state.generation, state.threshold, state.holders().len());
         (self.testimony(state, at, vote) == Testimony::Denied).then_some((at, shares))
@@ -152,13 +158,13 @@ impl ChainCheck {
 
     fn learn(&self, member: &mut Member, mark: Height) {
         member.mark = member.mark.max(mark);
-        if self.keeps(Condition::ForgetsOnLearning) {
+        if self.enforces(Condition::ForgetsOnLearning) {
             member.agreements.forget_through(hrs(member.mark));
         }
     }
 
     fn restart(&self, member: &mut Member) {
-        let known = hrs(member.mark).filter(|_| self.keeps(Condition::ForgetsAtStart));
+        let known = hrs(member.mark).filter(|_| self.enforces(Condition::ForgetsAtStart));
         member.agreements = Agreements::above(known);
     }
 
@@ -200,7 +206,7 @@ impl Model for ChainCheck {
         let are_all_proven = proven.len() == holders.len();
 
         let start = if state.resets > 0 { SECOND_CHAIN } else { 0 };
-        let votes = (1..=HEIGHTS).flat_map(|at| [Signed(at, start), Signed(at, start + 1)]);
+        let votes = (1..=HEIGHTS).flat_map(|at| [SignedVote(at, start), SignedVote(at, start + 1)]);
         for vote in votes.clone().filter(|_| state.votes < self.votes) {
             let willing = proven.iter().copied().filter(|at| state.members[*at].mark <= vote.0);
             let willing: Vec<usize> = willing.collect();
@@ -216,14 +222,15 @@ impl Model for ChainCheck {
             }
             if !state.members[at].is_proven {
                 // Until a change is settled, all members are asked, including those that have left.
-                let heard: Vec<Vec<usize>> = if state.is_unsettled {
+                let responders: Vec<Vec<usize>> = if state.is_unsettled {
                     vec![(0..state.members.len()).filter(|other| *other != at).collect()]
                 } else {
                     subsets(&proven)
                         .filter(|peers| peers.len() == holders.len().div_ceil(2))
                         .collect()
                 };
-                steps.extend(heard.into_iter().map(|heard| Step::Recover(at, heard)));
+                steps
+                    .extend(responders.into_iter().map(|responders| Step::Recover(at, responders)));
             }
         }
 
@@ -242,7 +249,7 @@ impl Model for ChainCheck {
                     holders.iter().filter(|at| !denials.contains_key(at)).map(|at| Step::Ask(*at)),
                 );
             }
-            None if self.keeps(Condition::AskedAfterwards) => {
+            None if self.enforces(Condition::AskedAfterwards) => {
                 steps.extend(state.signed.iter().copied().map(Step::Show));
             }
             None => steps.extend(votes.map(Step::Show)),
@@ -260,7 +267,7 @@ impl Model for ChainCheck {
             Step::Sign(vote, set) => {
                 for at in set {
                     let member = &mut state.members[at];
-                    if member.mark < vote.0 || self.keeps(Condition::EveryTimestamp) {
+                    if member.mark < vote.0 || self.enforces(Condition::EveryTimestamp) {
                         member.agreements.add(&vote.fields());
                     }
                     member.mark = vote.0;
@@ -271,8 +278,8 @@ impl Model for ChainCheck {
             Step::Restart(at) => self.restart(&mut state.members[at]),
             // The image is from before the first vote, and before any reset.
             Step::Restore(at) => state.members[at] = Member { is_proven: false, ..Member::NEW },
-            Step::Recover(at, heard) => {
-                self.learn(&mut state.members[at], before.highest(heard));
+            Step::Recover(at, responders) => {
+                self.learn(&mut state.members[at], before.highest(responders));
                 state.members[at].is_proven = true;
             }
             Step::Join => {
@@ -312,7 +319,7 @@ impl Model for ChainCheck {
                 own.is_none_or(|(_, denials)| !model.is_foreign(denials))
             }),
             Property::always("a foreign vote is not noticed", |model: &Self, state: &State| {
-                let vote = Signed(HEIGHTS + 1, SECOND_CHAIN);
+                let vote = SignedVote(HEIGHTS + 1, SECOND_CHAIN);
                 let holders = state.holders();
                 let proven = holders.iter().filter(|at| state.members[**at].is_proven).count();
                 let denials = holders.iter().filter_map(|at| model.denial(state, *at, vote));
@@ -325,18 +332,20 @@ impl Model for ChainCheck {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Sign(Signed(at, time), set) => {
+            Self::Sign(SignedVote(at, time), set) => {
                 write!(f, "{set:?} sign height {at} at time {time}")
             }
             Self::Restart(at) => write!(f, "{at} restarts"),
             Self::Restore(at) => write!(f, "the disk of {at} is restored"),
-            Self::Recover(at, heard) => write!(f, "{at} recovers its state from {heard:?}"),
+            Self::Recover(at, responders) => {
+                write!(f, "{at} recovers its state from {responders:?}")
+            }
             Self::Join => f.write_str("a member joins"),
             Self::Leave(at) => write!(f, "{at} leaves"),
             Self::Threshold(threshold) => write!(f, "the threshold becomes {threshold}"),
             Self::Settle => f.write_str("the holders learn what was signed before the change"),
             Self::Reset => f.write_str("all cosigners are reset"),
-            Self::Show(Signed(at, time)) => {
+            Self::Show(SignedVote(at, time)) => {
                 write!(f, "the vote of height {at} and time {time} is examined")
             }
             Self::Ask(at) => write!(f, "{at} denies it"),

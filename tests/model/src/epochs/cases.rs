@@ -1,4 +1,6 @@
-//! The clusters that are searched, and the case that needs each condition.
+//! The clusters that the epoch model searches. Operators set and lift a limit on signing: a
+//! handover to another signer, or a ceiling (a maximum height). Each safety rule (a [`Condition`])
+//! is paired with a case that must fail without it.
 
 use super::{Condition, Limit, Limits};
 use crate::small::{self, Cases};
@@ -13,12 +15,12 @@ const THREE: Limits = Limits {
     faults: 2,
     has_wrong_clocks: false,
     has_mixed_releases: false,
-    has_liar: false,
+    has_malicious: false,
     without: None,
 };
 const FOUR: Limits = Limits { threshold: 3, members: 4, commands: 5, faults: 1, ..THREE };
 const FIVE: Limits = Limits { threshold: 3, members: 5, commands: 6, faults: 0, ..THREE };
-const LIAR: Limits = Limits { has_liar: true, commands: 7, faults: 0, ..FOUR };
+const LIAR: Limits = Limits { has_malicious: true, commands: 7, faults: 0, ..FOUR };
 
 const HANDOVER: Case = case("2-of-3, a handover, faults", THREE);
 const CLOCKS: Case = case(
@@ -64,7 +66,7 @@ impl Cases for Limits {
         ]
     }
 
-    fn missed() -> Vec<(Condition, Case)> {
+    fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
             (Condition::HasEpochs, HANDOVER),
             (Condition::LiftedLater, HANDOVER),

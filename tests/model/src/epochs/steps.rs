@@ -1,4 +1,8 @@
 //! The steps of the epoch model: which are enabled in a state, and what each does.
+//!
+//! Operators set and lift a *limit*: a handover to another signer, or a ceiling (a maximum height).
+//! Its *epoch* is a clock-based version that orders these commands; 0 means none. A cosigner is
+//! *proven* when no state recovery is pending. Properties are named after their violation.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -69,10 +73,11 @@ pub enum Step {
     Replace(usize),
     SwitchRelease,
     Recover {
-        at: usize,
-        heard: Vec<usize>,
+        index: usize,
+        responders: Vec<usize>,
         liar_claims_limit: bool,
     },
+    /// A cosigner with an inactive key activates it because enough peers are signing.
     Follow(usize),
 }
 
@@ -88,7 +93,7 @@ impl Hash for State {
 impl Versioned {
     const UNTOUCHED: Self = Self { key: Key::above(MARK), epoch: 0 };
 
-    fn is_free(self) -> bool {
+    fn is_unlimited(self) -> bool {
         self.key.permits(CEILING + 1)
     }
 
@@ -103,14 +108,14 @@ impl Model for Limits {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let member = |at| Member {
+        let member = |index| Member {
             own: Versioned::UNTOUCHED,
             image: Versioned::UNTOUCHED,
             is_proven: true,
             is_faulty: false,
             is_counted: false,
             is_previous_release: false,
-            is_special: at == 0 && (self.has_liar || self.has_mixed_releases),
+            is_special: index == 0 && (self.has_malicious || self.has_mixed_releases),
         };
         vec![State {
             members: (0..self.members).map(member).collect(),
@@ -136,22 +141,28 @@ impl Model for Limits {
             self.fault_steps(state, steps);
         }
 
-        for at in self.honest() {
-            let member = state.members[at];
+        for index in self.honest() {
+            let member = state.members[index];
             if member.is_proven {
-                steps.push(Step::Reboot(at));
+                steps.push(Step::Reboot(index));
                 steps.extend(
-                    (member.own.key.state() == KeyState::LeftOut).then_some(Step::Follow(at)),
+                    (member.own.key.state() == KeyState::LeftOut).then_some(Step::Follow(index)),
                 );
                 continue;
             }
 
             let needed = Threshold::in_every_set(self.members);
-            for heard in subsets(&self.others(at)).filter(|heard| heard.len() >= needed) {
-                if self.has_liar && heard.contains(&0) {
-                    steps.push(Step::Recover { at, heard: heard.clone(), liar_claims_limit: true });
+            for responders in
+                subsets(&self.others(index)).filter(|responders| responders.len() >= needed)
+            {
+                if self.has_malicious && responders.contains(&0) {
+                    steps.push(Step::Recover {
+                        index,
+                        responders: responders.clone(),
+                        liar_claims_limit: true,
+                    });
                 }
-                steps.push(Step::Recover { at, heard, liar_claims_limit: false });
+                steps.push(Step::Recover { index, responders, liar_claims_limit: false });
             }
         }
     }
@@ -161,12 +172,12 @@ impl Model for Limits {
         self.take(&mut state, &step)?;
 
         for member in &mut state.members {
-            if member.is_previous_release || !self.keeps(Condition::HasEpochs) {
+            if member.is_previous_release || !self.enforces(Condition::HasEpochs) {
                 member.own.epoch = 0;
             }
             if state.faults == self.faults {
                 member.image = Versioned::UNTOUCHED;
-            } else if member.own.is_free() {
+            } else if member.own.is_unlimited() {
                 member.image = member.own;
             }
         }
@@ -177,7 +188,7 @@ impl Model for Limits {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("both signers sign", |model: &Self, state: &State| {
-                let willing = model.signers(state) + usize::from(model.has_liar);
+                let willing = model.signers(state) + usize::from(model.has_malicious);
                 !state.has_other_signer || willing < model.threshold
             }),
             Property::always("reboots have stopped the chain", |model: &Self, state: &State| {
@@ -190,17 +201,17 @@ impl Model for Limits {
 
 impl Limits {
     fn honest(&self) -> impl Iterator<Item = usize> {
-        usize::from(self.has_liar)..self.members
+        usize::from(self.has_malicious)..self.members
     }
 
-    fn others(&self, at: usize) -> Vec<usize> {
-        (0..self.members).filter(|other| *other != at).collect()
+    fn others(&self, index: usize) -> Vec<usize> {
+        (0..self.members).filter(|other| *other != index).collect()
     }
 
     /// How many honest cosigners would sign beyond the limit.
     fn signers(&self, state: &State) -> usize {
-        let members = self.honest().map(|at| state.members[at]);
-        members.filter(|member| member.is_proven && member.own.is_free()).count()
+        let members = self.honest().map(|index| state.members[index]);
+        members.filter(|member| member.is_proven && member.own.is_unlimited()).count()
     }
 
     /// On how many cosigners the operator sets the limit before the other signer starts. The manual
@@ -208,7 +219,7 @@ impl Limits {
     /// only enough cosigners to block the threshold.
     fn limits_needed(&self) -> usize {
         let needs_all = 2 * self.threshold > self.members + 1
-            || (self.has_wrong_clocks && self.keeps(Condition::AllLimited));
+            || (self.has_wrong_clocks && self.enforces(Condition::AllLimited));
         if needs_all { self.honest().count() } else { self.members - self.threshold + 1 }
     }
 
@@ -221,34 +232,37 @@ impl Limits {
     }
 
     fn command_steps(&self, state: &State, steps: &mut Vec<Step>) {
-        let intact: Vec<usize> = self.honest().filter(|at| !state.members[*at].is_faulty).collect();
+        let intact: Vec<usize> =
+            self.honest().filter(|index| !state.members[*index].is_faulty).collect();
         // `state ceiling --clear` counts everywhere, but only an inactive key can be activated.
-        let can_lift =
-            |at: &usize| self.limit == Limit::Ceiling || !state.members[*at].own.is_free();
+        let can_lift = |index: &usize| {
+            self.limit == Limit::Ceiling || !state.members[*index].own.is_unlimited()
+        };
         let liftable: Vec<usize> = intact.iter().copied().filter(can_lift).collect();
 
         for time in self.times(state) {
-            let uncounted = intact.iter().filter(|at| !state.members[**at].is_counted);
-            steps.extend(uncounted.map(|at| Step::Set(*at, time)));
+            let uncounted = intact.iter().filter(|index| !state.members[**index].is_counted);
+            steps.extend(uncounted.map(|index| Step::Set(*index, time)));
             let sets = subsets(&liftable).filter(|set| !set.is_empty());
             steps.extend(sets.map(|set| Step::Lift(set, time)));
         }
     }
 
     fn fault_steps(&self, state: &State, steps: &mut Vec<Step>) {
-        for at in self.honest() {
-            steps.extend([Step::Restore(at), Step::LoseState(at)]);
+        for index in self.honest() {
+            steps.extend([Step::Restore(index), Step::LoseState(index)]);
             if state.members.iter().all(|member| member.is_proven) {
-                steps.push(Step::Replace(at));
+                steps.push(Step::Replace(index));
             }
-            if state.has_other_signer && !state.members[at].own.is_free() {
+            if state.has_other_signer && !state.members[index].own.is_unlimited() {
                 steps.extend(
-                    self.times(state).into_iter().map(|time| Step::LiftCarelessly(at, time)),
+                    self.times(state).into_iter().map(|time| Step::LiftCarelessly(index, time)),
                 );
             }
         }
     }
 
+    /// The events that set and lift the limit.
     fn events(&self) -> (Event<'static>, Event<'static>) {
         match self.limit {
             Limit::Handover => {
@@ -271,10 +285,10 @@ impl Limits {
     fn take(&self, state: &mut State, step: &Step) -> Option<()> {
         let (set, lift) = self.events();
         match *step {
-            Step::Set(at, time) => {
+            Step::Set(index, time) => {
                 (state.commands, state.must_sign) = (state.commands + 1, false);
-                let member = &mut state.members[at];
-                if member.own.is_free() || self.keeps(Condition::RepeatRenews) {
+                let member = &mut state.members[index];
+                if member.own.is_unlimited() || self.enforces(Condition::RepeatRenews) {
                     member.own = self.apply(Some(member.own), set, time)?;
                 }
                 member.is_counted = true;
@@ -282,13 +296,14 @@ impl Limits {
             Step::OtherSignerStarts => state.has_other_signer = true,
             Step::Lift(ref lifted, time) => {
                 (state.commands, state.has_other_signer) = (state.commands + 1, false);
-                for (at, member) in state.members.iter_mut().enumerate() {
+                for (index, member) in state.members.iter_mut().enumerate() {
                     member.is_counted = false;
-                    if lifted.contains(&at) {
+                    if lifted.contains(&index) {
                         member.own = self.apply(Some(member.own), lift, time)?;
                     }
                 }
 
+                // Liveness is promised only if every epoch is reliable.
                 let is_orderly = !self.has_wrong_clocks
                     && !state
                         .members
@@ -299,28 +314,28 @@ impl Limits {
                     });
                 state.must_sign |= is_orderly && lifted.len() >= self.threshold;
             }
-            Step::LiftCarelessly(at, time) => {
-                let own = self.apply(Some(state.members[at].own), lift, time)?;
-                state.fault(at, own, false);
+            Step::LiftCarelessly(index, time) => {
+                let own = self.apply(Some(state.members[index].own), lift, time)?;
+                state.fault(index, own, false);
             }
-            Step::Reboot(at) => state.members[at].is_proven = false,
-            Step::Restore(at) => state.fault(at, state.members[at].image, false),
-            Step::LoseState(at) => {
-                let answers = self.reports(state, at, &self.others(at), false);
+            Step::Reboot(index) => state.members[index].is_proven = false,
+            Step::Restore(index) => state.fault(index, state.members[index].image, false),
+            Step::LoseState(index) => {
+                let answers = self.reports(state, index, &self.others(index), false);
                 let own = self.apply(
                     None,
                     Event::Learn(reports(&answers, self.cluster_threshold())),
                     NOW,
                 )?;
-                state.fault(at, own, true);
+                state.fault(index, own, true);
             }
-            Step::Replace(at) => {
-                let records = self.unversioned(state, &self.others(at));
+            Step::Replace(index) => {
+                let records = self.unversioned(state, &self.others(index));
                 let records = records.as_slice();
                 let threshold = self.cluster_threshold();
                 let event =
                     Event::JoinHolders { records, threshold, min_generation: 0, has_share: false };
-                state.fault(at, self.apply(None, event, NOW)?, true);
+                state.fault(index, self.apply(None, event, NOW)?, true);
             }
             Step::SwitchRelease => {
                 let member = &mut state.members[0];
@@ -328,21 +343,22 @@ impl Limits {
                     (!member.is_previous_release, false);
                 state.must_sign = false;
             }
-            Step::Recover { at, ref heard, liar_claims_limit } => {
-                let answers = self.reports(state, at, heard, liar_claims_limit);
-                let member = state.members[at];
+            Step::Recover { index, ref responders, liar_claims_limit } => {
+                let answers = self.reports(state, index, responders, liar_claims_limit);
+                let member = state.members[index];
                 let own = self.recover(member.own, &answers)?;
-                state.members[at] = Member { own, is_proven: true, is_faulty: false, ..member };
+                state.members[index] = Member { own, is_proven: true, is_faulty: false, ..member };
             }
-            Step::Follow(at) => {
+            Step::Follow(index) => {
                 let signs = |other: &usize| {
                     state.members[*other].is_proven && state.members[*other].own.key.is_active()
                 };
-                let active: Vec<usize> = self.others(at).into_iter().filter(signs).collect();
+                let active: Vec<usize> = self.others(index).into_iter().filter(signs).collect();
                 let answers: Vec<PeerReport> =
                     self.unversioned(state, &active).into_iter().map(PeerReport::from).collect();
                 let event = Event::Follow(reports(&answers, self.cluster_threshold()));
-                state.members[at].own = self.apply(Some(state.members[at].own), event, NOW)?;
+                state.members[index].own =
+                    self.apply(Some(state.members[index].own), event, NOW)?;
             }
         }
         Some(())
@@ -354,11 +370,11 @@ impl Limits {
 
     /// `None` if the recovery waits for more answers.
     fn recover(&self, own: Versioned, answers: &[PeerReport]) -> Option<Versioned> {
-        let seen = self.distort(own, answers.iter().map(|answer| answer.record.epochs()));
+        let distorted_key = self.distort(own, answers.iter().map(|answer| answer.record.epochs()));
         let waits = answers.len() + 1 < self.members
-            && self.keeps(Condition::WaitsForLifters)
+            && self.enforces(Condition::WaitsForLifters)
             && has_unconfirmed_limit(
-                Some(&seen.record()),
+                Some(&distorted_key.record()),
                 answers,
                 self.cluster_threshold(),
                 UnixMillis(0),
@@ -367,33 +383,40 @@ impl Limits {
             return None;
         }
 
-        let next =
-            self.apply(Some(seen), Event::Learn(reports(answers, self.cluster_threshold())), NOW)?;
-        Some(if next == seen { own } else { next })
+        let next = self.apply(
+            Some(distorted_key),
+            Event::Learn(reports(answers, self.cluster_threshold())),
+            NOW,
+        )?;
+        Some(if next == distorted_key { own } else { next })
     }
 
     /// The answers in a state recovery.
     fn reports(
         &self,
         state: &State,
-        at: usize,
-        heard: &[usize],
+        index: usize,
+        responders: &[usize],
         claims_limit: bool,
     ) -> Vec<PeerReport> {
-        let all =
-            || heard.iter().chain([&at]).map(|other| state.members[*other].own.record().epochs());
+        let all = || {
+            responders
+                .iter()
+                .chain([&index])
+                .map(|other| state.members[*other].own.record().epochs())
+        };
         let report = |other: &usize| {
             let mut own = state.members[*other].own;
-            if self.has_liar && *other == 0 {
+            if self.has_malicious && *other == 0 {
                 let limited = self.apply(Some(own), self.events().0, NOW).filter(|_| claims_limit);
                 own = Versioned { epoch: NOW, ..limited.unwrap_or(own) };
             }
-            if state.members[at].is_previous_release {
+            if state.members[index].is_previous_release {
                 own.epoch = 0;
             }
             self.distort(own, all()).record().into()
         };
-        heard.iter().map(report).collect()
+        responders.iter().map(report).collect()
     }
 
     /// Removes a condition from the product by changing the epoch that the product sees.
@@ -401,9 +424,9 @@ impl Limits {
         let highest =
             others.map(|epochs| epochs.handover.0.try_into().unwrap()).fold(own.epoch, Time::max);
         let epoch = match self.without {
-            Some(Condition::LiftedLater) if own.is_free() => NOW,
-            Some(Condition::LiftedByThreshold) if own.is_free() => highest,
-            Some(Condition::UnversionedStays) if !own.is_free() => own.epoch.max(1),
+            Some(Condition::LiftedLater) if own.is_unlimited() => NOW,
+            Some(Condition::LiftedByThreshold) if own.is_unlimited() => highest,
+            Some(Condition::UnversionedStays) if !own.is_unlimited() => own.epoch.max(1),
             _ => own.epoch,
         };
         Versioned { epoch, ..own }
@@ -411,17 +434,17 @@ impl Limits {
 
     /// The records that a reshare or `begin` carries, which have no epochs.
     fn unversioned(&self, state: &State, members: &[usize]) -> Vec<Record> {
-        members.iter().map(|at| state.members[*at].own.key.record()).collect()
+        members.iter().map(|index| state.members[*index].own.key.record()).collect()
     }
 }
 
 impl State {
     /// Replaces a cosigner's key after a fault. `is_proven` means that it has already heard its
     /// peers.
-    fn fault(&mut self, at: usize, own: Versioned, is_proven: bool) {
+    fn fault(&mut self, index: usize, own: Versioned, is_proven: bool) {
         (self.faults, self.must_sign) = (self.faults + 1, false);
         let is_faulty = !is_proven;
-        self.members[at] = Member { own, is_proven, is_faulty, ..self.members[at] };
+        self.members[index] = Member { own, is_proven, is_faulty, ..self.members[index] };
 
         // An operator who sees a fault during a handover starts again.
         if !self.has_other_signer {
@@ -452,29 +475,31 @@ impl State {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Set(at, time) => write!(f, "the limit is set on member {at} at time {time}"),
+            Self::Set(index, time) => {
+                write!(f, "the limit is set on member {index} at time {time}")
+            }
             Self::OtherSignerStarts => write!(f, "another signer starts"),
             Self::Lift(all, time) => {
                 write!(f, "the limit is lifted on members {all:?} at time {time}")
             }
-            Self::LiftCarelessly(at, time) => {
+            Self::LiftCarelessly(index, time) => {
                 write!(
                     f,
-                    "the limit is lifted on member {at} at time {time}, beside the other signer"
+                    "the limit is lifted on member {index} at time {time}, beside the other signer"
                 )
             }
-            Self::Reboot(at) => write!(f, "member {at} reboots"),
-            Self::Restore(at) => {
-                write!(f, "member {at} comes back from an image without the limit")
+            Self::Reboot(index) => write!(f, "member {index} reboots"),
+            Self::Restore(index) => {
+                write!(f, "member {index} comes back from an image without the limit")
             }
-            Self::LoseState(at) => write!(f, "member {at} loses its state and rejoins"),
-            Self::Replace(at) => write!(f, "a new machine takes the place of member {at}"),
+            Self::LoseState(index) => write!(f, "member {index} loses its state and rejoins"),
+            Self::Replace(index) => write!(f, "a new machine takes the place of member {index}"),
             Self::SwitchRelease => write!(f, "member 0 is upgraded or downgraded"),
-            Self::Recover { at, heard, liar_claims_limit } => {
+            Self::Recover { index, responders, liar_claims_limit } => {
                 let lie = if *liar_claims_limit { "; the liar claims the limit" } else { "" };
-                write!(f, "member {at} recovers its state from {heard:?}{lie}")
+                write!(f, "member {index} recovers its state from {responders:?}{lie}")
             }
-            Self::Follow(at) => write!(f, "member {at} follows the active members"),
+            Self::Follow(index) => write!(f, "member {index} follows the active members"),
         }
     }
 }

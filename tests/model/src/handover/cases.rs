@@ -1,4 +1,8 @@
 //! The sequences of member lists that are searched, and the case that needs each condition.
+//!
+//! This is the reshare model. A [`Condition`] is a safety rule, and its case must fail without it.
+//! Only member 0 reboots or is rolled back. In case names, "renewed" means reshared among the same
+//! members, and "away" means offline.
 
 use super::protocol::{Condition, Files, Handover, List};
 use super::state::Member;
@@ -13,27 +17,27 @@ const fn list(members: &'static [Member], threshold: usize) -> List {
 }
 
 /// Nothing fails.
-const fn quiet(lists: &'static [List]) -> Handover {
+const fn no_faults(lists: &'static [List]) -> Handover {
     Handover {
         lists,
         at_once: false,
         reboots: 0,
         rollback: None,
         stops: false,
-        liar: None,
+        malicious: None,
         joined: None,
         is_older_release: false,
         without: None,
-        until: None,
+        deadline: None,
     }
 }
 
 const fn one_stops(lists: &'static [List]) -> Handover {
-    Handover { stops: true, ..quiet(lists) }
+    Handover { stops: true, ..no_faults(lists) }
 }
 
 const fn disk_rolled_back(lists: &'static [List]) -> Handover {
-    Handover { reboots: 1, rollback: Some(Files::All), ..quiet(lists) }
+    Handover { reboots: 1, rollback: Some(Files::All), ..no_faults(lists) }
 }
 
 const fn watermark_rolled_back(lists: &'static [List]) -> Handover {
@@ -51,8 +55,8 @@ const fn one_joined(lists: &'static [List]) -> Handover {
 }
 
 /// Member 3 is malicious, and member 0 reboots with its disk intact.
-const fn one_lies(lists: &'static [List]) -> Handover {
-    Handover { reboots: 1, liar: Some(3), ..quiet(lists) }
+const fn one_malicious(lists: &'static [List]) -> Handover {
+    Handover { reboots: 1, malicious: Some(3), ..no_faults(lists) }
 }
 
 const TWO_OF_THREE: List = list(&[0, 1, 2], 2);
@@ -92,7 +96,7 @@ const JOINED_STAYS: &[List] = &[TWO_OF_THREE, list(&[0, 2], 2), list(&[0, 2, 3],
 pub fn quick() -> Vec<Case> {
     let case = |name, protocol| Case { name, protocol };
     let early = Handover { is_older_release: true, ..one_joined(TWO_OFFLINE) };
-    let lies_at_once = |lists| Handover { at_once: true, ..one_lies(lists) };
+    let lies_at_once = |lists| Handover { at_once: true, ..one_malicious(lists) };
     vec![
         case("renewed twice, one stops", one_stops(RESHARED_TWICE)),
         case("one replaced, one stops", one_stops(REPLACED)),
@@ -103,8 +107,8 @@ pub fn quick() -> Vec<Case> {
         case("one out and in again, all at once", at_once(OUT_AND_IN)),
         case("one more, all at once", at_once(ONE_MORE)),
         case("two away, one after the other, all at once", at_once(OFFLINE_TWICE)),
-        case("one lies and is replaced", Handover { reboots: 0, ..one_lies(LIAR_REPLACED) }),
-        case("one lies, another replaced", Handover { reboots: 0, ..one_lies(LIAR_STAYS) }),
+        case("one lies and is replaced", Handover { reboots: 0, ..one_malicious(LIAR_REPLACED) }),
+        case("one lies, another replaced", Handover { reboots: 0, ..one_malicious(LIAR_STAYS) }),
         case("one lies and is replaced, all at once", lies_at_once(LIAR_REPLACED)),
         case("one lies, another replaced, all at once", lies_at_once(LIAR_STAYS)),
         case("one joined, one away", one_joined(JOINED_STAYS)),
@@ -120,7 +124,7 @@ pub fn long() -> Vec<Case> {
         case("renewed twice", disk_rolled_back(RESHARED_TWICE)),
         case("one joins", disk_rolled_back(JOINS)),
         case("one joins, a watermark goes back", watermark_rolled_back(JOINS)),
-        case("one joins, one lies", one_lies(LIAR_JOINED)),
+        case("one joins, one lies", one_malicious(LIAR_JOINED)),
         case("one leaves", disk_rolled_back(LEAVES)),
         case("one leaves, a watermark goes back", watermark_rolled_back(LEAVES)),
         case("one that is away replaced", disk_rolled_back(OFFLINE_REPLACED)),
@@ -129,7 +133,7 @@ pub fn long() -> Vec<Case> {
 }
 
 /// Each condition, with the smallest case that fails without it.
-pub fn missed() -> Vec<(Condition, Case)> {
+pub fn cases_without_a_condition() -> Vec<(Condition, Case)> {
     use Condition::{
         AllAnswer, AllHold, AllUse, EmptyDisagrees, EnoughAnswers, EnoughStay, FormerAsked,
         FormerOver, JoinedTells, MarksLearnt, Neighbours, NoMoreThanNeeded, OneChange,
@@ -142,7 +146,7 @@ pub fn missed() -> Vec<(Condition, Case)> {
     let early = Handover { is_older_release: true, ..one_joined(TWO_OFFLINE) };
 
     vec![
-        without(Neighbours, "2-of-3, one replaced in one change", quiet(NO_NEIGHBOURS)),
+        without(Neighbours, "2-of-3, one replaced in one change", no_faults(NO_NEIGHBOURS)),
         without(EnoughStay, "2-of-2, one replaced in one change", disk_rolled_back(TOO_FEW_STAY)),
         without(OneChange, away, disk_rolled_back(OFFLINE_REPLACED)),
         without(MarksLearnt, away, disk_rolled_back(OFFLINE_REPLACED)),
@@ -157,6 +161,6 @@ pub fn missed() -> Vec<(Condition, Case)> {
         without(JoinedTells, "one joined, one away", one_joined(JOINED_STAYS)),
         without(FormerOver, away, disk_rolled_back(OFFLINE_REPLACED)),
         without(NoMoreThanNeeded, away, disk_rolled_back(OFFLINE_REPLACED)),
-        without(OneMoreThanLie, "one joins, one lies", one_lies(LIAR_JOINED)),
+        without(OneMoreThanLie, "one joins, one lies", one_malicious(LIAR_JOINED)),
     ]
 }

@@ -1,5 +1,10 @@
 //! The rules of the reshare model: when a cosigner stores, uses and wipes shares, and which answers
 //! prove a disk.
+//!
+//! Each reshare creates a *generation* of shares. A cosigner stores it, activates it, wipes the
+//! previous one, and then *settles* a membership change by merging its peers' watermarks (`Mark`).
+//! Only member 0 reboots. It then takes a higher *incarnation* (an ID that signing sessions name),
+//! and is not *proven* until enough peers have answered. A *content* is one of two blocks.
 
 use std::time::Instant;
 
@@ -85,7 +90,7 @@ pub struct Handover {
     /// Whether another cosigner may stop permanently.
     pub stops: bool,
     /// A malicious cosigner, which reports and signs anything.
-    pub liar: Option<Member>,
+    pub malicious: Option<Member>,
     /// Each change is one atomic step, and a member that leaves never learns of it.
     pub at_once: bool,
     /// A cosigner that has just joined, and serves the chain only from its next start.
@@ -94,18 +99,18 @@ pub struct Handover {
     pub is_older_release: bool,
     pub without: Option<Condition>,
     /// The deadline of the search.
-    pub until: Option<Instant>,
+    pub deadline: Option<Instant>,
 }
 
-/// Stands for sessions without member 0.
-const ANY: u8 = 1 << 7;
+/// The bit for sessions without member 0. The lower bits each stand for one of its incarnations.
+const WITHOUT_MEMBER_0: u8 = 1 << 7;
 
 impl Handover {
-    pub const fn until(self, until: Option<Instant>) -> Self {
-        Self { until, ..self }
+    pub const fn with_deadline(self, deadline: Option<Instant>) -> Self {
+        Self { deadline, ..self }
     }
 
-    pub fn keeps(&self, condition: Condition) -> bool {
+    pub fn enforces(&self, condition: Condition) -> bool {
         self.without != Some(condition)
     }
 
@@ -114,6 +119,7 @@ impl Handover {
         all.max().map_or(0, |highest| highest + 1)
     }
 
+    /// Whether every member of a generation has it in the set that `reported` selects.
     pub fn all(
         &self,
         state: &State,
@@ -136,11 +142,11 @@ impl Handover {
     }
 
     /// Whether a cosigner would release shares of a generation now.
-    pub fn gives(&self, state: &State, member: Member, generation: Generation) -> bool {
+    pub fn releases(&self, state: &State, member: Member, generation: Generation) -> bool {
         let cosigner = &state.cosigners[member];
         let is_used = generation == 0
             || self.all(state, generation, |cosigner| cosigner.has_held)
-            || !self.keeps(Condition::AllHold);
+            || !self.enforces(Condition::AllHold);
         cosigner.disk.held.has(generation)
             && !cosigner.has_stopped
             && !cosigner.is_idle
@@ -150,7 +156,7 @@ impl Handover {
 
     /// Whether a cosigner may take part in a change now.
     pub fn takes_part(&self, state: &State, member: Member) -> bool {
-        member != 0 || state.is_proven || !self.keeps(Condition::ProvenTakesPart)
+        member != 0 || state.is_proven || !self.enforces(Condition::ProvenTakesPart)
     }
 
     /// Applies the immediate consequences of a step: each cosigner sends its reports, and releases
@@ -158,7 +164,7 @@ impl Handover {
     pub fn propagate(&self, state: &mut State) {
         for member in 0..state.cosigners.len() {
             let takes_part = self.takes_part(state, member);
-            let reports_mark = takes_part || !self.keeps(Condition::ProvenTellsMark);
+            let reports_mark = takes_part || !self.enforces(Condition::ProvenTellsMark);
             self.report(&mut state.cosigners[member], takes_part, reports_mark);
         }
 
@@ -174,9 +180,9 @@ impl Handover {
                     .for_each(|cosigner| cosigner.reported[generation] = Marks::default());
             }
 
-            let gives = |member: &Member| self.gives(state, *member, generation);
-            let givers: Vec<Member> = (0..state.cosigners.len()).filter(gives).collect();
-            givers.into_iter().for_each(|member| give(state, member, generation));
+            let releases = |member: &Member| self.releases(state, *member, generation);
+            let contributors: Vec<Member> = (0..state.cosigners.len()).filter(releases).collect();
+            contributors.into_iter().for_each(|member| release_share(state, member, generation));
         }
 
         for content in 0..2 {
@@ -187,7 +193,7 @@ impl Handover {
     }
 
     fn report(&self, cosigner: &mut Cosigner, takes_part: bool, reports_mark: bool) {
-        let Cosigner { disk, reported, has_held, has_used, has_settled, has_stopped, .. } =
+        let Cosigner { disk, reported, has_held, has_activated, has_settled, has_stopped, .. } =
             cosigner;
         if *has_stopped {
             return;
@@ -196,7 +202,7 @@ impl Handover {
         for generation in (1..self.lists.len()).filter(|candidate| disk.held.has(*candidate)) {
             *has_held = has_held.and(generation);
             if disk.active >= generation {
-                *has_used = has_used.and(generation);
+                *has_activated = has_activated.and(generation);
             }
         }
 
@@ -215,34 +221,41 @@ impl Handover {
     fn signs(&self, state: &State, generation: Generation, content: usize) -> bool {
         let [first, others @ ..] = state.cosigners.as_slice() else { return false };
         let List { members, threshold } = self.lists[generation];
-        let liars = usize::from(self.liar.is_some_and(|liar| members.contains(&liar)));
+        let malicious_count =
+            usize::from(self.malicious.is_some_and(|malicious| members.contains(&malicious)));
         let count = |mask: u8| {
-            let gives = |cosigner: &&Cosigner| cosigner.given[generation][content] & mask != 0;
-            others.iter().filter(gives).count() + liars
+            let releases =
+                |cosigner: &&Cosigner| cosigner.released[generation][content] & mask != 0;
+            others.iter().filter(releases).count() + malicious_count
         };
 
-        let own = first.given[generation][content];
+        let own = first.released[generation][content];
         let mut with_first = (0..7).filter(|incarnation| own & 1 << incarnation != 0);
-        count(ANY) >= threshold
+        count(WITHOUT_MEMBER_0) >= threshold
             || with_first.any(|incarnation| count(1 << incarnation) + 1 >= threshold)
     }
 
     /// The watermarks with which a cosigner may store its share of a generation. Empty if it may
     /// not.
-    pub fn may_take(&self, state: &State, member: Member, generation: Generation) -> Marks {
+    pub fn marks_for_storing(
+        &self,
+        state: &State,
+        member: Member,
+        generation: Generation,
+    ) -> Marks {
         let own = state.cosigners[member].disk;
         let [last, next] = [generation - 1, generation].map(|index| self.lists[index]);
         // A threshold of cosigners deals the new shares from the active ones.
         let deals = |dealer: &&Member| {
-            let stays = next.members.contains(dealer) || !self.keeps(Condition::EnoughStay);
-            stays && state.cosigners[**dealer].has_used.has(generation - 1)
+            let stays = next.members.contains(dealer) || !self.enforces(Condition::EnoughStay);
+            stays && state.cosigners[**dealer].has_activated.has(generation - 1)
         };
         if last.members.iter().filter(deals).count() < last.threshold {
             return Marks::default();
         }
 
-        let is_free = !self.is_change(generation) && next.threshold >= last.threshold;
-        if is_free || !self.keeps(Condition::OneChange) {
+        let needs_no_settling = !self.is_change(generation) && next.threshold >= last.threshold;
+        if needs_no_settling || !self.enforces(Condition::OneChange) {
             return Marks::one(own.mark);
         }
 
@@ -260,23 +273,23 @@ impl Handover {
             return Marks::default();
         }
 
-        if joins { self.learnt(state, member, generation - 1) } else { Marks::one(own.mark) }
+        if joins { self.merged_marks(state, member, generation - 1) } else { Marks::one(own.mark) }
     }
 
     /// The watermarks from which a cosigner may continue, once all its peers in a generation have
     /// reported theirs while holding no other generation.
-    pub fn learnt(&self, state: &State, member: Member, generation: Generation) -> Marks {
+    pub fn merged_marks(&self, state: &State, member: Member, generation: Generation) -> Marks {
         let own = Marks::one(state.cosigners[member].disk.mark);
         let others = self.lists[generation].members.iter().filter(|other| **other != member);
         let reports = others.map(|other| state.cosigners[*other].reported[generation]);
-        let learnt = reports.fold(own, Marks::with);
-        let nothing = learnt == Marks::default();
-        if nothing || self.keeps(Condition::MarksLearnt) { learnt } else { own }
+        let merged = reports.fold(own, Marks::with);
+        let nothing = merged == Marks::default();
+        if nothing || self.enforces(Condition::MarksLearnt) { merged } else { own }
     }
 
     /// The watermark from which all cosigners continue after an atomic change, or `None` if the
     /// change is not possible.
-    pub fn changed(&self, state: &State, generation: Generation) -> Option<Mark> {
+    pub fn mark_after_change(&self, state: &State, generation: Generation) -> Option<Mark> {
         let [last, next] = [generation - 1, generation].map(|index| self.lists[index]);
         let joins = next.bits() & !last.bits() != 0;
         let reporters = last.members.iter().filter(|member| joins || next.members.contains(member));
@@ -301,15 +314,15 @@ impl Handover {
             is_changing: false,
             min_generation: 0,
         };
-        if *is_idle && (self.is_older_release || !self.keeps(Condition::JoinedTells)) {
+        if *is_idle && (self.is_older_release || !self.enforces(Condition::JoinedTells)) {
             return nothing;
         }
 
-        let is_left = disk.held.is_empty();
-        let mut known = if is_left { disk.held } else { disk.held.and(disk.active) };
+        let has_no_share = disk.held.is_empty();
+        let mut known = if has_no_share { disk.held } else { disk.held.and(disk.active) };
         let changes = (0..=disk.active).rev().find(|generation| self.is_change(*generation));
         if let Some(change) =
-            changes.filter(|_| !disk.is_settled && self.keeps(Condition::FormerAsked))
+            changes.filter(|_| !disk.is_settled && self.enforces(Condition::FormerAsked))
         {
             known = known.and(change - 1);
         }
@@ -317,7 +330,7 @@ impl Handover {
         let has_others = (0..self.lists.len()).any(|generation| {
             known.has(generation) && self.lists[generation].bits() != self.signers(known)
         });
-        let is_changing = is_left && disk.active > 0 || has_others || !disk.is_settled;
+        let is_changing = has_no_share && disk.active > 0 || has_others || !disk.is_settled;
         let min_generation = if is_changing { disk.active } else { changes.unwrap_or(0) };
         Answer { mark: disk.mark, known, is_changing, min_generation }
     }
@@ -330,15 +343,15 @@ impl Handover {
 
     /// The possible results of a state recovery of member 0, for each set of answers that proves
     /// its disk: a watermark, and the generation before which its shares are retired.
-    pub fn proofs(&self, state: &State) -> Vec<(Mark, Generation)> {
+    pub fn recovery_results(&self, state: &State) -> Vec<(Mark, Generation)> {
         let own = self.answer(&state.cosigners[0]);
         let lie = Answer { mark: Mark::Nothing, is_changing: false, min_generation: 0, ..own };
 
         let mut all: Vec<Vec<(Member, Answer)>> = vec![Vec::new()];
         for (member, cosigner) in state.cosigners.iter().enumerate().skip(1) {
             let lies = [lie, Answer { min_generation: self.lists.len(), ..lie }];
-            let is_liar = self.liar == Some(member);
-            let answers = lies.iter().filter(|_| is_liar).chain(&cosigner.answer);
+            let is_malicious = self.malicious == Some(member);
+            let answers = lies.iter().filter(|_| is_malicious).chain(&cosigner.answer);
             let with = |answer: &Answer| {
                 let answer = *answer;
                 all.iter().map(move |chosen| [chosen.as_slice(), &[(member, answer)]].concat())
@@ -348,38 +361,41 @@ impl Handover {
         }
 
         all.retain(|chosen| self.is_enough(&own, chosen));
-        let mut proofs: Vec<_> =
+        let mut recovery_results: Vec<_> =
             all.iter().map(|chosen| self.adopt(&state.cosigners[0].disk, chosen)).collect();
-        proofs.sort_unstable();
-        proofs.dedup();
-        proofs
+        recovery_results.sort_unstable();
+        recovery_results.dedup();
+        recovery_results
     }
 
+    /// Whether these answers complete a state recovery: either enough peers confirm an unchanged
+    /// membership, or every member that may have signed has answered.
     fn is_enough(&self, own: &Answer, answers: &[(Member, Answer)]) -> bool {
         let signers = self.signers(own.known);
         let count = signers.count_ones() as usize;
         let agrees = |(member, answer): &&(Member, Answer)| {
             let named = self.signers(answer.known);
             let is_same =
-                named == signers || (named == 0 && !self.keeps(Condition::EmptyDisagrees));
+                named == signers || (named == 0 && !self.enforces(Condition::EmptyDisagrees));
             is_same && !answer.is_changing && signers & 1 << member != 0
         };
 
-        let required = count - count / 2 - usize::from(!self.keeps(Condition::EnoughAnswers));
+        let required = count - count / 2 - usize::from(!self.enforces(Condition::EnoughAnswers));
         if !own.is_changing && answers.iter().filter(agrees).count() >= required {
             return true;
         }
 
-        if !self.keeps(Condition::AllAnswer) {
+        if !self.enforces(Condition::AllAnswer) {
             return answers.len() >= required;
         }
 
         let known =
             answers.iter().fold(signers, |all, (_, answer)| all | self.signers(answer.known));
-        let heard = answers.iter().fold(1, |all, (member, _)| all | 1 << member);
-        known != 0 && known & !heard == 0
+        let responders = answers.iter().fold(1, |all, (member, _)| all | 1 << member);
+        known != 0 && known & !responders == 0
     }
 
+    /// The merged watermark, and the highest `min_generation` that enough answers support.
     fn adopt(&self, own: &Disk, answers: &[(Member, Answer)]) -> (Mark, Generation) {
         let mark = answers.iter().fold(own.mark, |mark, (_, answer)| mark.with(answer.mark));
 
@@ -403,9 +419,9 @@ impl Handover {
 
 /// Releases the cosigner's share for the content of its watermark, in every session that it
 /// accepts.
-fn give(state: &mut State, member: Member, generation: Generation) {
+fn release_share(state: &mut State, member: Member, generation: Generation) {
     let State { cosigners, incarnations, signed, .. } = state;
-    let Cosigner { disk: Disk { mark: Mark::Content(content), incarnation, .. }, given, .. } =
+    let Cosigner { disk: Disk { mark: Mark::Content(content), incarnation, .. }, released, .. } =
         &mut cosigners[member]
     else {
         return;
@@ -418,7 +434,7 @@ fn give(state: &mut State, member: Member, generation: Generation) {
     for (place, named) in incarnations.iter().enumerate() {
         let is_accepted = if member == 0 { named == incarnation } else { named >= incarnation };
         if is_accepted {
-            given[generation][content] |= 1 << place | ANY;
+            released[generation][content] |= 1 << place | WITHOUT_MEMBER_0;
         }
     }
 }
@@ -431,12 +447,13 @@ fn forget(state: &mut State) {
 
     for generation in 0..GENERATIONS {
         for (content, is_signed) in signed.iter().enumerate() {
-            let own = &mut first.given[generation][content];
+            let own = &mut first.released[generation][content];
             *own = if *is_signed { 0 } else { *own };
             for other in &mut *others {
                 // A superseded incarnation releases no more shares.
-                let given = &mut other.given[generation][content];
-                *given = if *is_signed { 0 } else { *given & (*own | present | ANY) };
+                let released = &mut other.released[generation][content];
+                *released =
+                    if *is_signed { 0 } else { *released & (*own | present | WITHOUT_MEMBER_0) };
             }
         }
     }

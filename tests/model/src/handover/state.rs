@@ -1,4 +1,7 @@
 //! The state of the reshare model: what each cosigner holds and has reported.
+//!
+//! A *content* is one of two conflicting blocks. An *incarnation* is the ID that member 0 raises
+//! for each state recovery, so that peers can refuse signing sessions from before it.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -127,6 +130,7 @@ pub struct Disk {
     pub mark: Mark,
     /// The highest recorded incarnation of member 0. On member 0, this is its own incarnation.
     pub incarnation: Incarnation,
+    /// The generations of which the cosigner stores a share.
     pub held: Generations,
     pub active: Generation,
     /// The cosigner knows everything that was signed with the shares of previous members.
@@ -139,6 +143,7 @@ pub struct Answer {
     pub mark: Mark,
     /// The generations whose members may have signed, as far as the peer knows.
     pub known: Generations,
+    /// The peer is in the middle of a membership change, or has left.
     pub is_changing: bool,
     /// Shares from before this generation are retired.
     pub min_generation: Generation,
@@ -148,14 +153,14 @@ pub struct Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Cosigner {
     /// The generations whose member lists include this cosigner.
-    pub listed: Generations,
+    pub member_of: Generations,
     pub disk: Disk,
     /// For each generation and content, a bit mask of the incarnations of member 0 in whose
     /// sessions this cosigner has released a share.
-    pub given: [[u8; 2]; GENERATIONS],
+    pub released: [[u8; 2]; GENERATIONS],
     /// The generations that the cosigner has reported as held, as active and as settled.
     pub has_held: Generations,
-    pub has_used: Generations,
+    pub has_activated: Generations,
     pub has_settled: Generations,
     /// For each generation, the watermarks that it has reported while it held no other generation.
     pub reported: [Marks; GENERATIONS],
@@ -177,6 +182,7 @@ pub struct State {
     pub is_rolled_back: bool,
     /// The incarnations of member 0, in the order in which they began.
     pub incarnations: Vec<Incarnation>,
+    /// Whether each content has a complete signature.
     pub signed: [bool; 2],
 }
 
@@ -211,7 +217,7 @@ impl State {
 impl Cosigner {
     fn swap_contents(&mut self) {
         self.disk.mark = self.disk.mark.swapped();
-        self.given.iter_mut().for_each(|given| given.reverse());
+        self.released.iter_mut().for_each(|released| released.reverse());
         self.reported.iter_mut().for_each(|marks| *marks = marks.swapped());
         self.answer.iter_mut().for_each(|answer| answer.mark = answer.mark.swapped());
     }

@@ -1,4 +1,8 @@
 //! The steps of the reshare model: which are enabled in a state, and what each does.
+//!
+//! Each reshare creates a *generation* of shares. Only member 0 reboots. It then takes a higher
+//! *incarnation* (an ID that signing sessions name), and is not *proven* until its state recovery
+//! ends. A *content* is one of two conflicting blocks. Properties are named after their violation.
 
 use std::fmt;
 use std::time::Instant;
@@ -15,9 +19,9 @@ pub enum Step {
     /// A cosigner that has agreed to nothing yet agrees to sign a content.
     Agree(Member, u8),
     /// A cosigner stores its share of a generation, and continues from a watermark.
-    Take(Member, Generation, Mark),
+    Store(Member, Generation, Mark),
     /// A cosigner activates a generation.
-    Use(Member, Generation),
+    Activate(Member, Generation),
     /// A cosigner wipes its shares from before a generation.
     Wipe(Member, Generation),
     /// A cosigner learns what was signed with the wiped shares, and continues from a watermark.
@@ -33,8 +37,10 @@ pub enum Step {
     /// Member 0 reboots. If the flag is set, its disk is rolled back to the snapshot.
     Reboot(Incarnation, bool),
     /// Member 0 learns of a higher incarnation of itself, and restarts its state recovery above it.
-    BeginAgain(Incarnation),
+    RestartRecovery(Incarnation),
+    /// A peer records an incarnation of member 0, and answers its state recovery request.
     Answer(Member, Incarnation),
+    /// State recovery ends: member 0 adopts a watermark, and drops shares before a generation.
     Prove(Mark, Generation),
 }
 
@@ -53,7 +59,7 @@ impl Model for Handover {
             let is_first = self.lists[0].members.contains(&member);
             let held = if is_first { Generations::only(0) } else { Generations::default() };
             let is_in = |generation: &Generation| self.lists[*generation].members.contains(&member);
-            let listed =
+            let member_of =
                 (0..self.lists.len()).filter(is_in).fold(Generations::default(), Generations::and);
             let disk = Disk {
                 mark: Mark::Nothing,
@@ -63,18 +69,18 @@ impl Model for Handover {
                 is_settled: true,
             };
             let cosigner = Cosigner {
-                listed,
+                member_of,
                 disk,
-                given: Default::default(),
+                released: Default::default(),
                 reported: [Marks::default(); GENERATIONS],
                 has_held: held,
-                has_used: held,
+                has_activated: held,
                 has_settled: held,
                 answer: None,
                 is_idle: self.joined == Some(member),
                 has_stopped: false,
             };
-            if self.liar != Some(member) {
+            if self.malicious != Some(member) {
                 return cosigner;
             }
 
@@ -82,9 +88,9 @@ impl Model for Handover {
             let reported = [Marks::one(Mark::Nothing); GENERATIONS];
             Cosigner {
                 reported,
-                has_held: listed,
-                has_used: listed,
-                has_settled: listed,
+                has_held: member_of,
+                has_activated: member_of,
+                has_settled: member_of,
                 has_stopped: true,
                 ..cosigner
             }
@@ -103,7 +109,7 @@ impl Model for Handover {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        if self.until.is_none_or(|until| Instant::now() < until) {
+        if self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
             self.all_steps(state, steps);
         }
     }
@@ -114,7 +120,7 @@ impl Model for Handover {
             Step::Agree(member, content) => {
                 state.cosigners[member].disk.mark = Mark::Content(content);
             }
-            Step::Take(member, generation, mark) => {
+            Step::Store(member, generation, mark) => {
                 let disk = &mut state.cosigners[member].disk;
                 if disk.held.is_empty() {
                     disk.active = generation - 1;
@@ -122,7 +128,7 @@ impl Model for Handover {
                 disk.mark = mark;
                 disk.held = disk.held.and(generation);
             }
-            Step::Use(member, generation) => {
+            Step::Activate(member, generation) => {
                 let disk = &mut state.cosigners[member].disk;
                 let is_change = (disk.active + 1..=generation).any(|passed| self.is_change(passed));
                 disk.active = generation;
@@ -161,7 +167,7 @@ impl Model for Handover {
                 }
                 begin_incarnation(&mut state, incarnation);
             }
-            Step::BeginAgain(incarnation) => begin_incarnation(&mut state, incarnation),
+            Step::RestartRecovery(incarnation) => begin_incarnation(&mut state, incarnation),
             Step::Answer(member, to) => {
                 let is_present = state.incarnations.last() == Some(&to);
                 let answer = self.answer(&state.cosigners[member]);
@@ -206,9 +212,9 @@ impl Handover {
         for (member, cosigner) in
             state.cosigners.iter().enumerate().filter(|(_, cosigner)| !cosigner.has_stopped)
         {
-            let gives =
-                (0..self.lists.len()).any(|generation| self.gives(state, member, generation));
-            if cosigner.disk.mark == Mark::Nothing && gives {
+            let releases =
+                (0..self.lists.len()).any(|generation| self.releases(state, member, generation));
+            if cosigner.disk.mark == Mark::Nothing && releases {
                 // The two contents are symmetric until one of them has been requested.
                 steps.extend((0..=u8::from(is_asked)).map(|content| Step::Agree(member, content)));
             }
@@ -238,7 +244,7 @@ impl Handover {
 
         if self.at_once {
             let changes = (1..self.lists.len())
-                .filter_map(|index| Some((index, self.changed(state, index)?)));
+                .filter_map(|index| Some((index, self.mark_after_change(state, index)?)));
             steps.extend(changes.map(|(generation, mark)| Step::Change(generation, mark)));
         }
         self.recovery_steps(state, steps);
@@ -253,19 +259,19 @@ impl Handover {
             let may_change = takes_part || !self.is_change(generation);
             let is_later = disk.held.drop_before(generation).is_empty();
             if is_listed && is_later && !has_held.has(generation) && disk.active < generation {
-                let marks = self.may_take(state, member, generation).each();
-                steps.extend(marks.map(|mark| Step::Take(member, generation, mark)));
+                let marks = self.marks_for_storing(state, member, generation).each();
+                steps.extend(marks.map(|mark| Step::Store(member, generation, mark)));
             }
 
             let all_hold = self.all(state, generation, |cosigner| cosigner.has_held)
-                || !self.keeps(Condition::AllHold);
+                || !self.enforces(Condition::AllHold);
             if all_hold && may_change && disk.held.has(generation) && disk.active < generation {
-                steps.push(Step::Use(member, generation));
+                steps.push(Step::Activate(member, generation));
             }
 
             let uses = disk.held.has(generation) && disk.active == generation;
-            let all_use = self.all(state, generation, |cosigner| cosigner.has_used)
-                || (uses && !self.keeps(Condition::AllUse));
+            let all_use = self.all(state, generation, |cosigner| cosigner.has_activated)
+                || (uses && !self.enforces(Condition::AllUse));
             let may_wipe = takes_part || disk.is_settled;
             let leaves = !is_listed && disk.active < generation;
             if all_use && may_wipe && (uses || leaves) && !disk.held.none_before(generation) {
@@ -275,7 +281,7 @@ impl Handover {
 
         let present = disk.active;
         if !disk.is_settled && takes_part && disk.held == Generations::only(present) {
-            let marks = self.learnt(state, member, present).each();
+            let marks = self.merged_marks(state, member, present).each();
             steps.extend(marks.map(|mark| Step::Settle(member, mark)));
         }
     }
@@ -318,12 +324,14 @@ impl Handover {
 
         let known = state.cosigners.iter().skip(1).map(|cosigner| cosigner.disk.incarnation).max();
         if let Some(known) = known.filter(|known| *known > own) {
-            steps.extend(next_incarnations(known).into_iter().map(Step::BeginAgain));
+            steps.extend(next_incarnations(known).into_iter().map(Step::RestartRecovery));
         }
 
         if !state.is_proven {
-            let proofs = self.proofs(state).into_iter();
-            steps.extend(proofs.map(|(mark, min_generation)| Step::Prove(mark, min_generation)));
+            let recovery_results = self.recovery_results(state).into_iter();
+            steps.extend(
+                recovery_results.map(|(mark, min_generation)| Step::Prove(mark, min_generation)),
+            );
         }
     }
 
@@ -332,22 +340,23 @@ impl Handover {
     fn is_stuck(&self, state: &State) -> bool {
         let is_usable = |generation: Generation| {
             let members = self.lists[generation].members.iter();
-            let able = members.filter(|member| self.gives(state, **member, generation)).count();
+            let able = members.filter(|member| self.releases(state, **member, generation)).count();
             able >= self.lists[generation].threshold
         };
         // If all members must sign, losing one share loses the key.
         let all_sign = self.lists.iter().any(|list| list.threshold == list.members.len());
         let stays = |member: Member| self.lists.iter().all(|list| list.members.contains(&member));
         let is_served = |(member, cosigner): (Member, &Cosigner)| {
-            let may_wait = if member == 0 { state.is_rolled_back } else { self.liar.is_some() };
+            let may_wait =
+                if member == 0 { state.is_rolled_back } else { self.malicious.is_some() };
             let is_asked = stays(member) && !cosigner.has_stopped && !may_wait;
             !is_asked || is_usable(cosigner.disk.active)
         };
 
-        if !state.is_proven && self.liar.is_some() {
+        if !state.is_proven && self.malicious.is_some() {
             return false;
         }
-        let may_fail = self.reboots > 0 || self.stops || self.liar.is_some();
+        let may_fail = self.reboots > 0 || self.stops || self.malicious.is_some();
         if (may_fail && all_sign) || state.cosigners.iter().enumerate().all(is_served) {
             return false;
         }
@@ -355,7 +364,7 @@ impl Handover {
         // The reports that a cosigner sent before it stopped may never have arrived.
         let mut silent = state.clone();
         for cosigner in silent.cosigners.iter_mut().filter(|cosigner| cosigner.has_stopped) {
-            (cosigner.has_held, cosigner.has_used, cosigner.has_settled) = Default::default();
+            (cosigner.has_held, cosigner.has_activated, cosigner.has_settled) = Default::default();
             cosigner.reported = Default::default();
         }
 
@@ -380,11 +389,11 @@ impl fmt::Display for Step {
             Self::Agree(member, content) => {
                 write!(f, "member {member} agrees to block {}", content + 1)
             }
-            Self::Take(member, generation, mark) => {
+            Self::Store(member, generation, mark) => {
                 write!(f, "member {member} takes its share of generation {generation}: {mark}")
             }
-            Self::Use(member, generation) => {
-                write!(f, "member {member} puts generation {generation} in force")
+            Self::Activate(member, generation) => {
+                write!(f, "member {member} activates generation {generation}")
             }
             Self::Wipe(member, generation) => {
                 write!(f, "member {member} wipes its shares from before generation {generation}")
@@ -396,22 +405,25 @@ impl fmt::Display for Step {
                 write!(f, "all members of generation {generation} have it in force alone: {mark}")
             }
             Self::Serve(member) => write!(f, "member {member} starts again, and serves the chain"),
-            Self::Stop(member) => write!(f, "member {member} stops for ever"),
+            Self::Stop(member) => write!(f, "member {member} stops permanently"),
             Self::Copy => write!(f, "somebody copies the disk of member 0"),
             Self::Reboot(Incarnation(number, id), rolls_back) => {
                 let back = if *rolls_back { ", and its disk goes back to the copy" } else { "" };
-                write!(f, "member 0 reboots as life {number}/{id}{back}")
+                write!(f, "member 0 reboots as incarnation {number}/{id}{back}")
             }
-            Self::BeginAgain(Incarnation(number, id)) => {
-                write!(f, "member 0 hears of a higher life of its own, and begins {number}/{id}")
+            Self::RestartRecovery(Incarnation(number, id)) => {
+                write!(
+                    f,
+                    "member 0 hears of a higher incarnation of its own, and begins {number}/{id}"
+                )
             }
             Self::Answer(member, Incarnation(number, id)) => {
-                write!(f, "member {member} answers life {number}/{id} of member 0")
+                write!(f, "member {member} answers incarnation {number}/{id} of member 0")
             }
             Self::Prove(mark, min_generation) => {
                 write!(
                     f,
-                    "member 0 is proven: {mark}; shares from before generation {min_generation} are over"
+                    "member 0 is proven: {mark}; generations below {min_generation} are retired"
                 )
             }
         }

@@ -1,4 +1,6 @@
-//! The clusters that are searched, and the case that needs each condition.
+//! The clusters that the chain removal model searches. Operators take a chain out of the settings
+//! (`edits`) while machines reboot and are restored. Each safety rule (a [`Condition`]) is paired
+//! with a case that must fail without it.
 
 use super::steps::STOPPED_BY_REBOOTS;
 use super::{Condition, Removal};
@@ -55,7 +57,7 @@ impl Cases for Removal {
         vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, exported from one", protocol))]
     }
 
-    fn missed() -> Vec<(Condition, Case)> {
+    fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
             (Condition::StartMarks, RESTORED),
             (Condition::RecoveryMarks, RESTORED),

@@ -1,4 +1,8 @@
 //! The steps of the chain removal model: which are enabled in a state, and what each does.
+//!
+//! Removing a chain from a cosigner's settings marks its key inactive, so that another signer can
+//! take over. After a reboot or restore, a cosigner is not *proven* (its disk may be stale) until
+//! it has recovered its state from peers. Properties are named after their violation.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -42,18 +46,19 @@ pub struct State {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Sign(Vec<usize>),
-    TakeOut(usize),
-    PutBack(usize),
+    RemoveChain(usize),
+    AddChain(usize),
     OtherSignerStarts,
     Reboot(usize),
     /// The disk is rolled back to an image that has this key and serves the chain.
     Restore {
-        at: usize,
+        index: usize,
         key: Key,
         is_legacy: bool,
     },
     Upgrade(usize),
     Recover(usize, Vec<usize>),
+    /// A cosigner reactivates its key because these peers are signing.
     Follow(usize, Vec<usize>),
 }
 
@@ -83,13 +88,13 @@ impl Model for Removal {
 
     fn init_states(&self) -> Vec<State> {
         let exported = Key::NEW.after(Event::HandOver).filter(|_| self.has_stale_export);
-        let member = |at| Member {
-            key: exported.filter(|_| at == 0).unwrap_or(Key::NEW),
+        let member = |index| Member {
+            key: exported.filter(|_| index == 0).unwrap_or(Key::NEW),
             serves: true,
             is_proven: true,
             is_legacy: false,
             is_restored: false,
-            can_be_legacy: self.has_legacy_image && at == 0,
+            can_be_legacy: self.has_legacy_image && index == 0,
         };
         vec![State {
             members: (0..self.members).map(member).collect(),
@@ -111,35 +116,39 @@ impl Model for Removal {
             );
         }
 
-        let shown = state.select(|_, member| {
-            !member.serves && (!member.key.is_active() || !self.keeps(Condition::StartMarks))
+        let handed_over_members = state.select(|_, member| {
+            !member.serves && (!member.key.is_active() || !self.enforces(Condition::StartMarks))
         });
-        let unchecked = if self.keeps(Condition::AllTakenOut) { 0 } else { self.threshold - 1 };
-        if !state.has_other_signer && shown.len() + unchecked >= self.members {
+        let unchecked = if self.enforces(Condition::AllTakenOut) { 0 } else { self.threshold - 1 };
+        if !state.has_other_signer && handed_over_members.len() + unchecked >= self.members {
             steps.push(Step::OtherSignerStarts);
         }
 
-        for (at, member) in state.members.iter().enumerate() {
+        for (index, member) in state.members.iter().enumerate() {
             if state.edits < self.edits && !member.is_legacy {
-                steps.push(if member.serves { Step::TakeOut(at) } else { Step::PutBack(at) });
+                steps.push(if member.serves {
+                    Step::RemoveChain(index)
+                } else {
+                    Step::AddChain(index)
+                });
             }
             if state.reboots < self.reboots {
-                steps.push(Step::Reboot(at));
+                steps.push(Step::Reboot(index));
             }
             if member.is_legacy {
-                steps.push(Step::Upgrade(at));
+                steps.push(Step::Upgrade(index));
             }
-            self.restore_steps(state, at, steps);
+            self.restore_steps(state, index, steps);
 
             if !member.is_proven {
-                let others = state.select(|other, _| other != at);
+                let others = state.select(|other, _| other != index);
                 let needed = Threshold::in_every_set(self.members);
-                let heard = subsets(&others).filter(|heard| heard.len() >= needed);
-                steps.extend(heard.map(|heard| Step::Recover(at, heard)));
+                let responders = subsets(&others).filter(|responders| responders.len() >= needed);
+                steps.extend(responders.map(|responders| Step::Recover(index, responders)));
             } else if member.serves && !member.key.is_active() {
                 // 0.2.0 does not answer this question.
                 let active = state.select(|_, other| other.can_sign() && !other.is_legacy);
-                steps.extend(subsets(&active).map(|heard| Step::Follow(at, heard)));
+                steps.extend(subsets(&active).map(|responders| Step::Follow(index, responders)));
             }
         }
     }
@@ -148,7 +157,7 @@ impl Model for Removal {
         let mut state = last.clone();
         self.take(&mut state, &step)?;
 
-        if matches!(step, Step::TakeOut(_) | Step::Restore { .. }) {
+        if matches!(step, Step::RemoveChain(_) | Step::Restore { .. }) {
             state.must_sign = false;
         }
         state.must_sign |=
@@ -174,20 +183,20 @@ impl Removal {
 
     /// Offers a restore from any image in which the key was active, with any watermark that the
     /// cosigner may have had.
-    fn restore_steps(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+    fn restore_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
         let is_pending = |member: &Member| {
-            member.is_restored || (member.is_legacy && self.keeps(Condition::UpgradedFirst))
+            member.is_restored || (member.is_legacy && self.enforces(Condition::UpgradedFirst))
         };
         if state.restores >= self.restores || state.members.iter().any(is_pending) {
             return;
         }
 
-        let member = state.members[at];
+        let member = state.members[index];
         for mark in 0..=member.key.mark {
             let key = if mark == 0 { Key::NEW } else { Key::NEW.after_vote(mark).unwrap() };
-            steps.push(Step::Restore { at, key, is_legacy: false });
+            steps.push(Step::Restore { index, key, is_legacy: false });
             steps.extend(member.can_be_legacy.then_some(Step::Restore {
-                at,
+                index,
                 key,
                 is_legacy: true,
             }));
@@ -201,66 +210,66 @@ impl Removal {
         match *step {
             Step::Sign(ref signers) => {
                 state.height += 1;
-                for &at in signers {
-                    members[at].key = members[at].key.after_vote(state.height)?;
+                for &index in signers {
+                    members[index].key = members[index].key.after_vote(state.height)?;
                 }
                 state.have_both_signed |= state.has_other_signer;
             }
-            Step::TakeOut(at) => {
+            Step::RemoveChain(index) => {
                 state.edits += 1;
-                members[at].serves = false;
-                if self.keeps(Condition::StartMarks) {
-                    members[at].key = members[at].key.after(Event::LeaveOut)?;
+                members[index].serves = false;
+                if self.enforces(Condition::StartMarks) {
+                    members[index].key = members[index].key.after(Event::LeaveOut)?;
                 }
             }
-            Step::PutBack(at) => {
+            Step::AddChain(index) => {
                 state.edits += 1;
-                members[at].serves = true;
+                members[index].serves = true;
             }
             Step::OtherSignerStarts => state.has_other_signer = true,
-            Step::Reboot(at) => {
+            Step::Reboot(index) => {
                 state.reboots += 1;
-                members[at].is_proven = false;
+                members[index].is_proven = false;
             }
-            Step::Restore { at, key, is_legacy } => {
+            Step::Restore { index, key, is_legacy } => {
                 state.restores += 1;
-                members[at] = Member {
+                members[index] = Member {
                     key,
                     serves: true,
                     is_proven: false,
                     is_legacy,
                     is_restored: true,
-                    ..members[at]
+                    ..members[index]
                 };
             }
-            Step::Upgrade(at) => {
-                members[at].is_legacy = false;
-                if self.keeps(Condition::ProofOfThisRelease) {
-                    (members[at].is_proven, members[at].is_restored) = (false, true);
+            Step::Upgrade(index) => {
+                members[index].is_legacy = false;
+                if self.enforces(Condition::ProofOfThisRelease) {
+                    (members[index].is_proven, members[index].is_restored) = (false, true);
                 }
             }
-            Step::Recover(at, ref heard) => {
-                let own = members[at];
+            Step::Recover(index, ref responders) => {
+                let own = members[index];
                 let report = |other: &usize| {
                     let other = members[*other];
-                    if own.is_legacy || !self.keeps(Condition::RecoveryMarks) {
+                    if own.is_legacy || !self.enforces(Condition::RecoveryMarks) {
                         return other.key.without_limits().record().into();
                     }
                     other.report()
                 };
-                let answers: Vec<PeerReport> = heard.iter().map(report).collect();
+                let answers: Vec<PeerReport> = responders.iter().map(report).collect();
                 let reports = reports(&answers, threshold);
 
                 let event =
                     if own.serves { Event::Learn(reports) } else { Event::LearnUnserved(reports) };
                 let key = own.key.after(event)?;
-                members[at] = Member { key, is_proven: true, is_restored: false, ..own };
+                members[index] = Member { key, is_proven: true, is_restored: false, ..own };
             }
-            Step::Follow(at, ref heard) => {
+            Step::Follow(index, ref responders) => {
                 let answers: Vec<PeerReport> =
-                    heard.iter().map(|other| members[*other].report()).collect();
-                members[at].key =
-                    members[at].key.after(Event::Follow(reports(&answers, threshold)))?;
+                    responders.iter().map(|other| members[*other].report()).collect();
+                members[index].key =
+                    members[index].key.after(Event::Follow(reports(&answers, threshold)))?;
             }
         }
         Some(())
@@ -269,7 +278,7 @@ impl Removal {
 
 impl State {
     fn select(&self, keep: impl Fn(usize, &Member) -> bool) -> Vec<usize> {
-        (0..self.members.len()).filter(|at| keep(*at, &self.members[*at])).collect()
+        (0..self.members.len()).filter(|index| keep(*index, &self.members[*index])).collect()
     }
 }
 
@@ -277,17 +286,19 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Sign(signers) => write!(f, "members {signers:?} sign the next height"),
-            Self::TakeOut(at) => write!(f, "member {at} reloads without the chain"),
-            Self::PutBack(at) => write!(f, "member {at} reloads with the chain"),
+            Self::RemoveChain(index) => write!(f, "member {index} reloads without the chain"),
+            Self::AddChain(index) => write!(f, "member {index} reloads with the chain"),
             Self::OtherSignerStarts => write!(f, "another signer starts"),
-            Self::Reboot(at) => write!(f, "member {at} reboots"),
-            Self::Restore { at, key, is_legacy } => {
+            Self::Reboot(index) => write!(f, "member {index} reboots"),
+            Self::Restore { index, key, is_legacy } => {
                 let release = if *is_legacy { " with 0.2.0" } else { "" };
-                write!(f, "member {at} comes back from an image{release}: {key}")
+                write!(f, "member {index} comes back from an image{release}: {key}")
             }
-            Self::Upgrade(at) => write!(f, "member {at} is upgraded"),
-            Self::Recover(at, heard) => write!(f, "member {at} recovers its state from {heard:?}"),
-            Self::Follow(at, heard) => write!(f, "member {at} follows {heard:?}"),
+            Self::Upgrade(index) => write!(f, "member {index} is upgraded"),
+            Self::Recover(index, responders) => {
+                write!(f, "member {index} recovers its state from {responders:?}")
+            }
+            Self::Follow(index, responders) => write!(f, "member {index} follows {responders:?}"),
         }
     }
 }

@@ -292,15 +292,15 @@ impl Coordinator {
         event: EventContext<'_>,
     ) {
         let Answer { session: id, sets, body } = answer;
-        self.heard(member);
+        self.record_activity(member);
         self.record_latency(member, id, event.now);
 
         // Ignore answers to ended sessions, and report those that were never asked for.
         let chain = self.chain_queues.iter().find_map(|(chain, queue)| {
             queue.sessions.iter().any(|session| session.id == id).then(|| chain.clone())
         });
-        let asked = chain.filter(|chain| self.was_asked(chain, id, member, &body));
-        let Some(chain) = asked else { return self.on_unsolicited_answer(member, id) };
+        let solicited_chain = chain.filter(|chain| self.was_asked(chain, id, member, &body));
+        let Some(chain) = solicited_chain else { return self.on_unsolicited_answer(member, id) };
 
         if let Some(session) = find_session(&mut self.chain_queues, &chain, id) {
             session.trace_answer(member, body.refusal(), event.now);
@@ -337,8 +337,8 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn heard(&mut self, member: MemberId) {
-        self.member_table.heard(member);
+    pub(crate) fn record_activity(&mut self, member: MemberId) {
+        self.member_table.record_activity(member);
     }
 
     /// Whether this cosigner's disk is slow while a peer's disk is not.
@@ -388,8 +388,8 @@ impl Coordinator {
             return None;
         }
 
-        let learnt = match queue.report(member, report, is_recovering) {
-            Ok(learnt) => learnt,
+        let new_signature = match queue.report(member, report, is_recovering) {
+            Ok(new_signature) => new_signature,
             Err(WrongSignature) => {
                 self.actions.push(Action::Blame { member, kind: Misbehaviour::WrongSignature });
                 None
@@ -399,7 +399,7 @@ impl Coordinator {
         if is_recovering {
             self.resume_waiting(&chain, event);
         }
-        learnt
+        new_signature
     }
 
     /// Coordinates further requests with another share generation of the same key.
@@ -549,6 +549,12 @@ pub(crate) fn unsignable(
 /// Why a cosigner that missed a reshare cannot coordinate.
 const STALE_SHARE_REASON: &str =
     "its share of the key is stale and does not match the other cosigners' shares";
+
+/// The factor by which a delay grows after `retries` retries. It doubles each time, up to a limit.
+fn backoff_factor(retries: u32) -> u32 {
+    const MAX_DOUBLINGS: u32 = 5;
+    2_u32.pow(retries.min(MAX_DOUBLINGS))
+}
 
 fn find_session<'a>(
     chain_queues: &'a mut BTreeMap<ChainId, ChainQueue>,

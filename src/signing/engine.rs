@@ -443,7 +443,7 @@ impl<R: TryCryptoRng> Engine<R> {
         if cx.peers.get(&peer).is_none_or(|known| known.link != link) {
             return;
         }
-        cx.coordinator.heard(peer);
+        cx.coordinator.record_activity(peer);
 
         match message {
             // The peer is coordinating, and asks this cosigner to take part.
@@ -614,23 +614,23 @@ impl<R: TryCryptoRng> Engine<R> {
             && let Some(key) = cx.keys.get(&report.chain)
         {
             cx.coordinator.record_generations(&report.chain, peer, &report.setups, cx.now);
-            known.seen.clock_ahead_ms = (report.now.0 > 0).then(|| {
+            known.status.clock_ahead_ms = (report.now.0 > 0).then(|| {
                 i64::try_from(report.now.0).unwrap_or(i64::MAX).saturating_sub_unsigned(cx.wall.0)
             });
-            known.seen.key_ready.insert(report.chain.clone(), report.key_ready);
+            known.status.key_ready.insert(report.chain.clone(), report.key_ready);
 
             // Releases up to 0.2.0 do not report why their key is not ready.
             let is_served = report.key_ready || key.is_whole();
             if report.unserved || (!is_served && report.unable.is_none()) {
-                known.seen.unserved.insert(report.chain.clone());
+                known.status.unserved.insert(report.chain.clone());
             } else {
-                known.seen.unserved.remove(&report.chain);
+                known.status.unserved.remove(&report.chain);
             }
 
             if report.is_activated {
-                known.seen.active_chains.insert(report.chain.clone());
+                known.status.active_chains.insert(report.chain.clone());
             } else {
-                known.seen.active_chains.remove(&report.chain);
+                known.status.active_chains.remove(&report.chain);
             }
 
             let unable = report
@@ -638,24 +638,26 @@ impl<R: TryCryptoRng> Engine<R> {
                 .clone()
                 .or((!is_served).then(|| "it is not serving this chain".to_owned()));
             match unable {
-                Some(reason) => known.seen.unable.insert(report.chain.clone(), reason),
-                None => known.seen.unable.remove(&report.chain),
+                Some(reason) => known.status.unable.insert(report.chain.clone(), reason),
+                None => known.status.unable.remove(&report.chain),
             };
 
             match &report.mismatch {
-                Some(reason) => known.seen.mismatches.insert(report.chain.clone(), reason.clone()),
-                None => known.seen.mismatches.remove(&report.chain),
+                Some(reason) => {
+                    known.status.mismatches.insert(report.chain.clone(), reason.clone())
+                }
+                None => known.status.mismatches.remove(&report.chain),
             };
             if let Some(fields) = &report.fields {
-                known.seen.watermarks.insert(report.chain.clone(), fields.hrs());
+                known.status.watermarks.insert(report.chain.clone(), fields.hrs());
             }
         }
 
         let is_leader = cx.leader == Some(cx.me);
         let is_follower = cx.leader.is_some() && !is_leader;
         let (coordinator, event) = cx.coordinating();
-        let learnt = coordinator.report(peer, report, is_follower, event);
-        if is_leader && let Some(signature) = learnt {
+        let new_signature = coordinator.report(peer, report, is_follower, event);
+        if is_leader && let Some(signature) = new_signature {
             cx.effects.push(Effect::Replicate(signature));
         }
     }
@@ -665,7 +667,7 @@ impl<R: TryCryptoRng> Engine<R> {
         if let Some(peer) = self.cx.peers.get_mut(&member)
             && let Some((_, sent)) = peer.ping.take_if(|(expected, _)| *expected == number)
         {
-            peer.seen.rtt = Some(now.saturating_duration_since(sent));
+            peer.status.rtt = Some(now.saturating_duration_since(sent));
             self.requests.clear_late(member);
         }
     }
@@ -830,7 +832,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
             for (number, key) in cx.keys.values().enumerate() {
                 let is_due = reports::is_due(number, cx.keys.len(), self.pings);
-                let is_new = !peer.seen.key_ready.contains_key(&key.chain);
+                let is_new = !peer.status.key_ready.contains_key(&key.chain);
                 // A whole key may fail at any time.
                 if is_due || key.is_whole() || is_new {
                     let message = Message::AskWatermark { chain: key.chain.clone(), key: key.id };
@@ -928,7 +930,7 @@ impl<R: TryCryptoRng> Engine<R> {
             };
             PeerSnapshot {
                 unable: cx.keys.iter().filter_map(inability).collect(),
-                ..peer.seen.clone()
+                ..peer.status.clone()
             }
         };
 
@@ -956,7 +958,7 @@ impl<R: TryCryptoRng> Engine<R> {
     fn settings_mismatch(&self, chain: &ChainId) -> Option<String> {
         let from_peer = || {
             self.cx.peers.iter().find_map(|(member, peer)| {
-                let reason = peer.seen.mismatches.get(chain)?;
+                let reason = peer.status.mismatches.get(chain)?;
                 Some(wire_text::observed_by(reason, *member))
             })
         };

@@ -15,7 +15,7 @@ const HALF_LIFE: Duration = Duration::from_secs(5);
 /// The smoothed answer time of one cosigner (mean and deviation as in RFC 6298).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LatencyEstimator {
-    sampled: Option<LatencyStats>,
+    stats: Option<LatencyStats>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ struct LatencyStats {
 
 impl LatencyEstimator {
     pub(crate) fn sample(&mut self, took: Duration, now: Instant) {
-        let sampled = match self.sampled {
+        let stats = match self.stats {
             None => LatencyStats { mean: took, deviation: took / 2, at: now },
             Some(old) => LatencyStats {
                 mean: (old.mean * 7 + took) / 8,
@@ -35,26 +35,26 @@ impl LatencyEstimator {
                 at: now,
             },
         };
-        self.sampled = Some(sampled);
+        self.stats = Some(stats);
     }
 
     /// Expected answer time. It halves with every half-life without a sample.
     pub(crate) fn expected(&self, now: Instant) -> Duration {
-        let Some(sampled) = self.sampled else { return DEFAULT_LATENCY };
-        let half_lives = now.saturating_duration_since(sampled.at).as_secs() / HALF_LIFE.as_secs();
+        let Some(stats) = self.stats else { return DEFAULT_LATENCY };
+        let half_lives = now.saturating_duration_since(stats.at).as_secs() / HALF_LIFE.as_secs();
         let halved = u32::try_from(half_lives.min(20)).unwrap_or(20);
-        sampled.mean / 2_u32.pow(halved)
+        stats.mean / 2_u32.pow(halved)
     }
 
     /// Whether the cosigner has ever answered, and is expected to take at least `threshold`.
     pub(crate) fn is_at_least(&self, threshold: Duration, now: Instant) -> bool {
-        self.sampled.is_some() && self.expected(now) >= threshold
+        self.stats.is_some() && self.expected(now) >= threshold
     }
 
     /// About the 99th percentile of the answer times, but at most twice the mean, because one stall
     /// says little about the next answers. `None` if the cosigner has never answered.
     pub(crate) fn usually_within(&self) -> Option<Duration> {
-        self.sampled.map(|known| known.mean + (known.deviation * 4).min(known.mean))
+        self.stats.map(|known| known.mean + (known.deviation * 4).min(known.mean))
     }
 
     /// How long to wait for the cosigner before another signing set is opened.

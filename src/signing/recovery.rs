@@ -15,6 +15,9 @@
 //!
 //! Recovery relies on truthful answers. It cannot detect a resumed VM snapshot that includes
 //! memory. If the operator vouches for the disk, it continues without the missing answers.
+//!
+//! A cosigner's *standing* is the message with its incarnation, and whether its disk is proven. An
+//! *unserved* chain has a key or a watermark here, but is not in the settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -259,8 +262,8 @@ impl StateRecovery {
         // A peer that has lost its state answers only after its own recovery, so ask it again at
         // that point.
         let changed = cx.peers.get_mut(&peer).is_some_and(|known| {
-            let was_proven = std::mem::replace(&mut known.seen.state_current, state_current);
-            known.seen.incarnation.replace(incarnation) != Some(incarnation)
+            let was_proven = std::mem::replace(&mut known.status.state_current, state_current);
+            known.status.incarnation.replace(incarnation) != Some(incarnation)
                 || (state_current && !was_proven)
         });
         if changed {

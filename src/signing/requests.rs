@@ -232,7 +232,7 @@ impl Requests {
         // peers that can. Prefer a proven peer.
         let may_sign = cx.participant.is_state_current();
         let is_proven =
-            |member: &MemberId| cx.peers.get(member).is_some_and(|peer| peer.seen.state_current);
+            |member: &MemberId| cx.peers.get(member).is_some_and(|peer| peer.status.state_current);
         let able = prefer(ready, |member| may_sign || is_proven(member));
 
         // Avoid cosigners that fail requests, even the leader: any cosigner may coordinate.
@@ -397,7 +397,7 @@ impl Requests {
                 if !cx.is_whole(&chain)
                     && let Some(known) = cx.peers.get_mut(&peer)
                 {
-                    known.seen.key_ready.insert(chain, false);
+                    known.status.key_ready.insert(chain, false);
                 }
                 return self.try_elsewhere(cx, ticket, peer);
             }

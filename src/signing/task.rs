@@ -39,9 +39,9 @@ pub struct Task(Job);
 pub struct Computed(TaskResult);
 
 enum Job {
-    /// Compute this cosigner's signature shares for a vote or proposal. `known` holds commitments
+    /// Compute this cosigner's signature shares for a vote or proposal. `decoded` holds commitments
     /// that are already decoded.
-    Shares { work: Box<Work>, me: MemberId, known: Vec<NonceCommitment> },
+    Shares { work: Box<Work>, me: MemberId, decoded: Vec<NonceCommitment> },
     /// Compute this cosigner's signature shares for raw bytes.
     RawShares { work: Box<RawWork>, me: MemberId },
     /// Compute FROST signing packages.
@@ -123,8 +123,8 @@ pub(crate) struct SignatureCheck {
 }
 
 impl Task {
-    pub(crate) fn shares(work: Work, me: MemberId, known: Vec<NonceCommitment>) -> Self {
-        Self(Job::Shares { work: Box::new(work), me, known })
+    pub(crate) fn shares(work: Work, me: MemberId, decoded: Vec<NonceCommitment>) -> Self {
+        Self(Job::Shares { work: Box::new(work), me, decoded })
     }
 
     pub(crate) fn raw_shares(work: RawWork, me: MemberId) -> Self {
@@ -162,10 +162,11 @@ impl Task {
     /// Runs the computation. It takes milliseconds and needs no other state.
     pub fn run(self) -> Computed {
         Computed(match self.0 {
-            Job::Shares { work, me, known } => {
+            Job::Shares { work, me, decoded } => {
                 let chain = work.chain().clone();
                 let caller = work.caller();
-                let find = |raw: &_| known.iter().find(|known| known.raw() == *raw).cloned();
+                let find =
+                    |raw: &_| decoded.iter().find(|commitment| commitment.raw() == *raw).cloned();
                 TaskResult::Shares { chain, caller, result: work.pending_response(me, find) }
             }
             Job::RawShares { work, me } => TaskResult::RawShares(work.compute(me)),

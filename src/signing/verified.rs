@@ -1,5 +1,8 @@
 //! Verifies the signatures from whole keys, from BLS aggregation and from the Raft log. A signature
 //! is released only after it has been verified over the request's sign bytes (I5).
+//!
+//! A *whole key* is not split, and signs in a backend such as an HSM. A `Mark` is the position that
+//! a watermark records.
 
 use std::borrow::Cow;
 
@@ -80,6 +83,7 @@ impl VerifiedSignatures {
 pub(crate) struct Content {
     pub(crate) fields: Fields,
     pub(crate) extension: Option<Extension>,
+    /// `false` if the vote is already signed, and only its extension needs a signature.
     pub(crate) wants_vote: bool,
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tracing::debug;
 
 use super::signing_session::{OpenApprovals, measures_latency};
-use super::{Action, Content, Coordinator, EventContext, find_session};
+use super::{Action, Content, Coordinator, EventContext, backoff_factor, find_session};
 use crate::backend::{ApprovalSet, ApprovalSubject, KeyFault};
 use crate::protocol::{
     Approval, ApprovalRequest, Declined, Message, Misbehaviour, SessionId, Verdict,
@@ -174,7 +174,7 @@ impl Coordinator {
         }
         if !session.has_live_set() {
             session.hedges = session.hedges.saturating_add(1);
-            session.hedge_at = Some(now + REOPEN_DELAY * 2_u32.pow(session.hedges.min(5)));
+            session.hedge_at = Some(now + REOPEN_DELAY * backoff_factor(session.hedges));
         }
     }
 
@@ -234,14 +234,15 @@ impl Coordinator {
         let hrs = content.fields.hrs();
         let (verified, _) = signatures.parts();
 
-        let mut waited = Vec::new();
+        let mut waiting_sessions = Vec::new();
         for session in queue.sessions.iter_mut().filter(|session| session.waits_for(content)) {
             session.store_signatures(signatures);
-            waited.push(session.id);
+            waiting_sessions.push(session.id);
         }
 
         let known = queue.settled.as_ref().map(|settled| settled.fields().hrs());
-        let is_unclaimed_and_new = waited.is_empty() && known.is_none_or(|known| known < hrs);
+        let is_unclaimed_and_new =
+            waiting_sessions.is_empty() && known.is_none_or(|known| known < hrs);
         if is_unclaimed_and_new && let Some(verified) = verified {
             debug!(%chain, %hrs, "the signature arrived after the request ended; keeping it in \
                 case the node retries");
@@ -249,8 +250,8 @@ impl Coordinator {
             self.learn(chain, verified.clone());
         }
 
-        let is_claimed = !waited.is_empty();
-        for id in waited {
+        let is_claimed = !waiting_sessions.is_empty();
+        for id in waiting_sessions {
             self.settle_if_complete(chain, id, event);
         }
         is_claimed

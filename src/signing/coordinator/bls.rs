@@ -1,5 +1,8 @@
 //! Signs votes with a split BLS key. The coordinator asks all share holders, and aggregates the
 //! first t signature shares off the signing thread.
+//!
+//! A *session* is one attempt to collect those shares. It is *live* while t valid shares can still
+//! arrive. Otherwise a new one replaces it at `hedge_at`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +10,7 @@ use std::time::Instant;
 
 use super::approvals::{MAX_SESSIONS, REOPEN_DELAY};
 use super::bls_collector::BlsCollector;
-use super::{Action, Content, Coordinator, EventContext, find_session};
+use super::{Action, Content, Coordinator, EventContext, backoff_factor, find_session};
 use crate::bls::SignatureShare;
 use crate::protocol::SessionId;
 use crate::signing::engine::io::Effect;
@@ -58,7 +61,7 @@ impl Coordinator {
         }
         if !session.has_live_set() {
             session.hedges = session.hedges.saturating_add(1);
-            session.hedge_at = Some(now + REOPEN_DELAY * 2_u32.pow(session.hedges.min(5)));
+            session.hedge_at = Some(now + REOPEN_DELAY * backoff_factor(session.hedges));
         }
     }
 

@@ -187,17 +187,17 @@ impl ChainQueue {
         let known = self.settled.as_ref().map(|settled| settled.fields().hrs());
         // Members report every second, so skip the verification of known signatures.
         let is_new = known < Some(fields.hrs());
-        let mut learnt = None;
+        let mut new_signature = None;
         if is_new && let Some(signature) = report.signature {
             let verified = Verified::check(&self.key, &fields, &signature).ok_or(WrongSignature)?;
-            learnt = Some(verified::settled(&self.key, &verified));
+            new_signature = Some(verified::settled(&self.key, &verified));
             self.learn(verified);
         }
 
         if is_recovering {
             self.hints.insert(member, fields);
         }
-        Ok(learnt)
+        Ok(new_signature)
     }
 
     /// Keeps the highest signature. Of two at one H/R/S it keeps the first, so that repeats stay
@@ -211,15 +211,19 @@ impl ChainQueue {
 
     /// The fields to sign for a request. If any cosigner has already agreed to the same vote with
     /// another timestamp, those fields are used, as in CometBFT's FilePV.
-    pub(crate) fn fields_to_sign(&self, asked: &Fields, recorded: Option<&Fields>) -> Fields {
+    pub(crate) fn fields_to_sign(
+        &self,
+        requested_fields: &Fields,
+        recorded: Option<&Fields>,
+    ) -> Fields {
         let mut agreed = recorded.into_iter().chain(self.hints.values());
         let same = agreed.find(|agreed| {
-            let is_vote = matches!(asked, Fields::Vote(_));
-            agreed.hrs() == asked.hrs()
+            let is_vote = matches!(requested_fields, Fields::Vote(_));
+            agreed.hrs() == requested_fields.hrs()
                 && is_vote
-                && agreed.diff(asked) == FieldsDiff::TimestampOnly
+                && agreed.diff(requested_fields) == FieldsDiff::TimestampOnly
         });
-        same.unwrap_or(asked).clone()
+        same.unwrap_or(requested_fields).clone()
     }
 
     pub(crate) fn next_timer(&self) -> Option<Instant> {

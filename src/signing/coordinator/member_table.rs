@@ -41,7 +41,7 @@ const MAX_CONSECUTIVE_REFUSALS: u32 = 3;
 pub(crate) struct MemberTable {
     me: MemberId,
     entries: BTreeMap<MemberId, Entry>,
-    seen: SeenCommitments,
+    seen_commitments: SeenCommitments,
     faults: Vec<(MemberId, Misbehaviour)>,
 }
 
@@ -66,6 +66,7 @@ struct Entry {
     penalty: Backoff,
     /// How many times in a row the member has refused what others signed.
     refusals: u32,
+    /// The member was already asked for more commitments.
     shortage_reported: bool,
 }
 
@@ -91,7 +92,7 @@ impl MemberTable {
         let entry =
             |&member: &MemberId| (member, Entry::new((member == me).then_some(incarnation)));
         let entries = members.iter().map(entry).collect();
-        Self { me, entries, seen: SeenCommitments::default(), faults: Vec::new() }
+        Self { me, entries, seen_commitments: SeenCommitments::default(), faults: Vec::new() }
     }
 
     pub(crate) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
@@ -123,7 +124,7 @@ impl MemberTable {
         }
     }
 
-    pub(crate) fn heard(&mut self, member: MemberId) {
+    pub(crate) fn record_activity(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.silent_since = None;
         }
@@ -174,22 +175,22 @@ impl MemberTable {
 
     /// All members that can be asked now, including the local cosigner.
     pub(crate) fn reachable(&self) -> BTreeMap<MemberId, Incarnation> {
-        let able = self
+        let candidates = self
             .entries
             .iter()
             .filter_map(|(&id, entry)| Some((id, entry.available_incarnation()?)));
-        able.collect()
+        candidates.collect()
     }
 
     pub(crate) fn push_raw(&mut self, member: MemberId, commitments: Vec<RawCommitment>) {
         let Some(entry) = self.entries.get_mut(&member) else { return };
-        let pushed = entry.commitments.push_raw(commitments, &mut self.seen);
+        let outcome = entry.commitments.push_raw(commitments, &mut self.seen_commitments);
         entry.shortage_reported = false;
 
-        if pushed.replayed {
+        if outcome.replayed {
             self.faults.push((member, Misbehaviour::ReplayedCommitment));
         }
-        if pushed.too_many {
+        if outcome.too_many {
             self.faults.push((member, Misbehaviour::TooManyCommitments));
         }
     }
@@ -323,19 +324,19 @@ impl MemberTable {
     /// fastest.
     pub(crate) fn choose(
         &self,
-        wanted: &SetRequirements<'_>,
+        requirements: &SetRequirements<'_>,
         now: Instant,
     ) -> Option<BTreeSet<MemberId>> {
-        let able = self.entries.iter().filter(|(member, entry)| {
+        let candidates = self.entries.iter().filter(|(member, entry)| {
             entry.available_incarnation().is_some()
-                && wanted.holders.contains(member)
-                && !wanted.excluded.contains(member)
-                && entry.commitments.len() >= wanted.nonces
+                && requirements.holders.contains(member)
+                && !requirements.excluded.contains(member)
+                && entry.commitments.len() >= requirements.nonces
         });
 
-        let mut ranked: Vec<_> = able
+        let mut ranked: Vec<_> = candidates
             .map(|(&member, entry)| {
-                let late = wanted.late.contains(&member);
+                let late = requirements.late.contains(&member);
                 let is_penalised = entry.penalty.is_paused(now);
                 let slow = entry.latency.is_at_least(SUSPECT_LATENCY, now);
                 let is_peer_or_slow = member != self.me || slow;
@@ -351,23 +352,23 @@ impl MemberTable {
             .collect();
         ranked.sort_unstable();
 
-        if ranked.len() < wanted.signers {
+        if ranked.len() < requirements.signers {
             return None;
         }
-        Some(ranked.into_iter().take(wanted.signers).map(|(_, member)| member).collect())
+        Some(ranked.into_iter().take(requirements.signers).map(|(_, member)| member).collect())
     }
 
     /// As [`Self::choose`], and decodes `spent` commitments of each member. `None` also if a set of
     /// exactly these members is open, because another would wait as long.
     pub(crate) fn choose_ready(
         &mut self,
-        wanted: &SetRequirements<'_>,
+        requirements: &SetRequirements<'_>,
         spent: usize,
         is_open: impl Fn(&BTreeSet<MemberId>) -> bool,
         now: Instant,
     ) -> Option<BTreeSet<MemberId>> {
         loop {
-            let members = self.choose(wanted, now)?;
+            let members = self.choose(requirements, now)?;
             if is_open(&members) {
                 return None;
             }

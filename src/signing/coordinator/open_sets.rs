@@ -47,12 +47,12 @@ impl OpenSets {
     pub(crate) fn open(
         &mut self,
         member_table: &mut MemberTable,
-        wanted: &SetRequirements<'_>,
+        requirements: &SetRequirements<'_>,
         parts: Vec<Part>,
         now: Instant,
     ) -> Option<usize> {
         let is_open = |members: &BTreeSet<MemberId>| self.live().any(|set| set.members == *members);
-        let members = member_table.choose_ready(wanted, parts.len(), is_open, now)?;
+        let members = member_table.choose_ready(requirements, parts.len(), is_open, now)?;
 
         let mut instances = Vec::with_capacity(parts.len());
         for part in parts {

@@ -1,4 +1,8 @@
 //! How requests end: signed, repeated, denied or expired.
+//!
+//! A *session* collects the signatures for all requests with the same content, and is *settled*
+//! once it has them. A *repeat* returns an earlier signature. A *hedge* asks a further group of t
+//! cosigners (a *signing set*) because the first is late.
 
 use std::time::Instant;
 

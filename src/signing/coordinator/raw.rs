@@ -28,7 +28,7 @@ use super::open_sets::OpenSets;
 use super::raw_session::{
     RawReply, RawRequestTrace, RawSigningRequest, RawSigningSession, RawVerdict,
 };
-use super::{Action, Coordinator, EventContext, NEED_COMMITMENTS};
+use super::{Action, Coordinator, EventContext, NEED_COMMITMENTS, backoff_factor};
 use crate::backend::KeyFault;
 use crate::protocol::{
     Failure, Message, Misbehaviour, Part, RawAnswer, RawAnswerBody, SessionId, SigningSet,
@@ -147,16 +147,17 @@ impl Coordinator {
         let session = raw.sessions.iter_mut().find(|session| session.id == id);
         let Some(session) = session else { return };
 
-        let asked: Option<(Vec<MemberId>, Vec<SigningSet>)> = if session.key.has_nonces() {
-            let set = open(member_table, session, now);
-            let timeout = SET_TIMEOUT * 2_u32.pow(session.trace.sets.saturating_sub(1).min(5));
-            session.hedge_at = Some(now + timeout);
-            set.map(|set| (set.signers.keys().copied().collect(), vec![set]))
-        } else {
-            all_holders(member_table, session).map(|members| (members, Vec::new()))
-        };
+        let recipients_and_sets: Option<(Vec<MemberId>, Vec<SigningSet>)> =
+            if session.key.has_nonces() {
+                let set = open(member_table, session, now);
+                let timeout = SET_TIMEOUT * backoff_factor(session.trace.sets.saturating_sub(1));
+                session.hedge_at = Some(now + timeout);
+                set.map(|set| (set.signers.keys().copied().collect(), vec![set]))
+            } else {
+                all_holders(member_table, session).map(|members| (members, Vec::new()))
+            };
 
-        match asked {
+        match recipients_and_sets {
             Some((mut members, sets)) => {
                 // Ask the peers first, so that the messages travel while this cosigner computes its
                 // signature share.
@@ -438,7 +439,7 @@ fn open(
     }
 
     let late = session.sets.late();
-    let wanted = SetRequirements {
+    let requirements = SetRequirements {
         signers: usize::from(session.key.threshold.t()),
         nonces: COMMITMENTS_RESERVED_FOR_VOTES + 1,
         holders: &session.key.members,
@@ -448,7 +449,7 @@ fn open(
 
     // The wire format has no separate part for raw bytes. `Part::Vote` stands for a request's main
     // message, which here is the raw bytes. It does not make them a vote.
-    let index = session.sets.open(member_table, &wanted, vec![Part::Vote], now)?;
+    let index = session.sets.open(member_table, &requirements, vec![Part::Vote], now)?;
     session.trace.sets = session.trace.sets.saturating_add(1);
     let instance = session.sets.get(index)?.instances.first()?;
     Some(instance.signing_set(member_table))

@@ -5,6 +5,9 @@
 //! reason for not signing. A malicious peer can spoil every signing set (group of t signers) that
 //! includes it. Each of its answers may cost the current request one set. Later requests ask other
 //! cosigners first.
+//!
+//! A signer is *superseded* if its member has since started a later *incarnation*, the number that
+//! each state recovery raises. A *setup* hash identifies the generation of shares from one reshare.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

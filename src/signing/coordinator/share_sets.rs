@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::member_table::{MemberTable, SUSPECT_LATENCY, SetRequirements};
 use super::signing_session::{SigningSession, measures_latency, transfer_allowance};
-use super::{Action, Coordinator, EventContext, NEED_COMMITMENTS, find_session};
+use super::{Action, Coordinator, EventContext, NEED_COMMITMENTS, backoff_factor, find_session};
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{Message, Misbehaviour, SessionId, ShareRequest};
 use crate::signing::engine::io::Effect;
@@ -63,13 +63,13 @@ impl Coordinator {
                 opened.push(second);
             }
 
-            let timeout = (timeout * 2_u32.pow(session.hedges.min(5))).min(MAX_HEDGE_TIMEOUT);
+            let timeout = (timeout * backoff_factor(session.hedges)).min(MAX_HEDGE_TIMEOUT);
             session.hedge_at = Some(now + timeout + transfer_allowance(session.extension.as_ref()));
         } else if session.has_live_set() {
             // Cosigners that answer in the meantime can form a new set with others, so check again
             // instead of only waiting for the late ones.
             let timeout = self.member_table.timeout(&session.late());
-            let timeout = timeout * 2_u32.pow(session.hedges.min(5));
+            let timeout = timeout * backoff_factor(session.hedges);
             session.hedge_at = Some(now + timeout.clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY));
         } else {
             session.hedge_at = None;
@@ -156,12 +156,13 @@ impl Coordinator {
         let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         if !session.has_live_set() {
             session.deferred.clear();
-            session.hedge_at = Some(now + MIN_RETRY_DELAY * 2_u32.pow(session.hedges.min(5)));
+            session.hedge_at = Some(now + MIN_RETRY_DELAY * backoff_factor(session.hedges));
         }
     }
 
     /// Ends the named signing sets of a cosigner, or all of its sets if none is named. Opens
-    /// another set if no live one remains.
+    /// another set if no live one remains. With `exclude`, a session with a split key does not ask
+    /// that cosigner again.
     pub(crate) fn on_signer_lost(
         &mut self,
         chain: &ChainId,

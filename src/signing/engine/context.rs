@@ -69,12 +69,12 @@ pub(crate) struct Peer {
     pub(super) forwarded: usize,
     /// The number and send time of the unanswered ping, if there is one.
     pub(crate) ping: Option<(u64, Instant)>,
-    pub(crate) seen: PeerSnapshot,
+    pub(crate) status: PeerSnapshot,
 }
 
 impl Peer {
     pub(super) fn new(link: LinkId) -> Self {
-        Self { link, forwarded: 0, ping: None, seen: PeerSnapshot::default() }
+        Self { link, forwarded: 0, ping: None, status: PeerSnapshot::default() }
     }
 }
 
@@ -325,7 +325,7 @@ impl Context {
         let is_inactive =
             self.participant.record(chain).is_some_and(|record| !record.state().is_active());
         let is_signing =
-            |peer: &Peer| peer.seen.state_current && peer.seen.active_chains.contains(chain);
+            |peer: &Peer| peer.status.state_current && peer.status.active_chains.contains(chain);
         is_inactive && self.peers.values().any(is_signing)
     }
 
@@ -358,7 +358,7 @@ impl Context {
         if member == self.me {
             return self.own_inability(chain);
         }
-        let reported = self.peers.get(&member)?.seen.unable.get(chain).cloned();
+        let reported = self.peers.get(&member)?.status.unable.get(chain).cloned();
         // If this cosigner's own shares are stale, every peer appears to have different ones.
         let is_stale = self.coordinator.has_other_generation(chain, member)
             && !self.coordinator.has_stale_shares(chain);
@@ -392,7 +392,7 @@ impl Context {
         let ready = self
             .peers
             .iter()
-            .filter(|(_, peer)| peer.seen.key_ready.get(chain).copied().unwrap_or(true));
+            .filter(|(_, peer)| peer.status.key_ready.get(chain).copied().unwrap_or(true));
         ready.map(|(&member, _)| member)
     }
 
@@ -414,7 +414,7 @@ impl Context {
         let is_absent = |member: &MemberId| *member != self.me && !self.peers.contains_key(member);
         let absent: BTreeSet<MemberId> = members.iter().copied().filter(is_absent).collect();
 
-        let unproven = self.peers.iter().filter(|(_, peer)| !peer.seen.state_current);
+        let unproven = self.peers.iter().filter(|(_, peer)| !peer.status.state_current);
         let unproven = unproven.map(|(&member, _)| member);
         let me = (!self.participant.is_state_current()).then_some(self.me);
         let unproven: BTreeSet<MemberId> =
@@ -428,7 +428,7 @@ impl Context {
 
         let is_unserved = |member: &MemberId| {
             let peer = self.peers.get(member).zip(key);
-            peer.is_some_and(|(peer, key)| peer.seen.unserved.contains(&key.chain))
+            peer.is_some_and(|(peer, key)| peer.status.unserved.contains(&key.chain))
         };
         // The chain is being added or removed, which is not a fault.
         if absent.is_empty() && unproven.is_empty() && unable.keys().all(is_unserved) {

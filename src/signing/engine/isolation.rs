@@ -54,7 +54,7 @@ impl Isolation {
         cx: &Context,
         requests: &Requests,
     ) -> Option<ChainId> {
-        let proven_peers = cx.peers.values().filter(|peer| peer.seen.state_current).count();
+        let proven_peers = cx.peers.values().filter(|peer| peer.status.state_current).count();
         let is_cooling_down = |chain: &ChainId| {
             self.disconnected_at.get(chain).is_some_and(|at| cx.now < *at + MIN_DISCONNECT_INTERVAL)
         };

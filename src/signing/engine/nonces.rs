@@ -1,4 +1,7 @@
 //! Generates nonces ahead of time for every coordinator, and sends it their commitments.
+//!
+//! Each coordinator (`Caller`) has its own *pool* of unused FROST nonces on this cosigner. No
+//! nonces are generated until the disk is *proven*: known not to be rolled back.
 
 use std::collections::BTreeMap;
 
@@ -20,19 +23,19 @@ const NONCES_PER_IDLE_STEP: usize = 2;
 pub(super) struct NonceSupply<R> {
     rng: R,
     /// Whether any key is split for FROST, the only scheme that needs nonces.
-    is_wanted: bool,
+    has_frost_key: bool,
     /// Commitments for the coordinator at the other end of each link that were not sent yet.
     unsent: BTreeMap<LinkId, Vec<RawCommitment>>,
 }
 
 impl<R: TryCryptoRng> NonceSupply<R> {
-    pub(super) const fn new(rng: R, is_wanted: bool) -> Self {
-        Self { rng, is_wanted, unsent: BTreeMap::new() }
+    pub(super) const fn new(rng: R, has_frost_key: bool) -> Self {
+        Self { rng, has_frost_key, unsent: BTreeMap::new() }
     }
 
     /// Generates some nonces for the emptiest pool; `false` if no pool needs any.
     pub(super) fn idle(&mut self, cx: &mut Context) -> bool {
-        if !self.is_useful(cx) {
+        if !self.needs_nonces(cx) {
             return false;
         }
 
@@ -72,14 +75,14 @@ impl<R: TryCryptoRng> NonceSupply<R> {
     }
 
     /// I8: a cosigner with an unproven disk releases no shares, so it needs no nonces.
-    const fn is_useful(&self, cx: &Context) -> bool {
-        self.is_wanted && cx.participant.is_state_current()
+    const fn needs_nonces(&self, cx: &Context) -> bool {
+        self.has_frost_key && cx.participant.is_state_current()
     }
 
     /// Generates nonces. Their commitments are sent in batches, because a message costs more than a
     /// nonce.
     fn generate(&mut self, cx: &mut Context, caller: Caller, count: usize) {
-        if !self.is_useful(cx) {
+        if !self.needs_nonces(cx) {
             return;
         }
 

@@ -1,4 +1,7 @@
 //! Explains a missing quorum to the operator: which cosigners cannot sign, why, and what to do.
+//!
+//! A cosigner is *unproven* while it cannot rule out that its disk was rolled back. It signs
+//! nothing until enough peers have answered with their watermarks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

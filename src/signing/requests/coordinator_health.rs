@@ -2,6 +2,8 @@
 //!
 //! A malicious leader cannot cause a double sign, but it could deny every request or stay silent.
 //! Raft would keep it as leader, so requests must be able to avoid it.
+//!
+//! A *deputy* is a cosigner that coordinates in place of the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -108,8 +110,8 @@ pub(super) enum Route {
     },
 }
 
-/// Chooses the coordinator from `able`, the reachable cosigners (including the local one) that have
-/// not failed this request. Returns `None` if that set is empty.
+/// Chooses the coordinator from `candidates`, the reachable cosigners (including the local one)
+/// that have not failed this request. Returns `None` if that set is empty.
 ///
 /// The leader is preferred. While there is no leader, the `last` leader is preferred, because it
 /// knows which requests are in progress. Otherwise the cosigner with the lowest ID is the deputy.
@@ -121,12 +123,12 @@ pub(super) fn route(
     me: MemberId,
     leader: Option<MemberId>,
     last: Option<MemberId>,
-    able: &BTreeSet<MemberId>,
+    candidates: &BTreeSet<MemberId>,
 ) -> Option<Route> {
-    let is_able = |member: &MemberId| able.contains(member);
+    let is_candidate = |member: &MemberId| candidates.contains(member);
     let last = if leader.is_none() { last } else { None };
-    let leader = leader.filter(is_able);
-    let member = leader.or(last.filter(is_able)).or_else(|| able.first().copied())?;
+    let leader = leader.filter(is_candidate);
+    let member = leader.or(last.filter(is_candidate)).or_else(|| candidates.first().copied())?;
     let deputy = leader.is_none();
     Some(if member == me { Route::Here } else { Route::To { member, deputy } })
 }
@@ -165,8 +167,12 @@ mod tests {
         assert_eq!(route(id(2), None, last, &ids(&[1, 2, 3])), to_last);
         assert_eq!(route(id(3), None, last, &ids(&[1, 2, 3])), Some(Route::Here));
         let lowest = Some(Route::To { member: id(1), deputy: true });
-        assert_eq!(route(id(2), None, last, &ids(&[1, 2])), lowest, "it is gone");
-        assert_eq!(route(id(2), Some(id(4)), last, &ids(&[1, 2, 3])), lowest, "it leads no more");
+        assert_eq!(route(id(2), None, last, &ids(&[1, 2])), lowest, "previous leader is offline");
+        assert_eq!(
+            route(id(2), Some(id(4)), last, &ids(&[1, 2, 3])),
+            lowest,
+            "a new leader is known"
+        );
     }
 
     #[test]

@@ -4,6 +4,10 @@
 //!
 //! The oracle checks three sources: the signatures that the nodes received, the shares and
 //! approvals that each cosigner logged, and the watermark files.
+//!
+//! A cosigner *releases* its part of a signature when it sends it: a signature share or, with a
+//! whole (unsplit) key, an approval. *Figures* are the statistics of a run, and *eras* are the
+//! periods between the rollbacks of one disk.
 
 pub mod bad_disk;
 pub mod beside;
@@ -43,11 +47,11 @@ const BLOCK_INTERVAL: Duration = Duration::from_millis(100);
 /// reached, then runs the oracle.
 fn assert_survives_faults(title: &'static str, spec: ClusterSpec) {
     let mut rng = Rng::from_environment();
-    let (validators, spec) = IdleNodes::for_cluster(spec.log_level(double_sign_oracle::LOG_LEVEL));
+    let (nodes, spec) = IdleNodes::for_cluster(spec.log_level(double_sign_oracle::LOG_LEVEL));
     let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
-    let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
+    let load = nodes.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
     let mut injector = FaultInjector::new(cluster, &load, Figures::new(title), rng);
     injector.run(&RunLimits::from_environment());
 
@@ -57,10 +61,10 @@ fn assert_survives_faults(title: &'static str, spec: ClusterSpec) {
 
     // A run in which almost nothing is signed proves nothing.
     assert!(
-        results.signed * 5 >= results.asked,
+        results.signed * 5 >= results.requests,
         "only {} of {} votes signed",
         results.signed,
-        results.asked
+        results.requests
     );
 }
 
@@ -97,7 +101,7 @@ fn stop_and_check(
 
     let released = oracle::assert_safety(&cluster, eras, &results);
 
-    figures.add("votes asked", results.asked);
+    figures.add("votes asked", results.requests);
     figures.add("votes signed", results.signed);
     figures.add("votes denied", results.denied);
     figures.add("votes failed", results.failed);
@@ -115,11 +119,11 @@ fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
     }
 
     let mut rng = Rng::from_environment();
-    let (validators, spec) =
+    let (nodes, spec) =
         IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(double_sign_oracle::LOG_LEVEL));
     let mut cluster = Cluster::new(spec);
     cluster.start_all();
-    let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
+    let load = nodes.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
 
     let mut figures = Figures::new("2-of-3");
     let duration = Duration::from_millis(700);
@@ -140,7 +144,7 @@ fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
 #[ignore = "needs a minute; step: chaos"]
 fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     let mut rng = Rng::from_environment();
-    let (validators, spec) =
+    let (nodes, spec) =
         IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(double_sign_oracle::LOG_LEVEL));
     let mut cluster = Cluster::new(spec);
     let disks: Vec<_> =
@@ -150,7 +154,7 @@ fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     }
 
     cluster.start_all();
-    let load = validators.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
+    let load = nodes.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
     let mut figures = Figures::new("2-of-3");
 
     let wait_for_signatures = |phase: &str, more: u64| {
@@ -159,7 +163,7 @@ fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
         wait::until(TIMEOUT, || format!("{more} signatures {phase}"), signed);
     };
 
-    wait_for_signatures("before", 5);
+    wait_for_signatures("before the disks fill up", 5);
     for disk in &disks {
         disk.fill();
         figures.increment("disks filled");
@@ -174,12 +178,12 @@ fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     let exit_status = cluster.wait_ended(1);
     println!("a start on a full disk: {exit_status}\n{}", last_line(&cluster.log(1)));
     assert!(full_disk::reports_full_disk(&cluster.log(1)), "{}", last_line(&cluster.log(1)));
-    wait_for_signatures("of the two others", 20);
+    wait_for_signatures("from the other two cosigners", 20);
 
     disks.iter().for_each(SmallDisk::free);
     cluster.start(1);
     cluster.wait_all_ready();
-    wait_for_signatures("with room again", 20);
+    wait_for_signatures("after space is freed", 20);
 
     stop_and_check(cluster, load, &Eras::new(), &mut figures);
     figures.print();
@@ -226,7 +230,7 @@ fn assert_survives_power_cuts(title: &'static str, spec: ClusterSpec) {
     recording.check_power_cuts(images, &mut rng, &mut figures);
 
     let lost = recording.count_losses_without_sync(30, &mut rng);
-    assert!(lost > 10, "a drive that keeps nothing has lost a watermark only {lost} times");
+    assert!(lost > 10, "a drive that ignores syncs lost a watermark only {lost} times");
     figures.print();
 }
 

@@ -1,5 +1,8 @@
 //! A fixture for the key ceremony: a fixed key, the homes made from it, and commands run as an
 //! operator runs them.
+//!
+//! The *ceremony* is the setup step in which `split-key` or `init` turns a key into home
+//! directories. Watermarks are written as height/round/step.
 
 // Each test binary uses only part of this module.
 #![allow(dead_code)]

@@ -1,4 +1,9 @@
 //! A cluster of real `cosigner` processes on loopback, set up with `split-key` or `init`.
+//!
+//! Each cosigner has its own tmpfs directory for its *boot record*, the file that shows its disk to
+//! be current until a reboot. Without one, a cluster member normally starts in *state recovery*
+//! (`fenced`), and signs nothing until enough peers have reported their watermarks. As in the
+//! settings, `validator` means a CometBFT node.
 
 use std::env;
 use std::fs::{self, DirBuilder};
@@ -28,9 +33,9 @@ struct Member {
     log: PathBuf,
     ops: SocketAddr,
     /// The in-memory directory that holds the boot record.
-    memory: PathBuf,
+    runtime_dir: PathBuf,
     process: Option<Process>,
-    stopped: bool,
+    is_paused: bool,
 }
 
 /// A test cluster. Member IDs start at 1, as in the configuration.
@@ -44,7 +49,7 @@ pub struct Cluster {
     log_level: &'static str,
     directory: Option<TempDir>,
     /// The in-memory parent directory of the cosigners' boot records.
-    memory: TempDir,
+    runtime_dir: TempDir,
 }
 
 /// The binary under test: `COSIGNER_TEST_BINARY` if it is set, otherwise the one that Cargo built.
@@ -61,7 +66,7 @@ thread_local! {
 
 /// The current test's in-memory runtime directory.
 pub fn own_memory() -> PathBuf {
-    OWN_MEMORY.with(|memory| memory.path().to_owned())
+    OWN_MEMORY.with(|runtime_dir| runtime_dir.path().to_owned())
 }
 
 /// The environment variable that keeps a debug build out of the real `/run` and
@@ -134,7 +139,7 @@ impl Cluster {
             key::write_throwaway_of(spec.algorithm, &path);
             path
         });
-        let memory =
+        let runtime_dir =
             tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(TMPFS_DIR).unwrap();
 
         let out = directory.path().join("shares");
@@ -145,16 +150,16 @@ impl Cluster {
                 let home = out.join(format!("cosigner-{id}"));
                 let ops = SocketAddr::from(([127, 0, 0, 1], ports::free()));
                 configure(&home, ops, &spec, id);
-                let memory = memory.path().join(id.to_string());
-                DirBuilder::new().mode(0o700).create(&memory).unwrap();
+                let runtime_dir = runtime_dir.path().join(id.to_string());
+                DirBuilder::new().mode(0o700).create(&runtime_dir).unwrap();
                 if spec.is_cluster() {
-                    set_boot_record_dir(&home, &memory);
+                    set_boot_record_dir(&home, &runtime_dir);
                     if spec.trusted {
                         trust_disk(&home);
                     }
                 }
                 let log = directory.path().join(format!("cosigner-{id}.log"));
-                Member { home, log, ops, memory, process: None, stopped: false }
+                Member { home, log, ops, runtime_dir, process: None, is_paused: false }
             })
             .collect();
 
@@ -174,7 +179,7 @@ impl Cluster {
             environment,
             log_level: spec.log_level,
             directory: Some(directory),
-            memory,
+            runtime_dir,
         }
     }
 
@@ -184,12 +189,12 @@ impl Cluster {
         let id = self.members.len() + 1;
         let home = self.directory().join("shares").join(format!("cosigner-{id}"));
         let ops = SocketAddr::from(([127, 0, 0, 1], ports::free()));
-        let memory = self.memory.path().join(id.to_string());
-        DirBuilder::new().mode(0o700).create(&memory).unwrap();
+        let runtime_dir = self.runtime_dir.path().join(id.to_string());
+        DirBuilder::new().mode(0o700).create(&runtime_dir).unwrap();
         DirBuilder::new().mode(0o700).create(&home).unwrap();
 
         let log = self.directory().join(format!("cosigner-{id}.log"));
-        self.members.push(Member { home, log, ops, memory, process: None, stopped: false });
+        self.members.push(Member { home, log, ops, runtime_dir, process: None, is_paused: false });
         id
     }
 
@@ -221,16 +226,16 @@ impl Cluster {
     /// Simulates a reboot by erasing a cosigner's boot record. The cosigner must not be running.
     pub fn reboot(&self, id: usize) {
         let member = self.member(id);
-        assert!(member.process.is_none(), "member {id} runs");
-        fs::remove_dir_all(&member.memory).unwrap();
-        DirBuilder::new().mode(0o700).create(&member.memory).unwrap();
+        assert!(member.process.is_none(), "cosigner {id} must exit before a reboot");
+        fs::remove_dir_all(&member.runtime_dir).unwrap();
+        DirBuilder::new().mode(0o700).create(&member.runtime_dir).unwrap();
     }
 
     /// Creates the boot record directory of a machine outside the cluster.
     pub fn other_boot_record_dir(&self) -> PathBuf {
-        let memory = self.memory.path().join("other");
-        DirBuilder::new().mode(0o700).create(&memory).unwrap();
-        memory
+        let runtime_dir = self.runtime_dir.path().join("other");
+        DirBuilder::new().mode(0o700).create(&runtime_dir).unwrap();
+        runtime_dir
     }
 
     /// Builds a command that starts `home` on the machine of member `id`.
@@ -244,7 +249,7 @@ impl Cluster {
         start.args(["--log-format", "json", "--log-level", self.log_level]);
         start.envs(self.environment.iter().cloned());
         // This variable is the only way to place a standalone signer's boot record.
-        start.env("XDG_RUNTIME_DIR", &self.member(id).memory);
+        start.env("XDG_RUNTIME_DIR", &self.member(id).runtime_dir);
         start
     }
 
@@ -283,8 +288,9 @@ impl Cluster {
 
     /// The IDs of the cosigners that are running and not paused by [`Self::stop`].
     pub fn running(&self) -> Vec<usize> {
-        let runs = |id: &usize| self.member(*id).process.is_some() && !self.member(*id).stopped;
-        self.ids().into_iter().filter(runs).collect()
+        let is_running =
+            |id: &usize| self.member(*id).process.is_some() && !self.member(*id).is_paused;
+        self.ids().into_iter().filter(is_running).collect()
     }
 
     fn member(&self, id: usize) -> &Member {
@@ -292,13 +298,13 @@ impl Cluster {
     }
 
     fn process(&self, id: usize) -> &Process {
-        self.member(id).process.as_ref().unwrap_or_else(|| panic!("member {id} does not run"))
+        self.member(id).process.as_ref().unwrap_or_else(|| panic!("cosigner {id} is not running"))
     }
 
     fn take_process(&mut self, id: usize) -> Process {
         let member = &mut self.members[id - 1];
-        member.stopped = false;
-        member.process.take().unwrap_or_else(|| panic!("member {id} does not run"))
+        member.is_paused = false;
+        member.process.take().unwrap_or_else(|| panic!("cosigner {id} is not running"))
     }
 
     pub fn start(&mut self, id: usize) {
@@ -313,14 +319,14 @@ impl Cluster {
     /// Starts a cosigner with a command derived from [`Self::start_command`].
     pub fn start_by(&mut self, id: usize, start: Command) {
         let member = self.member(id);
-        assert!(member.process.is_none(), "member {id} runs already");
+        assert!(member.process.is_none(), "cosigner {id} is already running");
         let process = Process::start(start, &member.log);
         self.members[id - 1].process = Some(process);
     }
 
     /// The directory of a cosigner's boot record.
     pub fn boot_record_dir(&self, id: usize) -> &Path {
-        &self.member(id).memory
+        &self.member(id).runtime_dir
     }
 
     /// Starts all cosigners, and waits until they are ready and connected to each other.
@@ -346,13 +352,13 @@ impl Cluster {
     /// Pauses a cosigner with SIGSTOP.
     pub fn stop(&mut self, id: usize) {
         self.process(id).stop();
-        self.members[id - 1].stopped = true;
+        self.members[id - 1].is_paused = true;
     }
 
     /// Resumes a cosigner with SIGCONT.
     pub fn cont(&mut self, id: usize) {
         self.process(id).cont();
-        self.members[id - 1].stopped = false;
+        self.members[id - 1].is_paused = false;
     }
 
     /// Sends SIGTERM, and asserts a clean exit.
@@ -389,7 +395,11 @@ impl Cluster {
         let suffix =
             format!("waiting for {}; start any cosigner that is offline", names.join(", "));
         let is_waiting = || self.fenced(id).is_some_and(|line| line.ends_with(&suffix));
-        wait::until(TIMEOUT, || format!("member {id} to be fenced, {suffix}"), is_waiting);
+        wait::until(
+            TIMEOUT,
+            || format!("cosigner {id} to be in state recovery, {suffix}"),
+            is_waiting,
+        );
     }
 
     /// A cosigner's log so far.
@@ -402,7 +412,7 @@ impl Cluster {
     pub fn assert_running(&mut self) {
         for (index, member) in self.members.iter_mut().enumerate() {
             if let Some(status) = member.process.as_mut().and_then(Process::ended) {
-                panic!("member {} ended by itself: {status}", index + 1);
+                panic!("cosigner {} exited unexpectedly: {status}", index + 1);
             }
         }
     }
@@ -484,9 +494,11 @@ impl Cluster {
             || "a leader that all running members agree on".into(),
             || {
                 let running = self.running();
-                let seen: Vec<_> = running.iter().map(|id| self.leader_seen_by(*id)).collect();
-                let leader = seen.first().copied().flatten()?;
-                let agreed = seen.iter().all(|id| *id == Some(leader)) && running.contains(&leader);
+                let reported_leaders: Vec<_> =
+                    running.iter().map(|id| self.leader_seen_by(*id)).collect();
+                let leader = reported_leaders.first().copied().flatten()?;
+                let agreed = reported_leaders.iter().all(|id| *id == Some(leader))
+                    && running.contains(&leader);
                 agreed.then_some(leader)
             },
         )

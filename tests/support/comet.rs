@@ -119,10 +119,10 @@ impl Comet {
     /// Moves the validator's key away from the node, deletes its sign state, and returns the key's
     /// new path.
     pub fn take_key(&self) -> PathBuf {
-        let taken = self.home().join("taken_priv_validator_key.json");
-        fs::rename(self.home().join("config/priv_validator_key.json"), &taken).unwrap();
+        let new_path = self.home().join("taken_priv_validator_key.json");
+        fs::rename(self.home().join("config/priv_validator_key.json"), &new_path).unwrap();
         fs::remove_file(self.home().join("data/priv_validator_state.json")).unwrap();
-        taken
+        new_path
     }
 
     /// Makes this key the chain's only validator, and deletes the node's own key and sign state.
@@ -305,7 +305,7 @@ impl Comet {
     /// Panics with the reason if consensus has stopped or the process has exited.
     pub fn assert_healthy(&mut self) {
         let ended = self.process.as_mut().unwrap().ended();
-        assert!(ended.is_none(), "the node ended: {ended:?}\n{}", tail(&self.log(), 20));
+        assert!(ended.is_none(), "the node exited: {ended:?}\n{}", tail(&self.log(), 20));
         let log = String::from_utf8_lossy(&fs::read(self.log()).unwrap()).into_owned();
         let failure = log.lines().find(|line| line.contains("CONSENSUS FAILURE"));
         assert!(failure.is_none(), "consensus stopped: {}", failure.unwrap_or_default());
@@ -404,7 +404,7 @@ fn number(value: &Value) -> i64 {
     value
         .as_i64()
         .or_else(|| value.as_str()?.parse().ok())
-        .unwrap_or_else(|| panic!("no number: {value}"))
+        .unwrap_or_else(|| panic!("not a number: {value}"))
 }
 
 fn edit_genesis(path: &Path, vote_extensions: bool) {
@@ -427,7 +427,7 @@ fn edit_config(path: &Path, rpc: SocketAddr) {
     let mut config: toml::Table = fs::read_to_string(path).unwrap().parse().unwrap();
     let mut set = |section: &str, key: &str, value: &str| {
         let table = config[section].as_table_mut().unwrap();
-        assert!(table.contains_key(key), "{section}.{key} is no setting of this version");
+        assert!(table.contains_key(key), "{section}.{key} is not a setting of this version");
         table.insert(key.into(), value.into());
     };
 

@@ -3,6 +3,10 @@
 //! A cosigner logs a line with the target `cosigner::gave` before a share or approval leaves the
 //! process. So anything that these lines do not show was not released. The cosigners must run with
 //! [`LOG_LEVEL`], or the oracle sees nothing.
+//!
+//! An *approval* takes the place of a signature share when the key is not split. Invariant I1
+//! (docs/internals/design.md) allows one *content*, the signed fields without the timestamp, at
+//! each height, round and step.
 
 use std::collections::{BTreeMap, BTreeSet};
 

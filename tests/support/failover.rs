@@ -41,6 +41,7 @@ pub fn wait_holder(cluster: &Cluster) -> usize {
 /// commit past round 0.
 pub fn check_every_commit(node: &Comet, stats: &FailoverStats) {
     let commits = node.commits(node.height() - 1);
+    // Flag 2 is CometBFT's `BlockIDFlagCommit`: a signature for the block.
     let unsigned: Vec<_> = commits.iter().filter(|commit| commit.flag != 2).collect();
     assert!(unsigned.is_empty(), "commits without our signature: {unsigned:?}");
 

@@ -1,4 +1,7 @@
 //! Waits for a finding on every surface that shows findings.
+//!
+//! A *finding* is a problem that a cosigner reports, with a code (`word` in JSON) and a remedy. The
+//! *surfaces* are `/`, `/status`, `/readyz`, `/metrics` and `cosigner status`.
 
 use serde_json::Value;
 

@@ -125,6 +125,7 @@ impl MockNode {
     pub fn ask(&mut self, ask: &NodeRequest, limit: Duration) -> SignOutcome {
         let chain = self.node.chain().to_owned();
         let extension = ask.extension.as_deref();
+        // A request with `non_rp` bytes also needs an ordinary extension, even if it is empty.
         let extension = extension.or(ask.non_rp.as_ref().map(|_| &[][..]));
         let fields = self.vote_encoding.signed_fields(&ask.fields);
         let mut request = content::request(&chain, &fields, extension);
@@ -132,16 +133,16 @@ impl MockNode {
             vote_request.vote.as_mut().unwrap().non_rp_extension.clone_from(raw);
         }
 
-        let asked = self.node.ask_for(request);
-        let Ok(asked) = self.runtime.block_on(async { timeout(limit, asked).await }) else {
+        let pending = self.node.ask_for(request);
+        let Ok(response) = self.runtime.block_on(async { timeout(limit, pending).await }) else {
             // A late reply would be mistaken for the reply to the next request.
             self.node.hang_up();
             return SignOutcome::Silent;
         };
 
-        self.took = asked.took;
-        self.retries += asked.retries;
-        match asked.outcome {
+        self.took = response.took;
+        self.retries += response.retries;
+        match response.outcome {
             Outcome::Signed(signed) => self.verify(ask, signed),
             Outcome::Refused { description, .. } => SignOutcome::Refused(description),
             Outcome::Unanswered(_) => SignOutcome::Silent,
@@ -185,7 +186,7 @@ impl MockNode {
     }
 
     fn verify(&self, ask: &NodeRequest, signed: content::Signed) -> SignOutcome {
-        let key = self.public_key.as_ref().expect("verify_with comes before ask");
+        let key = self.public_key.as_ref().expect("call verify_with before ask");
         let chain = self.node.chain();
         let extension = ask.extension.as_deref();
 

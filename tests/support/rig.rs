@@ -1,4 +1,8 @@
 //! A fixture for the chain check: cosigners with a mock RPC, and a foreign signer with their key.
+//!
+//! The *chain check* reads blocks by RPC to find *foreign* votes: votes with the validator's key
+//! that the cosigners have no record of signing. In the mock chain's `letters`, each `a` is a block
+//! from which the validator's vote is absent.
 
 use std::fs;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -128,6 +132,7 @@ impl Rig {
         self.wait_all(|chain| chain["key_state"] == state);
     }
 
+    /// Waits until all running cosigners have checked the blocks up to `height`.
     pub fn wait_compared(&self, height: i64) {
         self.wait_all(|chain| chain["compared_height"].as_i64() >= Some(height));
     }

@@ -21,7 +21,7 @@ impl Rng {
                 )
                 .unwrap()
             },
-            |text| text.parse().expect("COSIGNER_TEST_SEED is a number"),
+            |text| text.parse().expect("COSIGNER_TEST_SEED must be a number"),
         );
         println!("seed {seed} (COSIGNER_TEST_SEED={seed} makes the same choices again)");
         Self(seed)
@@ -42,7 +42,7 @@ impl Rng {
 
     /// A number below `end`.
     pub fn below<T: TryFrom<u64>>(&mut self, end: u32) -> T {
-        T::try_from(self.next() % u64::from(end)).ok().expect("a small number")
+        T::try_from(self.next() % u64::from(end)).ok().expect("`end` must fit the result type")
     }
 
     /// One of `choices`.

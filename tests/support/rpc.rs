@@ -24,6 +24,7 @@ pub struct Chain {
     pub is_catching_up: bool,
     /// Accepts connections, but never answers.
     pub hangs: bool,
+    /// The heights for which `/commit` was requested, in order.
     pub commits_asked: Vec<usize>,
     /// The validator's precommits by height. Other blocks with `c` name it without a signature.
     pub votes: BTreeMap<usize, SignedVote>,
@@ -65,7 +66,7 @@ impl SignedVote {
     /// The vote in the format of evidence. A commit has the same fields, split over two objects.
     fn to_json(&self, address: &str) -> Value {
         let Fields::Vote(Vote { kind, height, round, block_id, timestamp }) = &self.fields else {
-            panic!("a proposal is in no commit");
+            panic!("a commit cannot contain a proposal");
         };
         let block = block_id.as_ref().unwrap();
         let hash = |hash: Option<[u8; 32]>| hex::encode_upper(hash.unwrap());
@@ -115,8 +116,8 @@ fn serve_connection(mut stream: TcpStream, chain: &Mutex<Chain>, address: &str) 
     };
 
     let body = json!({ "result": answer(&mut chain, path, address) });
-    let broken = chain.fails_at.filter(|prefix| path.starts_with(prefix)).map(|_| 502);
-    let status = chain.fails_with.or(broken).unwrap_or(200);
+    let path_failure = chain.fails_at.filter(|prefix| path.starts_with(prefix)).map(|_| 502);
+    let status = chain.fails_with.or(path_failure).unwrap_or(200);
     let latency = chain.latency;
     drop(chain);
 

@@ -54,8 +54,8 @@ impl SoftHsm {
         let key = ["--key-type", key_type, "--label", KEY, "--id", "01"];
         token.pkcs11_tool(&[&["--login", "--pin", PIN, "--keypairgen"][..], &key].concat());
 
-        let listed = token.pkcs11_tool(&["--list-objects", "--type", "pubkey", "--label", KEY]);
-        let point = listed.lines().find_map(|line| line.trim().strip_prefix("EC_POINT:")).unwrap();
+        let objects = token.pkcs11_tool(&["--list-objects", "--type", "pubkey", "--label", KEY]);
+        let point = objects.lines().find_map(|line| line.trim().strip_prefix("EC_POINT:")).unwrap();
         // The point may be wrapped in an OCTET STRING. Either way, the key's bytes come last.
         let point = hex::decode(point.trim()).unwrap();
         let point = &point[point.len() - length..];
@@ -120,7 +120,7 @@ impl SoftHsm {
 
     /// Moves the token directory away, as if a mount were lost.
     pub fn take_away(&self) {
-        fs::rename(self.tokens(), self.away()).unwrap();
+        fs::rename(self.tokens(), self.removed_tokens()).unwrap();
     }
 
     /// Replaces the token directory with an empty one, as if the token were pulled out of its slot.
@@ -135,14 +135,14 @@ impl SoftHsm {
         if self.tokens().exists() {
             fs::remove_dir_all(self.tokens()).unwrap();
         }
-        fs::rename(self.away(), self.tokens()).unwrap();
+        fs::rename(self.removed_tokens(), self.tokens()).unwrap();
     }
 
     fn tokens(&self) -> PathBuf {
         self.directory.path().join("tokens")
     }
 
-    fn away(&self) -> PathBuf {
+    fn removed_tokens(&self) -> PathBuf {
         self.directory.path().join("away")
     }
 

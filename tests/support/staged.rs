@@ -1,4 +1,4 @@
-//! Observes a staged key.
+//! Observes a staged key: one that is installed, but signs nothing until `cosigner begin`.
 
 use std::path::Path;
 

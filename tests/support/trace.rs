@@ -98,8 +98,8 @@ pub fn wrapped(inner: &Command, options: &[&str], to: &Path) -> Command {
 
 /// Whether `strace` is installed and permitted to trace. If not, prints that `what` is skipped.
 pub fn is_possible(what: &str) -> bool {
-    let tried = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
-    let possible = tried.is_ok_and(|status| status.success());
+    let probe = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
+    let possible = probe.is_ok_and(|status| status.success());
     if !possible {
         println!("LEFT OUT: {what}, because strace is not installed or may not trace");
     }
@@ -163,7 +163,7 @@ fn parse_operation(name: &str, arguments: &str) -> Option<FileOperation> {
     let arguments = arguments.strip_suffix(')').unwrap_or(arguments);
     let parts: Vec<&str> = arguments.split(", ").collect();
     let strings: Vec<Vec<u8>> = arguments.split('"').skip(1).step_by(2).map(unescape).collect();
-    let named = |index: usize| strings.get(index).map(|name| as_path(name));
+    let path_argument = |index: usize| strings.get(index).map(|name| as_path(name));
     let path = || parts.first().and_then(|fd| path_of(fd));
     let fd = || parts.first()?.split('<').next()?.parse().ok();
     let number = |from_end: usize| parts.get(parts.len().checked_sub(from_end)?)?.parse().ok();
@@ -174,7 +174,7 @@ fn parse_operation(name: &str, arguments: &str) -> Option<FileOperation> {
             let appends = arguments.contains("O_APPEND");
             let creates = has("O_CREAT");
             let truncates = has("O_TRUNC");
-            FileOperation::Open { path: named(0)?, creates, truncates, appends }
+            FileOperation::Open { path: path_argument(0)?, creates, truncates, appends }
         }
         "close" => FileOperation::Close { fd: fd()? },
         "lseek" => FileOperation::Seek { fd: fd()? },
@@ -190,10 +190,10 @@ fn parse_operation(name: &str, arguments: &str) -> Option<FileOperation> {
         "fsync" | "fdatasync" => FileOperation::Sync { path: path()? },
         "ftruncate" => FileOperation::Truncate { path: path()?, length: number(1)? },
         "rename" | "renameat" | "renameat2" => {
-            FileOperation::Rename { from: named(0)?, to: named(1)? }
+            FileOperation::Rename { from: path_argument(0)?, to: path_argument(1)? }
         }
-        "unlink" | "unlinkat" | "rmdir" => FileOperation::Remove { path: named(0)? },
-        "mkdir" | "mkdirat" => FileOperation::MakeDirectory { path: named(0)? },
+        "unlink" | "unlinkat" | "rmdir" => FileOperation::Remove { path: path_argument(0)? },
+        "mkdir" | "mkdirat" => FileOperation::MakeDirectory { path: path_argument(0)? },
         other => panic!("the process has called {other}, which this test does not know"),
     })
 }

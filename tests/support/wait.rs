@@ -24,7 +24,7 @@ pub fn some<T>(
         if let Some(found) = poll() {
             return found;
         }
-        assert!(start.elapsed() < limit, "waited {limit:?} in vain for {}", what());
+        assert!(start.elapsed() < limit, "timed out after {limit:?} waiting for {}", what());
         thread::sleep(interval);
         interval = MAX_INTERVAL.min(interval * 2);
     }

@@ -1,4 +1,9 @@
 //! `begin` and `approve` compare the old signer's state with the chain until the key is active.
+//!
+//! Until then the key is *staged*: installed, but not signing. The *open height* is the height that
+//! is still being decided. `rig.foreign(height, block)` is a vote of the old signer. The mock
+//! chain's `letters` give the validator's vote in each block from height 1: `c` commit, `n` nil,
+//! `a` absent.
 
 use std::time::{Duration, SystemTime};
 
@@ -25,8 +30,8 @@ fn staged(mut rig: Rig) -> Rig {
     rig
 }
 
-fn begin(rig: &Rig, more: &[&str]) -> (i32, String) {
-    run(rig.cluster.home(1), &[&["begin", "--state-file", "-"], more].concat(), STATE)
+fn begin(rig: &Rig, extra_args: &[&str]) -> (i32, String) {
+    run(rig.cluster.home(1), &[&["begin", "--state-file", "-"], extra_args].concat(), STATE)
 }
 
 #[test]
@@ -111,18 +116,18 @@ fn begin_from_chain_activates_above_the_open_height_once_the_key_is_idle() {
     run_ok(rig.cluster.home(2), &["approve", "--yes"], "");
     rig.wait_state("active");
 
-    let above = rig.watermark();
-    assert!(above > 19 + 5 + 1, "{above}");
-    rig.sign(above + 1);
+    let activation_height = rig.watermark();
+    assert!(activation_height > 19 + 5 + 1, "{activation_height}");
+    rig.sign(activation_height + 1);
 }
 
 #[test]
 fn lagging_or_wrong_chain_node_does_not_replace_a_failing_rpc() {
     let rig = staged(Rig::without_rpc(ClusterSpec::file(1).state_later()));
-    let behind = rig.another_node(Chain { letters: "a".repeat(4), ..Chain::default() });
+    let lagging_node = rig.another_node(Chain { letters: "a".repeat(4), ..Chain::default() });
     let other =
         rig.another_node(Chain { letters: "a".repeat(50), id: Some("other"), ..Chain::default() });
-    let urls = ["--rpc", &other, "--rpc", &behind, "--rpc", &rig.url];
+    let urls = ["--rpc", &other, "--rpc", &lagging_node, "--rpc", &rig.url];
     rig.chain().commit(rig.foreign(8, 9));
 
     rig.chain().fails_at = Some("/commit");
@@ -151,22 +156,26 @@ fn begin_from_chain_ignores_old_blocks_of_a_lagging_node() {
         std::thread::spawn(move || run(&home, &["begin", "--from-chain", "--rpc", &url], ""));
 
     // Only the command reads blocks here. It would exit after five blocks if they were recent.
-    let reads = || {
+    let add_block_and_count_reads = || {
         let mut chain = rig.chain();
         chain.letters.push('a');
         chain.commits_asked.len()
     };
-    let mut read = 0;
+    let mut read_count = 0;
     for _ in 0..3 {
-        read = wait::some(
+        read_count = wait::some(
             TIMEOUT,
-            || "the command to read on".into(),
-            || Some(reads()).filter(|count| *count > read + 5),
+            || "the command to read more blocks".into(),
+            || Some(add_block_and_count_reads()).filter(|count| *count > read_count + 5),
         );
     }
 
     rig.chain().block_time = None;
-    wait::until(TIMEOUT, || "the command to end".into(), || reads() > 0 && command.is_finished());
+    wait::until(
+        TIMEOUT,
+        || "the command to end".into(),
+        || add_block_and_count_reads() > 0 && command.is_finished(),
+    );
     assert_eq!(command.join().unwrap().0, 0);
 }
 

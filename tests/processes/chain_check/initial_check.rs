@@ -1,4 +1,10 @@
 //! The chain check that a starting cosigner runs before its first signature.
+//!
+//! The check asks a node's RPC for votes with the validator's key that the cosigners have no record
+//! of, because another signer made them (`rig.foreign`) or a rollback *lost* them. Such a vote in a
+//! block *suspends* the key. At the *open height*, which is still being decided, it blocks only
+//! that height. The mock chain's `letters` give the validator's vote in each block from height 1:
+//! `c` commit, `n` nil, `a` absent.
 
 use std::path::PathBuf;
 
@@ -64,20 +70,20 @@ fn lagging_cosigner_searches_above_the_recovered_watermark() {
     let mut rig = Rig::without_rpc(ClusterSpec::new(2, 3));
     rig.start_all();
     rig.cluster.wait_all_ready();
-    let behind = disk::snapshot(&mut rig.cluster, 1, "state", "behind");
+    let lagging_image = disk::snapshot(&mut rig.cluster, 1, "state", "behind");
     rig.chain().letters.push_str(&"a".repeat(8));
     rig.cluster.kill(1);
-    let last_kept = rig.sign(10);
-    rig.chain().commit(last_kept);
+    let last_vote_in_images = rig.sign(10);
+    rig.chain().commit(last_vote_in_images);
 
     let images =
         [2, 3].map(|id| disk::snapshot(&mut rig.cluster, id, "state", &format!("image-{id}")));
-    let lost = rig.sign(11);
-    rig.chain().commit(lost);
+    let lost_vote = rig.sign(11);
+    rig.chain().commit(lost_vote);
     rig.chain().letters.push_str(&"a".repeat(100));
 
     [2, 3].into_iter().for_each(|id| rig.cluster.kill(id));
-    for (id, image) in (1..).zip([&behind, &images[0], &images[1]]) {
+    for (id, image) in (1..).zip([&lagging_image, &images[0], &images[1]]) {
         disk::restore_state(&rig.cluster, id, image);
         rig.cluster.reboot(id);
     }
@@ -95,8 +101,8 @@ fn lost_vote_at_the_open_height_blocks_only_that_height() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut rig = Rig::new(spec).started();
         restore_after(&mut rig, |rig| {
-            let ending = rig.mock_node.ask(&NodeRequest::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
-            assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+            let outcome = rig.mock_node.ask(&NodeRequest::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
+            assert!(matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
         });
         rig.chain().open_prevote = Some((4, 0));
         rig.start_all();
@@ -113,10 +119,10 @@ fn rpc_errors_and_other_nodes_do_not_hide_a_lost_open_height_vote() {
     rig.sign_and_commit(9);
     restore_after(&mut rig, |_| {});
 
-    let stuck = rig.another_node(Chain { letters: "aaa".to_owned(), ..Chain::default() });
+    let stuck_node = rig.another_node(Chain { letters: "aaa".to_owned(), ..Chain::default() });
     let other =
         rig.another_node(Chain { letters: "a".repeat(50), id: Some("other"), ..Chain::default() });
-    let urls = format!(r#"["{other}", "{stuck}", "{}"]"#, rig.url);
+    let urls = format!(r#"["{other}", "{stuck_node}", "{}"]"#, rig.url);
     edit(&rig.cluster, 1, |text| text.replace(&format!("\"{}\"", rig.url), &urls));
     rig.chain().open_prevote = Some((11, 0));
     rig.chain().fails_with = Some(502);

@@ -1,4 +1,7 @@
 //! The chain check with real CometBFT nodes.
+//!
+//! The check reads blocks by RPC, and *suspends* the key (stops signing) if it finds a *foreign
+//! vote*: one with the validator's key that the cluster has no record of signing.
 
 use std::path::PathBuf;
 use std::{env, fs};
@@ -104,7 +107,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
     // The validator's node fails, and a standby with the key file takes over.
     nodes[0].kill();
     nodes[1].wait_blocks(2, TIMEOUT);
-    let quiet = nodes[1].height() - 1;
+    let height_before_standby = nodes[1].height() - 1;
     fs::copy(&key, standby.key_file()).unwrap();
     standby.start(&Signer::Own);
     wait_state(&cluster, "suspended");
@@ -113,13 +116,14 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
     // A precommit for height H is visible in block H + 1.
     let missed = nodes[1].missed(&cluster.public_key(), stopped_at - 1);
     let suspended_at = chain_status(&cluster, 1)["suspended_height"].as_i64().unwrap();
-    let first_foreign =
-        (quiet..suspended_at).find(|height| !missed.contains(height)).unwrap_or(suspended_at);
-    let visible = first_foreign + 1;
+    let first_foreign = (height_before_standby..suspended_at)
+        .find(|height| !missed.contains(height))
+        .unwrap_or(suspended_at);
+    let visible_at = first_foreign + 1;
     println!(
-        "the foreign vote was visible in block {visible}, and all had stopped at {stopped_at}"
+        "the foreign vote was visible in block {visible_at}, and all had stopped at {stopped_at}"
     );
-    assert!(stopped_at <= visible + 2);
+    assert!(stopped_at <= visible_at + 2);
 
     standby.kill();
     run_ok(cluster.home(2), &["resume"], "");
@@ -210,7 +214,7 @@ impl Soak {
 fn cluster_disruptions_never_cause_a_false_suspension() {
     let blocks: i64 =
         env::var("COSIGNER_TEST_BLOCKS").map_or(2000, |blocks| blocks.parse().unwrap());
-    let released: PathBuf =
+    let released_binary: PathBuf =
         env::var_os("COSIGNER_TEST_RELEASED").expect("a path from scripts/released").into();
 
     let first = Comet::init(false);
@@ -223,11 +227,11 @@ fn cluster_disruptions_never_cause_a_false_suspension() {
     }
 
     let addresses = [free_address(), free_address()];
-    let spec = ClusterSpec::new(2, 3).made_by(&released).key_file(nodes[0].take_key());
+    let spec = ClusterSpec::new(2, 3).made_by(&released_binary).key_file(nodes[0].take_key());
     let spec = spec.chain_setting("rpc", nodes[0].rpc_url());
     let mut cluster =
         Cluster::new(spec.validator_of_all(&addresses[0]).validator_of_all(&addresses[1]));
-    cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released));
+    cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released_binary));
     for (node, address) in nodes.iter_mut().zip(&addresses) {
         node.start(&Signer::Remote(address.clone()));
     }

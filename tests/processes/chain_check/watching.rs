@@ -1,4 +1,9 @@
 //! Running cosigners follow the chain, and suspend a key that another signer uses.
+//!
+//! A *foreign vote* is a vote with the validator's key that the cluster has no record of signing.
+//! `rig.foreign(height, block)` makes one, and the cluster itself always votes for block 1. A
+//! *suspended* key signs nothing until `cosigner resume`. A *finding* is a problem that a cosigner
+//! reports in its status.
 
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{ClusterSpec, edit};
@@ -55,10 +60,13 @@ fn foreign_vote_suspends_the_key_until_resume() {
     let (code, text) = rig.run_with_blocks(1, &["resume"]);
     assert!(code == 0 && text.contains("is resumed"), "{text}");
     rig.wait_state("active");
-    let above = rig.watermark();
-    assert!(above > 4 + 5, "five quiet blocks, and the open height: {above}");
-    rig.refuses(above);
-    rig.sign(above + 1);
+    let resume_height = rig.watermark();
+    assert!(
+        resume_height > 4 + 5,
+        "must skip five blocks without a vote and the undecided height: {resume_height}"
+    );
+    rig.refuses(resume_height);
+    rig.sign(resume_height + 1);
 }
 
 /// A cosigner that was offline during `resume` can be resumed later, while its peers sign.
@@ -142,13 +150,13 @@ fn replayed_or_forged_votes_do_not_suspend_a_key() {
     votes.push(rig.sign(7));
 
     // The RPC has lagged, and now shows all these votes. Then it shows two forged votes.
-    let moved =
+    let reused_signature =
         SignedVote { fields: rig.foreign(8, 1).fields, signature: votes[0].signature.clone() };
     let invalid = SignedVote { signature: vec![7; 64], ..rig.foreign(9, 1) };
     let evidence = [votes[0].clone(), votes[1].clone()];
     {
         let mut chain = rig.chain();
-        votes.into_iter().chain([moved, invalid]).for_each(|vote| chain.commit(vote));
+        votes.into_iter().chain([reused_signature, invalid]).for_each(|vote| chain.commit(vote));
         chain.evidence.insert(9, evidence);
         chain.open_prevote = Some((10, 0));
     }

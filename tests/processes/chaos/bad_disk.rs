@@ -63,12 +63,12 @@ pub const FAULTS: [(Target, Fault); 13] = [
 ];
 
 /// Builds a command that starts a cosigner under `strace`, with the fault beginning at call number
-/// `after`.
+/// `first_call`.
 fn faulty_start_command(
     cluster: &Cluster,
     id: usize,
     (target, fault): (Target, Fault),
-    after: u32,
+    first_call: u32,
 ) -> Command {
     let home = cluster.home(id);
     let inner = cluster.start_command(id, home);
@@ -79,11 +79,11 @@ fn faulty_start_command(
         Target::DatabaseSync => ("fdatasync", true),
     };
     let effect = match fault {
-        Fault::Kills => format!("signal=KILL:when={after}"),
-        Fault::Stops => format!("signal=STOP:when={after}+9"),
-        Fault::Slow(millis) => format!("delay_enter={}:when={after}+", millis * 1000),
-        Fault::FailsOnce(error) => format!("error={error}:when={after}"),
-        Fault::Fails(error) => format!("error={error}:when={after}+"),
+        Fault::Kills => format!("signal=KILL:when={first_call}"),
+        Fault::Stops => format!("signal=STOP:when={first_call}+9"),
+        Fault::Slow(millis) => format!("delay_enter={}:when={first_call}+", millis * 1000),
+        Fault::FailsOnce(error) => format!("error={error}:when={first_call}"),
+        Fault::Fails(error) => format!("error={error}:when={first_call}+"),
     };
 
     let trace = format!("trace={call}");
@@ -96,26 +96,26 @@ fn faulty_start_command(
     wrapped(&inner, &options, &cluster.directory().join("faults"))
 }
 
-/// Runs a random cosigner with the fault for at least `lasting`, and checks that the cluster keeps
+/// Runs a random cosigner with the fault for at least `duration`, and checks that the cluster keeps
 /// signing. Then restarts that cosigner without the fault.
 pub fn inject(
     cluster: &mut Cluster,
     load: &Load,
     fault: (Target, Fault),
-    lasting: Duration,
+    duration: Duration,
     (rng, figures): (&mut Rng, &mut Figures),
 ) {
     let id = rng.pick(&cluster.ids());
     // `strace` counts calls per thread, and any of several threads may write the database.
-    let after = match fault.0 {
+    let first_call = match fault.0 {
         Target::Watermark | Target::DatabaseSync => 3 + rng.below::<u32>(10),
         Target::Database => 2,
     };
-    println!("member {id}: {fault:?} from call {after} on");
+    println!("member {id}: {fault:?} from call {first_call} on");
 
     cluster.kill(id);
     let log_offset = cluster.log(id).len();
-    let start = faulty_start_command(cluster, id, fault, after);
+    let start = faulty_start_command(cluster, id, fault, first_call);
     cluster.start_by(id, start);
 
     let started_at = Instant::now();
@@ -125,7 +125,8 @@ pub fn inject(
     let mut stops = 0;
     let mut is_triggered = false;
 
-    while started_at.elapsed() < lasting || !is_triggered && started_at.elapsed() < TRIGGER_TIMEOUT
+    while started_at.elapsed() < duration
+        || (!is_triggered && started_at.elapsed() < TRIGGER_TIMEOUT)
     {
         thread::sleep(Duration::from_millis(100));
         exit_status = exit_status.or_else(|| cluster.ended(id));
@@ -143,7 +144,7 @@ pub fn inject(
             Fault::FailsOnce(_) | Fault::Fails(_) => trace_contains(cluster, "(INJECTED)"),
         };
 
-        if !is_triggered && started_at.elapsed() > lasting {
+        if !is_triggered && started_at.elapsed() > duration {
             // The other two cosigners can sign by themselves. Pause one, so that the faulty
             // cosigner has to take part.
             let other = others.next().expect("a cluster has several members");
@@ -153,9 +154,9 @@ pub fn inject(
         }
     }
 
-    assert!(is_triggered, "member {id} has made no call that meets {fault:?} from {after} on");
+    assert!(is_triggered, "cosigner {id} never triggered {fault:?} from call {first_call}");
     let has_signed = || load.results().signed >= before + 3;
-    wait::until(TIMEOUT, || format!("signatures while member {id} meets {fault:?}"), has_signed);
+    wait::until(TIMEOUT, || format!("signatures while cosigner {id} has {fault:?}"), has_signed);
 
     match (fault.1, exit_status) {
         (Fault::Kills, Some(_)) => figures.increment("kills in a call"),
@@ -177,7 +178,7 @@ pub fn inject(
     }
     cluster.start(id);
     let is_recovered = || cluster.fenced(id).is_none();
-    wait::until(TIMEOUT, || format!("member {id} to be proven"), is_recovered);
+    wait::until(TIMEOUT, || format!("cosigner {id} to finish state recovery"), is_recovered);
     cluster.wait_ready(id);
 }
 
@@ -194,7 +195,7 @@ fn assert_failure_reported(
         let new_lines = cluster.log(id).split_off(log_offset);
         new_lines.lines().find(is_error).map(str::to_owned)
     };
-    let line = wait::some(TIMEOUT, || format!("a word of member {id} on {fault:?}"), find_error);
+    let line = wait::some(TIMEOUT, || format!("cosigner {id} to log {fault:?}"), find_error);
     println!("member {id} says: {line}");
 
     let reports_state_failed = || {

@@ -1,6 +1,9 @@
 //! Faults outside the signing path: log readers that hang or exit, signals, a full log disk, full
 //! memory for the boot record, and network paths that drop large packets. None of them may cost a
 //! vote that two healthy cosigners can sign.
+//!
+//! The *boot record* is a file on a tmpfs that a cosigner updates with each write of a watermark,
+//! to detect disk rollbacks.
 
 use std::fs::{self, OpenOptions};
 use std::io::Read as _;
@@ -54,7 +57,7 @@ enum Fault {
     ReadersEnd,
     LogDiskFull,
     MemoryFull,
-    MemoryFullAndEmptied,
+    MemoryFullAndBootRecordDeleted,
     Signals,
     LargePacketsLost,
 }
@@ -64,7 +67,7 @@ const FAULTS: [Fault; 7] = [
     Fault::ReadersEnd,
     Fault::LogDiskFull,
     Fault::MemoryFull,
-    Fault::MemoryFullAndEmptied,
+    Fault::MemoryFullAndBootRecordDeleted,
     Fault::Signals,
     Fault::LargePacketsLost,
 ];
@@ -76,7 +79,7 @@ impl Fault {
             Self::ReadersEnd => "log readers that end",
             Self::LogDiskFull => "full log disks",
             Self::MemoryFull => "full memory for the boot record",
-            Self::MemoryFullAndEmptied => "boot records removed from full memory",
+            Self::MemoryFullAndBootRecordDeleted => "boot records removed from full memory",
             Self::Signals => "signals",
             Self::LargePacketsLost => "paths that lose large packets",
         }
@@ -142,7 +145,7 @@ pub struct PeripheralFaults {
     mesh: Mesh,
     readers: Vec<LogReader>,
     log_disk: SmallDisk,
-    memories: Vec<SmallDisk>,
+    boot_record_disks: Vec<SmallDisk>,
     last_packet_loss: Option<Instant>,
 }
 
@@ -161,16 +164,16 @@ impl PeripheralFaults {
         symlink(disk.join("log"), log(*last)).unwrap();
 
         let readers = others.iter().map(|id| LogReader::spawn(&log(*id))).collect();
-        let memories =
+        let boot_record_disks =
             ids.iter().map_while(|id| SmallDisk::in_memory(cluster.boot_record_dir(*id))).collect();
 
         cluster.start_all();
-        Some(Self { cluster, mesh, readers, log_disk, memories, last_packet_loss: None })
+        Some(Self { cluster, mesh, readers, log_disk, boot_record_disks, last_packet_loss: None })
     }
 
-    /// Injects every fault in random order, and repeats that until `lasting` has elapsed. Every
+    /// Injects every fault in random order, and repeats that until `duration` has elapsed. Every
     /// vote must be signed.
-    pub fn run(mut self, mock_node: &mut MockNode, lasting: Duration, rng: &mut Rng) -> Figures {
+    pub fn run(mut self, mock_node: &mut MockNode, duration: Duration, rng: &mut Rng) -> Figures {
         let mut figures = Figures::new("beside");
         let started_at = Instant::now();
         let mut heights = 2..;
@@ -180,7 +183,7 @@ impl PeripheralFaults {
         let first = mock_node.ask(&NodeRequest::new(Kind::Prevote, 1, [7; 32]), VOTE_TIMEOUT);
         assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
 
-        while started_at.elapsed() < lasting || !remaining.is_empty() {
+        while started_at.elapsed() < duration || !remaining.is_empty() {
             if remaining.is_empty() {
                 remaining = FAULTS.to_vec();
             }
@@ -188,7 +191,7 @@ impl PeripheralFaults {
 
             // Target the cosigner that the node is connected to, because only that one can fail it.
             let holder = || self.cluster.holder();
-            let member = wait::some(VOTE_TIMEOUT, || "who has the validator".into(), holder);
+            let member = wait::some(VOTE_TIMEOUT, || "a connection to the node".into(), holder);
             if !self.begin(fault, member) {
                 continue;
             }
@@ -201,9 +204,12 @@ impl PeripheralFaults {
                 for kind in [Kind::Prevote, Kind::Precommit] {
                     let mut ask = NodeRequest::new(kind, height, [7; 32]);
                     ask.extension = (kind == Kind::Precommit).then(|| vec![7; EXTENSION_BYTES]);
-                    let ending = mock_node.ask(&ask, VOTE_TIMEOUT);
-                    let is_signed = matches!(ending, SignOutcome::Signed(_));
-                    assert!(is_signed, "{fault:?}, member {member}, {kind:?} {height}: {ending:?}");
+                    let outcome = mock_node.ask(&ask, VOTE_TIMEOUT);
+                    let is_signed = matches!(outcome, SignOutcome::Signed(_));
+                    assert!(
+                        is_signed,
+                        "{fault:?}, member {member}, {kind:?} {height}: {outcome:?}"
+                    );
                     figures.increment("votes signed");
                     let took = u64::try_from(mock_node.took().as_millis()).unwrap();
                     figures.record_max("longest vote in ms", took);
@@ -228,13 +234,14 @@ impl PeripheralFaults {
                 self.readers.iter().for_each(|reader| reader.set_mode(CLOSES_PIPE))
             }
             Fault::LogDiskFull => self.log_disk.fill(),
-            Fault::MemoryFull => self.memories.iter().for_each(SmallDisk::fill),
-            Fault::MemoryFullAndEmptied => {
-                for (memory, id) in self.memories.iter().zip(self.cluster.ids()) {
+            Fault::MemoryFull => self.boot_record_disks.iter().for_each(SmallDisk::fill),
+            Fault::MemoryFullAndBootRecordDeleted => {
+                for (boot_record_disk, id) in self.boot_record_disks.iter().zip(self.cluster.ids())
+                {
                     let files = fs::read_dir(self.cluster.boot_record_dir(id)).unwrap();
                     let files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
                     files.into_iter().for_each(|file| fs::remove_file(file).unwrap());
-                    memory.fill();
+                    boot_record_disk.fill();
                 }
             }
             Fault::Signals => {}
@@ -257,8 +264,8 @@ impl PeripheralFaults {
                 self.readers.iter().for_each(|reader| reader.set_mode(READS));
             }
             Fault::LogDiskFull => self.log_disk.free(),
-            Fault::MemoryFull | Fault::MemoryFullAndEmptied => {
-                self.memories.iter().for_each(SmallDisk::free);
+            Fault::MemoryFull | Fault::MemoryFullAndBootRecordDeleted => {
+                self.boot_record_disks.iter().for_each(SmallDisk::free);
             }
             Fault::Signals => {}
             Fault::LargePacketsLost => {

@@ -28,6 +28,7 @@ pub enum Cut {
 /// A change to a file that is not durable yet.
 #[derive(Clone, Debug)]
 struct PendingChange {
+    /// The index of the system call in the trace.
     call: usize,
     change: Change,
     returned: bool,
@@ -37,7 +38,7 @@ struct PendingChange {
 
 #[derive(Clone, Debug)]
 enum Change {
-    Write { at: usize, data: Vec<u8> },
+    Write { offset: usize, data: Vec<u8> },
     Length(usize),
 }
 
@@ -116,19 +117,21 @@ impl Drive {
     }
 
     /// Applies the next event of the trace: the start or the end of a system call.
-    pub fn replay(&mut self, trace: &Trace, moment: TraceEvent) {
-        match moment {
+    pub fn replay(&mut self, trace: &Trace, event: TraceEvent) {
+        match event {
             TraceEvent::Begin(call) => self.begin(call, &trace.operations[call]),
             TraceEvent::End(call, returned) => self.end(call, &trace.operations[call], returned),
         }
     }
 
-    fn begin(&mut self, call: usize, act: &FileOperation) {
-        match act {
-            FileOperation::Write { fd, path, at, data, .. } if path.starts_with(&self.root) => {
+    fn begin(&mut self, call: usize, operation: &FileOperation) {
+        match operation {
+            FileOperation::Write { fd, path, at: offset, data, .. }
+                if path.starts_with(&self.root) =>
+            {
                 let position = self.positions.get(fd).copied().unwrap_or_default();
-                let at = at.map_or(position, |at| usize::try_from(at).unwrap());
-                let change = Change::Write { at, data: data.clone() };
+                let offset = offset.map_or(position, |offset| usize::try_from(offset).unwrap());
+                let change = Change::Write { offset, data: data.clone() };
                 self.add_pending(call, path, change);
             }
             FileOperation::Truncate { path, length } => {
@@ -153,11 +156,11 @@ impl Drive {
         }
     }
 
-    fn end(&mut self, call: usize, act: &FileOperation, returned: i64) {
+    fn end(&mut self, call: usize, operation: &FileOperation, returned: i64) {
         let failed = returned < 0;
-        match act {
-            FileOperation::Write { path, fd, at, durable, .. } => {
-                if at.is_none() && !failed {
+        match operation {
+            FileOperation::Write { path, fd, at: offset, durable, .. } => {
+                if offset.is_none() && !failed {
                     *self.positions.entry(*fd).or_default() += usize::try_from(returned).unwrap();
                 }
                 self.finish_change(call, path, failed, *durable);
@@ -188,15 +191,15 @@ impl Drive {
                 }
             }
             FileOperation::MakeDirectory { path } if path.starts_with(&self.root) => {
-                panic!("a running member has made the directory {}", path.display())
+                panic!("the model does not support creating the directory {}", path.display())
             }
             FileOperation::MakeDirectory { .. } => {}
         }
     }
 
-    fn change_name(&mut self, naming: NameChange) {
-        naming.clone().apply(&mut self.names);
-        self.pending_names.push(naming);
+    fn change_name(&mut self, name_change: NameChange) {
+        name_change.clone().apply(&mut self.names);
+        self.pending_names.push(name_change);
     }
 
     /// Handles the return of a write or truncation. A failed call changes nothing, and a durable
@@ -211,8 +214,8 @@ impl Drive {
         if failed {
             file.pending.remove(index);
         } else if durable && !ignores_syncs {
-            let done = file.pending.remove(index);
-            done.change.apply(&mut file.durable, |_| true);
+            let completed = file.pending.remove(index);
+            completed.change.apply(&mut file.durable, |_| true);
         } else {
             file.pending[index].returned = true;
         }
@@ -234,20 +237,22 @@ impl Drive {
         }
 
         if let Some(file) = self.file(path) {
-            let (done, remaining) = std::mem::take(&mut file.pending)
+            let (completed, remaining) = std::mem::take(&mut file.pending)
                 .into_iter()
                 .partition::<Vec<_>, _>(|pending| pending.syncs.contains(&call));
             file.pending = remaining;
-            done.into_iter().for_each(|pending| pending.change.apply(&mut file.durable, |_| true));
+            completed
+                .into_iter()
+                .for_each(|pending| pending.change.apply(&mut file.durable, |_| true));
             return;
         }
 
         // Syncing a directory makes its name changes durable. The journal is ordered, so all
         // earlier name changes become durable too.
-        let is_in_directory = |naming: &NameChange| naming.path().parent() == Some(path);
+        let is_in_directory = |name_change: &NameChange| name_change.path().parent() == Some(path);
         let count = self.pending_names.iter().rposition(is_in_directory).map_or(0, |last| last + 1);
         let durable: Vec<NameChange> = self.pending_names.drain(..count).collect();
-        durable.into_iter().for_each(|naming| naming.apply(&mut self.durable_names));
+        durable.into_iter().for_each(|name_change| name_change.apply(&mut self.durable_names));
     }
 
     /// Whether any file has an unsynced change that a power cut could tear.
@@ -259,12 +264,14 @@ impl Drive {
     pub fn cut(&self, cut: Cut, rng: &mut Rng, to: &Path) {
         let mut names = self.durable_names.clone();
         let pending_count = u32::try_from(self.pending_names.len()).unwrap();
-        let kept: usize = match cut {
+        let surviving_count: usize = match cut {
             Cut::Nothing => 0,
             Cut::All => self.pending_names.len(),
             Cut::Torn => rng.below(pending_count + 1),
         };
-        self.pending_names[..kept].iter().for_each(|naming| naming.clone().apply(&mut names));
+        self.pending_names[..surviving_count]
+            .iter()
+            .for_each(|name_change| name_change.clone().apply(&mut names));
 
         self.make_directories(to);
         for (path, file) in names {
@@ -340,16 +347,16 @@ impl Change {
                     content.resize(*length, 0);
                 }
             }
-            Self::Write { at, data } => {
-                let mut begin = *at;
-                while begin < at + data.len() {
-                    let end =
-                        (begin / SECTOR_BYTES * SECTOR_BYTES + SECTOR_BYTES).min(at + data.len());
+            Self::Write { offset, data } => {
+                let mut begin = *offset;
+                while begin < offset + data.len() {
+                    let end = (begin / SECTOR_BYTES * SECTOR_BYTES + SECTOR_BYTES)
+                        .min(offset + data.len());
                     if keeps(begin / SECTOR_BYTES) {
                         if content.len() < end {
                             content.resize(end, 0);
                         }
-                        content[begin..end].copy_from_slice(&data[begin - at..end - at]);
+                        content[begin..end].copy_from_slice(&data[begin - offset..end - offset]);
                     }
                     begin = end;
                 }

@@ -1,4 +1,7 @@
 //! Tests the power-cut model of a disk with short sequences of system calls.
+//!
+//! `Cut` says how much unsynced data survives: nothing, all, or a random part (`Torn`). A *durable*
+//! write needs no separate sync.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -43,17 +46,20 @@ fn content_after_cut(drive: &Drive, cut: Cut, rng: &mut Rng, name: &str) -> Opti
 #[test]
 fn durable_write_survives_a_power_cut_once_it_has_returned() {
     let mut rng = Rng::from_environment();
-    let act = || vec![write("file", 0, vec![1; 1024], true)];
+    let durable_write = || vec![write("file", 0, vec![1; 1024], true)];
     assert_eq!(
-        content_after_cut(&drive_after(act(), true), Cut::Nothing, &mut rng, "file").unwrap(),
+        content_after_cut(&drive_after(durable_write(), true), Cut::Nothing, &mut rng, "file")
+            .unwrap(),
         [1; 1024]
     );
     assert_eq!(
-        content_after_cut(&drive_after(act(), false), Cut::Nothing, &mut rng, "file").unwrap(),
+        content_after_cut(&drive_after(durable_write(), false), Cut::Nothing, &mut rng, "file")
+            .unwrap(),
         [0; 1024]
     );
     assert_eq!(
-        content_after_cut(&drive_after(act(), false), Cut::All, &mut rng, "file").unwrap(),
+        content_after_cut(&drive_after(durable_write(), false), Cut::All, &mut rng, "file")
+            .unwrap(),
         [1; 1024]
     );
 }
@@ -69,21 +75,21 @@ fn completed_sync_preserves_earlier_writes() {
     assert_eq!((&kept[..512], &kept[512..]), ([1; 512].as_slice(), [0; 512].as_slice()));
     let lost = content_after_cut(&drive_after(operations(), false), Cut::Nothing, &mut rng, "file")
         .unwrap();
-    assert_eq!(lost, [0; 1024], "the sync had not returned");
+    assert_eq!(lost, [0; 1024], "an unfinished sync must not make the write durable");
 }
 
 #[test]
 fn torn_write_leaves_any_combination_of_whole_sectors() {
     let mut rng = Rng::from_environment();
     let drive = drive_after(vec![write("file", 0, vec![1; 1024], false)], true);
-    let mut seen = BTreeSet::new();
+    let mut outcomes = BTreeSet::new();
     for _ in 0..200 {
         let content = content_after_cut(&drive, Cut::Torn, &mut rng, "file").unwrap();
         let sectors: Vec<u8> = content.chunks(512).map(|sector| sector[0]).collect();
         assert!(content.chunks(512).all(|sector| sector.iter().all(|byte| *byte == sector[0])));
-        seen.insert(sectors);
+        outcomes.insert(sectors);
     }
-    assert_eq!(seen, BTreeSet::from([vec![0, 0], vec![0, 1], vec![1, 0], vec![1, 1]]));
+    assert_eq!(outcomes, BTreeSet::from([vec![0, 0], vec![0, 1], vec![1, 0], vec![1, 1]]));
 }
 
 /// A created or renamed file survives a power cut for certain only after its directory is synced.

@@ -1,5 +1,9 @@
 //! Injects faults into a cluster under load: kills, pauses, reboots, disk rollbacks and wrong
 //! clocks. All choices come from one seed. The injector never does what the runbook forbids.
+//!
+//! A simulated reboot erases the *boot record*, the file in memory that shows a disk to be current.
+//! After a reboot or rollback, a cosigner is in *state recovery* (`fenced`): it signs nothing until
+//! enough peers have reported their watermarks.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -122,16 +126,16 @@ impl<'l> FaultInjector<'l> {
         self.figures.increment("kills");
     }
 
-    /// Kills a cosigner and restarts it after `down`.
-    fn kill_for(&mut self, id: usize, down: Duration) {
+    /// Kills a cosigner and restarts it after `downtime`.
+    fn kill_for(&mut self, id: usize, downtime: Duration) {
         self.kill(id);
-        if down.is_zero() {
+        if downtime.is_zero() {
             if !self.paused.is_empty() {
                 self.figures.increment("restarts while another sleeps");
             }
             self.start(id);
         } else {
-            self.killed.push((Instant::now() + down, id));
+            self.killed.push((Instant::now() + downtime, id));
         }
     }
 
@@ -166,9 +170,9 @@ impl<'l> FaultInjector<'l> {
 
     fn kill_one(&mut self) {
         let victim = self.pick_victim();
-        let down = self.down_time();
+        let downtime = self.down_time();
         if let Some(id) = victim {
-            self.kill_for(id, down);
+            self.kill_for(id, downtime);
         }
     }
 
@@ -186,8 +190,8 @@ impl<'l> FaultInjector<'l> {
     fn kill_several(&mut self) {
         for id in self.cluster.running() {
             if self.rng.below::<u8>(2) == 0 {
-                let down = self.down_time();
-                self.kill_for(id, down);
+                let downtime = self.down_time();
+                self.kill_for(id, downtime);
             }
         }
     }
@@ -217,22 +221,22 @@ impl<'l> FaultInjector<'l> {
 
     /// Resumes or restarts every cosigner whose time has come by `now`.
     fn revive_due(&mut self, now: Instant) {
-        for (at, id) in std::mem::take(&mut self.paused) {
-            if at <= now {
+        for (due_at, id) in std::mem::take(&mut self.paused) {
+            if due_at <= now {
                 self.cluster.cont(id);
             } else {
-                self.paused.push((at, id));
+                self.paused.push((due_at, id));
             }
         }
 
-        for (at, id) in std::mem::take(&mut self.killed) {
-            if at <= now {
+        for (due_at, id) in std::mem::take(&mut self.killed) {
+            if due_at <= now {
                 if !self.paused.is_empty() {
                     self.figures.increment("restarts while another sleeps");
                 }
                 self.start(id);
             } else {
-                self.killed.push((at, id));
+                self.killed.push((due_at, id));
             }
         }
     }
@@ -279,7 +283,11 @@ impl<'l> FaultInjector<'l> {
     fn wait_for_state_recovery(&mut self) {
         for id in self.cluster.ids() {
             let is_recovered = || self.cluster.fenced(id).is_none();
-            wait::until(TIMEOUT, || format!("member {id} to be proven"), is_recovered);
+            wait::until(
+                TIMEOUT,
+                || format!("cosigner {id} to finish state recovery"),
+                is_recovered,
+            );
         }
         self.check_invariants();
     }
@@ -306,7 +314,7 @@ impl<'l> FaultInjector<'l> {
         self.disturb_state_recovery();
     }
 
-    /// Reboots all machines at once, which erases their boot records. The `reboot_all` module tests
+    /// Reboots all machines at once, which erases their boot records. The `power_cut` module tests
     /// the effect on disks.
     fn reboot_all(&mut self) {
         self.settle();
@@ -374,7 +382,7 @@ impl<'l> FaultInjector<'l> {
         let started_at = Instant::now();
         let before = self.load.results().signed;
         let has_signed = || self.load.results().signed >= before + 3;
-        wait::until(RECOVERY_TIMEOUT, || "signatures after the trouble".into(), has_signed);
+        wait::until(RECOVERY_TIMEOUT, || "signatures after the faults".into(), has_signed);
 
         let took = u64::try_from(started_at.elapsed().as_millis()).unwrap();
         self.figures.record_max("longest wait for 3 signatures in calm, ms", took);

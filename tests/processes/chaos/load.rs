@@ -28,7 +28,7 @@ pub type Position = (i64, i32, u8);
 #[derive(Clone, Debug, Default)]
 pub struct LoadResults {
     /// The total number of requests.
-    pub asked: u64,
+    pub requests: u64,
     /// Answered with a signature that verifies.
     pub signed: u64,
     /// Refused by the double-sign rule.
@@ -49,12 +49,12 @@ impl LoadResults {
         self.contents.iter().filter(|(_, contents)| contents.len() > 1).collect()
     }
 
-    fn record(&mut self, place: Position, fields: &Fields, ending: SignOutcome) {
-        self.asked += 1;
-        match ending {
+    fn record(&mut self, position: Position, fields: &Fields, outcome: SignOutcome) {
+        self.requests += 1;
+        match outcome {
             SignOutcome::Signed(_) => {
                 self.signed += 1;
-                let contents = self.contents.entry(place).or_default();
+                let contents = self.contents.entry(position).or_default();
                 let content = content_of(fields);
                 if !contents.contains(&content) {
                     contents.push(content);
@@ -62,7 +62,7 @@ impl LoadResults {
             }
             SignOutcome::Refused(reason) if is_denial(&reason) => self.denied += 1,
             SignOutcome::Refused(_) => self.failed += 1,
-            SignOutcome::Invalid(reason) => self.invalid.push(format!("{place:?}: {reason}")),
+            SignOutcome::Invalid(reason) => self.invalid.push(format!("{position:?}: {reason}")),
             SignOutcome::Silent => self.timed_out += 1,
         }
     }
@@ -77,6 +77,7 @@ fn content_of(fields: &Fields) -> String {
     }
 }
 
+/// Whether this error comes from the double-sign rule or the height jump limit.
 fn is_denial(reason: &str) -> bool {
     let words = ["regression", "conflicting data", "no SignBytes", "ahead"];
     words.iter().any(|word| reason.contains(word))
@@ -205,10 +206,10 @@ impl LoadNode {
                 }
                 // Request a recent height again, as in a WAL replay, possibly for another block.
                 4 => {
-                    let back: i64 = self.rng.below(20);
+                    let heights_back: i64 = self.rng.below(20);
                     let kind = self.rng.pick(&KINDS);
                     let block = self.rng.pick(&[Some(self.block), Some([9; 32]), None]);
-                    self.ask(kind, (height - back).max(1), 0, block);
+                    self.ask(kind, (height - heights_back).max(1), 0, block);
                 }
                 _ => {}
             }
@@ -231,8 +232,8 @@ impl LoadNode {
         };
 
         let ask = NodeRequest { fields, extension: None, non_rp: None };
-        let ending = self.mock_node.ask(&ask, REPLY_TIMEOUT);
+        let outcome = self.mock_node.ask(&ask, REPLY_TIMEOUT);
         let mut results = self.shared.results();
-        results.record((height, round, kind.step()), &ask.fields, ending);
+        results.record((height, round, kind.step()), &ask.fields, outcome);
     }
 }

@@ -4,6 +4,11 @@
 //! signatures that the nodes received and with the watermark files. A disk rollback erases a
 //! cosigner's record, so each log is split into *eras* at the rollbacks. The oracle sees only what
 //! was logged, so it also checks that the logs account for every signature.
+//!
+//! A cosigner *releases* its part of a signature when it sends it: a signature share or, with a
+//! whole (unsplit) key, an approval. The *content* is what is signed, ignoring the timestamp. It is
+//! *completed* once a quorum has released for it in one signing session. I1 to I3 are invariants in
+//! docs/internals/design.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,9 +47,9 @@ pub fn assert_safety(cluster: &Cluster, eras: &Eras, results: &LoadResults) -> u
     assert_signatures_are_logged(results, &complete);
 
     for id in cluster.ids() {
-        let own: Vec<&ReleaseInEra> =
+        let own_releases: Vec<&ReleaseInEra> =
             releases.iter().filter(|release| release.share.member == id).collect();
-        assert_watermark_covers(cluster, id, &own, &complete);
+        assert_watermark_covers(cluster, id, &own_releases, &complete);
     }
 
     releases.len()
@@ -59,7 +64,7 @@ fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
         let mut begin = 0;
 
         for (era, end) in rollbacks.iter().chain([&log.len()]).enumerate() {
-            let (piece, after) = rest.split_at(end - begin);
+            let (era_log, after) = rest.split_at(end - begin);
             (rest, begin) = (after, *end);
             let is_last_era = era == rollbacks.len();
             let of_member = |share| ReleaseInEra {
@@ -68,7 +73,7 @@ fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
                 is_last_era,
             };
             releases.extend(
-                double_sign_oracle::collect(&[piece.to_owned()]).into_iter().map(of_member),
+                double_sign_oracle::collect(&[era_log.to_owned()]).into_iter().map(of_member),
             );
         }
     }
@@ -76,7 +81,9 @@ fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
     releases
 }
 
-/// Checks I1 within each era. A rollback may make a cosigner forget a share, but that share must
+/// Checks I1 within each era: a cosigner releases for only one content at each position.
+///
+/// A rollback may make a cosigner forget a share, but that share must
 /// never complete a second signature, which [`assert_one_complete_content`] checks.
 pub(super) fn assert_one_content_per_era(releases: &[ReleaseInEra]) {
     let mut contents: BTreeMap<(usize, usize, &str), BTreeSet<&str>> = BTreeMap::new();
@@ -124,8 +131,8 @@ fn assert_signatures_are_logged(results: &LoadResults, complete: &BTreeMap<Strin
 
 /// Reads the current watermark of a cosigner from its disk.
 pub fn watermark(cluster: &Cluster, id: usize) -> Option<Stored> {
-    let found = watermark::list(&cluster.home(id).join("state/watermarks")).ok()?;
-    found.into_iter().next()?.ok()
+    let watermarks = watermark::list(&cluster.home(id).join("state/watermarks")).ok()?;
+    watermarks.into_iter().next()?.ok()
 }
 
 /// Converts to the tuple by which these tests order requests.
@@ -138,19 +145,19 @@ pub fn position(hrs: Hrs) -> Position {
 fn assert_watermark_covers(
     cluster: &Cluster,
     id: usize,
-    own: &[&ReleaseInEra],
+    own_releases: &[&ReleaseInEra],
     complete: &BTreeMap<String, String>,
 ) {
     let stored = watermark(cluster, id).unwrap_or_else(|| panic!("no watermark of member {id}"));
     let mark = stored.record.mark();
     let current = mark.map(Mark::hrs).map(position);
 
-    for release in own {
+    for release in own_releases {
         let must_be_covered =
             release.is_last_era || complete.get(&release.share.hrs) == Some(&release.share.content);
         let released_at = parse(&release.share.hrs);
         if must_be_covered && current < Some(released_at) {
-            panic!("member {id} gave {:?} and its watermark is {current:?}", release.share);
+            panic!("cosigner {id} released {:?} above its watermark {current:?}", release.share);
         }
 
         // A release at the watermark itself must also match the recorded content.

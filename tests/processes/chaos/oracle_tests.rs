@@ -1,4 +1,8 @@
 //! Checks that the oracle detects the violations that it exists to find.
+//!
+//! The oracle reads the signature shares that cosigners have logged. A *content* is what a share
+//! signs, and is *completed* by a quorum of shares from one session. An *era* is the period between
+//! two rollbacks of a cosigner's disk.
 
 use crate::chaos::oracle::{ReleaseInEra, assert_one_complete_content, assert_one_content_per_era};
 use crate::support::double_sign_oracle::ReleasedShare;
@@ -22,7 +26,7 @@ fn oracle_detects_shares_for_two_contents_from_one_cosigner() {
     assert_one_content_per_era(&[release(1, "a", "s", 0), release(1, "b", "u", 0)]);
 }
 
-/// Two contents from one cosigner do not violate I1 if a rollback lies between them.
+/// Two contents from one cosigner are allowed if a rollback lies between them.
 #[test]
 fn oracle_allows_two_contents_from_one_cosigner_across_a_rollback() {
     assert_one_content_per_era(&[release(1, "a", "s", 0), release(1, "b", "u", 1)]);
@@ -38,6 +42,6 @@ fn oracle_detects_two_completed_contents() {
 
 #[test]
 fn oracle_does_not_combine_shares_from_different_sessions() {
-    let apart = [release(1, "a", "s", 0), release(2, "a", "other", 0)];
-    assert!(assert_one_complete_content(&apart, 2).is_empty());
+    let separate_sessions = [release(1, "a", "s", 0), release(2, "a", "other", 0)];
+    assert!(assert_one_complete_content(&separate_sessions, 2).is_empty());
 }

@@ -1,5 +1,11 @@
 //! Simulates power cuts. The test traces the file operations of a cosigner under load, builds the
 //! disk images that a cut at any instant may leave, and starts the real binary on each image.
+//!
+//! A *moment* is an index into the trace's events, and a *position* is a height, round and step. A
+//! cosigner *releases* its part of a signature when it sends it: a signature share or, with a whole
+//! (unsplit) key, an approval. The *boot record* is a file in memory that holds the disk's write
+//! counts, so it reveals a rollback until a reboot erases it. Without it, a start needs *state
+//! recovery* from the peers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -41,7 +47,7 @@ pub struct Recording {
     /// The same disk on a drive that ignores syncs.
     disk_ignoring_syncs: Drive,
     /// The directory of the boot record when the trace began.
-    memory: Drive,
+    boot_record: Drive,
     /// For each moment of the trace, the highest position released before it.
     released: Vec<Position>,
     /// The moment at which the cosigner finished starting.
@@ -52,26 +58,25 @@ pub struct Recording {
 /// The disk and the boot record at the instant of one power cut.
 struct Image {
     home: PathBuf,
-    memory: PathBuf,
+    boot_record: PathBuf,
     released: Position,
     moment: usize,
 }
 
 impl Recording {
-    /// Traces a cosigner that signs for `lasting` while its peers are killed and rebooted. This
-    /// makes it also vote in Raft and record its peers' incarnations.
-    pub fn record(spec: ClusterSpec, lasting: Duration, rng: &mut Rng) -> Self {
-        let (validators, spec) =
-            IdleNodes::for_cluster(spec.log_level(double_sign_oracle::LOG_LEVEL));
+    /// Traces a cosigner that signs for `duration` while its peers are killed and rebooted. This
+    /// makes it also vote in Raft and persist the fact that its peers have restarted.
+    pub fn record(spec: ClusterSpec, duration: Duration, rng: &mut Rng) -> Self {
+        let (nodes, spec) = IdleNodes::for_cluster(spec.log_level(double_sign_oracle::LOG_LEVEL));
         let mut cluster = Cluster::new(spec);
         cluster.start_all();
         cluster.kill(TRACED);
 
         let home = cluster.home(TRACED).to_owned();
-        let memory = cluster.boot_record_dir(TRACED).to_owned();
+        let boot_record = cluster.boot_record_dir(TRACED).to_owned();
         let disk = Drive::load(&home, &home, false);
         let disk_ignoring_syncs = Drive::load(&home, &home, true);
-        let memory = Drive::load(&memory, &memory, false);
+        let boot_record = Drive::load(&boot_record, &boot_record, false);
 
         let file = cluster.directory().join("trace");
         let log_offset = cluster.log(TRACED).len();
@@ -79,9 +84,9 @@ impl Recording {
         cluster.start_by(TRACED, start);
         cluster.wait_ready(TRACED);
 
-        let load = validators.start_load(&cluster, rng, BLOCK_INTERVAL);
+        let load = nodes.start_load(&cluster, rng, BLOCK_INTERVAL);
         let started_at = Instant::now();
-        while started_at.elapsed() < lasting {
+        while started_at.elapsed() < duration {
             let delay: u64 = rng.below(900);
             thread::sleep(Duration::from_millis(delay));
             let id = rng.pick(&cluster.ids()[1..]);
@@ -93,7 +98,7 @@ impl Recording {
             let is_recovered = || cluster.fenced(id).is_none();
             wait::until(
                 Duration::from_secs(60),
-                || format!("member {id} to be proven"),
+                || format!("cosigner {id} to finish state recovery"),
                 is_recovered,
             );
         }
@@ -113,13 +118,18 @@ impl Recording {
         let is_up = |moment: &TraceEvent| {
             logged_by(moment).is_some_and(|text| text.contains(STARTED_MESSAGE))
         };
-        let up = trace.events.iter().position(is_up).expect("the traced member has started");
-        let given = released_before(&trace, cluster.directory());
+        let startup_end =
+            trace.events.iter().position(is_up).expect("the traced member has started");
+        let released_positions = released_before(&trace, cluster.directory());
         let highest = double_sign_oracle::collect(&[traced_log])
             .iter()
             .map(|release| oracle::parse(&release.hrs))
             .max();
-        assert_eq!(given.last().copied(), highest, "the trace does not show every share");
+        assert_eq!(
+            released_positions.last().copied(),
+            highest,
+            "the trace does not show every share"
+        );
 
         let images = tempfile::Builder::new().prefix("cosigner-test.").tempdir_in("/dev/shm");
         let images = images.unwrap();
@@ -128,9 +138,9 @@ impl Recording {
             trace,
             disk,
             disk_ignoring_syncs,
-            memory,
-            released: given,
-            started_at: up,
+            boot_record,
+            released: released_positions,
+            started_at: startup_end,
             images,
         }
     }
@@ -150,10 +160,10 @@ impl Recording {
         }
 
         let mut disk = self.disk.clone();
-        let mut memory = self.memory.clone();
+        let mut boot_record = self.boot_record.clone();
         for (index, moment) in self.trace.events.iter().enumerate() {
             for number in 0..moments.get(&index).copied().unwrap_or_default() {
-                let image = self.image(&disk, &memory, index, number, rng);
+                let image = self.image(&disk, &boot_record, index, number, rng);
                 figures.increment("power cuts");
                 if disk.has_pending() {
                     figures.increment("with unsynced writes");
@@ -162,14 +172,14 @@ impl Recording {
                 fs::remove_dir_all(image.home.parent().unwrap()).unwrap();
             }
             disk.replay(&self.trace, *moment);
-            memory.replay(&self.trace, *moment);
+            boot_record.replay(&self.trace, *moment);
         }
 
         figures.add("calls traced", u64::try_from(self.trace.operations.len()).unwrap());
     }
 
-    /// Checks I3 for every share or approval in the trace: a watermark that covers it was durable
-    /// before it was logged.
+    /// Checks, for every share or approval in the trace, that a watermark that covers it was
+    /// durable before it was logged.
     pub fn assert_durable_before_release(&self, rng: &mut Rng, figures: &mut Figures) {
         let mut disk = self.disk.clone();
         let mut highest = (0, 0, 0);
@@ -179,7 +189,10 @@ impl Recording {
                 let to = self.images.path().join("durable");
                 disk.cut(Cut::Nothing, rng, &to);
                 let durable = watermark_of(&to);
-                assert!(durable >= Some(highest), "gave at {highest:?}, durable was {durable:?}");
+                assert!(
+                    durable >= Some(highest),
+                    "released {highest:?}, but synced only {durable:?}"
+                );
                 fs::remove_dir_all(to).unwrap();
                 figures.increment("places given at, durable before");
             }
@@ -196,7 +209,7 @@ impl Recording {
 
         for (index, moment) in self.trace.events.iter().enumerate() {
             if index % stride == 0 && self.released[index] > (0, 0, 0) {
-                let to = self.images.path().join("lied");
+                let to = self.images.path().join("unsynced");
                 disk.cut(Cut::Nothing, rng, &to);
                 lost += u32::from(
                     watermark_of(&to).is_none_or(|durable| durable < self.released[index]),
@@ -231,43 +244,47 @@ impl Recording {
     fn image(
         &self,
         disk: &Drive,
-        memory: &Drive,
+        boot_record: &Drive,
         moment: usize,
         number: usize,
         rng: &mut Rng,
     ) -> Image {
         let directory = self.images.path().join(format!("{moment}-{number}"));
         let to = directory.join("home");
-        let to_memory = directory.join("memory");
+        let boot_record_copy = directory.join("memory");
         let cut = rng.pick(&[Cut::Nothing, Cut::All, Cut::Torn, Cut::Torn]);
         disk.cut(cut, rng, &to);
-        memory.snapshot(rng, &to_memory);
+        boot_record.snapshot(rng, &boot_record_copy);
 
         // Point the image's settings at its own copy of the boot record.
         let settings = to.join("cosigner.toml");
         let text = fs::read_to_string(&settings).unwrap();
         let old = self.cluster.boot_record_dir(TRACED).display().to_string();
-        fs::write(settings, text.replace(&old, &to_memory.display().to_string())).unwrap();
-        Image { home: to, memory: to_memory, released: self.released[moment], moment }
+        fs::write(settings, text.replace(&old, &boot_record_copy.display().to_string())).unwrap();
+        Image { home: to, boot_record: boot_record_copy, released: self.released[moment], moment }
     }
 
     /// Checks that the cosigner starts on the image, and that its watermark covers every release. A
     /// surviving boot record must not be ahead of the disk, because each write goes to the disk
     /// first.
     fn check_image(&self, image: &Image, rng: &mut Rng, figures: &mut Figures) {
-        let found = disk::watermark(&image.home);
+        let disk_watermark = disk::watermark(&image.home);
         let released = image.released;
-        let place = (found.0, i32::try_from(found.1).unwrap(), u8::try_from(found.2).unwrap());
-        let at = image.moment;
+        let disk_position = (
+            disk_watermark.0,
+            i32::try_from(disk_watermark.1).unwrap(),
+            u8::try_from(disk_watermark.2).unwrap(),
+        );
+        let cut_moment = image.moment;
         assert!(
-            place >= released,
-            "power cut at {at}: gave at {released:?}, the disk says {place:?}"
+            disk_position >= released,
+            "power cut at {cut_moment}: released {released:?}, but the watermark is {disk_position:?}"
         );
 
         let has_boot_record = rng.below::<u8>(3) > 0;
         if !has_boot_record {
-            fs::remove_dir_all(&image.memory).unwrap();
-            disk::make_private(&image.memory);
+            fs::remove_dir_all(&image.boot_record).unwrap();
+            disk::make_private(&image.boot_record);
         }
 
         let log = image.home.with_file_name("log");
@@ -277,25 +294,31 @@ impl Recording {
         let has_started = || output().contains(STARTED_MESSAGE);
         wait::until(
             START_TIMEOUT,
-            || format!("a start after a power cut at {at}:\n{}", tail(&log, 20)),
+            || format!("a start after a power cut at {cut_moment}:\n{}", tail(&log, 20)),
             || has_started() || process.ended().is_some(),
         );
 
         let output = output();
-        assert!(process.ended().is_none(), "power cut at {at}: it does not start:\n{output}");
-        let is_fenced = output.contains("to answer before signing");
-        assert!(is_fenced || has_boot_record, "power cut at {at}: proven by nothing:\n{output}");
+        assert!(
+            process.ended().is_none(),
+            "power cut at {cut_moment}: the cosigner failed to start:\n{output}"
+        );
+        let is_recovering = output.contains("to answer before signing");
+        assert!(
+            is_recovering || has_boot_record,
+            "power cut at {cut_moment}: skipped state recovery without a boot record:\n{output}"
+        );
 
-        // A starting cosigner writes its tag to the disk before the boot record. A cut between the
-        // two writes leads to state recovery.
+        // A starting cosigner writes the ID of this start to the disk, and then to the boot record.
+        // A cut between the two writes leads to state recovery.
         let is_behind =
             output.contains("rolled back from write") || output.contains("had reached write");
-        let is_cut_during_startup = at < self.started_at && !is_behind;
+        let is_cut_during_startup = cut_moment < self.started_at && !is_behind;
         assert!(
-            !is_fenced || !has_boot_record || is_cut_during_startup,
-            "power cut at {at}: the disk is behind its witness:\n{output}"
+            !is_recovering || !has_boot_record || is_cut_during_startup,
+            "power cut at {cut_moment}: the disk is behind its boot record:\n{output}"
         );
-        figures.increment(if is_fenced {
+        figures.increment(if is_recovering {
             "starts that ask the others"
         } else {
             "starts that ask nobody"
@@ -304,8 +327,8 @@ impl Recording {
         process.kill();
         let after = watermark_of(&image.home);
         assert!(
-            after >= Some(place),
-            "power cut at {at}: {place:?} before a start, {after:?} after"
+            after >= Some(disk_position),
+            "power cut at {cut_moment}: {disk_position:?} before a start, {after:?} after"
         );
     }
 }

@@ -1,5 +1,10 @@
 //! Adding a chain to an existing cluster: `split-key --join` and `--members`, `share import` and
-//! `export`, and `init --join`.
+//! `export`, and `init --join`. Also `share combine`, which rebuilds the unsplit key.
+//!
+//! `split()` creates the temporary homes of a 2-of-3 cluster, always from the same key. A home's
+//! *settings* are its `cosigner.toml`, and its *member list* is `cluster.toml`. The helpers `and`,
+//! `with` and `without` append arguments, change a flag's value and remove a flag. Exit code 2 is a
+//! usage error, and 3 a refusal.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +20,10 @@ use crate::support::ceremony::{
 use crate::support::{ceremony, key};
 
 const SECOND: &str = "second-1";
+/// The initial watermark of an added chain.
 const HEIGHT: &str = "777";
+/// The number of cosigners for which `init_args` describes a standalone signer.
+const STANDALONE: usize = 0;
 
 /// Creates a key for `chain` if needed, and returns the common arguments of `split-key`.
 fn split_args(ceremony: &Ceremony, chain: &str) -> Vec<String> {
@@ -51,22 +59,31 @@ fn share_file(ceremony: &Ceremony, chain: &str, id: usize) -> String {
     ceremony.path(&format!("{chain}/cosigner-{id}.share"))
 }
 
-fn import(ceremony: &Ceremony, id: usize, file: &str, more: &[&str]) -> CommandOutput {
+fn import(ceremony: &Ceremony, id: usize, file: &str, extra_args: &[&str]) -> CommandOutput {
     let home = ceremony.home(id);
     let passphrase = ceremony.path("passphrase");
     let home = home.display().to_string();
     let args = ["share", "import", file, "--home", &home, "--passphrase-file", &passphrase];
-    cosigner(&[&args, more].concat())
+    cosigner(&[&args, extra_args].concat())
 }
 
 fn read(ceremony: &Ceremony, id: usize, file: &str) -> String {
     fs::read_to_string(ceremony.home(id).join(file)).unwrap()
 }
 
-/// The contents of `cosigner.toml` and `cluster.toml`, in that order, for each home.
-fn config_texts(ceremony: &Ceremony) -> Vec<String> {
-    let files_of = |id| ["cosigner.toml", "cluster.toml"].map(|file| read(ceremony, id, file));
-    (1..=3).flat_map(files_of).collect()
+#[derive(Debug, PartialEq)]
+struct ConfigTexts {
+    settings: String,
+    member_list: String,
+}
+
+/// The configuration files of homes 1 to 3.
+fn config_texts(ceremony: &Ceremony) -> Vec<ConfigTexts> {
+    let files_of = |id| ConfigTexts {
+        settings: read(ceremony, id, "cosigner.toml"),
+        member_list: read(ceremony, id, "cluster.toml"),
+    };
+    (1..=3).map(files_of).collect()
 }
 
 fn share(ceremony: &Ceremony, id: usize, chain: &str) -> Option<[u8; 32]> {
@@ -98,8 +115,8 @@ fn assert_added(ceremony: &Ceremony, chain: &str) {
             "{summary}"
         );
         assert_eq!(read(ceremony, id, "cluster.toml"), read(ceremony, 1, "cluster.toml"));
-        let left: Vec<_> = fs::read_dir(ceremony.home(id)).unwrap().collect();
-        assert_eq!(left.len(), 5, "nothing else is left: {left:?}");
+        let entries: Vec<_> = fs::read_dir(ceremony.home(id)).unwrap().collect();
+        assert_eq!(entries.len(), 5, "the home must contain no temporary files: {entries:?}");
     }
 }
 
@@ -139,7 +156,9 @@ fn join_adds_a_chain_to_local_homes_and_keeps_operator_edits() {
 
     for id in 1..=3 {
         let settings = read(&ceremony, id, "cosigner.toml");
-        assert!(settings.starts_with(&before[(id - 1) * 2]) && settings.contains("# ours, keep"));
+        assert!(
+            settings.starts_with(&before[id - 1].settings) && settings.contains("# ours, keep")
+        );
         assert!(read(&ceremony, id, "cluster.toml").contains("serial = 2"));
     }
 
@@ -163,9 +182,9 @@ fn join_refuses_invalid_additions_and_changes_nothing() {
         |homes: &[&str]| run(&and(and(split_args(&ceremony, SECOND), &["--join"]), homes));
     join_homes(&[&all[0], &all[2]]).assert_fails(2, &["cosigner 2 is missing", "--members"]);
     join_homes(&[&all[0], &all[1], &all[1], &all[2]]).assert_fails(2, &["listed twice"]);
-    let stranger = split();
-    let theirs = stranger.home(3).display().to_string();
-    join_homes(&[&all[0], &all[1], &theirs]).assert_fails(3, &["different cluster.toml"]);
+    let other_cluster = split();
+    let foreign_home = other_cluster.home(3).display().to_string();
+    join_homes(&[&all[0], &all[1], &foreign_home]).assert_fails(3, &["different cluster.toml"]);
 
     run(&with(join_args(&ceremony, SECOND), "--threshold", "1"))
         .assert_fails(2, &["1-of-3 threshold is unsafe"]);
@@ -177,8 +196,8 @@ fn join_refuses_invalid_additions_and_changes_nothing() {
         .assert_fails(2, &["--never-signed"]);
     run(&and(join_args(&ceremony, SECOND), &["--cosigner", "10.0.0.1:1"]))
         .assert_fails(2, &["cannot be used"]);
-    let taken = ["--validator", "tcp://127.0.0.1:26659"];
-    run(&and(join_args(&ceremony, SECOND), &taken))
+    let duplicate_node = ["--validator", "tcp://127.0.0.1:26659"];
+    run(&and(join_args(&ceremony, SECOND), &duplicate_node))
         .assert_fails(2, &["26659", "duplicate [[validator]]", "Nothing"]);
 
     let lock = Home::new(&ceremony.home(2)).lock().unwrap();
@@ -202,23 +221,25 @@ fn adding_a_chain_refuses_an_invalid_home_or_member_list_with_a_hint() {
     let all = homes(&ceremony);
     let wrong = ceremony.path("nowhere");
 
-    for verb in [split_args(&ceremony, SECOND), without(ceremony.init_args(0), "--home")] {
-        let ended = run(&and(verb, &["--join", &all[0], &all[1], &wrong]));
-        ended.assert_fails(
+    for base_args in
+        [split_args(&ceremony, SECOND), without(ceremony.init_args(STANDALONE), "--home")]
+    {
+        let output = run(&and(base_args, &["--join", &all[0], &all[1], &wrong]));
+        output.assert_fails(
             2,
             &["--join: ", "nowhere/cosigner.toml: not found", "the cosigners' home directories"],
         );
-        assert!(!ended.stderr.contains("--home"), "{}", ended.stderr);
+        assert!(!output.stderr.contains("--home"), "{}", output.stderr);
     }
 
-    for (given, expected) in [
+    for (list_path, expected) in [
         (format!("{}/cosigner.toml", all[0]), "not a member list (line "),
         (all[0].clone(), "a directory"),
         (wrong.clone(), "not found"),
     ] {
-        let ended = run(&with(members_args(&ceremony, SECOND), "--members", &given));
-        ended.assert_fails(2, &["--members ", &given, expected, "Pass the cluster.toml"]);
-        assert!(!ended.stderr.contains("--home"), "{}", ended.stderr);
+        let output = run(&with(members_args(&ceremony, SECOND), "--members", &list_path));
+        output.assert_fails(2, &["--members ", &list_path, expected, "Pass the cluster.toml"]);
+        assert!(!output.stderr.contains("--home"), "{}", output.stderr);
     }
 
     // The error for a damaged member list gives the line number.
@@ -250,9 +271,9 @@ fn share_files_keep_member_ids_after_a_member_has_left() {
 #[test]
 fn join_on_a_standalone_signer_explains_how_to_add_a_chain() {
     let ceremony = Ceremony::new();
-    run(&ceremony.init_args(0)).assert_success();
+    run(&ceremony.init_args(STANDALONE)).assert_success();
     let home = ceremony.path("home");
-    let join = and(without(ceremony.init_args(0), "--home"), &["--join", &home]);
+    let join = and(without(ceremony.init_args(STANDALONE), "--home"), &["--join", &home]);
     let join = with(join, "--chain-id", SECOND);
     run(&join).assert_fails(
         2,
@@ -294,8 +315,8 @@ fn join_accepts_the_legacy_member_list_format() {
     run(&join_args(&ceremony, SECOND)).assert_success();
 
     // Simulate a join that an older release left unfinished before it reached home 3.
-    fs::write(ceremony.home(3).join("cosigner.toml"), &before[4]).unwrap();
-    fs::write(ceremony.home(3).join("cluster.toml"), &before[5]).unwrap();
+    fs::write(ceremony.home(3).join("cosigner.toml"), &before[2].settings).unwrap();
+    fs::write(ceremony.home(3).join("cluster.toml"), &before[2].member_list).unwrap();
     run(&join_args(&ceremony, SECOND)).assert_success();
     assert_added(&ceremony, SECOND);
 }
@@ -303,32 +324,32 @@ fn join_accepts_the_legacy_member_list_format() {
 /// Covers every point between two writes at which a crash can interrupt the join.
 #[test]
 fn interrupted_join_completes_when_repeated() {
-    for (lists, settings) in [(0, 0), (1, 0), (2, 0), (3, 0), (3, 1), (3, 2)] {
+    for (lists_written, settings_written) in [(0, 0), (1, 0), (2, 0), (3, 0), (3, 1), (3, 2)] {
         let ceremony = split();
         let before = config_texts(&ceremony);
         run(&join_args(&ceremony, SECOND)).assert_success();
         let shares: Vec<_> = (1..=3).map(|id| share(&ceremony, id, SECOND).unwrap()).collect();
 
         for id in 1..=3 {
-            let old = |file: usize| &before[(id - 1) * 2 + file];
-            if id > settings {
-                fs::write(ceremony.home(id).join("cosigner.toml"), old(0)).unwrap();
+            let old = &before[id - 1];
+            if id > settings_written {
+                fs::write(ceremony.home(id).join("cosigner.toml"), &old.settings).unwrap();
             }
-            if id > lists {
-                fs::write(ceremony.home(id).join("cluster.toml"), old(1)).unwrap();
+            if id > lists_written {
+                fs::write(ceremony.home(id).join("cluster.toml"), &old.member_list).unwrap();
             }
             ceremony.check(id).assert_success();
         }
 
-        if lists > 0 {
-            // If all lists have the chain and no home serves it, this command would replace its
-            // key.
-            if lists < 3 || settings > 0 {
+        if lists_written > 0 {
+            // Skip this check if all lists have the chain and no home serves it, because the
+            // command would then replace its key.
+            if lists_written < 3 || settings_written > 0 {
                 let other = with(join_args(&ceremony, SECOND), "--threshold", "3");
                 run(&other).assert_fails(3, &["a different key or threshold"]);
             }
             let third = run(&join_args(&ceremony, "third-1"));
-            if lists < 3 {
+            if lists_written < 3 {
                 third.assert_fails(
                     3,
                     &["different cluster.toml files (membership versions 2 and 1)"],
@@ -339,7 +360,7 @@ fn interrupted_join_completes_when_repeated() {
                 run(&join_args(&ceremony, SECOND)).assert_success();
             }
             let now: Vec<_> = (1..=3).map(|id| share(&ceremony, id, SECOND).unwrap()).collect();
-            assert_eq!(now, shares, "what was dealt is kept");
+            assert_eq!(now, shares, "a rerun must not change the shares");
         } else {
             run(&join_args(&ceremony, SECOND)).assert_success();
         }
@@ -352,7 +373,7 @@ fn interrupted_join_completes_when_repeated() {
 fn removed_chain_keeps_its_watermark_when_added_again() {
     let ceremony = split();
     run(&join_args(&ceremony, SECOND)).assert_success();
-    let served = config_texts(&ceremony);
+    let original_configs = config_texts(&ceremony);
 
     for id in 1..=3 {
         ceremony.state(id, &["raise", "--chain-id", SECOND, "--height", "9000"]).assert_success();
@@ -365,7 +386,7 @@ fn removed_chain_keeps_its_watermark_when_added_again() {
         assert!(summary.contains("NOT handed over yet"), "{summary}");
     }
 
-    fs::write(ceremony.home(1).join("cosigner.toml"), &served[0]).unwrap();
+    fs::write(ceremony.home(1).join("cosigner.toml"), &original_configs[0].settings).unwrap();
     assert!(ceremony.check(1).assert_success().contains("watermark 9000/max"));
 
     run(&join_args(&ceremony, SECOND)).assert_success();
@@ -431,7 +452,7 @@ fn replacing_a_validator_key_keeps_the_previous_shares() {
     for id in 1..=3 {
         assert_ne!(share(&ceremony, id, SECOND).unwrap(), old[id - 1]);
         // If the new key was a mistake, restoring the previous list brings the old key back.
-        fs::write(ceremony.home(id).join("cluster.toml"), &before[(id - 1) * 2 + 1]).unwrap();
+        fs::write(ceremony.home(id).join("cluster.toml"), &before[id - 1].member_list).unwrap();
         assert_eq!(share(&ceremony, id, SECOND).unwrap(), old[id - 1]);
         assert!(ceremony.check(id).assert_success().contains("watermark 9000/max"));
     }
@@ -490,16 +511,16 @@ fn interrupted_share_import_completes_when_repeated() {
     run(&members_args(&ceremony, SECOND)).assert_success();
     let before = config_texts(&ceremony);
 
-    for (id, files) in [(1, 0), (2, 1)] {
+    for (id, list_was_written) in [(1, false), (2, true)] {
         import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).assert_success();
-        let dealt = share(&ceremony, id, SECOND);
-        fs::write(ceremony.home(id).join("cosigner.toml"), &before[(id - 1) * 2]).unwrap();
-        if files == 0 {
-            fs::write(ceremony.home(id).join("cluster.toml"), &before[(id - 1) * 2 + 1]).unwrap();
+        let original_share = share(&ceremony, id, SECOND);
+        fs::write(ceremony.home(id).join("cosigner.toml"), &before[id - 1].settings).unwrap();
+        if !list_was_written {
+            fs::write(ceremony.home(id).join("cluster.toml"), &before[id - 1].member_list).unwrap();
         }
         ceremony.check(id).assert_success();
         import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).assert_success();
-        assert_eq!(share(&ceremony, id, SECOND), dealt);
+        assert_eq!(share(&ceremony, id, SECOND), original_share);
     }
 
     import(&ceremony, 3, &share_file(&ceremony, SECOND, 3), &[]).assert_success();
@@ -509,9 +530,9 @@ fn interrupted_share_import_completes_when_repeated() {
 #[test]
 fn share_import_refuses_files_meant_for_another_home() {
     let ceremony = split();
-    let stranger = split();
+    let other_cluster = split();
     run(&members_args(&ceremony, SECOND)).assert_success();
-    run(&members_args(&stranger, SECOND)).assert_success();
+    run(&members_args(&other_cluster, SECOND)).assert_success();
 
     let before = config_texts(&ceremony);
     let own = share_file(&ceremony, SECOND, 1);
@@ -526,7 +547,7 @@ fn share_import_refuses_files_meant_for_another_home() {
         3,
         &["share belongs to cosigner 2", "this is cosigner 1"],
     );
-    refuse(&share_file(&stranger, SECOND, 1), 3, &["a different cluster"]);
+    refuse(&share_file(&other_cluster, SECOND, 1), 3, &["a different cluster"]);
     refuse(&ceremony.path("key.json"), 2, &["not a cosigner share file"]);
     refuse(&ceremony.path("absent"), 1, &["absent"]);
 
@@ -596,7 +617,7 @@ fn exported_share_imports_only_on_the_same_member_and_needs_a_height() {
 
     // Back up the home from before the second chain. Its `keys/` may be restored.
     let current = ceremony.home(1);
-    let backup = ceremony.root.path().join("then");
+    let backup = ceremony.root.path().join("backup");
     copy(&current, &backup);
 
     run(&join_args(&ceremony, SECOND)).assert_success();
@@ -619,7 +640,7 @@ fn exported_share_imports_only_on_the_same_member_and_needs_a_height() {
     assert!(export(SECOND).assert_success().contains("--state-height H"));
     export(SECOND).assert_fails(3, &["never overwritten"]);
     import(&ceremony, 1, &out, &[]).assert_fails(3, &["already"]);
-    let dealt = share(&ceremony, 1, SECOND);
+    let original_share = share(&ceremony, 1, SECOND);
 
     fs::remove_dir_all(&current).unwrap();
     fs::rename(&backup, &current).unwrap();
@@ -627,7 +648,7 @@ fn exported_share_imports_only_on_the_same_member_and_needs_a_height() {
         .assert_fails(3, &["share belongs to cosigner 1", "this is cosigner 2"]);
     import(&ceremony, 1, &out, &[]).assert_fails(2, &["no watermark", "--state-height H"]);
     import(&ceremony, 1, &out, &["--state-height", HEIGHT]).assert_success();
-    assert_eq!(share(&ceremony, 1, SECOND), dealt);
+    assert_eq!(share(&ceremony, 1, SECOND), original_share);
     assert!(read(&ceremony, 1, "cosigner.toml").contains("give_up_after = \"never\""));
     assert_added(&ceremony, SECOND);
 }
@@ -692,7 +713,7 @@ fn whole_key_cluster_can_add_whole_and_split_keys() {
     }
 
     let standalone = Ceremony::new();
-    run(&standalone.init_args(0)).assert_success();
+    run(&standalone.init_args(STANDALONE)).assert_success();
     let home = standalone.path("home");
     run(&and(split_args(&standalone, SECOND), &["--join", &home]))
         .assert_fails(2, &["standalone signer"]);
@@ -702,10 +723,10 @@ fn whole_key_cluster_can_add_whole_and_split_keys() {
 fn share_combine_rebuilds_a_usable_key_file_from_a_threshold_of_shares() {
     let ceremony = split();
     let keys = |id| ceremony.home(id).join("keys").display().to_string();
-    let combine = |typed: &str, chain: &str, keys: &[&str]| {
+    let combine = |stdin: &str, chain: &str, keys: &[&str]| {
         let out = ceremony.path("whole.key");
         let args = ["share", "combine", "--chain-id", chain, "--out", &out];
-        cosigner_with_stdin(typed, &[&args, keys].concat())
+        cosigner_with_stdin(stdin, &[&args, keys].concat())
     };
 
     let first = keys(1);

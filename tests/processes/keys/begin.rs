@@ -1,5 +1,13 @@
 //! A key stays staged while the old signer runs. It is activated when enough operators have
 //! approved the old signer's last state.
+//!
+//! A *staged* key is installed, but signs nothing until `cosigner begin` activates it. A
+//! *handed-over* key was exported to another signer, and is reactivated in the same way. A
+//! *ceiling* is the highest height that a key may sign.
+//!
+//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n is
+//! 1. The mock chain's `letters` give the validator's vote in each block from height 1: `c` commit,
+//! `n` nil, `a` absent. Exit code 2 is a usage error, and 3 a refusal.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -65,7 +73,7 @@ impl Migration {
     fn assert_staged(&mut self) {
         assert!(
             self.mock_node.ask_public_key(DIAL_TIMEOUT).is_none(),
-            "a cosigner has dialled the validator"
+            "a cosigner with a staged key must not dial the node"
         );
         assert!(self.cluster.ids().into_iter().all(|id| has_staged_key(self.cluster.home(id))));
         assert_eq!(self.cluster.status(1)["chains"][0]["key_state"], "staged");
@@ -73,11 +81,11 @@ impl Migration {
 
     #[track_caller]
     fn assert_active(&mut self) {
-        let ending =
+        let outcome =
             self.mock_node.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [2; 32]), TIMEOUT);
         assert!(
-            matches!(&ending, SignOutcome::Refused(reason) if !reason.contains("ceiling")),
-            "{ending:?}"
+            matches!(&outcome, SignOutcome::Refused(reason) if !reason.contains("ceiling")),
+            "{outcome:?}"
         );
         signs(&mut self.mock_node, LAST_HEIGHT + 1);
     }
@@ -174,10 +182,13 @@ fn key_stays_staged_until_a_threshold_approves_the_same_state() {
     let (_, output) = run(migration.cluster.home(1), &["doctor"], "");
     assert!(output.contains("key is staged until `cosigner begin`"), "{output}");
 
-    let never = migration.cluster.directory().join("never.json");
-    fs::write(&never, r#"{"height":"0","round":0,"step":0}"#).unwrap();
-    let (code, output) =
-        run(migration.cluster.home(1), &["begin", "--state-file", never.to_str().unwrap()], "");
+    let never_signed_state = migration.cluster.directory().join("never.json");
+    fs::write(&never_signed_state, r#"{"height":"0","round":0,"step":0}"#).unwrap();
+    let (code, output) = run(
+        migration.cluster.home(1),
+        &["begin", "--state-file", never_signed_state.to_str().unwrap()],
+        "",
+    );
     assert!(code == 3 && output.contains("never signed"), "{output}");
 
     // None of these activates the key: one approval, a declined prompt, or a different state.
@@ -226,7 +237,7 @@ fn key_stays_staged_until_a_threshold_approves_the_same_state() {
     assert!(code == 3 && output.contains("too late"), "{output}");
     assert!(
         withdraw(&migration.cluster, leader).1.contains("no other signer"),
-        "it has only followed"
+        "a cosigner that activated without its own approval must warn too"
     );
 
     // The finished cutover does not fail the withdrawal of an unrelated proposal.
@@ -390,7 +401,11 @@ fn begin_refuses_a_state_older_than_a_vote_on_chain() {
         run(cluster.home(1), &["begin", "--state-height", "104", "--rpc", &url], "");
     assert!(code == 3 && output.contains("the chain has reached height 105"), "{output}");
 
-    assert_eq!(begin("4", &format!("http://127.0.0.1:{}", ports::free())).0, 1, "nobody listens");
+    assert_eq!(
+        begin("4", &format!("http://127.0.0.1:{}", ports::free())).0,
+        1,
+        "an unreachable RPC must fail"
+    );
     chain.lock().unwrap().is_catching_up = true;
     let (code, output) = begin("4", &url);
     assert!(code == 1 && output.contains("still catching up"), "{output}");
@@ -410,6 +425,7 @@ fn with_rpc(cluster: &Cluster, id: usize, letters: &str) -> Arc<Mutex<Chain>> {
     chain
 }
 
+/// Waits until cosigner 1 has checked the blocks up to `height` for the validator's votes.
 fn wait_compared(cluster: &Cluster, height: i64) {
     let has_seen = || {
         cluster.try_status(1).is_some_and(|status| status["chains"][0]["compared_height"] == height)
@@ -426,12 +442,12 @@ fn observed_votes_still_block_activation_after_the_rpc_falls_behind() {
 
     // The RPC now shows a chain that is far behind.
     chain.lock().unwrap().letters = "c".to_owned();
-    let unchecked = ["begin", "--state-file", "-", "--skip-chain-check"];
-    let (code, output) = run(cluster.home(1), &unchecked, &state_at(4));
+    let begin_without_check = ["begin", "--state-file", "-", "--skip-chain-check"];
+    let (code, output) = run(cluster.home(1), &begin_without_check, &state_at(4));
     assert!(code == 2 && output.contains("a vote from this validator in block 5"), "{output}");
     let home = cluster.home(1).to_owned();
     let prevote = r#"{"height":"5","round":0,"step":2}"#;
-    assert_eq!(run(&home, &unchecked, prevote).0, 2);
+    assert_eq!(run(&home, &begin_without_check, prevote).0, 2);
 
     cluster.terminate(1);
     for args in
@@ -443,7 +459,7 @@ fn observed_votes_still_block_activation_after_the_rpc_falls_behind() {
 
     cluster.start(1);
     wait_recovered(&cluster, 1);
-    assert_eq!(run(&home, &unchecked, &state_at(7)).0, 0);
+    assert_eq!(run(&home, &begin_without_check, &state_at(7)).0, 0);
 }
 
 #[test]
@@ -495,8 +511,8 @@ fn begin_with_a_later_state_names_peers_activated_below_it() {
     assert!(code == 3 && output.contains("cosigners 1 and 2 can still double-sign"), "{output}");
     assert_eq!([1, 2].map(|id| begin(id, 13).0).last(), Some(&0));
 
-    let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, 13, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
+    let outcome = mock_node.ask(&NodeRequest::new(Kind::Precommit, 13, [2; 32]), TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Refused(_)), "{outcome:?}");
     signs(&mut mock_node, 14);
 }
 
@@ -535,8 +551,8 @@ fn handed_over_chain_needs_approval_on_each_cosigner_to_reactivate() {
     assert!(run_ok(cluster.home(3), &["approve"], "y").contains("above height 40"));
     cluster.wait_all_ready();
 
-    let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, 40, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
+    let outcome = mock_node.ask(&NodeRequest::new(Kind::Precommit, 40, [2; 32]), TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Refused(_)), "{outcome:?}");
     signs(&mut mock_node, 45);
 }
 
@@ -606,7 +622,7 @@ fn later_state_raises_an_active_key_and_names_cosigners_still_below() {
                 id < members,
                 "{output}"
             );
-            assert_eq!(begin(id, &state_at(LAST_HEIGHT)).0, code, "the same once more");
+            assert_eq!(begin(id, &state_at(LAST_HEIGHT)).0, code, "a repeat must exit alike");
         }
         migration.assert_active();
     }
@@ -622,8 +638,8 @@ fn later_state_is_applied_during_activation() {
         let begin = move |home| run(home, &["begin", "--state-file", "-"], &state_at(height));
         std::thread::scope(|both| drop(homes.map(|home| both.spawn(move || begin(home)))));
     }
-    let have_both = || homes.iter().all(|home| disk::watermark(home) == (LAST_HEIGHT, 0, 3));
-    wait::until(TIMEOUT, || migration.cluster.log(1), have_both);
+    let both_are_raised = || homes.iter().all(|home| disk::watermark(home) == (LAST_HEIGHT, 0, 3));
+    wait::until(TIMEOUT, || migration.cluster.log(1), both_are_raised);
 }
 
 /// A later state is not confirmed unless it has been written to the watermark file.
@@ -658,9 +674,9 @@ fn later_state_with_uncertain_content_blocks_signing_at_its_step() {
         run(migration.cluster.home(id), &["begin", "--state-file", "-"], &state_at(LAST_HEIGHT))
     };
     assert_eq!([1, 2, 3].map(|id| begin(id).0), [3, 3, 0]);
-    let ending =
+    let outcome =
         migration.mock_node.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [1; 32]), TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
+    assert!(matches!(outcome, SignOutcome::Refused(_)), "{outcome:?}");
 }
 
 #[test]

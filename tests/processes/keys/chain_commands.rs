@@ -1,4 +1,9 @@
 //! `cosigner chain pause`, `resume`, `export` and `remove` on running cosigners.
+//!
+//! `pause` sets a *ceiling*, the highest height that may be signed. `export` marks the chain as
+//! *handed over* to another signer, which stops signing. Both need the approval of a threshold of
+//! operators. A key is *suspended* when an unknown signer's vote appears on the chain, and *staged*
+//! until `cosigner begin` first activates it. Exit code 2 is a usage error, and 3 a refusal.
 
 use std::fs;
 use std::thread;
@@ -33,8 +38,8 @@ fn two_chains() -> (Cluster, MockNode, MockNode) {
 
 #[track_caller]
 fn assert_vote_refused(node: &mut MockNode, height: i64) {
-    let ending = node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Refused(_)), "height {height}: {ending:?}");
+    let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Refused(_)), "height {height}: {outcome:?}");
 }
 
 #[track_caller]
@@ -66,12 +71,12 @@ fn export(cluster: &Cluster, chain: &str, before_approval: impl FnOnce()) -> (Va
     let file = cluster.directory().join("state.json");
     let args = ["chain", "export", "--chain-id", chain, "--out", file.to_str().unwrap()];
     let output = thread::scope(|scope| {
-        let exporting = scope.spawn(|| run_ok(home, &args, ""));
+        let export_thread = scope.spawn(|| run_ok(home, &args, ""));
         assert!(wait_finding(cluster, 2, "action_pending").contains("`cosigner chain export`"));
         before_approval();
         assert!(!file.exists());
         assert!(run_ok(cluster.home(2), &["approve"], "y").contains("handed over on all"));
-        exporting.join().unwrap()
+        export_thread.join().unwrap()
     });
     (serde_json::from_slice(&fs::read(file).unwrap()).unwrap(), output)
 }
@@ -130,7 +135,7 @@ fn chain_export_fails_after_a_withdrawal_or_with_a_cosigner_offline() {
     let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     let home = cluster.home(1).to_owned();
     thread::scope(|scope| {
-        let exporting = scope.spawn(|| run(&home, &["chain", "export"], ""));
+        let export_thread = scope.spawn(|| run(&home, &["chain", "export"], ""));
         wait_finding(&cluster, 2, "action_pending");
         // A script that approves membership changes does not approve an export.
         assert_fails(
@@ -142,7 +147,7 @@ fn chain_export_fails_after_a_withdrawal_or_with_a_cosigner_offline() {
         );
         assert!(run_ok(&home, &["approve", "--withdraw"], "").contains("withdrawn: stop signing"));
 
-        let (code, output) = exporting.join().unwrap();
+        let (code, output) = export_thread.join().unwrap();
         assert!(
             code == 1 && output.contains("DO NOT START") && !output.contains("height"),
             "{output}"
@@ -161,14 +166,14 @@ fn chain_export_fails_if_a_cosigner_cannot_persist_the_handover() {
     let (cluster, _node) = started(ClusterSpec::new(2, 3));
     let home = cluster.home(1);
     thread::scope(|scope| {
-        let exporting = scope.spawn(|| run(home, &["chain", "export"], ""));
+        let export_thread = scope.spawn(|| run(home, &["chain", "export"], ""));
         wait_finding(&cluster, 2, "action_pending");
         // A write fails if its file has been moved.
         let watermarks = cluster.home(3).join("state/watermarks");
         fs::rename(&watermarks, watermarks.with_extension("moved")).unwrap();
 
         assert_fails(&cluster, 2, &["approve"], 1, "no answer from cosigner 3");
-        let (code, output) = exporting.join().unwrap();
+        let (code, output) = export_thread.join().unwrap();
         assert!(
             code == 1 && output.contains("DO NOT START") && !output.contains("\"height\""),
             "{output}"
@@ -242,10 +247,10 @@ fn resume_with_an_rpc_waits_until_the_other_signer_stops_voting() {
     let (code, output) = rig.run_with_blocks(1, &["resume"]);
     assert!(code == 0 && output.contains("is resumed above height"), "{output}");
 
-    let above = rig.watermark();
-    assert!(above > 9, "{above}");
-    rig.refuses(above);
-    rig.sign(above + 1);
+    let resume_height = rig.watermark();
+    assert!(resume_height > 9, "{resume_height}");
+    rig.refuses(resume_height);
+    rig.sign(resume_height + 1);
 }
 
 #[test]

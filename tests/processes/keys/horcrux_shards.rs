@@ -1,4 +1,6 @@
 //! Importing Horcrux shards into running cosigners, and exporting shares as Horcrux shards.
+//!
+//! Horcrux is another threshold signer, and *shard* is its term for a key share.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +24,7 @@ const MIGRATED_CHAIN: &str = "moved-1";
 const SEED: [u8; 32] = [9; 32];
 
 /// The key as Horcrux has split it: 2-of-3.
-fn dealt() -> Dealt {
+fn horcrux_key() -> Dealt {
     deal(&SEED, Threshold::new(2, 3).unwrap(), &mut SysRng).unwrap()
 }
 
@@ -65,8 +67,8 @@ fn export(cluster: &Cluster, id: usize) -> (PathBuf, String) {
 }
 
 /// Asserts that these shards together produce a valid signature, as they would in Horcrux.
-fn assert_shards_sign(files: &[PathBuf], dealt: &Dealt) {
-    let key = VerifyingKey::from_public_key(&dealt.public_key).unwrap();
+fn assert_shards_sign(files: &[PathBuf], horcrux_key: &Dealt) {
+    let key = VerifyingKey::from_public_key(&horcrux_key.public_key).unwrap();
     let hedge = HedgeSecret::random(&mut SysRng).unwrap();
     let mut shares = BTreeMap::new();
     let mut nonces = BTreeMap::new();
@@ -74,7 +76,8 @@ fn assert_shards_sign(files: &[PathBuf], dealt: &Dealt) {
 
     for file in files {
         let shard: Value = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
-        let public_key = [&[0x0a, 0x20], dealt.public_key.as_bytes()].concat();
+        // The key is protobuf-encoded: field 1, 32 bytes.
+        let public_key = [&[0x0a, 0x20], horcrux_key.public_key.as_bytes()].concat();
         assert_eq!(shard["pubKey"], json!(BASE64.encode(public_key)));
         let member = MemberId::new(shard["id"].as_u64().unwrap()).unwrap();
         let share = BASE64.decode(shard["privateShard"].as_str().unwrap()).unwrap();
@@ -98,7 +101,7 @@ fn assert_shards_sign(files: &[PathBuf], dealt: &Dealt) {
 fn horcrux_shards_import_above_the_old_state_and_export_again() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     cluster.start_all();
-    let dealt = dealt();
+    let horcrux_key = horcrux_key();
 
     let file = |name: &str, text: &str| {
         let path = cluster.directory().join(name);
@@ -106,7 +109,7 @@ fn horcrux_shards_import_above_the_old_state_and_export_again() {
         path
     };
     let shards = [1, 2, 3]
-        .map(|id| file(&format!("{MIGRATED_CHAIN}_{id}.json"), &horcrux_shard(&dealt, id)));
+        .map(|id| file(&format!("{MIGRATED_CHAIN}_{id}.json"), &horcrux_shard(&horcrux_key, id)));
 
     // One Horcrux cosigner has released a partial signature above the cluster's last height.
     let states = [5000, 5001, 4990].map(|height| {
@@ -121,10 +124,10 @@ fn horcrux_shards_import_above_the_old_state_and_export_again() {
         import(cluster, id, &shards[id - 1], &["--state-file", key, "--state-file", share])
     };
 
-    let refused = self::import(&cluster, 1, &shards[1], &["--state-height", "5001"]).unwrap_err();
-    assert!(refused.contains("shard belongs to cosigner 2, but this is cosigner 1"), "{refused}");
-    let refused = self::import(&cluster, 1, &shards[0], &[]).unwrap_err();
-    assert!(refused.contains("--state-height"), "{refused}");
+    let error = self::import(&cluster, 1, &shards[1], &["--state-height", "5001"]).unwrap_err();
+    assert!(error.contains("shard belongs to cosigner 2, but this is cosigner 1"), "{error}");
+    let error = self::import(&cluster, 1, &shards[0], &[]).unwrap_err();
+    assert!(error.contains("--state-height"), "{error}");
 
     let output = import(&cluster, 1).unwrap();
     assert!(
@@ -143,20 +146,20 @@ fn horcrux_shards_import_above_the_old_state_and_export_again() {
     assert!(output.contains("cosigner 1 has not imported the key yet"), "{output}");
     let output = import(&cluster, 1).unwrap();
     assert!(output.contains("shares      2-of-3, generation 1\n"), "{output}");
-    assert!(output.contains(&dealt.public_key.base64()), "{output}");
+    assert!(output.contains(&horcrux_key.public_key.base64()), "{output}");
 
     let mut validator = MockNode::listen_for(MIGRATED_CHAIN);
-    validator.verify_with(dealt.public_key.clone());
+    validator.verify_with(horcrux_key.public_key.clone());
     add_node_and_restart(&mut cluster, &validator.address());
 
     let mut ask =
         |height, block| validator.ask(&NodeRequest::new(Kind::Precommit, height, block), TIMEOUT);
     for height in [4990, 5000, 5001] {
-        let ending = ask(height, [2; 32]);
-        assert!(matches!(ending, SignOutcome::Refused(_)), "height {height}: {ending:?}");
+        let outcome = ask(height, [2; 32]);
+        assert!(matches!(outcome, SignOutcome::Refused(_)), "height {height}: {outcome:?}");
     }
-    let ending = ask(5002, [2; 32]);
-    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+    let outcome = ask(5002, [2; 32]);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
 
     for id in cluster.ids() {
         cluster.terminate(id);
@@ -167,14 +170,14 @@ fn horcrux_shards_import_above_the_old_state_and_export_again() {
     // One cosigner may not have taken part in the last vote.
     let next = format!("horcrux state set {MIGRATED_CHAIN} 5003\n");
     assert!(output.iter().filter(|text| text.contains(&next)).count() >= 2, "{output:?}");
-    assert_shards_sign(&exported[..2], &dealt);
-    assert_shards_sign(&exported[1..], &dealt);
+    assert_shards_sign(&exported[..2], &horcrux_key);
+    assert_shards_sign(&exported[1..], &horcrux_key);
 
     let mut next = Cluster::new(ClusterSpec::new(2, 3));
     next.start_all();
     for (id, shard) in (1..).zip(&exported) {
         let output = self::import(&next, id, shard, &["--state-height", "5003"]).unwrap();
-        assert_eq!(output.contains(&dealt.public_key.base64()), id == 3, "{output}");
+        assert_eq!(output.contains(&horcrux_key.public_key.base64()), id == 3, "{output}");
     }
 
     // Horcrux may have signed since, so a second export of the same height comes with a warning.

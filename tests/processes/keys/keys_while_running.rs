@@ -1,6 +1,10 @@
 //! Adding a key to running cosigners, while they sign every vote of their first chain.
+//!
+//! A *split* key is held as shares, and its *generation* rises with each reshare. A *whole* key is
+//! not split. A *staged* key is installed, but signs nothing until `cosigner begin` activates it.
+//! Exit code 2 is a usage error, and 3 a refusal.
 
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 
 use cosigner::config::{parse_cluster, render_cluster};
@@ -47,7 +51,7 @@ fn split_key_is_added_to_a_running_cluster_by_share_import() {
     assert!(
         cluster.ids().into_iter().all(|id| cluster.status(id).to_string().contains("osmovalcons"))
     );
-    assert_eq!(second.import(&cluster, 2).0, 0, "once more changes nothing");
+    assert_eq!(second.import(&cluster, 2).0, 0, "a repeated import must succeed");
     signs(&mut second.mock_node, 502);
 }
 
@@ -67,7 +71,7 @@ fn staged_key_does_not_affect_other_chains() {
         assert_eq!(
             run(cluster.home(3), &["begin", "--state-height", "800000"], "").0,
             2,
-            "which chain?"
+            "with two chains, `begin` must require --chain-id"
         );
         run_ok(cluster.home(3), &["begin", "--chain-id", SECOND, "--state-height", "800000"], "");
         run_ok(cluster.home(1), &["approve"], "y");
@@ -246,9 +250,10 @@ fn with_dropped_whole_key(state: &[&str]) -> (Cluster, MockNode, SecondChain) {
     cluster.wait_all_ready();
     leave(&mut cluster, &[3]);
 
-    let again: &[&str] = if state == ["--state-later"] { state } else { &["--state-height", "50"] };
-    second.init_whole_key_with(&cluster, 1, "second.json", again);
-    let (code, output) = second.init_whole_key_with(&cluster, 2, "second.json", again);
+    let state_flags: &[&str] =
+        if state == ["--state-later"] { state } else { &["--state-height", "50"] };
+    second.init_whole_key_with(&cluster, 1, "second.json", state_flags);
+    let (code, output) = second.init_whole_key_with(&cluster, 2, "second.json", state_flags);
     assert!(code == 1 && output.contains("was dropped from the member list"), "{output}");
     (cluster, mock_node, second)
 }

@@ -117,14 +117,14 @@ impl MigratedCluster {
 
     #[track_caller]
     fn signs(&mut self, kind: Kind, height: i64, block: u8) {
-        let ending = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Signed(_)), "{kind:?} {height}: {ending:?}");
+        let outcome = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "{kind:?} {height}: {outcome:?}");
     }
 
     #[track_caller]
     fn refuses(&mut self, kind: Kind, height: i64, block: u8) {
-        let ending = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Refused(_)), "{kind:?} {height}: {ending:?}");
+        let outcome = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Refused(_)), "{kind:?} {height}: {outcome:?}");
     }
 
     /// Starts the cosigners, and asserts that they sign only above the old signer's last precommit.
@@ -148,9 +148,9 @@ fn key_and_state_migrate_from_cometbft() {
     let state = old_signer.write("data/priv_validator_state.json", &last.cometbft());
     let spec = ClusterSpec::file(1).key_file(old_signer.key_file.clone());
     let spec = spec.begin("--state-file", state.display());
-    let mut moved = MigratedCluster::new(&old_signer, spec, "cometbft", &[&state]);
-    assert_watermark(&moved.cluster, 5_000, 3, Some(last.signbytes()));
-    moved.assert_continues_after(5_000);
+    let mut migration = MigratedCluster::new(&old_signer, spec, "cometbft", &[&state]);
+    assert_watermark(&migration.cluster, 5_000, 3, Some(last.signbytes()));
+    migration.assert_continues_after(5_000);
 }
 
 #[test]
@@ -161,9 +161,9 @@ fn key_and_state_migrate_from_tmkms() {
         old_signer.write("state/cosigner-test-1_priv_validator_state.json", &tmkms(5_000, 2));
     let seed: [u8; 32] = *old_signer.private.first_chunk().unwrap();
     let spec = old_signer.standalone(&seed).begin("--state-height", 4_999);
-    let mut moved = MigratedCluster::new(&old_signer, spec, "tmkms", &[&state]);
-    assert_watermark(&moved.cluster, 5_000, 3, None);
-    moved.assert_continues_after(5_000);
+    let mut migration = MigratedCluster::new(&old_signer, spec, "tmkms", &[&state]);
+    assert_watermark(&migration.cluster, 5_000, 3, None);
+    migration.assert_continues_after(5_000);
 }
 
 #[test]
@@ -173,9 +173,9 @@ fn key_and_state_migrate_from_cosmos_kms() {
     let state = old_signer.write("state/cosigner-test-1.json", &last.cometbft());
     // A cosmos/kms key file may hold the seed and the public key in base64.
     let spec = old_signer.standalone(&old_signer.private).begin("--state-file", state.display());
-    let mut moved = MigratedCluster::new(&old_signer, spec, "kms", &[&state]);
-    assert_watermark(&moved.cluster, 5_000, 3, Some(last.signbytes()));
-    moved.assert_continues_after(5_000);
+    let mut migration = MigratedCluster::new(&old_signer, spec, "kms", &[&state]);
+    assert_watermark(&migration.cluster, 5_000, 3, Some(last.signbytes()));
+    migration.assert_continues_after(5_000);
 }
 
 #[test]
@@ -184,11 +184,11 @@ fn last_vote_is_signed_again_after_migration_if_its_content_is_known() {
     let state = old_signer.write("state.json", &old_signer.precommit(5_000).cometbft());
     let spec = ClusterSpec::file(1).key_file(old_signer.key_file.clone());
     let spec = spec.begin("--state-file", state.display());
-    let mut moved = MigratedCluster::new(&old_signer, spec, "kms", &[&state]);
-    moved.cluster.start_all();
-    moved.refuses(Kind::Precommit, 5_000, OTHER_BLOCK);
-    moved.signs(Kind::Precommit, 5_000, BLOCK);
-    moved.signs(Kind::Proposal, 5_001, OTHER_BLOCK);
+    let mut migration = MigratedCluster::new(&old_signer, spec, "kms", &[&state]);
+    migration.cluster.start_all();
+    migration.refuses(Kind::Precommit, 5_000, OTHER_BLOCK);
+    migration.signs(Kind::Precommit, 5_000, BLOCK);
+    migration.signs(Kind::Proposal, 5_001, OTHER_BLOCK);
 }
 
 #[test]
@@ -206,9 +206,9 @@ fn whole_key_cluster_migrates_from_cometkms_at_the_highest_state() {
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
     let spec =
         ClusterSpec::file(3).key_file(old_signer.key_file.clone()).begin("--state-height", 4_999);
-    let mut moved = MigratedCluster::new(&old_signer, spec, "cometkms", &files);
-    assert_watermark(&moved.cluster, 5_002, 3, Some(last.signbytes()));
-    moved.assert_continues_after(5_002);
+    let mut migration = MigratedCluster::new(&old_signer, spec, "cometkms", &files);
+    assert_watermark(&migration.cluster, 5_002, 3, Some(last.signbytes()));
+    migration.assert_continues_after(5_002);
 }
 
 #[test]
@@ -228,9 +228,9 @@ fn split_key_migrates_from_horcrux_at_the_highest_state() {
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
     let spec =
         ClusterSpec::new(2, 3).key_file(old_signer.key_file.clone()).begin("--state-height", 4_999);
-    let mut moved = MigratedCluster::new(&old_signer, spec, "horcrux", &files);
-    assert_watermark(&moved.cluster, 5_001, 3, Some(last.signbytes()));
-    moved.assert_continues_after(5_001);
+    let mut migration = MigratedCluster::new(&old_signer, spec, "horcrux", &files);
+    assert_watermark(&migration.cluster, 5_001, 3, Some(last.signbytes()));
+    migration.assert_continues_after(5_001);
 }
 
 /// Both signers dial the node. The new one waits in the listen backlog until the old one stops.
@@ -272,8 +272,8 @@ fn chain_continues_through_migration_to_a_cosigner_and_back() {
     node.wait_height(10, TIMEOUT);
     node.stop();
 
-    let kept = tempfile::tempdir().unwrap();
-    let state = kept.path().join("priv_validator_state.json");
+    let backup_dir = tempfile::tempdir().unwrap();
+    let state = backup_dir.path().join("priv_validator_state.json");
     fs::copy(node.state_file(), &state).unwrap();
     let key_file = node.take_key();
 
@@ -282,14 +282,17 @@ fn chain_continues_through_migration_to_a_cosigner_and_back() {
     let mut cluster =
         Cluster::new(spec.begin("--state-file", state.display()).validator(1, &address));
     let before: Value = serde_json::from_slice(&fs::read(&state).unwrap()).unwrap();
-    let taken = checked_state(&cluster, 1);
-    assert_eq!(taken["watermark"]["height"].to_string(), before["height"].as_str().unwrap());
-    assert_eq!(taken["signbytes"], before["signbytes"]);
+    let imported_state = checked_state(&cluster, 1);
+    assert_eq!(
+        imported_state["watermark"]["height"].to_string(),
+        before["height"].as_str().unwrap()
+    );
+    assert_eq!(imported_state["signbytes"], before["signbytes"]);
 
     cluster.start(1);
     node.start(&Signer::Remote(address));
     node.wait_height(30, TIMEOUT);
-    assert_eq!(cluster.holder(), Some(1), "it is the cosigner that signs");
+    assert_eq!(cluster.holder(), Some(1), "the cosigner must be connected to the node");
 
     // Stop the signer first, so that its last signature still reaches the node's own log.
     cluster.terminate(1);
@@ -300,7 +303,7 @@ fn chain_continues_through_migration_to_a_cosigner_and_back() {
     let node_state: Value = serde_json::from_slice(&fs::read(node.state_file()).unwrap()).unwrap();
     assert_eq!(node_state["height"], "0");
 
-    let out = kept.path().join("exported.json");
+    let out = backup_dir.path().join("exported.json");
     run_successfully(&cluster, 1, &["state", "export", "--out", &out.display().to_string()], &[]);
     let exported: Value = serde_json::from_slice(&fs::read(&out).unwrap()).unwrap();
     let height: i64 = exported["height"].as_str().unwrap().parse().unwrap();
@@ -312,5 +315,6 @@ fn chain_continues_through_migration_to_a_cosigner_and_back() {
     node.wait_height(height + 20, TIMEOUT);
     node.assert_healthy();
     let commits = node.commits(height + 10);
+    // Flag 2 is CometBFT's `BlockIDFlagCommit`: the validator voted for the block.
     assert!(commits.iter().all(|commit| commit.flag == 2), "{commits:?}");
 }

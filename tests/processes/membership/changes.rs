@@ -1,5 +1,10 @@
 //! Membership changes with `propose` and `approve`. Members join, leave and are replaced while
 //! every vote is signed, and no process is restarted by hand.
+//!
+//! A new machine runs `cosigner join`, which prints a *join request* (its address and certificate
+//! fingerprint, labelled `line`) and a *verification code* (labelled `number`) that each approving
+//! operator types. An *incarnation* is a number by which peers tell a member's later processes from
+//! its earlier ones.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -19,10 +24,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A running `cosigner join` on a new machine, and what it has printed.
 struct JoinProcess {
     process: Child,
-    /// The join request.
-    line: String,
-    /// The verification code.
-    number: String,
+    request: String,
+    code: String,
 }
 
 impl JoinProcess {
@@ -36,17 +39,17 @@ impl JoinProcess {
             join.arg(home).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
 
         let mut screen = BufReader::new(process.stdout.as_mut().unwrap()).lines();
-        let [line, number] = ["line", "number"].map(|label| {
+        let [request, code] = ["line", "number"].map(|label| {
             screen.next().unwrap().unwrap().strip_prefix(label).unwrap().trim().to_owned()
         });
-        Self { process, line, number }
+        Self { process, request, code }
     }
 
     /// Waits until `join` has created the home directory, and starts it as cosigner `id`.
     fn start(mut self, cluster: &mut Cluster, id: usize) {
-        let ended =
+        let exit_status =
             wait::some(CHANGE_TIMEOUT, || cluster.log(1), || self.process.try_wait().unwrap());
-        assert!(ended.success());
+        assert!(exit_status.success());
 
         edit(cluster, id, |text| {
             let mut all: toml::Table = text.parse().unwrap();
@@ -77,12 +80,12 @@ fn wait_change_complete(cluster: &Cluster, ids: &[usize]) {
 /// Asserts that a new machine's incarnation is far above any of an earlier machine with the same
 /// member ID. That machine raises its incarnation at each start, even if no peer hears of it.
 fn assert_incarnation_far_ahead(cluster: &Cluster, id: usize) {
-    let known = || {
+    let incarnation = || {
         let status = cluster.status(1);
         let (number, _) = status["members"][id - 1]["incarnation"].as_str()?.split_once(':')?;
         Some(number.parse::<u64>().unwrap())
     };
-    assert!(wait::some(CHANGE_TIMEOUT, || cluster.log(1), known) > 1 << 32);
+    assert!(wait::some(CHANGE_TIMEOUT, || cluster.log(1), incarnation) > 1 << 32);
 }
 
 /// The output of `member list`, without the marker that differs between cosigners.
@@ -99,9 +102,9 @@ fn cluster_grows_from_2_of_3_to_3_of_5_in_eight_commands() {
     let height = while_voting(&mut mock_node, || {
         let mut machines = new.map(|id| (JoinProcess::spawn(&cluster, cluster.home(id)), id));
         // The lower address gets the lower member ID, and its verification code is asked for first.
-        machines.sort_by_key(|(joining, _)| joining.line.clone());
-        let codes = machines.each_ref().map(|(joining, _)| joining.number.as_str()).join("\n");
-        let [four, five] = machines.each_ref().map(|(joining, _)| joining.line.as_str());
+        machines.sort_by_key(|(joining, _)| joining.request.clone());
+        let codes = machines.each_ref().map(|(joining, _)| joining.code.as_str()).join("\n");
+        let [four, five] = machines.each_ref().map(|(joining, _)| joining.request.as_str());
 
         let output = run_ok(cluster.home(1), &["propose", "--add", five, "--add", four], &codes);
         assert!(
@@ -116,7 +119,7 @@ fn cluster_grows_from_2_of_3_to_3_of_5_in_eight_commands() {
         wait::until(CHANGE_TIMEOUT, finding, || {
             finding().contains("cosigner 3 has not approved it")
         });
-        assert_eq!(member_list(&cluster, 1), before, "nothing changes before all have approved");
+        assert_eq!(member_list(&cluster, 1), before, "nothing may change before all have approved");
 
         run_ok(cluster.home(3), &["approve"], &codes);
         machines.into_iter().for_each(|(joining, id)| joining.start(&mut cluster, id));
@@ -125,7 +128,7 @@ fn cluster_grows_from_2_of_3_to_3_of_5_in_eight_commands() {
 
     cluster.assert_running();
     let all = cluster.ids().into_iter().map(|id| member_list(&cluster, id)).collect::<Vec<_>>();
-    assert!(all[0].contains("3-of-5") && all.iter().all(|listed| *listed == all[0]), "{all:#?}");
+    assert!(all[0].contains("3-of-5") && all.iter().all(|list| *list == all[0]), "{all:#?}");
 
     // The new members have everything that they need to sign without two of the original ones.
     for id in new {
@@ -197,9 +200,9 @@ fn lost_cosigner_is_replaced_in_five_commands() {
 
     let height = while_voting(&mut mock_node, || {
         let new = JoinProcess::spawn(&cluster, cluster.home(3));
-        let replace = format!("3={}", new.line);
-        run_ok(cluster.home(1), &["propose", "--replace", &replace, "--number", &new.number], "");
-        let output = run_ok(cluster.home(2), &["approve"], &new.number);
+        let replace = format!("3={}", new.request);
+        run_ok(cluster.home(1), &["propose", "--replace", &replace, "--number", &new.code], "");
+        let output = run_ok(cluster.home(2), &["approve"], &new.code);
         assert!(output.contains("replace cosigner 3 ("), "{output}");
         new.start(&mut cluster, 3);
         wait_change_complete(&cluster, &[1, 2, 3]);
@@ -216,9 +219,9 @@ fn running_cosigner_is_not_replaced_while_another_is_offline() {
     let new = JoinProcess::spawn(&cluster, &cluster.directory().join("new"));
     cluster.kill(1);
 
-    let replace = format!("3={}", new.line);
+    let replace = format!("3={}", new.request);
     let (code, output) =
-        run(cluster.home(2), &["propose", "--replace", &replace, "--number", &new.number], "");
+        run(cluster.home(2), &["propose", "--replace", &replace, "--number", &new.code], "");
     assert!(
         code == 2 && output.contains("cosigner 3 is running, but cosigner 1 is offline"),
         "{output}"
@@ -230,13 +233,13 @@ fn running_cosigner_is_not_replaced_while_another_is_offline() {
 fn propose_accepts_pasted_join_output() {
     let (cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let new = JoinProcess::spawn(&cluster, &cluster.directory().join("new"));
-    let row = format!("line    {}", new.line);
+    let row = format!("line    {}", new.request);
     let file = cluster.directory().join("join.out");
-    fs::write(&file, format!("{row}\nnumber  {}\n", new.number)).unwrap();
+    fs::write(&file, format!("{row}\nnumber  {}\n", new.code)).unwrap();
 
-    let unquoted: Vec<&str> = new.line.split(' ').collect();
+    let unquoted: Vec<&str> = new.request.split(' ').collect();
     for pasted in [vec![row.as_str()], vec![file.to_str().unwrap()], unquoted] {
-        let args = [&["propose", "--number", &new.number, "--add"], &pasted[..]].concat();
+        let args = [&["propose", "--number", &new.code, "--add"], &pasted[..]].concat();
         assert!(run_ok(cluster.home(1), &args, "").contains("as cosigner 4, with a share"));
         run_ok(cluster.home(1), &["approve", "--withdraw"], "");
     }
@@ -262,20 +265,20 @@ fn replacement_succeeds_after_another_member_was_replaced_twice() {
         let new = JoinProcess::spawn(&cluster, cluster.home(lost));
         run_ok(
             cluster.home(first),
-            &["propose", "--replace", &format!("{lost}={}", new.line), "--number", &new.number],
+            &["propose", "--replace", &format!("{lost}={}", new.request), "--number", &new.code],
             "",
         );
-        run_ok(cluster.home(second), &["approve"], &new.number);
+        run_ok(cluster.home(second), &["approve"], &new.code);
 
-        let done = |cluster: &Cluster| {
+        let completed_changes = |cluster: &Cluster| {
             [1, 2, 3].map(|id| cluster.log(id).matches("the approved change is complete").count())
         };
-        let before = done(&cluster);
+        let before = completed_changes(&cluster);
         new.start(&mut cluster, lost);
         wait::until(
             CHANGE_TIMEOUT,
             || cluster.log(lost),
-            || done(&cluster) == before.map(|count| count + 1),
+            || completed_changes(&cluster) == before.map(|count| count + 1),
         );
         cluster.wait_all_ready();
     }
@@ -292,13 +295,13 @@ fn withdrawal_revokes_the_certificate_of_an_unstarted_replacement() {
     fs::remove_dir_all(cluster.home(3)).unwrap();
 
     let mut new = JoinProcess::spawn(&cluster, cluster.home(3));
-    run_ok(cluster.home(1), &["propose", "--replace", &format!("3={}", new.line)], &new.number);
-    run_ok(cluster.home(2), &["approve"], &new.number);
+    run_ok(cluster.home(1), &["propose", "--replace", &format!("3={}", new.request)], &new.code);
+    run_ok(cluster.home(2), &["approve"], &new.code);
     wait::some(CHANGE_TIMEOUT, || cluster.log(1), || new.process.try_wait().unwrap());
 
     let is_accepted = || {
         run_ok(cluster.home(2), &["certificate", "show"], "")
-            .contains(new.line.split(' ').nth(1).unwrap())
+            .contains(new.request.split(' ').nth(1).unwrap())
     };
     assert!(is_accepted());
     run_ok(cluster.home(2), &["approve", "--withdraw"], "");
@@ -308,8 +311,8 @@ fn withdrawal_revokes_the_certificate_of_an_unstarted_replacement() {
 #[test]
 fn certificate_is_rotated_in_three_commands() {
     let (mut cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
-    let shown = |cluster: &Cluster| run_ok(cluster.home(1), &["certificate", "show"], "");
-    let before = shown(&cluster);
+    let certificates = |cluster: &Cluster| run_ok(cluster.home(1), &["certificate", "show"], "");
+    let before = certificates(&cluster);
 
     let height = while_voting(&mut mock_node, || {
         let output = run_ok(cluster.home(2), &["propose", "--certificate"], "y");
@@ -321,7 +324,11 @@ fn certificate_is_rotated_in_three_commands() {
         wait_change_complete(&cluster, &[1, 2, 3]);
     });
 
-    assert!(shown(&cluster) != before && !shown(&cluster).contains("next"), "{}", shown(&cluster));
+    assert!(
+        certificates(&cluster) != before && !certificates(&cluster).contains("next"),
+        "{}",
+        certificates(&cluster)
+    );
     cluster.kill(3);
     signs(&mut mock_node, height);
 }
@@ -363,12 +370,11 @@ fn verification_code_of_the_genuine_machine_rejects_an_impostor() {
     let (cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let [genuine, impostor] =
         ["true", "false"].map(|name| JoinProcess::spawn(&cluster, &cluster.directory().join(name)));
-    run_ok(cluster.home(1), &["propose", "--add", &impostor.line], &impostor.number);
+    run_ok(cluster.home(1), &["propose", "--add", &impostor.request], &impostor.code);
 
-    for (args, typed) in
-        [(&["approve"][..], genuine.number.as_str()), (&["approve", "--yes"], "y\n")]
+    for (args, stdin) in [(&["approve"][..], genuine.code.as_str()), (&["approve", "--yes"], "y\n")]
     {
-        let (code, output) = run(cluster.home(2), args, typed);
+        let (code, output) = run(cluster.home(2), args, stdin);
         assert!(code == 3 && output.contains("the verification code does not match"), "{output}");
     }
 
@@ -383,22 +389,22 @@ fn verification_code_of_the_genuine_machine_rejects_an_impostor() {
 fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
     let (cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let before = member_list(&cluster, 3);
-    let refused = |id, args: &[&str], typed, code, expected: &str| {
-        let output = run(cluster.home(id), args, typed);
+    let assert_fails = |id, args: &[&str], stdin, code, expected: &str| {
+        let output = run(cluster.home(id), args, stdin);
         assert!(output.0 == code && output.1.contains(expected), "{output:?}");
     };
 
-    refused(1, &["approve"], "y\n", 2, "no reachable cosigner has a pending proposal");
-    refused(1, &["propose", "--threshold", "2"], "y\n", 2, "nothing to change");
-    refused(1, &["propose", "--threshold", "1"], "y\n", 2, "unsafe");
-    refused(1, &["propose", "--threshold", "3"], "", 3, "nothing was approved");
-    refused(1, &["propose", "--certificate"], "n\n", 3, "nothing was approved");
+    assert_fails(1, &["approve"], "y\n", 2, "no reachable cosigner has a pending proposal");
+    assert_fails(1, &["propose", "--threshold", "2"], "y\n", 2, "nothing to change");
+    assert_fails(1, &["propose", "--threshold", "1"], "y\n", 2, "unsafe");
+    assert_fails(1, &["propose", "--threshold", "3"], "", 3, "nothing was approved");
+    assert_fails(1, &["propose", "--certificate"], "n\n", 3, "nothing was approved");
     assert!(!cluster.home(1).join("next-certificate.key").exists());
 
     let output = run_ok(cluster.home(1), &["propose", "--threshold", "3"], "y");
     assert!(output.contains("will stop whenever any cosigner is offline"), "{output}");
     assert!(output.contains("Waiting for cosigners 2 and 3"), "{output}");
-    refused(
+    assert_fails(
         2,
         &["propose", "--remove", "3"],
         "y\n",
@@ -408,14 +414,14 @@ fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
 
     // The approval of a member does not prevent a proposal to remove it.
     run_ok(cluster.home(2), &["propose", "--remove", "1"], "y");
-    refused(
+    assert_fails(
         2,
         &["propose", "--threshold", "3"],
         "y\n",
         2,
         "this cosigner has already approved a different change",
     );
-    refused(3, &["approve"], "y\n", 2, "one by cosigner 1, one by cosigner 2");
+    assert_fails(3, &["approve"], "y\n", 2, "one by cosigner 1, one by cosigner 2");
 
     run_ok(cluster.home(2), &["approve", "--withdraw"], "");
     run_ok(cluster.home(2), &["propose", "--threshold", "3", "--yes"], "");

@@ -1,5 +1,9 @@
 //! The key of a chain that has ended does not block membership changes, and is not reactivated by
 //! members that join.
+//!
+//! A chain that is *removed* from the settings is marked as *handed over*: another signer may have
+//! its key, so it is not signed. Its key stays in the member list (`cluster.toml`) until it is
+//! *dropped*. A key is either *split* into shares or *whole*.
 
 use std::fs;
 
@@ -29,8 +33,8 @@ fn cluster_with_ended_chain(add: &[&str]) -> (Cluster, MockNode) {
     mock_node.verify_with(cluster.public_key());
 
     key::write_throwaway(&cluster.directory().join("ended.json"));
-    let added = add_chain(&cluster, &cluster.ids(), add);
-    assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
+    let add_output = add_chain(&cluster, &cluster.ids(), add);
+    assert!(add_output.status.success(), "{}", String::from_utf8_lossy(&add_output.stderr));
 
     for id in cluster.ids() {
         edit(&cluster, id, |text| {
@@ -49,10 +53,10 @@ fn cluster_with_ended_chain(add: &[&str]) -> (Cluster, MockNode) {
 }
 
 fn add_chain(cluster: &Cluster, ids: &[usize], add: &[&str]) -> std::process::Output {
-    let mut adding = command();
-    adding.args(add).arg(cluster.directory().join("ended.json"));
-    adding.args(["--chain-id", ENDED, "--state-height", "9", "--join"]);
-    adding.args(ids.iter().map(|id| cluster.home(*id))).output().unwrap()
+    let mut add_command = command();
+    add_command.args(add).arg(cluster.directory().join("ended.json"));
+    add_command.args(["--chain-id", ENDED, "--state-height", "9", "--join"]);
+    add_command.args(ids.iter().map(|id| cluster.home(*id))).output().unwrap()
 }
 
 /// Asserts that the ended chain cannot be added to cosigners 1, 2 and 4 again.
@@ -117,7 +121,7 @@ fn membership_change_drops_the_whole_key_of_a_removed_chain() {
     signs(&mut mock_node, 1);
     assert_cannot_be_added_again(&mut cluster, &ADD_WHOLE_KEY);
 
-    // The key also stays out once its watermark no longer records that it was left out.
+    // The key also stays out once its watermark no longer records the chain's removal.
     for id in [1, 2, 4] {
         run(cluster.home(id), &["state", "raise", "--chain-id", ENDED, "--height", "9"], "");
     }

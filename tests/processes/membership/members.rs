@@ -1,5 +1,8 @@
 //! Clusters whose members are set up before there is a key, either by one command or separately by
 //! each owner.
+//!
+//! A *join request* is one line with a machine's address and certificate fingerprint. The
+//! *verification code*, printed as `number`, lets owners confirm that their member lists match.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -23,7 +26,7 @@ struct Members {
     addresses: Vec<String>,
     root: TempDir,
     /// The runtime directories, which hold the boot records.
-    memory: TempDir,
+    runtime_dir: TempDir,
 }
 
 impl Members {
@@ -33,7 +36,7 @@ impl Members {
             ops: (0..3).map(|_| ports::free()).collect(),
             addresses: free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect(),
             root: tempfile::tempdir().unwrap(),
-            memory: tempfile::tempdir_in("/dev/shm").unwrap(),
+            runtime_dir: tempfile::tempdir_in("/dev/shm").unwrap(),
         }
     }
 
@@ -63,10 +66,10 @@ impl Members {
     }
 
     fn start(&mut self, index: usize) {
-        let memory = self.memory.path().join(index.to_string());
-        DirBuilder::new().mode(0o700).recursive(true).create(&memory).unwrap();
+        let runtime_dir = self.runtime_dir.path().join(index.to_string());
+        DirBuilder::new().mode(0o700).recursive(true).create(&runtime_dir).unwrap();
         let mut start = command();
-        start.arg("start").arg("--home").arg(self.home(index)).env("XDG_RUNTIME_DIR", memory);
+        start.arg("start").arg("--home").arg(self.home(index)).env("XDG_RUNTIME_DIR", runtime_dir);
         start.args(["--ops-listen", &format!("127.0.0.1:{}", self.ops[index])]);
         self.processes[index] = Some(Process::start(start, &self.path(&format!("{index}.log"))));
     }
@@ -114,8 +117,11 @@ impl Members {
 #[test]
 fn keyless_cosigners_report_the_missing_key_and_sign_after_import() {
     let mut members = Members::from_init();
-    let checked = members.run(0, &["config", "check", "--ops-listen", ""]).assert_success();
-    assert!(checked.contains("is ready to start") && checked.contains("no key: "), "{checked}");
+    let check_output = members.run(0, &["config", "check", "--ops-listen", ""]).assert_success();
+    assert!(
+        check_output.contains("is ready to start") && check_output.contains("no key: "),
+        "{check_output}"
+    );
 
     (0..3).for_each(|index| members.start(index));
     members.wait_only_key_missing();
@@ -184,8 +190,8 @@ fn keyless_cosigners_report_the_missing_key_and_sign_after_import() {
         members.start(index);
     }
 
-    let ending = node.ask(&NodeRequest::new(Kind::Precommit, 1, [1; 32]), TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+    let outcome = node.ask(&NodeRequest::new(Kind::Precommit, 1, [1; 32]), TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
     (0..3).for_each(|index| members.wait_ready(index));
 }
 
@@ -208,10 +214,14 @@ fn join_adds_keys_to_keyless_homes() {
     cosigner(&[&init, ["--never-signed", "--join", a, b, c].as_slice()].concat()).assert_success();
 
     for index in 0..3 {
-        let checked = members.run(index, &["config", "check", "--ops-listen", ""]).assert_success();
-        assert!(checked.contains("chain split-1: 2-of-3, never signed"), "{checked}");
-        assert!(checked.contains("chain whole-1: whole key (file) is usable"), "{checked}");
-        assert!(!checked.contains("no key: "), "{checked}");
+        let check_output =
+            members.run(index, &["config", "check", "--ops-listen", ""]).assert_success();
+        assert!(check_output.contains("chain split-1: 2-of-3, never signed"), "{check_output}");
+        assert!(
+            check_output.contains("chain whole-1: whole key (file) is usable"),
+            "{check_output}"
+        );
+        assert!(!check_output.contains("no key: "), "{check_output}");
     }
 }
 
@@ -225,7 +235,11 @@ fn separate_owners_build_the_same_member_list_from_join_requests() {
         |index: usize, address: &str| members.run(index, &["member", "new", "--address", address]);
     let lines: Vec<String> =
         (0..3).map(|index| new(index, &members.addresses[index]).assert_success()).collect();
-    assert_eq!(new(0, &members.addresses[0]).assert_success(), lines[0], "the identity stays");
+    assert_eq!(
+        new(0, &members.addresses[0]).assert_success(),
+        lines[0],
+        "a rerun must keep the identity"
+    );
     let modes = modes(&members.home(0));
     assert!(modes.iter().all(|(_, _, mode)| mode & 0o77 == 0), "{modes:?}");
     members
@@ -255,7 +269,7 @@ fn separate_owners_build_the_same_member_list_from_join_requests() {
 
     let verification_code = |output: &str| {
         let line = output.lines().find_map(|line| line.strip_prefix("number    "));
-        line.unwrap_or_else(|| panic!("no number in {output}")).to_owned()
+        line.unwrap_or_else(|| panic!("no verification code in {output}")).to_owned()
     };
     assert!(
         output.iter().all(|printed| verification_code(printed) == verification_code(&output[0])),

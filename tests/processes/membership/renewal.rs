@@ -1,4 +1,7 @@
 //! Certificate rotation while the cluster is signing.
+//!
+//! A cosigner creates its next certificate (the helper `next` returns its fingerprint), its peers
+//! `accept` it, and it switches with `certificate use` and a restart.
 
 use std::fs;
 use std::sync::atomic::AtomicBool;
@@ -17,24 +20,24 @@ use crate::support::wait::TIMEOUT;
 fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {
     let message = format!("previous certificate of member {id}");
     let key = cluster.home(id).join("certificate.key");
-    let moved = cluster.home(id).join("away");
+    let hidden_key = cluster.home(id).join("away");
 
     cluster.terminate(id);
-    fs::rename(&key, &moved).unwrap();
+    fs::rename(&key, &hidden_key).unwrap();
     cluster.start(id);
 
     let refused = || others(id).all(|other| cluster.log(other).contains(&message));
     wait::until(TIMEOUT, || "the previous certificate to be refused".into(), refused);
-    let linked = cluster.status(id)["members"]
+    let connected_count = cluster.status(id)["members"]
         .as_array()
         .unwrap()
         .iter()
         .filter(|member| member["connected"] == true)
         .count();
-    assert!(linked <= 1, "it is connected to nobody but itself");
+    assert!(connected_count <= 1, "no peer may accept the previous certificate");
 
     cluster.terminate(id);
-    fs::rename(&moved, &key).unwrap();
+    fs::rename(&hidden_key, &key).unwrap();
     cluster.start(id);
     cluster.wait_ready(id);
     cluster.wait_all_linked();
@@ -58,7 +61,7 @@ fn cluster_keeps_signing_while_all_certificates_are_rotated() {
         // Cosigner 1 follows the manual. `use` is refused until all peers accept the new
         // certificate.
         let new = next(&cluster, 1);
-        assert_eq!(next(&cluster, 1), new, "the same when it is run again");
+        assert_eq!(next(&cluster, 1), new, "a rerun must print the same fingerprint");
         let refused = certificate(&cluster, 1, &["use"]).unwrap_err();
         assert!(refused.contains("cosigner 2: it does not accept the certificate"), "{refused}");
         accept(&cluster, 1, &new);
@@ -109,7 +112,11 @@ fn cluster_keeps_signing_while_all_certificates_are_rotated() {
 
     println!("{votes} votes, none lost");
     for id in cluster.ids() {
-        assert_eq!(fs::read(cluster.home(id).join("cluster.toml")).unwrap(), list, "as it was");
+        assert_eq!(
+            fs::read(cluster.home(id).join("cluster.toml")).unwrap(),
+            list,
+            "a rotation must not change the member list"
+        );
     }
 }
 
@@ -131,7 +138,7 @@ fn cosigner_offline_during_rotation_logs_the_accept_command() {
     cluster.start(3);
     // Cosigner 2 dials cosigner 3, which in turn dials it for Raft.
     let is_logged = || cluster.log(3).contains("use `cosigner certificate accept`");
-    wait::until(TIMEOUT, || "member 3 to say what to run".into(), is_logged);
+    wait::until(TIMEOUT, || "cosigner 3 to log the accept command".into(), is_logged);
     certificate(&cluster, 3, &["accept", "2", &new]).unwrap();
     cluster.wait_all_linked();
 

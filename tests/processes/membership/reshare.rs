@@ -1,4 +1,8 @@
 //! Resharing, DKG and manual membership changes while the cluster is signing.
+//!
+//! A *reshare* replaces the shares of a key with those of the next *generation*, and may change
+//! their holders or threshold. A `fenced` cosigner is in state recovery: it signs nothing until
+//! enough peers have reported their watermarks.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -147,8 +151,8 @@ fn dkg_key_signs_before_and_after_a_reshare() {
     cluster.wait_all_ready();
 
     let mut signs = |height| {
-        let ending = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+        let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
     };
     signs(1);
     reshare(&cluster, 3, &[]).unwrap();
@@ -167,27 +171,27 @@ fn reshare_interrupted_by_a_kill_completes_when_repeated() {
 
     let mut rng = Rng::from_environment();
     for round in 1..=8 {
-        let killed = 1 + rng.below::<usize>(3);
-        let lead = 1 + rng.below::<usize>(3);
+        let victim = 1 + rng.below::<usize>(3);
+        let initiator = 1 + rng.below::<usize>(3);
         let moment = Duration::from_millis(rng.below(300));
 
         let mut run = command();
-        run.arg("reshare").arg("--home").arg(cluster.home(lead));
+        run.arg("reshare").arg("--home").arg(cluster.home(initiator));
         let mut run = run.stderr(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
         // The sleep is deliberate: the cosigner is killed at a random moment.
         thread::sleep(moment);
-        cluster.restart(killed);
+        cluster.restart(victim);
         run.wait().unwrap();
 
         let mut signs = |height| {
-            let ending = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
-            assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+            let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+            assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
         };
         signs(2 * round);
 
-        cluster.wait_ready(killed);
+        cluster.wait_ready(victim);
         cluster.wait_all_linked();
-        reshare(&cluster, lead, &[]).unwrap();
+        reshare(&cluster, initiator, &[]).unwrap();
         assert!(generation(&cluster) > 1);
         signs(2 * round + 1);
     }
@@ -215,9 +219,9 @@ fn refused_reshare_reports_the_reason_and_changes_nothing() {
 /// What a test needs to know about a member after `member replace`.
 struct ReplacedMember {
     /// The home directory of the lost machine.
-    lost: PathBuf,
+    lost_home: PathBuf,
     /// The fingerprint of the new machine's certificate.
-    pin: String,
+    fingerprint: String,
     /// The rest of the previous settings, after the first `[[validator]]`.
     validators: String,
 }
@@ -227,34 +231,38 @@ fn replace(cluster: &mut Cluster, id: usize) -> ReplacedMember {
     cluster.kill(id);
     cluster.reboot(id);
     let home = cluster.home(id).to_owned();
-    let lost = cluster.directory().join("lost");
-    fs::rename(&home, &lost).unwrap();
+    let lost_home = cluster.directory().join("lost");
+    fs::rename(&home, &lost_home).unwrap();
 
     // The new machine has only a copy of a peer's member list.
     fs::create_dir(&home).unwrap();
     fs::set_permissions(&home, Permissions::from_mode(0o700)).unwrap();
     fs::copy(cluster.home(1).join("cluster.toml"), home.join("cluster.toml")).unwrap();
     let output = run_ok(&home, &["member", "replace", &id.to_string()], "replace");
-    let pin = output.split_whitespace().find(|word| word.starts_with("sha256:")).unwrap();
+    let fingerprint = output.split_whitespace().find(|word| word.starts_with("sha256:")).unwrap();
 
-    let settings = fs::read_to_string(lost.join("cosigner.toml")).unwrap();
+    let settings = fs::read_to_string(lost_home.join("cosigner.toml")).unwrap();
     let (_, settings) = settings.split_once("[log]").unwrap();
     let (node, validators) = settings.split_once("[[validator]]").unwrap();
     fs::write(home.join("cosigner.toml"), format!("[log]{node}")).unwrap();
-    ReplacedMember { lost, pin: pin.to_owned(), validators: validators.to_owned() }
+    ReplacedMember {
+        lost_home,
+        fingerprint: fingerprint.to_owned(),
+        validators: validators.to_owned(),
+    }
 }
 
 /// In a 3-of-4 cluster, a replacement needs answers from all three peers. Otherwise cosigner 3 and
-/// the old machine could prove an older disk of cosigner 1, and sign with it.
+/// the old machine could vouch for a stale disk of cosigner 1, and sign with it.
 #[test]
 fn replacement_in_a_3_of_4_cluster_needs_all_three_peers() {
     let node = MockNode::listen();
     let mut cluster = Cluster::new(ClusterSpec::new(3, 4).validator_of_all(&node.address()));
     cluster.start_all();
 
-    let ReplacedMember { pin, .. } = replace(&mut cluster, 4);
+    let ReplacedMember { fingerprint, .. } = replace(&mut cluster, 4);
     let accept = |cluster: &Cluster, id| {
-        run_ok(cluster.home(id), &["certificate", "accept", "4", &pin], "");
+        run_ok(cluster.home(id), &["certificate", "accept", "4", &fingerprint], "");
     };
 
     accept(&cluster, 1);
@@ -277,16 +285,16 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     cluster.wait_all_linked();
 
     let mut signs = |height| {
-        let ending = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+        let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
     };
     signs(1);
 
-    let ReplacedMember { lost, pin, validators } = replace(&mut cluster, 3);
+    let ReplacedMember { lost_home, fingerprint, validators } = replace(&mut cluster, 3);
     let home = cluster.home(3).to_owned();
     signs(2);
     for other in [1, 2] {
-        run_ok(cluster.home(other), &["certificate", "accept", "3", &pin], "");
+        run_ok(cluster.home(other), &["certificate", "accept", "3", &fingerprint], "");
     }
 
     cluster.start(3);
@@ -301,8 +309,8 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     signs(3);
 
     let path = home.join("cosigner.toml");
-    let served = fs::read_to_string(&path).unwrap() + "\n[[validator]]" + &validators;
-    fs::write(&path, served).unwrap();
+    let new_settings = fs::read_to_string(&path).unwrap() + "\n[[validator]]" + &validators;
+    fs::write(&path, new_settings).unwrap();
     cluster.restart(3);
     cluster.wait_all_ready();
     cluster.wait_all_linked();
@@ -317,10 +325,10 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     // `keys/`.
     renew(&mut cluster, 3);
     let shown = run_ok(cluster.home(1), &["certificate", "show", "--former"], "");
-    assert!(shown.contains(&format!("former, refused now: {pin}")), "{shown}");
+    assert!(shown.contains(&format!("former, refused now: {fingerprint}")), "{shown}");
 
     cluster.terminate(3);
-    let start_lost_home = cluster.start_command(3, &lost);
+    let start_lost_home = cluster.start_command(3, &lost_home);
     cluster.start_by(3, start_lost_home);
     let is_known = || cluster.log(1).contains("is the previous certificate of member 3");
     wait::until(TIMEOUT, || cluster.log(1), is_known);
@@ -342,8 +350,8 @@ fn a_cluster_grows_and_shrinks_while_it_signs() {
         let votes = scope.spawn(|| vote_until(&stopped, &mut node));
         let stop = Stop(&stopped);
         for shares in ["3-of-4", "3-of-5"] {
-            let (_, made) = holders::join(&mut cluster, &address);
-            assert!(made.contains(shares), "{made}");
+            let (_, report) = holders::join(&mut cluster, &address);
+            assert!(report.contains(shares), "{report}");
         }
 
         // Any three of the five can sign. CometBFT itself pauses when its signer disconnects, so
@@ -359,16 +367,17 @@ fn a_cluster_grows_and_shrinks_while_it_signs() {
         let outage = stopping..Instant::now();
 
         // Shrink back to three, but to a different three.
-        let made = holders::leave(&mut cluster, &[2, 5]);
-        assert!(made.contains("2-of-3"), "{made}");
+        let report = holders::leave(&mut cluster, &[2, 5]);
+        assert!(report.contains("2-of-3"), "{report}");
         drop(stop);
         (votes.join().unwrap(), outage)
     });
 
-    let changing = slowest(votes.iter().filter(|(requested_at, _)| !outage.contains(requested_at)));
+    let slowest_vote =
+        slowest(votes.iter().filter(|(requested_at, _)| !outage.contains(requested_at)));
     let count = votes.len();
     println!(
-        "{count} votes, none lost, the slowest took {changing:?} while members joined and left"
+        "{count} votes, none lost, the slowest took {slowest_vote:?} while members joined and left"
     );
 
     add_another_chain(&mut cluster);
@@ -407,8 +416,8 @@ fn add_another_chain(cluster: &mut Cluster) {
         cluster.wait_ready(id);
     }
 
-    let ending = node.ask(&NodeRequest::new(Kind::Precommit, 1, [7; 32]), TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+    let outcome = node.ask(&NodeRequest::new(Kind::Precommit, 1, [7; 32]), TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
 }
 
 /// `member add` and `member remove` work whether the cosigner is running or stopped.
@@ -421,9 +430,9 @@ fn member_add_and_remove_work_on_a_running_or_stopped_cosigner() {
     let path = cluster.home(1).join("cosigner.toml");
     let settings = fs::read_to_string(&path).unwrap();
     let address = cluster.status(1)["members"][1]["address"].as_str().unwrap().to_owned();
-    let moved = address.replace("127.0.0.1", "localhost");
+    let override_address = address.replace("127.0.0.1", "localhost");
     let write_overrides = |addresses: &str| {
-        let node = format!("[node]\naddresses = {{ 2 = \"{moved}\"{addresses} }}\n");
+        let node = format!("[node]\naddresses = {{ 2 = \"{override_address}\"{addresses} }}\n");
         fs::write(&path, settings.replace("[node]\n", &node)).unwrap();
     };
     write_overrides("");
@@ -434,20 +443,20 @@ fn member_add_and_remove_work_on_a_running_or_stopped_cosigner() {
     let home = cluster.home(1).to_owned();
     let join_request =
         |port: u16| format!("127.0.0.1:{port} sha256:{}", format!("{port:x}").repeat(64));
-    let listed = |cluster: &Cluster| {
+    let member_count = |cluster: &Cluster| {
         let members = cluster.status(1)["members"].clone();
-        assert_eq!(members[1]["address"], moved);
-        assert_eq!(members[1]["connected"], true, "its link stays");
+        assert_eq!(members[1]["address"], override_address);
+        assert_eq!(members[1]["connected"], true, "cosigner 2 must stay connected");
         members.as_array().unwrap().len()
     };
 
     run_ok(&home, &["member", "add", &join_request(4)], "");
-    assert_eq!(listed(&cluster), 4);
+    assert_eq!(member_count(&cluster), 4);
     cluster.terminate(1);
     run_ok(&home, &["member", "add", &join_request(5)], "");
     cluster.start(1);
     holders::wait_linked(&cluster, 1, 3);
-    assert_eq!(listed(&cluster), 5);
+    assert_eq!(member_count(&cluster), 5);
 
     write_overrides(", 4 = \"127.0.0.1:9\"");
     let remove = |member| {
@@ -457,13 +466,13 @@ fn member_add_and_remove_work_on_a_running_or_stopped_cosigner() {
     assert!(remove("4").contains("an entry for cosigner 4, which is being removed"));
     write_overrides("");
     assert_eq!(remove("4"), "");
-    assert_eq!(listed(&cluster), 4);
+    assert_eq!(member_count(&cluster), 4);
 
     cluster.terminate(1);
     assert_eq!(remove("5"), "");
     cluster.start(1);
     holders::wait_linked(&cluster, 1, 3);
-    assert_eq!(listed(&cluster), 3);
+    assert_eq!(member_count(&cluster), 3);
 }
 
 /// A share can move to another cosigner while its previous holder stays in the member list.
@@ -479,8 +488,8 @@ fn share_moves_to_another_cosigner_while_its_holder_stays_a_member() {
         for id in others {
             holders::reshare_pending(&cluster, id, &args);
         }
-        let made = reshare(&cluster, last, &args).unwrap();
-        assert!(made.contains("2-of-3"), "{made}");
+        let report = reshare(&cluster, last, &args).unwrap();
+        assert!(report.contains("2-of-3"), "{report}");
     }
 
     let refused = reshare(&cluster, 1, &["--add", "10.9.9.9:2222"]).unwrap_err();

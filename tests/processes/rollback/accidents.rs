@@ -4,6 +4,9 @@
 //!
 //! These tests cover what `tests/simulation` does not run: the commands, and the startup of a
 //! standalone signer. `scripts/simulate --accidents N` runs more schedules.
+//!
+//! An *image* is a copy of a home directory. A simulated reboot erases the *boot record*, the file
+//! in memory by which a cosigner detects that an image was restored.
 
 mod alone;
 mod cluster;
@@ -47,6 +50,7 @@ fn run_schedules(default_runs: u64, schedule: fn(&mut Rng) -> Outcome) {
     for seed in first..first + runs {
         println!("schedule {seed}");
         let outcome = schedule(&mut Rng::new(seed));
+        // `scripts/simulate` searches for this wording.
         signed += outcome.unwrap_or_else(|violation| panic!("seed {seed} breaks: {violation}"));
     }
 
@@ -70,10 +74,10 @@ impl Chain {
     }
 
     fn signs(&mut self, height: i64, block: u8) -> bool {
-        let ending = self
+        let sign_outcome = self
             .mock_node
             .ask(&NodeRequest::new(Kind::Precommit, height, [block; 32]), SIGN_TIMEOUT);
-        matches!(ending, SignOutcome::Signed(_))
+        matches!(sign_outcome, SignOutcome::Signed(_))
     }
 
     /// Requests a conflicting block at the last signed height, and fails unless it is refused.

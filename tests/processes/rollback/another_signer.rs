@@ -6,9 +6,16 @@
 //! signer has no peers to ask, and the reboot erases its boot record, the file in memory that would
 //! reveal the rollback. It then signs from the restored watermark, as one test here shows.
 //!
-//! An *image* is a snapshot of a home directory, and `memory` is the directory for boot records. In
-//! failure messages, a *whole* file is an undamaged watermark file, which records any handover to
-//! another signer. A cosigner is *free* once its state recovery has ended.
+//! An *image* is a snapshot of a home directory. A boot record *proves* a disk if it shows that
+//! the disk is current. It is kept in the runtime directory, or in `witness_dir` if that is set.
+//!
+//! In *state recovery* (`fenced` in the helpers), a cosigner signs nothing until enough peers have
+//! reported their watermarks. Its *incarnation* is a number by which peers tell its later processes
+//! from earlier ones. A *handed-over* chain is marked as another signer's, and a *ceiling* is the
+//! highest height that may be signed.
+//!
+//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n is
+//! 1. Exit code 2 is a usage error, and 3 a refusal.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -48,8 +55,8 @@ fn ask(mock_node: &mut MockNode, height: i64, block: u8, limit: Duration) -> Sig
 
 #[track_caller]
 fn assert_signs(mock_node: &mut MockNode, height: i64, block: u8) {
-    let ending = ask(mock_node, height, block, TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+    let outcome = ask(mock_node, height, block, TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
 }
 
 #[track_caller]
@@ -62,10 +69,15 @@ fn run_state(cluster: &Cluster, id: usize, args: &[&str]) -> (Option<i32>, Strin
     run_state_with(cluster.home(id), cluster.boot_record_dir(id), "", args)
 }
 
-/// Like [`run_state`], but with an explicit home, runtime directory (`memory`) and stdin.
-fn run_state_with(home: &Path, memory: &Path, input: &str, args: &[&str]) -> (Option<i32>, String) {
+/// Like [`run_state`], but with an explicit home, runtime directory and stdin.
+fn run_state_with(
+    home: &Path,
+    runtime_dir: &Path,
+    input: &str,
+    args: &[&str],
+) -> (Option<i32>, String) {
     let mut state = command();
-    state.env("XDG_RUNTIME_DIR", memory).arg("state").args(args).arg("--home").arg(home);
+    state.env("XDG_RUNTIME_DIR", runtime_dir).arg("state").args(args).arg("--home").arg(home);
     state.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
 
     let mut child = state.spawn().unwrap();
@@ -96,7 +108,11 @@ fn stop_all(cluster: &mut Cluster) -> Vec<usize> {
 fn start_and_recover(cluster: &mut Cluster, ids: &[usize]) {
     ids.iter().for_each(|id| cluster.start(*id));
     for id in ids {
-        wait::some(TIMEOUT, || format!("member {id} to be free"), || poll_recovered(cluster, *id));
+        wait::some(
+            TIMEOUT,
+            || format!("cosigner {id} to recover"),
+            || poll_recovered(cluster, *id),
+        );
     }
 }
 
@@ -165,7 +181,7 @@ fn previous_shares_cannot_sign_when_the_new_holder_has_not_restarted() {
     disk::copy(&before, cluster.home(1));
     cluster.start(3);
     cluster.start(1);
-    wait::some(TIMEOUT, || "what the others know".into(), || poll_recovered(&cluster, 1));
+    wait::some(TIMEOUT, || "cosigner 1 to recover".into(), || poll_recovered(&cluster, 1));
 
     // Cosigners 1 and 3 must refuse, because 2 and 4 can sign another block at the same height.
     cluster.kill(2);
@@ -221,7 +237,7 @@ fn new_and_restored_cosigners_adopt_the_ceiling_of_their_peers() {
     let output = run_state_ok(&cluster, 1, &["ceiling", "--clear"]);
     assert!(output.contains("before you start any of them"), "{output}");
     start_and_recover(&mut cluster, &rest);
-    assert_eq!(ceiling(&cluster, 1), 100, "the others bring it back");
+    assert_eq!(ceiling(&cluster, 1), 100, "the peers must restore the ceiling");
 
     let rest = stop_all(&mut cluster);
     for id in &rest {
@@ -259,22 +275,23 @@ fn standalone_rollback_applies_to_a_chain_not_served_since_the_reboot() {
     let (mut cluster, mut first) = start_cluster(ClusterSpec::file(1));
     cluster.terminate(1);
     let home = cluster.home(1).to_owned();
-    let [without, with] = ["without", "with"].map(|name| cluster.directory().join(name));
-    disk::copy(&home, &without);
+    let [without_chain, with_chain] =
+        ["without", "with"].map(|name| cluster.directory().join(name));
+    disk::copy(&home, &without_chain);
 
     let (mut second, _) = add_other_chain(&cluster);
-    disk::copy(&home, &with);
+    disk::copy(&home, &with_chain);
     cluster.start(1);
     assert_signs(&mut second, 10, 1);
     cluster.terminate(1);
 
     cluster.reboot(1);
-    disk::copy(&without, &home);
+    disk::copy(&without_chain, &home);
     cluster.start(1);
     assert_signs(&mut first, 10, 1);
     cluster.terminate(1);
 
-    disk::copy(&with, &home);
+    disk::copy(&with_chain, &home);
     run_state_ok(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
     assert!(
         refused_start(cluster.start_command(1, &home)).contains("--chain-id other-1 --height H")
@@ -295,20 +312,21 @@ fn standalone_rollback_applies_to_a_chain_unconfigured_during_this_boot() {
     cluster.terminate(1);
     let home = cluster.home(1).to_owned();
     let settings = cluster.home(1).join("cosigner.toml");
-    let without = fs::read(&settings).unwrap();
+    let without_chain = fs::read(&settings).unwrap();
     let (mut second, _) = add_other_chain(&cluster);
 
-    let [monday, tuesday] = ["monday", "tuesday"].map(|name| cluster.directory().join(name));
-    for (image, height) in [(&monday, 10), (&tuesday, 20)] {
+    let [older_image, newer_image] =
+        ["monday", "tuesday"].map(|name| cluster.directory().join(name));
+    for (image, height) in [(&older_image, 10), (&newer_image, 20)] {
         disk::copy(&home, image);
         cluster.start(1);
         assert_signs(&mut second, height, 1);
         cluster.terminate(1);
     }
 
-    disk::copy(&monday, &home);
+    disk::copy(&older_image, &home);
     run_state_ok(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "25"]);
-    fs::write(&settings, without).unwrap();
+    fs::write(&settings, without_chain).unwrap();
     for _ in 0..2 {
         cluster.reboot(1);
         cluster.start(1);
@@ -316,7 +334,7 @@ fn standalone_rollback_applies_to_a_chain_unconfigured_during_this_boot() {
         cluster.terminate(1);
     }
 
-    disk::copy(&tuesday, &home);
+    disk::copy(&newer_image, &home);
     assert!(
         refused_start(cluster.start_command(1, &home)).contains("--chain-id other-1 --height H")
     );
@@ -351,10 +369,10 @@ fn rolled_back_standalone_signer_starts_only_after_every_chain_is_raised() {
     disk::copy(&before, &home);
 
     let assert_start_refused = |cluster: &mut Cluster, chains: &[&str]| {
-        let output = cluster.log(1).len();
+        let log_offset = cluster.log(1).len();
         cluster.start(1);
         assert_eq!(cluster.wait_ended(1).code(), Some(3));
-        let output = cluster.log(1).split_off(output);
+        let output = cluster.log(1).split_off(log_offset);
         for chain in [CHAIN, "other-1"] {
             let remedy = format!("--chain-id {chain} --height H");
             assert_eq!(output.contains(&remedy), chains.contains(&chain), "{chain}: {output}");
@@ -371,8 +389,8 @@ fn rolled_back_standalone_signer_starts_only_after_every_chain_is_raised() {
     for history in ["history-1", "history-2"] {
         cosigner::fs::remove_if_exists(&home.join("state").join(history)).unwrap();
     }
-    let lost = watermark::file_name(&ChainId::new("other-1").unwrap(), &public.id());
-    fs::remove_file(home.join("state/watermarks").join(lost)).unwrap();
+    let lost_file_name = watermark::file_name(&ChainId::new("other-1").unwrap(), &public.id());
+    fs::remove_file(home.join("state/watermarks").join(lost_file_name)).unwrap();
     run_state_ok(&cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
     assert_start_refused(&mut cluster, &["other-1"]);
 
@@ -464,7 +482,7 @@ fn state_commands_warn_of_another_signer_if_the_watermark_is_lost_or_stale() {
             || output.contains("another signer has taken over this chain")
     };
 
-    assert!(!warns(&["raise", "--height", "5"]), "a whole file knows");
+    assert!(!warns(&["raise", "--height", "5"]), "an intact watermark must cause no warning");
     fs::write(&file, "").unwrap();
     for args in [&["show"][..], &["show", "--json"], &["raise", "--height", "6"]] {
         assert!(warns(args), "{args:?}");
@@ -473,7 +491,7 @@ fn state_commands_warn_of_another_signer_if_the_watermark_is_lost_or_stale() {
     fs::remove_file(&file).unwrap();
     assert!(warns(&["init", "--height", "7"]));
     cluster.reboot(1);
-    assert!(warns(&["raise", "--height", "8"]), "the disk may be older");
+    assert!(warns(&["raise", "--height", "8"]), "an unverified disk must cause a warning");
 }
 
 /// A standalone signer detects a rollback wherever its boot record is. It runs as a service, then
@@ -488,9 +506,9 @@ fn standalone_signer_detects_a_rollback_across_runtime_directories() {
     unset_boot_record_dir(&home);
     let service = cluster.boot_record_dir(1).to_owned();
     let login = cluster.other_boot_record_dir();
-    let start_in = |cluster: &mut Cluster, memory: &Path| {
+    let start_in = |cluster: &mut Cluster, runtime_dir: &Path| {
         let mut start = cluster.start_command(1, &home);
-        start.env("RUNTIME_DIRECTORY", memory);
+        start.env("RUNTIME_DIRECTORY", runtime_dir);
         cluster.start_by(1, start);
     };
 
@@ -538,9 +556,9 @@ fn rolled_back_disk_is_refused_across_environments_and_reboots_until_raised() {
     fs::remove_file(home.join("state/witness_dir")).unwrap();
     disk::copy(&home, &image);
 
-    let memory = cluster.other_boot_record_dir();
+    let runtime_dir = cluster.other_boot_record_dir();
     let [login, service, next_boot] = ["login", "service", "next"].map(|name| {
-        let place = memory.join(name);
+        let place = runtime_dir.join(name);
         DirBuilder::new().mode(0o700).create(&place).unwrap();
         place
     });
@@ -630,7 +648,7 @@ fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
     cluster.terminate(1);
 
     let copy = cluster.directory().join("copy");
-    let memory = cluster.boot_record_dir(1).to_owned();
+    let runtime_dir = cluster.boot_record_dir(1).to_owned();
     disk::copy(cluster.home(1), &copy);
     let settings = fs::read_to_string(copy.join("cosigner.toml")).unwrap();
     let mut settings: toml::Table = settings.parse().unwrap();
@@ -647,7 +665,7 @@ fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
     chains.push(second);
     fs::write(copy.join("cosigner.toml"), settings.to_string()).unwrap();
     let init = ["init", "--chain-id", "another-1", "--never-signed"];
-    assert_eq!(run_state_with(&copy, &memory, "", &init).0, Some(0));
+    assert_eq!(run_state_with(&copy, &runtime_dir, "", &init).0, Some(0));
 
     cluster.start(1);
     assert_signs(&mut mock_node, 4, 1);
@@ -662,7 +680,7 @@ fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
 
     // Nor can a command prepare the second home for signing.
     let raise = ["raise", "--chain-id", CHAIN, "--height", "9"];
-    let (code, output) = run_state_with(&copy, &memory, "", &raise);
+    let (code, output) = run_state_with(&copy, &runtime_dir, "", &raise);
     assert_eq!(code, Some(3), "{output}");
     assert!(
         output.contains("another cosigner process is already running on this machine"),
@@ -700,7 +718,7 @@ fn newer_image_does_not_reactivate_a_chain_removed_from_a_standalone_signer() {
 
         disk::copy(&images[0], cluster.home(1));
         let is_rejected = check(&cluster) == Some(3);
-        assert_eq!(is_rejected, !is_rebooted, "after a reboot nothing has seen this disk");
+        assert_eq!(is_rejected, !is_rebooted, "only a reboot may hide the rollback");
 
         fs::write(cluster.home(1).join("cosigner.toml"), "").unwrap();
         let stopped = cluster.start_command(1, cluster.home(1)).output().unwrap();
@@ -804,12 +822,12 @@ fn disk_is_invalidated_before_a_removed_chain_is_marked_as_handed_over() {
         let path = cluster.home(1).join("cosigner.toml");
         let original = fs::read_to_string(&path).unwrap();
         remove_chains(&cluster, 1);
-        let locked = fs::File::open(disk::watermark_file(cluster.home(1))).unwrap();
-        locked.lock().unwrap();
+        let locked_file = fs::File::open(disk::watermark_file(cluster.home(1))).unwrap();
+        locked_file.lock().unwrap();
         cluster.start(1);
         assert!(!cluster.wait_ended(1).success());
 
-        drop(locked);
+        drop(locked_file);
         fs::write(&path, original).unwrap();
         cluster.start(1);
         if is_standalone {
@@ -875,14 +893,14 @@ fn boot_record_from_before_a_rejoin_does_not_verify_an_image() {
 fn custom_boot_record_does_not_verify_an_image_after_an_older_one_has_run() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     let home = cluster.home(1).to_owned();
-    let memory = cluster.boot_record_dir(1).display().to_string();
+    let runtime_dir = cluster.boot_record_dir(1).display().to_string();
     start_and_recover(&mut cluster, &[1, 2, 3]);
     let [older, newer] = ["older", "newer"].map(|name| cluster.directory().join(name));
     cluster.terminate(1);
     disk::copy(&home, &older);
 
-    let chosen = cluster.other_boot_record_dir().display().to_string();
-    crate::support::cluster::edit(&cluster, 1, |text| text.replace(&memory, &chosen));
+    let custom_dir = cluster.other_boot_record_dir().display().to_string();
+    crate::support::cluster::edit(&cluster, 1, |text| text.replace(&runtime_dir, &custom_dir));
     start_and_recover(&mut cluster, &[1]);
     cluster.terminate(1);
     disk::copy(&home, &newer);
@@ -957,10 +975,14 @@ fn command_without_the_boot_record_does_not_hide_a_rollback() {
     forget_start_count(&cluster);
     fs::remove_file(cluster.home(1).join("state/witness_dir")).unwrap();
 
-    let roots = cluster.other_boot_record_dir();
+    let other_runtime_dir = cluster.other_boot_record_dir();
     for height in ["1000", "999"] {
-        let (code, output) =
-            run_state_with(cluster.home(1), &roots, "", &["ceiling", "--height", height]);
+        let (code, output) = run_state_with(
+            cluster.home(1),
+            &other_runtime_dir,
+            "",
+            &["ceiling", "--height", height],
+        );
         assert_eq!(code, Some(0), "{output}");
     }
 
@@ -1030,14 +1052,17 @@ fn export_refuses_a_stale_or_unverified_disk() {
     let (code, output) = run_state(&cluster, 1, &never_restored);
     assert!(
         code == Some(3) && output.contains("this disk was rolled back"),
-        "it is noted: {output}"
+        "the rollback must be remembered after a reboot: {output}"
     );
 
     disk::copy(&before, cluster.home(1));
     let (code, output) = run_state(&cluster, 1, &["export"]);
     assert_eq!(code, Some(3), "{output}");
     assert!(output.contains("this disk is unverified"), "{output}");
-    assert!(run_state_ok(&cluster, 1, &never_restored).contains("\"90\""), "the operator's word");
+    assert!(
+        run_state_ok(&cluster, 1, &never_restored).contains("\"90\""),
+        "the flag must allow it"
+    );
 }
 
 /// A command warns if it cannot find the boot record, which could then still prove an older disk.
@@ -1048,14 +1073,14 @@ fn command_warns_if_it_cannot_find_the_boot_record() {
     cluster.wait_ready(1);
     cluster.terminate(1);
 
-    let memory = cluster.boot_record_dir(1);
-    let moved = cluster.boot_record_dir(1).with_extension("away");
-    fs::rename(memory, &moved).unwrap();
+    let runtime_dir = cluster.boot_record_dir(1);
+    let hidden_dir = cluster.boot_record_dir(1).with_extension("away");
+    fs::rename(runtime_dir, &hidden_dir).unwrap();
     let ceiling = |height| run_state_ok(&cluster, 1, &["ceiling", "--height", height]);
     assert!(ceiling("200").contains("cannot find the boot record of this cosigner's last start"));
 
-    let _ = fs::remove_dir_all(memory);
-    fs::rename(&moved, memory).unwrap();
+    let _ = fs::remove_dir_all(runtime_dir);
+    fs::rename(&hidden_dir, runtime_dir).unwrap();
     assert!(!ceiling("201").contains("boot record"));
 }
 
@@ -1105,12 +1130,12 @@ fn trust_disk_invalidates_the_boot_record_on_another_machine() {
     disk::copy(&home, &image);
 
     let first = cluster.boot_record_dir(1).to_owned();
-    let moved = cluster.boot_record_dir(1).with_extension("away");
-    fs::rename(&first, &moved).unwrap();
+    let hidden_dir = cluster.boot_record_dir(1).with_extension("away");
+    fs::rename(&first, &hidden_dir).unwrap();
     let second = cluster.other_boot_record_dir();
-    let start_on = |cluster: &mut Cluster, memory: &Path| {
+    let start_on = |cluster: &mut Cluster, runtime_dir: &Path| {
         let mut start = cluster.start_command(1, &home);
-        start.env("RUNTIME_DIRECTORY", memory).env("XDG_RUNTIME_DIR", memory);
+        start.env("RUNTIME_DIRECTORY", runtime_dir).env("XDG_RUNTIME_DIR", runtime_dir);
         cluster.start_by(1, start);
     };
 
@@ -1129,7 +1154,7 @@ fn trust_disk_invalidates_the_boot_record_on_another_machine() {
     cluster.terminate(2);
 
     disk::copy(&image, &home);
-    fs::rename(&moved, &first).unwrap();
+    fs::rename(&hidden_dir, &first).unwrap();
     start_on(&mut cluster, &first);
     // Cosigner 3 may have the signature through Raft, so a refusal alone would prove nothing.
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
@@ -1332,7 +1357,7 @@ fn chain_removed_by_all_cosigners_signs_again_only_after_state_raise() {
     let output = run_state_ok(&cluster, 3, &["show"]);
     assert!(
         output.contains("handed over"),
-        "whatever the others say while it leaves the chain out: {output}"
+        "an unconfigured chain must stay handed over while the peers sign: {output}"
     );
 
     fs::write(settings(&cluster, 3), &original).unwrap();
@@ -1430,7 +1455,7 @@ fn one_handed_over_cosigner_does_not_stop_a_reactivated_chain() {
     assert_eq!(
         key_state_and_ceiling(&cluster, 3).0,
         "handed_over",
-        "only its own operator takes that back"
+        "peers must not reactivate a chain that this cosigner has exported"
     );
 
     // A new export takes effect again, even on a cosigner that was already handed over.

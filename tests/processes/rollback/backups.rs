@@ -1,4 +1,8 @@
 //! `cosigner backup` and `cosigner restore`.
+//!
+//! A backup holds keys and settings, but no watermarks. A restored cosigner gets them from its
+//! peers, and is `fenced` (signs nothing) until then. A standalone signer needs a height from the
+//! operator. A backup is *obsolete* after a change such as a reshare or a new chain.
 
 use std::fs;
 use std::path::PathBuf;
@@ -43,8 +47,8 @@ fn lose_machine(cluster: &mut Cluster, id: usize) {
 
 #[track_caller]
 fn assert_refuses(node: &mut MockNode, height: i64) {
-    let ending = node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Refused(_)), "height {height}: {ending:?}");
+    let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Refused(_)), "height {height}: {outcome:?}");
 }
 
 /// Waits until the cosigner no longer reports its backup as obsolete.
@@ -140,8 +144,8 @@ fn restore_rejects_a_wrong_passphrase_a_truncated_file_or_an_existing_home() {
 
     cluster.start(1);
     lose_machine(&mut cluster, 1);
-    let whole = fs::read(path(&cluster, "1.backup")).unwrap();
-    fs::write(path(&cluster, "cut.backup"), &whole[..whole.len() - 1]).unwrap();
+    let backup_bytes = fs::read(path(&cluster, "1.backup")).unwrap();
+    fs::write(path(&cluster, "cut.backup"), &backup_bytes[..backup_bytes.len() - 1]).unwrap();
     fails(&cluster, "cut.backup", &[], 2, "truncated or damaged");
     fails(&cluster, "backup-passphrase", &[], 2, "not created by `cosigner backup`");
     fails(&cluster, "1.backup", &["--state-height", "5"], 2, "Omit --state-height");
@@ -203,16 +207,16 @@ fn a_standalone_signer_is_restored_with_its_key_file_and_only_with_a_height() {
     assert!(backup(&cluster, 1, "outside.backup").contains("(outside the home directory)"));
 
     // Move the key file into the home directory.
-    let mut outside = PathBuf::new();
+    let mut original_key_path = PathBuf::new();
     edit(&cluster, 1, |text| {
         let mut all: toml::Table = text.parse().unwrap();
         let path =
             std::mem::replace(&mut all["chain"][0]["key"]["path"], "secrets/key.json".into());
-        outside = path.as_str().unwrap().into();
+        original_key_path = path.as_str().unwrap().into();
         all.to_string()
     });
     fs::create_dir(cluster.home(1).join("secrets")).unwrap();
-    fs::rename(outside, cluster.home(1).join("secrets/key.json")).unwrap();
+    fs::rename(original_key_path, cluster.home(1).join("secrets/key.json")).unwrap();
     secret::write(cluster.home(1).join("secrets/unused.json"), "");
 
     let text = backup(&cluster, 1, "1.backup");

@@ -76,8 +76,8 @@ fn start_and_wait_for_log(cluster: &mut Cluster, id: usize, message: &str) {
 
 /// The join request (address and fingerprint) of the member at `address`.
 fn join_request_of(cluster: &Cluster, address: &str) -> String {
-    let listed = run_ok(cluster.home(2), &["member", "list"], "");
-    let line = listed.lines().find(|line| line.contains(address)).unwrap();
+    let member_list = run_ok(cluster.home(2), &["member", "list"], "");
+    let line = member_list.lines().find(|line| line.contains(address)).unwrap();
     let certificate = line.split_whitespace().find(|word| word.starts_with("sha256:")).unwrap();
     format!("{address} {certificate}")
 }
@@ -137,18 +137,18 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
 
     // A file from before the rotation of this cosigner's own certificate.
     renew(&mut cluster, RESTORED);
-    let renewed = backup(&mut cluster, "renewed");
+    let after_rotation = backup(&mut cluster, "renewed");
     renew(&mut cluster, RESTORED);
-    let own = "this cosigner's certificate rotation";
-    let expected = restore(&mut cluster, &renewed, own, &["certificate.key"]);
+    let own_rotation = "this cosigner's certificate rotation";
+    let expected = restore(&mut cluster, &after_rotation, own_rotation, &["certificate.key"]);
     start_and_wait_for_log(&mut cluster, 2, &format!("{expected} 1"));
     renew(&mut cluster, RESTORED);
 
     // A file from before the rotation of a peer's certificate.
     let before = backup(&mut cluster, "before-another");
     renew(&mut cluster, 2);
-    let another = "a peer's certificate rotation";
-    let expected = restore(&mut cluster, &before, another, &["certificates.toml"]);
+    let peer_rotation = "a peer's certificate rotation";
+    let expected = restore(&mut cluster, &before, peer_rotation, &["certificates.toml"]);
     start_and_wait_for_log(&mut cluster, RESTORED, &expected);
     let shown = run_ok(cluster.home(3), &["certificate", "show"], "");
     let certificate = shown.lines().find_map(|line| line.strip_prefix("member 2  ")).unwrap();
@@ -223,6 +223,6 @@ fn other_pairs_of_stale_files_need_only_the_remedy_for_each_file() {
 #[test]
 fn stale_files_table_has_as_many_rows_as_test_cases() {
     let source = include_str!("older_files.rs");
-    let tried = source.matches(&["expected =", " restore"].concat()).count();
-    assert_eq!(rows().len(), tried);
+    let case_count = source.matches(&["expected =", " restore"].concat()).count();
+    assert_eq!(rows().len(), case_count);
 }

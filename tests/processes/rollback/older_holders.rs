@@ -1,5 +1,9 @@
 //! Disks that are rolled back to before a change of share holders, without a reboot. The boot
-//! record must not prove them.
+//! record must not make them count as current.
+//!
+//! The *boot record* is a file in memory that holds the disk's write counts, so it reveals a
+//! rollback until a reboot erases it. A disk that it does not verify needs state recovery: the
+//! cosigner signs nothing until enough peers have reported their watermarks.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -62,7 +66,7 @@ fn disk_from_before_an_interrupted_change_of_holders_needs_recovery() {
             cluster.kill(2);
         }
     }
-    assert!(!running.wait().unwrap().success(), "member 2 cannot have ended it");
+    assert!(!running.wait().unwrap().success(), "the reshare must fail without cosigner 2");
 
     assert_copy_needs_recovery(&mut cluster, 1, &copy);
 }
@@ -75,30 +79,30 @@ fn stale_watermark_with_a_higher_write_count_needs_recovery() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 2).validator_of_all(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
     let mut signs = |height| {
-        let ending = mock_node.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+        let outcome = mock_node.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
     };
 
     cluster.start_all();
-    let monday = disk::snapshot(&mut cluster, 1, "state", "monday");
+    let older_state = disk::snapshot(&mut cluster, 1, "state", "monday");
     // Few enough writes that the file could pass for the current one, written just after the boot
     // record.
     (1..9).for_each(&mut signs);
-    let tuesday = fs::read(disk::watermark_file(cluster.home(1))).unwrap();
+    let newer_watermark = fs::read(disk::watermark_file(cluster.home(1))).unwrap();
 
     cluster.kill(1);
-    disk::restore_state(&cluster, 1, &monday);
+    disk::restore_state(&cluster, 1, &older_state);
     cluster.start(1);
     signs(20);
 
     cluster.terminate(1);
-    fs::write(disk::watermark_file(cluster.home(1)), tuesday).unwrap();
+    fs::write(disk::watermark_file(cluster.home(1)), newer_watermark).unwrap();
     let copy = cluster.directory().join("home");
     disk::copy(cluster.home(1), &copy);
     assert_copy_needs_recovery(&mut cluster, 1, &copy);
 }
 
-/// A watermark file that was copied from a peer, to replace a lost one, does not prove the disk.
+/// A watermark file that was copied from a peer, to replace a lost one, does not verify the disk.
 /// Its write count is higher, regardless of its content.
 #[test]
 fn watermark_copied_from_a_peer_does_not_verify_the_disk() {

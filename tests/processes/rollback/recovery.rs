@@ -1,5 +1,11 @@
-//! State recovery (I8) with real processes: restarts, reboots, power cuts, rolled-back disks, and
+//! State recovery with real processes: restarts, reboots, power cuts, rolled-back disks, and
 //! running copies of a home directory.
+//!
+//! The *boot record* is a file in memory that holds the disk's write counts, so it reveals a
+//! rollback until a reboot erases it. It *proves* a disk that matches it, and the setting
+//! `witness_dir` names its directory. An unproven disk needs *state recovery* (`fenced` in the
+//! helpers): the cosigner signs nothing until enough peers have reported their watermarks. This is
+//! invariant I8 in docs/internals/design.md.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -22,6 +28,8 @@ const MAX_RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 const BLOCK: [u8; 32] = [1; 32];
 const OTHER_BLOCK: [u8; 32] = [2; 32];
+/// A simulated reboot cannot change the kernel's boot ID, so tests write this one to the disk.
+const PREVIOUS_BOOT: BootId = BootId([7; 16]);
 
 /// A cluster with one mock node for each cosigner.
 struct Scenario {
@@ -63,8 +71,8 @@ impl Scenario {
     #[track_caller]
     fn assert_signs(&mut self, id: usize, heights: std::ops::RangeInclusive<i64>) {
         for height in heights {
-            let ending = self.ask(id, height, BLOCK, TIMEOUT);
-            assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+            let outcome = self.ask(id, height, BLOCK, TIMEOUT);
+            assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
         }
     }
 
@@ -101,7 +109,7 @@ fn restart_without_a_reboot_needs_no_state_recovery() {
     scenario.cluster.cont(2);
     scenario.assert_signs(1, 4..=5);
     let log = scenario.cluster.log(1);
-    assert!(!log.contains("to answer before signing"), "a restart has asked");
+    assert!(!log.contains("to answer before signing"), "a restart must not need state recovery");
 }
 
 fn check_recovery_after_reboot(spec: ClusterSpec) {
@@ -116,10 +124,10 @@ fn check_recovery_after_reboot(spec: ClusterSpec) {
     scenario.cluster.start(1);
     scenario.cluster.status(1);
     let is_recovered = || scenario.cluster.fenced(1).is_none();
-    wait::until(TIMEOUT, || "the fence to end".into(), is_recovered);
-    let took = start.elapsed();
-    println!("from start to proven after a reboot: {took:?}");
-    assert!(took < MAX_RECOVERY_TIME, "{took:?}");
+    wait::until(TIMEOUT, || "state recovery to finish".into(), is_recovered);
+    let recovery_time = start.elapsed();
+    println!("from start to proven after a reboot: {recovery_time:?}");
+    assert!(recovery_time < MAX_RECOVERY_TIME, "{recovery_time:?}");
 
     assert!(
         scenario.cluster.log(1).contains("waiting for cosigners 2 and 3 to answer before signing")
@@ -235,12 +243,12 @@ fn disk_is_never_restored_skips_state_recovery_after_a_reboot() {
 
     let settings = scenario.cluster.home(1).join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
-    let never = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
-    fs::write(&settings, never).unwrap();
+    let new_settings = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
+    fs::write(&settings, new_settings).unwrap();
 
     for heights in [4..=5, 6..=7] {
         scenario.cluster.reboot(1);
-        change_state(&scenario, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+        change_state(&scenario, 1, |batch| put_proven_in(batch, PREVIOUS_BOOT));
         scenario.cluster.start(1);
         scenario.cluster.wait_ready(1);
         scenario.assert_signs(1, heights);
@@ -273,10 +281,10 @@ fn watermark_from_state_init_needs_recovery_despite_disk_is_never_restored() {
     let home = scenario.cluster.home(1);
     let settings = home.join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
-    let never = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
-    fs::write(&settings, never).unwrap();
+    let new_settings = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
+    fs::write(&settings, new_settings).unwrap();
     scenario.cluster.reboot(1);
-    change_state(&scenario, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+    change_state(&scenario, 1, |batch| put_proven_in(batch, PREVIOUS_BOOT));
 
     for file in fs::read_dir(home.join("state/watermarks")).unwrap() {
         fs::remove_file(file.unwrap().path()).unwrap();
@@ -306,10 +314,10 @@ fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
 
     let settings = scenario.cluster.home(1).join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
-    let never = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
-    fs::write(&settings, never).unwrap();
+    let new_settings = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
+    fs::write(&settings, new_settings).unwrap();
     scenario.cluster.reboot(1);
-    change_state(&scenario, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+    change_state(&scenario, 1, |batch| put_proven_in(batch, PREVIOUS_BOOT));
 
     scenario.cluster.start(1);
     scenario.cluster.wait_fenced_for(1, &[3]);
@@ -397,7 +405,7 @@ fn check_recovery_after_rollback(spec: ClusterSpec, rebooted: bool) {
     scenario.cluster.wait_ready(1);
     let log = scenario.cluster.log(1);
     assert_eq!(log.contains("this disk has gone back in time"), !rebooted);
-    assert_eq!(disk::watermark(scenario.cluster.home(1)), (5, 0, 2), "what 2 knows");
+    assert_eq!(disk::watermark(scenario.cluster.home(1)), (5, 0, 2), "must match cosigner 2");
 
     scenario.cluster.kill(2);
     scenario.cluster.wait_leader();
@@ -450,7 +458,7 @@ fn newest_state_needs_recovery_after_a_start_from_a_stale_one() {
     for state in [&old, &newest] {
         disk::restore_state(&scenario.cluster, 1, state);
         scenario.cluster.start(1);
-        let reason = scenario.cluster.fenced(1).expect("nothing proves this disk");
+        let reason = scenario.cluster.fenced(1).expect("this disk must need state recovery");
         assert!(reason.contains("cosigner 2"), "{reason}");
         scenario.cluster.kill(1);
     }
@@ -477,8 +485,8 @@ fn disk_from_before_a_start_with_another_boot_record_needs_recovery() {
     disk::copy(&home.join("state"), &newest);
     let service_settings = fs::read(&settings).unwrap();
 
-    let other_memory = scenario.cluster.other_boot_record_dir();
-    replace_setting(&home, "witness_dir", || other_memory.display().to_string());
+    let other_runtime_dir = scenario.cluster.other_boot_record_dir();
+    replace_setting(&home, "witness_dir", || other_runtime_dir.display().to_string());
     scenario.cluster.start(1);
     scenario.cluster.wait_all_ready();
     scenario.assert_signs(1, 3..=4);
@@ -488,7 +496,7 @@ fn disk_from_before_a_start_with_another_boot_record_needs_recovery() {
     fs::write(&settings, service_settings).unwrap();
     scenario.cluster.kill(2);
     scenario.cluster.start(1);
-    let reason = scenario.cluster.fenced(1).expect("no witness proves this disk");
+    let reason = scenario.cluster.fenced(1).expect("this disk must need state recovery");
     assert!(reason.contains("cosigner 2"), "{reason}");
 }
 
@@ -516,11 +524,11 @@ fn start_clone(scenario: &mut Scenario, id: usize, same_machine: bool) -> Proces
 
     let mut start = scenario.cluster.start_command(id, &home);
     if !same_machine {
-        let memory = scenario.cluster.other_boot_record_dir();
-        replace_setting(&home, "witness_dir", || memory.display().to_string());
+        let runtime_dir = scenario.cluster.other_boot_record_dir();
+        replace_setting(&home, "witness_dir", || runtime_dir.display().to_string());
         // The original's boot record directory does not exist on the other machine.
         fs::remove_file(home.join("state/witness_dir")).unwrap();
-        start.env("XDG_RUNTIME_DIR", &memory);
+        start.env("XDG_RUNTIME_DIR", &runtime_dir);
     }
 
     Process::start(start, &scenario.cluster.directory().join("clone.log"))
@@ -554,7 +562,7 @@ fn check_only_one_copy_survives(spec: ClusterSpec) {
 
     wait::until(
         TIMEOUT,
-        || "the copy to be proven".into(),
+        || "the copy to finish state recovery".into(),
         || log(&scenario).contains("ready to sign"),
     );
     scenario.assert_signs(1, height + 1..=height + 3);
@@ -646,7 +654,7 @@ fn trust_disk_expires_with_a_reboot() {
     scenario.cluster.reboot(1);
     trust_disk(scenario.cluster.home(1));
     scenario.cluster.reboot(1);
-    change_state(&scenario, 1, |batch| put_trusted(batch, BootId([7; 16])));
+    change_state(&scenario, 1, |batch| put_trusted(batch, PREVIOUS_BOOT));
 
     scenario.cluster.start(1);
     scenario.cluster.wait_fenced_for(1, &[3]);
@@ -669,7 +677,7 @@ fn copy_without_peer_connections_signs_nothing() {
     let mut clone = start_clone(&mut scenario, 3, false);
     let log = scenario.cluster.directory().join("clone.log");
     let is_waiting = || fs::read_to_string(&log).unwrap().contains("to answer before signing");
-    wait::until(TIMEOUT, || "the copy to ask".into(), is_waiting);
+    wait::until(TIMEOUT, || "the copy to begin state recovery".into(), is_waiting);
 
     scenario.assert_signs(1, 4..=8);
     scenario.assert_signs(3, 9..=9);

@@ -1,5 +1,10 @@
-//! State recovery (I8) with real processes: state that is lost, damaged or raised, and a standalone
+//! State recovery with real processes: state that is lost, damaged or raised, and a standalone
 //! signer, which has no peers to ask.
+//!
+//! In *state recovery* (`fenced` in the helpers), a cosigner signs nothing until enough peers have
+//! reported their watermarks. It is needed when the *boot record*, a file in memory that holds the
+//! disk's write counts, does not prove that the disk is current. This is invariant I8 in
+//! docs/internals/design.md.
 
 use std::fs;
 use std::process::Stdio;
@@ -11,6 +16,9 @@ use crate::support::wait::TIMEOUT;
 use crate::support::{disk, double_sign_oracle, wait};
 
 const BLOCK: [u8; 32] = [1; 32];
+/// Byte offsets inside the two 4096-byte copies (slots) of a watermark file.
+const IN_SLOT_0: usize = 100;
+const IN_SLOT_1: usize = 4096 + IN_SLOT_0;
 
 /// Starts a cluster in which only cosigner 1 has a node.
 fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
@@ -26,8 +34,8 @@ fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
 #[track_caller]
 fn assert_signs(mock_node: &mut MockNode, heights: std::ops::RangeInclusive<i64>) {
     for height in heights {
-        let ending = mock_node.ask(&NodeRequest::new(Kind::Prevote, height, BLOCK), TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+        let outcome = mock_node.ask(&NodeRequest::new(Kind::Prevote, height, BLOCK), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
     }
 }
 
@@ -58,12 +66,12 @@ fn run_state_ok(cluster: &Cluster, id: usize, args: &[&str]) -> String {
 
 /// Waits until a cosigner has applied as much of the Raft log as every other cosigner.
 fn wait_raft_caught_up(cluster: &Cluster, id: usize) {
-    let follows = || {
+    let has_caught_up = || {
         let applied = |id: usize| cluster.status(id)["raft_applied"].as_u64();
         let others = cluster.running().into_iter().map(applied).max().flatten();
         others.is_some() && applied(id) >= others
     };
-    wait::until(TIMEOUT, || format!("Raft of member {id} to follow"), follows);
+    wait::until(TIMEOUT, || format!("cosigner {id} to catch up with Raft"), has_caught_up);
 }
 
 /// Starts cosigner 3 without its previous state, and checks that it recovers and works as a full
@@ -72,7 +80,7 @@ fn check_full_recovery(mut cluster: Cluster, mut mock_node: MockNode) {
     cluster.start(3);
     cluster.wait_all_ready();
     assert!(cluster.log(3).contains("ready to sign"));
-    assert_eq!(disk::watermark(cluster.home(3)).0, 5, "what the others know");
+    assert_eq!(disk::watermark(cluster.home(3)).0, 5, "the watermark must match the peers'");
     cluster.wait_all_linked();
     assert_signs(&mut mock_node, 6..=8);
 
@@ -223,7 +231,7 @@ fn trust_disk_refuses_a_damaged_watermark_or_a_recreated_state() {
     assert_signs(&mut mock_node, 1..=5);
 
     cluster.kill(3);
-    disk::damage(&disk::watermark_file(cluster.home(3)), &[100, 4196]);
+    disk::damage(&disk::watermark_file(cluster.home(3)), &[IN_SLOT_0, IN_SLOT_1]);
     let message = refused_command(&cluster, 3, &["state", "trust-disk"]);
     assert!(message.contains("cannot be trusted"), "{message}");
 
@@ -256,7 +264,7 @@ fn state_recovery_repairs_a_damaged_watermark() {
     let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
 
     let mut height = 1;
-    for offsets in [&[100][..], &[4196], &[100, 4196]] {
+    for offsets in [&[IN_SLOT_0][..], &[IN_SLOT_1], &[IN_SLOT_0, IN_SLOT_1]] {
         assert_signs(&mut mock_node, height..=height + 2);
         height += 3;
         cluster.kill(3);
@@ -336,19 +344,20 @@ fn standalone_signer_refuses_a_watermark_behind_its_boot_record() {
     let log = cluster.log(1);
     let (_, message) = log.rsplit_once("this disk has gone back in time").unwrap();
     assert!(message.contains("--height H"), "{message}");
-    assert_eq!(disk::watermark(cluster.home(1)).0, 2, "a refusal writes nothing");
+    assert_eq!(disk::watermark(cluster.home(1)).0, 2, "a refused start must not change it");
 
     // A command is refused too, because its write would make the stale disk look newer.
     let args = ["state", "ceiling", "--height", "1000"];
     let mut ceiling = cluster.start_command(1, cluster.home(1));
-    let memory = ceiling.get_envs().find(|(name, _)| *name == "XDG_RUNTIME_DIR").unwrap().1;
-    let memory = memory.unwrap().to_owned();
+    let runtime_dir = ceiling.get_envs().find(|(name, _)| *name == "XDG_RUNTIME_DIR").unwrap().1;
+    let runtime_dir = runtime_dir.unwrap().to_owned();
     ceiling = command();
-    let done = ceiling.args(args).arg("--home").arg(cluster.home(1)).env("XDG_RUNTIME_DIR", memory);
-    let done = done.output().unwrap();
-    let refused = String::from_utf8(done.stderr).unwrap();
-    assert_eq!(done.status.code(), Some(3), "{refused}");
-    assert!(refused.contains("this disk has gone back in time"), "{refused}");
+    let ceiling_run =
+        ceiling.args(args).arg("--home").arg(cluster.home(1)).env("XDG_RUNTIME_DIR", runtime_dir);
+    let ceiling_run = ceiling_run.output().unwrap();
+    let ceiling_error = String::from_utf8(ceiling_run.stderr).unwrap();
+    assert_eq!(ceiling_run.status.code(), Some(3), "{ceiling_error}");
+    assert!(ceiling_error.contains("this disk has gone back in time"), "{ceiling_error}");
 
     // Follow the remedy in the error message.
     run_state_ok(&cluster, 1, &["raise", "--height", "7"]);
@@ -373,7 +382,7 @@ fn standalone_signer_trusts_its_disk_after_a_reboot() {
 #[test]
 fn standalone_signer_refuses_a_damaged_watermark() {
     let (mut cluster, _, _) = stopped_standalone();
-    disk::damage(&disk::watermark_file(cluster.home(1)), &[100]);
+    disk::damage(&disk::watermark_file(cluster.home(1)), &[IN_SLOT_0]);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3));
     let log = cluster.log(1);

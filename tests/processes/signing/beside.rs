@@ -24,8 +24,8 @@ fn standalone_signer_keeps_signing_when_its_log_pipe_is_full_or_closed() {
     start.args(["--ends-with-parent", &std::process::id().to_string()]);
     let mut process = start.stderr(Stdio::piped()).spawn().unwrap();
     let mut signs = |height| {
-        let ending = mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Signed(_)), "height {height}: {ending:?}");
+        let outcome = mock_node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
     };
 
     // Nothing reads the log yet, so the pipe fills up.

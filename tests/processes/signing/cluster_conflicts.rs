@@ -1,6 +1,8 @@
 //! Three nodes with one key ask three cosigners for conflicting blocks at the same instant, while
 //! cosigners are killed or paused. The oracle checks the shares and approvals in all cosigners'
 //! logs.
+//!
+//! An *approval* takes the place of a signature share when the key is whole (not split).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Barrier, Mutex};
@@ -32,12 +34,12 @@ fn ask(number: u8, height: i64, kind: Kind) -> NodeRequest {
 }
 
 /// Runs one node through all heights and kinds, in lockstep with the other two.
-fn run_node(mut mock_node: MockNode, number: u8, start: &Barrier, endings: &OutcomesByStep) {
+fn run_node(mut mock_node: MockNode, number: u8, start: &Barrier, outcomes: &OutcomesByStep) {
     for height in (1..).take(heights()) {
         for kind in KINDS {
             start.wait();
-            let ending = mock_node.ask(&ask(number, height, kind), REPLY_TIMEOUT);
-            endings.lock().unwrap().entry((height, kind)).or_default().push((number, ending));
+            let outcome = mock_node.ask(&ask(number, height, kind), REPLY_TIMEOUT);
+            outcomes.lock().unwrap().entry((height, kind)).or_default().push((number, outcome));
         }
     }
 }
@@ -47,7 +49,7 @@ fn run_node(mut mock_node: MockNode, number: u8, start: &Barrier, endings: &Outc
 fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize {
     // Each entry is (steps until the restart, member ID).
     let mut dead: Vec<(usize, usize)> = Vec::new();
-    let mut killed = 0;
+    let mut kill_count = 0;
     for step in 0..heights() * KINDS.len() {
         dead.retain_mut(|(steps, id)| {
             if *steps == 0 {
@@ -73,17 +75,17 @@ fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize 
             println!("step {step}: kill -9 of member {victim}");
             cluster.kill(victim);
             dead.push((rng.below(5), victim));
-            killed += 1;
+            kill_count += 1;
         }
     }
-    killed
+    kill_count
 }
 
 /// Pauses a cosigner, often the leader, at a random instant during the requests. Resumes it during
 /// a later step, after an election has had time to finish. Returns the number of pauses.
 fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize {
     let mut paused: Option<(Instant, usize)> = None;
-    let mut stopped = 0;
+    let mut pause_count = 0;
     for step in 0..heights() * KINDS.len() {
         start.wait();
         thread::sleep(Duration::from_micros(100) * rng.below(30));
@@ -94,12 +96,13 @@ fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usiz
                 paused = None;
             }
             None if rng.below::<u8>(40) == 0 => {
+                // Choose the leader two times out of three.
                 let leader = cluster.leader_seen_by(1).filter(|_| rng.below::<u8>(3) > 0);
                 let id = leader.unwrap_or_else(|| rng.pick(&cluster.ids()));
                 println!("step {step}: member {id} is stopped");
                 cluster.stop(id);
                 paused = Some((Instant::now() + PAUSE_DURATION, id));
-                stopped += 1;
+                pause_count += 1;
             }
             _ => {}
         }
@@ -108,24 +111,25 @@ fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usiz
     if let Some((_, id)) = paused {
         cluster.cont(id);
     }
-    stopped
+    pause_count
 }
 
 /// Checks that every signature is valid and that at most one block was signed at each step. Returns
 /// the signed steps as `height/round/step`.
-fn check_outcomes(endings: &BTreeMap<(i64, Kind), Vec<(u8, SignOutcome)>>) -> Vec<String> {
+fn check_outcomes(outcomes: &BTreeMap<(i64, Kind), Vec<(u8, SignOutcome)>>) -> Vec<String> {
     let mut signed = Vec::new();
-    for ((height, kind), endings) in endings {
+    for ((height, kind), outcomes) in outcomes {
         let hrs = format!("{height}/0/{}", kind.step());
-        let invalid = endings.iter().find(|(_, ending)| matches!(ending, SignOutcome::Invalid(_)));
+        let invalid =
+            outcomes.iter().find(|(_, outcome)| matches!(outcome, SignOutcome::Invalid(_)));
         assert!(invalid.is_none(), "at {hrs}: {invalid:?}");
 
-        let blocks: Vec<u8> = endings
+        let blocks: Vec<u8> = outcomes
             .iter()
-            .filter(|(_, ending)| matches!(ending, SignOutcome::Signed(_)))
+            .filter(|(_, outcome)| matches!(outcome, SignOutcome::Signed(_)))
             .map(|(number, _)| *number)
             .collect();
-        assert!(blocks.len() <= 1, "at {hrs} the blocks of validators {blocks:?} were signed");
+        assert!(blocks.len() <= 1, "at {hrs} the blocks of nodes {blocks:?} were signed");
         if !blocks.is_empty() {
             signed.push(hrs);
         }
@@ -148,41 +152,45 @@ fn never_signs_two_blocks(spec: ClusterSpec, inject_faults: InjectFaults) {
     let mut cluster = Cluster::new(spec);
     cluster.start_all();
 
-    let endings: Arc<OutcomesByStep> = Arc::default();
+    let outcomes: Arc<OutcomesByStep> = Arc::default();
     let start = Arc::new(Barrier::new(mock_nodes.len() + 1));
-    let validators: Vec<_> = mock_nodes
+    let node_threads: Vec<_> = mock_nodes
         .into_iter()
         .zip(1..)
         .map(|(mut mock_node, number)| {
             mock_node.verify_with(cluster.public_key());
             let start = Arc::clone(&start);
-            let endings = Arc::clone(&endings);
-            thread::spawn(move || run_node(mock_node, number, &start, &endings))
+            let outcomes = Arc::clone(&outcomes);
+            thread::spawn(move || run_node(mock_node, number, &start, &outcomes))
         })
         .collect();
     let fault_count = inject_faults(&mut cluster, &mut rng, &start);
-    for validator in validators {
+    for validator in node_threads {
         validator.join().unwrap();
     }
 
     let releases = double_sign_oracle::collect(&cluster.logs());
     double_sign_oracle::assert_one_content_per_member(&releases);
     double_sign_oracle::assert_one_complete_content(&releases, cluster.quorum());
-    let signed = check_outcomes(&endings.lock().unwrap());
+    let signed = check_outcomes(&outcomes.lock().unwrap());
     for hrs in &signed {
         let signers = double_sign_oracle::count_signers_at(&releases, hrs);
         assert!(signers >= cluster.quorum(), "the oracle missed a signature at {hrs}");
     }
 
-    let asked = heights() * KINDS.len();
+    let step_count = heights() * KINDS.len();
     println!(
-        "{} of {asked} steps signed, {} shares or approvals given, {fault_count} members in trouble",
+        "{} of {step_count} steps signed, {} shares or approvals given, {fault_count} members in trouble",
         signed.len(),
         releases.len(),
     );
     // A run with few signatures or few faults proves nothing.
-    assert!(signed.len() * 10 >= asked * 6, "only {} of {asked} steps were signed", signed.len());
-    assert!(fault_count * 75 >= heights(), "only {fault_count} members were in trouble");
+    assert!(
+        signed.len() * 10 >= step_count * 6,
+        "only {} of {step_count} steps were signed",
+        signed.len()
+    );
+    assert!(fault_count * 75 >= heights(), "only {fault_count} faults were injected");
 }
 
 #[test]

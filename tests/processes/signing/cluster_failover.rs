@@ -44,10 +44,10 @@ fn vote(mock_nodes: &mut [&mut MockNode], height: i64) -> Instant {
         threads
             .into_iter()
             .map(|thread| {
-                let (ending, at) = thread.join().unwrap();
+                let (outcome, at) = thread.join().unwrap();
                 assert!(
-                    matches!(ending, SignOutcome::Signed(_)),
-                    "height {height} is lost: {ending:?}"
+                    matches!(outcome, SignOutcome::Signed(_)),
+                    "height {height} is lost: {outcome:?}"
                 );
                 at
             })

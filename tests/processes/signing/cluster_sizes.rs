@@ -10,10 +10,10 @@ use crate::support::wait::TIMEOUT;
 fn make_blocks(mock_node: &mut MockNode, height: &mut i64) {
     for _ in 0..10 {
         for kind in KINDS {
-            let ending = mock_node.ask(&NodeRequest::new(kind, *height, [3; 32]), TIMEOUT);
+            let outcome = mock_node.ask(&NodeRequest::new(kind, *height, [3; 32]), TIMEOUT);
             assert!(
-                matches!(ending, SignOutcome::Signed(_)),
-                "height {height}, {kind:?}: {ending:?}"
+                matches!(outcome, SignOutcome::Signed(_)),
+                "height {height}, {kind:?}: {outcome:?}"
             );
         }
         *height += 1;
@@ -54,8 +54,8 @@ fn assert_signs_down_to_threshold(threshold: usize, members: usize) {
     }
     cluster.wait_all_ready();
     // Some cosigners may have recorded the refused vote. Repeating the same vote is still allowed.
-    let ending = mock_node.ask(&ask, TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Signed(_)), "after all came back: {ending:?}");
+    let outcome = mock_node.ask(&ask, TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "after all came back: {outcome:?}");
     height += 1;
     make_blocks(&mut mock_node, &mut height);
 

@@ -1,5 +1,9 @@
 //! Real processes sign one-megabyte vote extensions, with and without replay protection, in bounded
 //! memory.
+//!
+//! `non_rp` is CometBFT v2's extension without replay protection, whose bytes are signed as they
+//! are. `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if
+//! n is 1.
 
 use std::path::Path;
 
@@ -39,8 +43,8 @@ fn precommit(height: i64, extension: &[u8], non_rp: Option<&[u8]>) -> NodeReques
 }
 
 fn assert_signed(mock_node: &mut MockNode, ask: &NodeRequest) {
-    let ending = mock_node.ask(ask, TIMEOUT);
-    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+    let outcome = mock_node.ask(ask, TIMEOUT);
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
 }
 
 #[test]
@@ -51,10 +55,10 @@ fn one_megabyte_extension_is_signed_through_the_leader_and_a_follower() {
     let follower = if leader == 1 { 2 } else { 1 };
 
     let extension = vec![0xe7; MEGABYTE];
-    for (height, at) in [(1, leader), (2, follower), (3, leader), (4, follower)] {
+    for (height, cosigner) in [(1, leader), (2, follower), (3, leader), (4, follower)] {
         // The mock node rejects replies over 10 KiB, so the reply cannot echo the extension.
-        assert_signed(&mut mock_nodes[at - 1], &precommit(height, &extension, None));
-        println!("height {height} at member {at}: {:?}", mock_nodes[at - 1].took());
+        assert_signed(&mut mock_nodes[cosigner - 1], &precommit(height, &extension, None));
+        println!("height {height} at member {cosigner}: {:?}", mock_nodes[cosigner - 1].took());
     }
 
     // The same vote may be signed with another extension, through another cosigner.
@@ -91,16 +95,17 @@ fn repeated_large_v2_extensions_stay_within_the_memory_limit() {
     let leader = cluster.wait_leader();
     let follower = if leader == 1 { 2 } else { 1 };
 
-    for (height, at, raw) in [(1, leader, b"".as_slice()), (2, follower, b""), (3, leader, b"raw")]
+    for (height, cosigner, raw) in
+        [(1, leader, b"".as_slice()), (2, follower, b""), (3, leader, b"raw")]
     {
-        assert_signed(&mut mock_nodes[at - 1], &precommit(height, b"", Some(raw)));
+        assert_signed(&mut mock_nodes[cosigner - 1], &precommit(height, b"", Some(raw)));
     }
 
     for height in 4..64 {
-        let at = if height % 2 == 0 { leader } else { follower };
+        let cosigner = if height % 2 == 0 { leader } else { follower };
         let bytes = vec![0xe7; MEGABYTE];
         let raw = vec![0x5a; MEGABYTE];
-        assert_signed(&mut mock_nodes[at - 1], &precommit(height, &bytes, Some(&raw)));
+        assert_signed(&mut mock_nodes[cosigner - 1], &precommit(height, &bytes, Some(&raw)));
     }
 
     for id in cluster.ids() {
@@ -134,10 +139,10 @@ fn whole_key_signs_both_large_extensions_standalone_and_in_a_cluster() {
         }
 
         for height in 1..6 {
-            let at = usize::try_from(height).unwrap() % members;
+            let cosigner = usize::try_from(height).unwrap() % members;
             let bytes = vec![1; MEGABYTE];
             let raw = vec![2; MEGABYTE];
-            assert_signed(&mut mock_nodes[at], &precommit(height, &bytes, Some(&raw)));
+            assert_signed(&mut mock_nodes[cosigner], &precommit(height, &bytes, Some(&raw)));
         }
 
         for id in cluster.ids() {

@@ -106,14 +106,14 @@ fn cosigners_present_one_identity_key_on_tcp_unless_the_file_is_missing() {
     };
 
     cluster.start_all();
-    let printed = run_ok(cluster.home(1), &["peer-id", "--format", "hex"], "");
-    assert!([1, 1, 2].into_iter().all(|id| presented_key(id) == printed));
+    let printed_identity = run_ok(cluster.home(1), &["peer-id", "--format", "hex"], "");
+    assert!([1, 1, 2].into_iter().all(|id| presented_key(id) == printed_identity));
 
     cluster.terminate(2);
     fs::remove_file(cluster.home(2).join("identity.json")).unwrap();
     cluster.start(2);
     let [first, second] = [2, 2].map(presented_key);
-    assert!(first != second && first != printed);
+    assert!(first != second && first != printed_identity);
 
     let new_identity = run_ok(cluster.home(2), &["peer-id", "--new", "--format", "hex"], "");
     cluster.wait_ready(2);
@@ -128,22 +128,23 @@ fn cosigners_present_one_identity_key_on_tcp_unless_the_file_is_missing() {
 
 /// A real `gnoland` with one validator, on loopback.
 struct Gnoland {
-    program: PathBuf,
+    binary: PathBuf,
     directory: tempfile::TempDir,
     rpc: SocketAddr,
 }
 
 impl Gnoland {
     fn new() -> Self {
-        let built = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cometbft"))
-            .arg(format!("gno-{VERSION}"))
-            .output()
-            .unwrap();
-        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-        let program = PathBuf::from(String::from_utf8(built.stdout).unwrap().trim_end());
+        let build_output =
+            Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cometbft"))
+                .arg(format!("gno-{VERSION}"))
+                .output()
+                .unwrap();
+        assert!(build_output.status.success(), "{}", String::from_utf8_lossy(&build_output.stderr));
+        let binary = PathBuf::from(String::from_utf8(build_output.stdout).unwrap().trim_end());
 
         let node = Self {
-            program,
+            binary,
             directory: tempfile::tempdir().unwrap(),
             rpc: ([127, 0, 0, 1], ports::free()).into(),
         };
@@ -172,10 +173,10 @@ impl Gnoland {
     }
 
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         command
             .current_dir(self.directory.path())
-            .env("GNOROOT", self.program.with_file_name("source"));
+            .env("GNOROOT", self.binary.with_file_name("source"));
         command
     }
 
@@ -262,7 +263,7 @@ fn gno_node_keeps_producing_blocks_when_the_leader_is_killed() {
     let round = |height| {
         node.get(&format!("/commit?height={height}")).unwrap()["signed_header"]["commit"]["precommits"][0]["round"].clone()
     };
-    let late = (first..=last).filter(|height| round(*height) != "0").count();
-    println!("gno-{VERSION}: {} blocks, {late} after round 0", last - first + 1);
-    assert!(late <= 1, "only the connection of the leader may have died");
+    let late_blocks = (first..=last).filter(|height| round(*height) != "0").count();
+    println!("gno-{VERSION}: {} blocks, {late_blocks} after round 0", last - first + 1);
+    assert!(late_blocks <= 1, "killing the leader may delay at most one block past round 0");
 }

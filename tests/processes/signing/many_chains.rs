@@ -1,6 +1,9 @@
 //! One cluster of real processes serves several chains, and several nodes of one chain. What
 //! happens on one chain must not affect the others. Meanwhile a background chain signs
 //! continuously, and must lose no vote.
+//!
+//! A *ceiling* is the highest height that a chain may sign. A *handed-over* chain is marked as
+//! another signer's, and reports `ceiling_reached` too.
 
 #![allow(
     clippy::unwrap_used,
@@ -100,7 +103,7 @@ fn assert_success(output: &Output, what: &str) {
 }
 
 /// Creates a key and mock nodes for a chain. Returns the `split-key` arguments and the nodes.
-fn new_chain(cluster: &Cluster, chain: &str, validators: usize) -> (Vec<String>, Vec<MockNode>) {
+fn new_chain(cluster: &Cluster, chain: &str, node_count: usize) -> (Vec<String>, Vec<MockNode>) {
     let file = cluster.directory().join(format!("{chain}.json"));
     let public = key::write_throwaway(&file);
     let mock_node = |_| {
@@ -108,7 +111,7 @@ fn new_chain(cluster: &Cluster, chain: &str, validators: usize) -> (Vec<String>,
         mock_node.verify_with(PublicKey::ed25519(public));
         mock_node
     };
-    let mock_nodes: Vec<MockNode> = (0..validators).map(mock_node).collect();
+    let mock_nodes: Vec<MockNode> = (0..node_count).map(mock_node).collect();
 
     let mut args: Vec<String> =
         ["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"]
@@ -122,8 +125,8 @@ fn new_chain(cluster: &Cluster, chain: &str, validators: usize) -> (Vec<String>,
 }
 
 /// Adds a chain to the home directories of a stopped cluster.
-fn join(cluster: &Cluster, chain: &str, validators: usize) -> Vec<MockNode> {
-    let (args, mock_nodes) = new_chain(cluster, chain, validators);
+fn join(cluster: &Cluster, chain: &str, node_count: usize) -> Vec<MockNode> {
+    let (args, mock_nodes) = new_chain(cluster, chain, node_count);
     let homes = cluster.ids().into_iter().map(|id| cluster.home(id).to_owned());
     let output = command().args(args).arg("--join").args(homes).output().unwrap();
     assert_success(&output, "split-key --join");
@@ -168,8 +171,8 @@ fn run_in_home(cluster: &Cluster, id: usize, args: &[&str]) {
 #[track_caller]
 fn sign(mock_node: &mut MockNode, height: i64) -> Duration {
     for kind in KINDS {
-        let ending = mock_node.ask(&NodeRequest::new(kind, height, BLOCK), VOTE_TIMEOUT);
-        assert!(matches!(ending, SignOutcome::Signed(_)), "{kind:?} {height}: {ending:?}");
+        let outcome = mock_node.ask(&NodeRequest::new(kind, height, BLOCK), VOTE_TIMEOUT);
+        assert!(matches!(outcome, SignOutcome::Signed(_)), "{kind:?} {height}: {outcome:?}");
     }
     mock_node.took()
 }
@@ -226,9 +229,9 @@ fn make_leader(cluster: &mut Cluster, id: usize) {
 #[test]
 fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
     let (mut cluster, mock_node) = cluster();
-    let mut capped = join(&cluster, "capped-1", 1).remove(0);
-    let mut partly = join(&cluster, "partly-1", 1).remove(0);
-    let flooding = join(&cluster, "flooded-1", 2);
+    let mut capped_node = join(&cluster, "capped-1", 1).remove(0);
+    let mut partly_served_node = join(&cluster, "partly-1", 1).remove(0);
+    let flooding_nodes = join(&cluster, "flooded-1", 2);
 
     for id in cluster.ids() {
         run_in_home(&cluster, id, &["state", "ceiling", "--chain-id", "capped-1", "--height", "3"]);
@@ -243,13 +246,13 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
     let missed = String::from_utf8(missed.output().unwrap().stdout).unwrap();
     assert!(missed.contains("capped-1:\n") && missed.contains("flooded-1:\n"), "{missed}");
 
-    let steady = BackgroundChain::start(mock_node);
+    let background = BackgroundChain::start(mock_node);
     // Do this first, because a cosigner that has reached a ceiling is not ready.
     make_leader(&mut cluster, 1);
 
     let stop = Arc::new(AtomicBool::new(false));
     let floods: Vec<_> = (1..)
-        .zip(flooding)
+        .zip(flooding_nodes)
         .map(|(number, mock_node)| {
             let stop = Arc::clone(&stop);
             thread::spawn(move || flood(mock_node, number, &stop))
@@ -257,18 +260,18 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
         .collect();
 
     for height in 1..=3 {
-        sign(&mut capped, height);
+        sign(&mut capped_node, height);
     }
     for height in 4..30 {
-        let reason = refused(&mut capped, &NodeRequest::new(Kind::Prevote, height, BLOCK));
+        let reason = refused(&mut capped_node, &NodeRequest::new(Kind::Prevote, height, BLOCK));
         assert!(reason.contains("above the ceiling 3"), "{reason}");
     }
     let denied = last_denied(&cluster, "capped-1");
     assert_eq!(denied["reason"], "ceiling_reached");
 
-    let slowest = (1..=20).map(|height| sign(&mut partly, height)).max().unwrap();
+    let slowest = (1..=20).map(|height| sign(&mut partly_served_node, height)).max().unwrap();
     assert!(slowest < MAX_VOTE_LATENCY, "a leader without the chain: {slowest:?}");
-    let reason = refused(&mut partly, &NodeRequest::new(Kind::Proposal, 5_000, BLOCK));
+    let reason = refused(&mut partly_served_node, &NodeRequest::new(Kind::Proposal, 5_000, BLOCK));
     assert!(
         reason.contains("too far ahead") && reason.contains("cosigner state raise"),
         "{reason}"
@@ -284,19 +287,19 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
             .unwrap();
         String::from_utf8_lossy(&output.stdout).contains("last denied 5000/0/1")
     });
-    assert!(shown, "`cosigner status` shows the denial");
-    sign(&mut partly, 21);
+    assert!(shown, "`cosigner status` must show the denial");
+    sign(&mut partly_served_node, 21);
 
     stop.store(true, Ordering::Relaxed);
     let signed: usize = floods.into_iter().map(|flood| flood.join().unwrap()).sum();
     assert!(signed > 0);
-    steady.stop_and_check();
+    background.stop_and_check();
     cluster.assert_running();
 
     // The message appears at most once per peer connection, not once per request.
     for log in cluster.logs() {
         let count = log.matches("is not serving this chain; the others are signing").count();
-        assert!(count <= 12, "said {count} times");
+        assert!(count <= 12, "the message was logged {count} times");
     }
 }
 
@@ -323,7 +326,7 @@ fn two_nodes_with_conflicting_votes_get_at_most_one_signed_and_stay_connected() 
     let (mut cluster, mock_node) = cluster();
     let mut two = join(&cluster, "two-nodes-1", 2);
     cluster.start_all();
-    let steady = BackgroundChain::start(mock_node);
+    let background = BackgroundChain::start(mock_node);
 
     let mut second = two.remove(1);
     let mut first = two.remove(0);
@@ -334,41 +337,43 @@ fn two_nodes_with_conflicting_votes_get_at_most_one_signed_and_stay_connected() 
     let mut wins = 0;
     for height in (10..).step_by(2).take(25) {
         // Send conflicting votes at the same instant.
-        let asks = [[1; 32], [2; 32]].map(|block| NodeRequest::new(Kind::Prevote, height, block));
-        let endings = ask_concurrently(&mut first, &mut second, &asks);
-        let won = endings.iter().filter(|ending| matches!(ending, SignOutcome::Signed(_))).count();
+        let requests =
+            [[1; 32], [2; 32]].map(|block| NodeRequest::new(Kind::Prevote, height, block));
+        let outcomes = ask_concurrently(&mut first, &mut second, &requests);
+        let winners =
+            outcomes.iter().filter(|outcome| matches!(outcome, SignOutcome::Signed(_))).count();
         // If the leader is slow, two cosigners coordinate, and each may be blocked by the other's
         // vote. Then neither wins.
-        assert!(won <= 1, "{endings:?}");
-        wins += won;
-        let lost = endings.iter().find_map(|ending| match ending {
+        assert!(winners <= 1, "{outcomes:?}");
+        wins += winners;
+        let lost = outcomes.iter().find_map(|outcome| match outcome {
             SignOutcome::Refused(reason) => Some(reason),
             _ => None,
         });
-        assert!(lost.is_some_and(|reason| reason.contains("conflicting data")), "{endings:?}");
+        assert!(lost.is_some_and(|reason| reason.contains("conflicting data")), "{outcomes:?}");
 
         // Both nodes then precommit the same block with different timestamps, and get the same
         // signature.
-        let asks = [0, 1].map(|_| NodeRequest::new(Kind::Precommit, height + 1, BLOCK));
-        assert_ne!(asks[0].fields.timestamp(), asks[1].fields.timestamp());
-        match ask_concurrently(&mut first, &mut second, &asks) {
+        let requests = [0, 1].map(|_| NodeRequest::new(Kind::Precommit, height + 1, BLOCK));
+        assert_ne!(requests[0].fields.timestamp(), requests[1].fields.timestamp());
+        match ask_concurrently(&mut first, &mut second, &requests) {
             [SignOutcome::Signed(one), SignOutcome::Signed(other)] => {
                 assert_eq!(one.signature, other.signature);
                 assert_eq!(one.timestamp, other.timestamp);
             }
-            endings => panic!("{endings:?}"),
+            outcomes => panic!("{outcomes:?}"),
         }
     }
 
     assert!(wins >= 20, "only {wins} of 25 were signed");
-    assert_eq!((first.accepted(), second.accepted()), connections, "no connection was dropped");
-    steady.stop_and_check();
+    assert_eq!((first.accepted(), second.accepted()), connections, "a connection was dropped");
+    background.stop_and_check();
 }
 
 fn ask_concurrently(
     first: &mut MockNode,
     second: &mut MockNode,
-    asks: &[NodeRequest; 2],
+    requests: &[NodeRequest; 2],
 ) -> [SignOutcome; 2] {
     let barrier = Barrier::new(2);
     let ask = |mock_node: &mut MockNode, ask: &NodeRequest| {
@@ -376,8 +381,8 @@ fn ask_concurrently(
         mock_node.ask(ask, VOTE_TIMEOUT)
     };
     thread::scope(|scope| {
-        let other = scope.spawn(|| ask(second, &asks[1]));
-        [ask(first, &asks[0]), other.join().unwrap()]
+        let other = scope.spawn(|| ask(second, &requests[1]));
+        [ask(first, &requests[0]), other.join().unwrap()]
     })
 }
 
@@ -385,7 +390,7 @@ fn ask_concurrently(
 fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
     let (mut cluster, mock_node) = cluster();
     cluster.start_all();
-    let steady = BackgroundChain::start(mock_node);
+    let background = BackgroundChain::start(mock_node);
 
     let passphrase = cluster.directory().join("passphrase");
     secret::write(&passphrase, "correct horse");
@@ -401,7 +406,7 @@ fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
         .unwrap();
     assert_success(&output, "split-key --members");
 
-    let mut added = mock_nodes.remove(0);
+    let mut added_chain_node = mock_nodes.remove(0);
     let passphrase = passphrase.display().to_string();
     for (index, id) in cluster.ids().into_iter().enumerate() {
         let file = out.join(format!("cosigner-{id}.share")).display().to_string();
@@ -416,15 +421,15 @@ fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
         assert!(cluster.log(id).contains(": waiting for cosigners"), "{}", cluster.log(id));
         // The chain signs as soon as two of the three cosigners have their shares.
         if index > 0 {
-            sign(&mut added, i64::try_from(id).unwrap());
+            sign(&mut added_chain_node, i64::try_from(id).unwrap());
         }
     }
 
     for leader in cluster.ids() {
         make_leader(&mut cluster, leader);
-        sign(&mut added, 10 + i64::try_from(leader).unwrap());
+        sign(&mut added_chain_node, 10 + i64::try_from(leader).unwrap());
     }
-    steady.stop_and_check();
+    background.stop_and_check();
 }
 
 /// A chain that was unconfigured at the first start counts as handed over when it returns, because
@@ -432,7 +437,7 @@ fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
 #[test]
 fn chain_removed_before_its_first_start_is_handed_over_when_added_back() {
     let (mut cluster, _mock_node) = cluster();
-    let mut removed = join(&cluster, "removed-1", 1).remove(0);
+    let mut removed_chain_node = join(&cluster, "removed-1", 1).remove(0);
     let before: Vec<String> =
         cluster.ids().into_iter().map(|id| unconfigure_chain(&cluster, id, "removed-1")).collect();
     cluster.start_all();
@@ -451,17 +456,17 @@ fn chain_removed_before_its_first_start_is_handed_over_when_added_back() {
             readiness().lines().next() == Some("ceiling_reached")
         });
     }
-    let reason = refused(&mut removed, &NodeRequest::new(Kind::Prevote, 12, BLOCK));
+    let reason = refused(&mut removed_chain_node, &NodeRequest::new(Kind::Prevote, 12, BLOCK));
     assert!(reason.contains("handed over to another signer"), "{reason}");
 }
 
 #[test]
 fn chain_is_removed_and_added_back_one_cosigner_at_a_time_while_another_signs() {
     let (mut cluster, mock_node) = cluster();
-    let mut removed = join(&cluster, "removed-1", 1).remove(0);
+    let mut removed_chain_node = join(&cluster, "removed-1", 1).remove(0);
     cluster.start_all();
-    let steady = BackgroundChain::start(mock_node);
-    sign(&mut removed, 5);
+    let background = BackgroundChain::start(mock_node);
+    sign(&mut removed_chain_node, 5);
 
     let mut before = Vec::new();
     for id in cluster.ids() {
@@ -472,7 +477,8 @@ fn chain_is_removed_and_added_back_one_cosigner_at_a_time_while_another_signs() 
         cluster.wait_ready(id);
         // The other two cosigners sign without waiting for the one that lacks the chain.
         if id == 1 {
-            let slowest = (6..20).map(|height| sign(&mut removed, height)).max().unwrap();
+            let slowest =
+                (6..20).map(|height| sign(&mut removed_chain_node, height)).max().unwrap();
             assert!(slowest < MAX_VOTE_LATENCY, "{slowest:?}");
         }
     }
@@ -490,7 +496,7 @@ fn chain_is_removed_and_added_back_one_cosigner_at_a_time_while_another_signs() 
         wait::until(VOTE_TIMEOUT, || cluster.log(id), is_handed_over);
     }
 
-    steady.stop_and_check();
+    background.stop_and_check();
     for id in cluster.ids() {
         cluster.terminate(id);
     }
@@ -500,7 +506,7 @@ fn chain_is_removed_and_added_back_one_cosigner_at_a_time_while_another_signs() 
     cluster.start_all();
     cluster.wait_all_ready();
 
-    let reason = refused(&mut removed, &NodeRequest::new(Kind::Prevote, 12, BLOCK));
-    assert!(reason.contains("height regression"), "what was signed is remembered: {reason}");
-    sign(&mut removed, 21);
+    let reason = refused(&mut removed_chain_node, &NodeRequest::new(Kind::Prevote, 12, BLOCK));
+    assert!(reason.contains("height regression"), "the watermark must be kept: {reason}");
+    sign(&mut removed_chain_node, 21);
 }

@@ -1,5 +1,10 @@
 //! Known networks: replays requests recorded from their forks of CometBFT, and checks how the
 //! set-up commands treat them.
+//!
+//! Berachain signs votes without a timestamp (`vote_encoding`), and Celestia also asks for
+//! signatures of arbitrary payloads (`raw_bytes`). A *finding* is a problem that a cosigner reports
+//! in its status. `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone
+//! signer if n is 1.
 
 use std::fs;
 use std::path::Path;
@@ -175,8 +180,8 @@ fn berachain_state_files_are_imported_and_their_last_vote_is_repeated() {
 
         let (_, fields) = VoteEncoding::parse_any(&hex_field(state, "signbytes")).unwrap();
         let is_vote = matches!(fields, Fields::Vote(_));
-        let ending = node.ask(&NodeRequest { fields, extension: None, non_rp: None }, TIMEOUT);
-        let SignOutcome::Signed(signed) = ending else { panic!("{name}: {ending:?}") };
+        let outcome = node.ask(&NodeRequest { fields, extension: None, non_rp: None }, TIMEOUT);
+        let SignOutcome::Signed(signed) = outcome else { panic!("{name}: {outcome:?}") };
         assert_eq!(BASE64.encode(signed.signature), state["signature"], "{name}");
         if is_vote {
             assert_eq!(signed.timestamp.unwrap().seconds, Timestamp::GO_ZERO.seconds(), "{name}");

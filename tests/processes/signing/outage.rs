@@ -27,14 +27,14 @@ fn vote_waits_for_the_quorum_and_is_signed_when_it_returns() {
     }
     let next = NodeRequest::new(Kind::Prevote, 2, [2; 32]);
     let started_at = Instant::now();
-    let ending = thread::scope(|scope| {
+    let outcome = thread::scope(|scope| {
         scope.spawn(|| {
             thread::sleep(OUTAGE);
             cluster.start(2);
         });
         mock_node.ask(&next, Duration::from_secs(60))
     });
-    assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
+    assert!(matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
     assert!(started_at.elapsed() >= OUTAGE);
 
     // A node has only 50 tries, so each must last about 4 s rather than a tenth of a second.

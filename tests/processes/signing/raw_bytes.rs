@@ -1,5 +1,10 @@
 //! Signing raw bytes with real processes: in both request forms, with shares and with a whole key,
 //! and concurrently with votes.
+//!
+//! *Raw bytes* are arbitrary payloads that a node asks to have signed with the consensus key.
+//! CometBFT v1's form (`sign_bytes`) is signed as it is, so anything that could be a vote must be
+//! refused. Celestia's form gets a prefix first. `ClusterSpec::file(n)` is n cosigners with a whole
+//! (unsplit) key, or a standalone signer if n is 1.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,11 +24,11 @@ use crate::support::wait::TIMEOUT;
 /// A payload that must never appear in a log.
 const SECRET: &[u8] = b"bytes of the application";
 
-fn plain(bytes: &[u8]) -> SignBytesRequest {
+fn v1_request(bytes: &[u8]) -> SignBytesRequest {
     SignBytesRequest { value: bytes.to_vec(), ..SignBytesRequest::default() }
 }
 
-fn celestia(raw_bytes: &[u8], unique_id: &str) -> SignBytesRequest {
+fn celestia_request(raw_bytes: &[u8], unique_id: &str) -> SignBytesRequest {
     SignBytesRequest {
         value: CHAIN.into(),
         raw_bytes: raw_bytes.to_vec(),
@@ -65,10 +70,10 @@ fn refusal(response: &SignBytesResponse) -> &str {
 fn assert_votes(mock_node: &mut MockNode, heights: std::ops::Range<i64>) {
     for height in heights {
         for kind in KINDS {
-            let ending = mock_node.ask(&NodeRequest::new(kind, height, [3; 32]), TIMEOUT);
+            let outcome = mock_node.ask(&NodeRequest::new(kind, height, [3; 32]), TIMEOUT);
             assert!(
-                matches!(ending, SignOutcome::Signed(_)),
-                "height {height}, {kind:?}: {ending:?}"
+                matches!(outcome, SignOutcome::Signed(_)),
+                "height {height}, {kind:?}: {outcome:?}"
             );
         }
     }
@@ -98,14 +103,14 @@ fn sign_concurrently_with_votes(spec: ClusterSpec) -> Cluster {
     assert_votes(&mut voter, 1..2);
 
     let done = Arc::new(AtomicBool::new(false));
-    let asking = {
+    let request_thread = {
         let done = Arc::clone(&done);
         thread::spawn(move || {
             let mut signed = 0_u64;
             while signed < 20 || !done.load(Ordering::Relaxed) {
                 let bytes = [SECRET, &signed.to_be_bytes()].concat();
-                assert_signed(&ask(&mut mock_node, plain(&bytes)), public_key.clone(), &bytes);
-                let vote = ask(&mut mock_node, plain(&conflicting_vote(1)));
+                assert_signed(&ask(&mut mock_node, v1_request(&bytes)), public_key.clone(), &bytes);
+                let vote = ask(&mut mock_node, v1_request(&conflicting_vote(1)));
                 assert!(refusal(&vote).contains("canonical vote"), "{vote:?}");
                 signed += 1;
             }
@@ -116,11 +121,15 @@ fn sign_concurrently_with_votes(spec: ClusterSpec) -> Cluster {
 
     assert_votes(&mut voter, 2..30);
     done.store(true, Ordering::Relaxed);
-    let signed = asking.join().unwrap();
+    let signed = request_thread.join().unwrap();
 
     let raw = &cluster.status(2)["chains"][0]["raw"];
     assert_eq!((raw["signed"].as_u64(), raw["refused"].as_u64()), (Some(signed), Some(signed)));
-    assert_eq!(cluster.status(2)["chains"][0]["counts"]["signed"], 0, "raw bytes are no votes");
+    assert_eq!(
+        cluster.status(2)["chains"][0]["counts"]["signed"],
+        0,
+        "raw bytes must not count as votes"
+    );
     cluster
 }
 
@@ -183,30 +192,31 @@ fn celestia_raw_bytes_are_signed_although_one_cosigner_disables_them() {
 
     for number in 0..6 {
         let id = format!("job {number}");
-        let response = ask(&mut mock_node, celestia(SECRET, &id));
+        let response = ask(&mut mock_node, celestia_request(SECRET, &id));
         assert_signed(&response, cluster.public_key(), &celestia_bytes(SECRET, &id));
     }
     assert_logged(&cluster, 1, &celestia_bytes(SECRET, "job 0"));
 
     let like_a_vote = b"\x04\x0a\x02ab";
-    let response = ask(&mut mock_node, celestia(like_a_vote, "compactBlock"));
+    let response = ask(&mut mock_node, celestia_request(like_a_vote, "compactBlock"));
     let expected = celestia_bytes(like_a_vote, "compactBlock");
     assert_signed(&response, cluster.public_key(), &expected);
 
     assert_refuses_everything_else(&mut mock_node);
     assert_votes(&mut mock_node, 1..3);
-    assert_eq!(mock_node.accepted(), 1, "the connection stays");
+    assert_eq!(mock_node.accepted(), 1, "a refusal must not close the connection");
     stop(cluster);
 }
 
 fn assert_refuses_everything_else(mock_node: &mut MockNode) {
-    let response = ask(mock_node, plain(SECRET));
+    let response = ask(mock_node, v1_request(SECRET));
     assert!(refusal(&response).contains("raw_bytes = \"celestia\""), "{response:?}");
-    let response = ask(mock_node, celestia(SECRET, ""));
+    let response = ask(mock_node, celestia_request(SECRET, ""));
     assert_eq!(refusal(&response), "error signing bytes: uniqueID cannot be empty");
-    let other = SignBytesRequest { value: b"another-chain".to_vec(), ..celestia(SECRET, "job") };
+    let other =
+        SignBytesRequest { value: b"another-chain".to_vec(), ..celestia_request(SECRET, "job") };
     assert!(refusal(&ask(mock_node, other)).contains("this signer is configured for chain"));
-    let garbled = SignBytesRequest { unique_id: vec![0xff], ..celestia(SECRET, "job") };
+    let garbled = SignBytesRequest { unique_id: vec![0xff], ..celestia_request(SECRET, "job") };
     assert_eq!(
         refusal(&ask(mock_node, garbled)),
         "error signing bytes: the unique ID is not UTF-8"
@@ -221,12 +231,16 @@ fn standalone_signer_signs_both_forms_of_raw_bytes() {
     let spec = ClusterSpec::file(1).raw_bytes(&[1], "sign_bytes").validator(1, mock_node.address());
     let cluster = started(spec, &mut [&mut mock_node]);
 
-    assert_signed(&ask(&mut mock_node, plain(SECRET)), cluster.public_key(), SECRET);
-    assert_signed(&ask(&mut mock_node, plain(b"")), cluster.public_key(), b"");
+    assert_signed(&ask(&mut mock_node, v1_request(SECRET)), cluster.public_key(), SECRET);
+    assert_signed(&ask(&mut mock_node, v1_request(b"")), cluster.public_key(), b"");
     let long = vec![b'x'; 1024 * 1024];
-    assert_signed(&ask(&mut mock_node, plain(&long)), cluster.public_key(), &long);
-    assert!(refusal(&ask(&mut mock_node, plain(&conflicting_vote(9)))).contains("canonical vote"));
-    assert!(refusal(&ask(&mut mock_node, celestia(SECRET, "job"))).contains("\"sign_bytes\""));
+    assert_signed(&ask(&mut mock_node, v1_request(&long)), cluster.public_key(), &long);
+    assert!(
+        refusal(&ask(&mut mock_node, v1_request(&conflicting_vote(9)))).contains("canonical vote")
+    );
+    assert!(
+        refusal(&ask(&mut mock_node, celestia_request(SECRET, "job"))).contains("\"sign_bytes\"")
+    );
     assert_votes(&mut mock_node, 1..3);
     assert_logged(&cluster, 1, SECRET);
     stop(cluster);
@@ -234,7 +248,7 @@ fn standalone_signer_signs_both_forms_of_raw_bytes() {
     let mut mock_node = MockNode::listen();
     let spec = ClusterSpec::file(1).raw_bytes(&[1], "celestia").validator(1, mock_node.address());
     let cluster = started(spec, &mut [&mut mock_node]);
-    let response = ask(&mut mock_node, celestia(SECRET, "job"));
+    let response = ask(&mut mock_node, celestia_request(SECRET, "job"));
     assert_signed(&response, cluster.public_key(), &celestia_bytes(SECRET, "job"));
     stop(cluster);
 }
@@ -248,7 +262,7 @@ fn cluster_signs_a_mebibyte_of_raw_bytes() {
         .validator(3, mock_node.address());
     let cluster = started(spec, &mut [&mut mock_node]);
     let long = vec![b'x'; 1024 * 1024];
-    assert_signed(&ask(&mut mock_node, plain(&long)), cluster.public_key(), &long);
+    assert_signed(&ask(&mut mock_node, v1_request(&long)), cluster.public_key(), &long);
     stop(cluster);
 }
 
@@ -257,7 +271,7 @@ fn raw_bytes_are_refused_by_default_without_closing_the_connection() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut mock_node = MockNode::listen();
         let cluster = started(spec.validator(1, mock_node.address()), &mut [&mut mock_node]);
-        for request in [plain(SECRET), celestia(SECRET, "job")] {
+        for request in [v1_request(SECRET), celestia_request(SECRET, "job")] {
             let response = ask(&mut mock_node, request);
             let expected = "error signing bytes: raw bytes are not signed, because they could encode a \
                             conflicting vote (raw_bytes = \"off\" for this chain)";
@@ -267,7 +281,7 @@ fn raw_bytes_are_refused_by_default_without_closing_the_connection() {
         assert_votes(&mut mock_node, 1..3);
         assert_eq!(mock_node.accepted(), 1);
         let refused = cluster.logs()[0].matches("request refused").count();
-        assert_eq!(refused, 1, "said once");
+        assert_eq!(refused, 1, "the refusal must be logged only once");
         stop(cluster);
     }
 }

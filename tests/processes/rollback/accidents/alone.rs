@@ -1,4 +1,7 @@
 //! Accident schedules for a standalone signer with two chains. The signer is stopped between steps.
+//!
+//! A schedule is a random sequence of runs, disk snapshots (*images*), restores, reboots and
+//! handovers of a chain to another signer. It fails if a height can be signed twice.
 
 use std::fs;
 
@@ -55,7 +58,7 @@ pub fn schedule(rng: &mut Rng) -> Outcome {
             }
             11 => scenario.export(chain)?,
             12 => scenario.hand_over_by_removal(chain, rng)?,
-            13..=14 => scenario.set_listed(chain, true),
+            13..=14 => scenario.set_configured(chain, true),
             _ => scenario.take_back(chain),
         }
     }
@@ -88,22 +91,24 @@ impl StandaloneScenario {
         scenario
     }
 
-    fn write_settings(&self, is_listed: impl Fn(usize) -> bool) {
-        let listed = self.chains.iter().enumerate().filter(|(chain, _)| is_listed(*chain));
-        let text = listed.fold(self.settings.clone(), |text, (_, served)| text + &served.tables);
+    fn write_settings(&self, is_configured: impl Fn(usize) -> bool) {
+        let configured_chains =
+            self.chains.iter().enumerate().filter(|(chain, _)| is_configured(*chain));
+        let text = configured_chains
+            .fold(self.settings.clone(), |text, (_, served)| text + &served.tables);
         fs::write(self.cluster.home(SIGNER).join("cosigner.toml"), text).unwrap();
     }
 
-    fn is_listed(&self, chain: usize) -> bool {
+    fn is_configured(&self, chain: usize) -> bool {
         let text = fs::read_to_string(self.cluster.home(SIGNER).join("cosigner.toml")).unwrap();
         text.contains(&self.chains[chain].tables)
     }
 
     /// Adds a chain's tables to `cosigner.toml`, or removes them.
-    fn set_listed(&self, chain: usize, is_listed: bool) {
-        println!("  {} is in cosigner.toml: {is_listed}", self.chains[chain].chain.id);
-        let other = self.is_listed(1 - chain);
-        self.write_settings(|index| if index == chain { is_listed } else { other });
+    fn set_configured(&self, chain: usize, is_configured: bool) {
+        println!("  {} is in cosigner.toml: {is_configured}", self.chains[chain].chain.id);
+        let other = self.is_configured(1 - chain);
+        self.write_settings(|index| if index == chain { is_configured } else { other });
     }
 
     /// Starts the signer, requests a conflicting vote and a new vote on each chain, and kills it. A
@@ -121,7 +126,7 @@ impl StandaloneScenario {
         (self.is_restored, self.is_rebooted) = (false, false);
 
         for index in
-            (0..2).filter(|chain_index| self.is_listed(*chain_index)).collect::<Vec<usize>>()
+            (0..2).filter(|chain_index| self.is_configured(*chain_index)).collect::<Vec<usize>>()
         {
             let ServedChain { chain, is_handed_over, .. } = &mut self.chains[index];
             chain.check_conflict_refused(&self.cluster)?;
@@ -140,37 +145,37 @@ impl StandaloneScenario {
         for _ in 0..3 {
             let before = self.cluster.log(SIGNER).len();
             self.cluster.start(SIGNER);
-            let runs = wait::some(
+            let is_running = wait::some(
                 TIMEOUT,
-                || "the start".to_owned(),
+                || "the signer to start or exit".to_owned(),
                 || match self.cluster.ended(SIGNER) {
                     Some(_) => Some(false),
                     None => self.cluster.get(SIGNER, "/livez").map(|_| true),
                 },
             );
-            println!("  start: runs {runs}");
-            if runs {
+            println!("  start: runs {is_running}");
+            if is_running {
                 return true;
             }
 
             self.cluster.wait_ended(SIGNER);
             let new_log = self.cluster.log(SIGNER).split_off(before);
-            let is_named = |index: &usize| {
+            let is_named_in_error = |index: &usize| {
                 new_log.contains(&format!("--chain-id {} --height H", self.chains[*index].chain.id))
             };
-            let named: Vec<usize> = (0..2).filter(is_named).collect();
-            if named.is_empty() {
+            let chains_to_raise: Vec<usize> = (0..2).filter(is_named_in_error).collect();
+            if chains_to_raise.is_empty() {
                 break;
             }
 
-            self.raise_or_remove(rng.pick(&named));
+            self.raise_or_remove(rng.pick(&chains_to_raise));
         }
         false
     }
 
     fn raise_or_remove(&mut self, chain: usize) {
         if self.chains[chain].is_handed_over {
-            self.set_listed(chain, false)
+            self.set_configured(chain, false)
         } else {
             self.raise(chain)
         }
@@ -206,7 +211,7 @@ impl StandaloneScenario {
     /// Removes a chain from the settings. As docs/chains.md says, the next signer starts only once
     /// `state show` reports the chain as handed over.
     fn hand_over_by_removal(&mut self, chain: usize, rng: &mut Rng) -> Result<(), String> {
-        self.set_listed(chain, false);
+        self.set_configured(chain, false);
         self.run(rng)?;
 
         let shown = run_state_command(&self.cluster, SIGNER, "", &["show"]).unwrap_or_default();
@@ -221,7 +226,7 @@ impl StandaloneScenario {
     /// Takes a chain back after the other signer has stopped permanently.
     fn take_back(&mut self, chain: usize) {
         self.chains[chain].is_handed_over = false;
-        self.set_listed(chain, true);
+        self.set_configured(chain, true);
         self.raise(chain);
     }
 }

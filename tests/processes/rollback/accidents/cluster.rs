@@ -1,5 +1,10 @@
 //! Accident schedules for a 2-of-3 cluster. The cosigners are stopped between steps. At the end,
 //! the state is exported for another signer.
+//!
+//! A schedule is a random sequence of runs, disk snapshots (*images*), restores and reboots. It
+//! fails if a height can be signed twice. In *state recovery* (`fenced` in the helpers), a cosigner
+//! signs nothing until enough peers have reported their watermarks. `state trust-disk` lets the
+//! operator vouch for the disk instead.
 
 use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, run_state_command};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
@@ -91,7 +96,9 @@ impl ClusterScenario {
             || self.cluster.log(self.victim)[before..].contains("trusting this disk");
         if can_sign {
             wait::until(TIMEOUT, || self.cluster.log(self.victim), || are_recovered(&self.cluster));
-            self.is_restored &= ids != MEMBERS;
+            if ids == MEMBERS {
+                self.is_restored = false;
+            }
             self.chain.check_conflict_refused(&self.cluster)?;
             self.votes += self.chain.advance();
         }

@@ -21,6 +21,11 @@ const ACL_XATTR: &str = "system.posix_acl_access";
 /// The maximum size of an ACL. A file with a larger one counts as exposed.
 const MAX_ACL_BYTES: usize = 1024;
 
+// The tags of the ACL entries for a named user, the owning group and a named group.
+const ACL_USER: u8 = 0x02;
+const ACL_GROUP_OBJ: u8 = 0x04;
+const ACL_GROUP: u8 = 0x08;
+
 /// Returns the permission bits of an open file if another user has access to it.
 pub fn exposed(file: &File) -> io::Result<Option<u32>> {
     check_exposure(&file.metadata()?, ANY_ACCESS, |acl| fgetxattr(file, ACL_XATTR, acl))
@@ -106,11 +111,11 @@ impl Process {
         entries.iter().all(|&[tag, _, permissions, _, a, b, c, d]| {
             let id = u32::from_le_bytes([a, b, c, d]);
             match tag {
+                // The mask leaves this entry without any permission.
                 _ if u32::from(permissions) & (mode >> 3) & 0o7 == 0 => true,
-                // ACL_USER, ACL_GROUP_OBJ and ACL_GROUP, in this order.
-                0x02 => self.is_self_or_root(id),
-                0x04 => self.is_private_group(group),
-                0x08 => self.is_private_group(id),
+                ACL_USER => self.is_self_or_root(id),
+                ACL_GROUP_OBJ => self.is_private_group(group),
+                ACL_GROUP => self.is_private_group(id),
                 // The owner, the mask and the other users, which the checks above already cover.
                 _ => true,
             }
@@ -128,6 +133,7 @@ impl Process {
         }
 
         let number = |field: Option<&str>| field.and_then(|field| field.parse().ok());
+        // Splitting an empty member list yields one empty name.
         let mut allowed_names = vec![""];
         // name:password:user:group:…
         for line in self.passwd_file.lines() {
@@ -207,6 +213,8 @@ mod tests {
         }
     }
 
+    /// Encodes (tag, permissions, ID) entries. The tags are 1 for the owner, 2 for a user, 4 for
+    /// the owning group, 8 for a group, 16 for the mask and 32 for others.
     fn acl(entries: &[(u8, u8, u32)]) -> Vec<u8> {
         let entry = |&(tag, permissions, id): &(u8, u8, u32)| {
             [[tag, 0, permissions, 0], id.to_le_bytes()].concat()
@@ -216,11 +224,11 @@ mod tests {
 
     #[test]
     fn group_access_is_allowed_only_if_the_group_has_no_other_user() {
-        let mut us = process_of_user_1000();
+        let mut process = process_of_user_1000();
         // Kubernetes: a secret, and a volume after `fsGroup`.
-        assert!(us.has_exclusive_access(0o440, 0, 1000, &[]));
-        assert!(us.has_exclusive_access(0o2770, 1000, 1000, &[]));
-        assert!(us.has_exclusive_access(0o640, 0, 0, &[]));
+        assert!(process.has_exclusive_access(0o440, 0, 1000, &[]));
+        assert!(process.has_exclusive_access(0o2770, 1000, 1000, &[]));
+        assert!(process.has_exclusive_access(0o640, 0, 0, &[]));
 
         for (mode, owner, group, reason) in [
             (0o444, 0, 1000, "all others may read it"),
@@ -230,18 +238,21 @@ mod tests {
             (0o640, 1000, 2000, "another user is a member of the group"),
             (0o640, 1000, 3000, "another user's own group"),
         ] {
-            assert!(!us.has_exclusive_access(mode, owner, group, &[]), "{reason}");
+            assert!(!process.has_exclusive_access(mode, owner, group, &[]), "{reason}");
         }
 
-        us.nsswitch_file.push_str("group:\tfiles sss\n");
-        assert!(!us.has_exclusive_access(0o440, 0, 1000, &[]), "a directory service knows others");
-        us.nsswitch_file.clear();
-        us.group_file = "root:x:0:mallory".to_owned();
-        assert!(!us.has_exclusive_access(0o640, 0, 0, &[]), "somebody was put into root's group");
+        process.nsswitch_file.push_str("group:\tfiles sss\n");
+        assert!(
+            !process.has_exclusive_access(0o440, 0, 1000, &[]),
+            "a directory service may add users"
+        );
+        process.nsswitch_file.clear();
+        process.group_file = "root:x:0:mallory".to_owned();
+        assert!(!process.has_exclusive_access(0o640, 0, 0, &[]), "another user is in root's group");
 
         // A container.
-        (us.passwd_file, us.group_file) = (String::new(), String::new());
-        assert!(us.has_exclusive_access(0o660, 0, 2000, &[]));
+        (process.passwd_file, process.group_file) = (String::new(), String::new());
+        assert!(process.has_exclusive_access(0o660, 0, 2000, &[]));
     }
 
     #[test]
@@ -252,17 +263,17 @@ mod tests {
 
     #[test]
     fn acl_may_grant_access_only_to_the_current_user() {
-        let us = process_of_user_1000();
+        let process = process_of_user_1000();
         // As systemd creates them: the mode seems to admit the owning group, but the ACL gives it
         // no permissions.
         let credential = |user| acl(&[(1, 4, 0), (2, 4, user), (4, 0, 0), (16, 4, 0), (32, 0, 0)]);
-        assert!(us.has_exclusive_access(0o440, 0, 4000, &credential(1000)));
-        assert!(!us.has_exclusive_access(0o440, 0, 4000, &credential(1001)));
+        assert!(process.has_exclusive_access(0o440, 0, 4000, &credential(1000)));
+        assert!(!process.has_exclusive_access(0o440, 0, 4000, &credential(1001)));
 
         // A permission that the mask removes grants nothing.
-        assert!(us.has_exclusive_access(0o620, 0, 4000, &credential(1001)));
-        assert!(!us.has_exclusive_access(0o640, 1000, 1000, &acl(&[(4, 0, 0), (8, 4, 3000)])));
-        assert!(us.has_exclusive_access(0o640, 1000, 4000, &acl(&[(4, 0, 0), (8, 4, 1000)])));
-        assert!(!us.has_exclusive_access(0o640, 1000, 4000, &acl(&[(4, 4, 0)])));
+        assert!(process.has_exclusive_access(0o620, 0, 4000, &credential(1001)));
+        assert!(!process.has_exclusive_access(0o640, 1000, 1000, &acl(&[(4, 0, 0), (8, 4, 3000)])));
+        assert!(process.has_exclusive_access(0o640, 1000, 4000, &acl(&[(4, 0, 0), (8, 4, 1000)])));
+        assert!(!process.has_exclusive_access(0o640, 1000, 4000, &acl(&[(4, 4, 0)])));
     }
 }

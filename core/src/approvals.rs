@@ -8,6 +8,9 @@
 //!
 //! Approvals are not signed. The caller must attribute each one to the link that delivered it. They
 //! cannot stop a malicious cosigner that has access to the key itself.
+//!
+//! A *whole key* is not split into shares. A *session* is one attempt to sign. An *incarnation* is
+//! a version of a cosigner's identity that rises with each state recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,8 +72,11 @@ pub struct OwnApproval {
 #[derive(Debug)]
 pub struct ApprovalSet {
     subject: ApprovalSubject,
+    /// The [`content_hash`] that every approval must carry.
     content: [u8; 32],
+    /// The sign bytes of the vote or proposal.
     vote: Vec<u8>,
+    /// The part of the extension without replay protection.
     non_rp: Option<RawAllowed>,
     approved: BTreeSet<MemberId>,
     /// The quorum size, which is known once this cosigner has approved.

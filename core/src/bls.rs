@@ -17,6 +17,9 @@ use crate::frost::deal::{DealError, DealtIn};
 use crate::frost::{Curve, FrostError, PointFault, PointKind, ShareIn, weight};
 use crate::types::{Algorithm, BlsKey, BlsSecret, ClusterKey, MemberId, PublicKey, Signature};
 
+/// The bit length of the group order.
+const SCALAR_BITS: usize = 255;
+
 /// A signature share as it is sent: a compressed point that has not been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignatureShare(pub [u8; 96]);
@@ -32,10 +35,13 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    pub(crate) fn new(listed: &ClusterKey, own: &ShareIn<Bls12381>) -> Result<Self, FrostError> {
+    pub(crate) fn new(
+        cluster_key: &ClusterKey,
+        own: &ShareIn<Bls12381>,
+    ) -> Result<Self, FrostError> {
         let decode =
             |(member, bytes): (&MemberId, &Vec<u8>)| Some((*member, BlsKey::decode(bytes)?));
-        let public = listed.verifying_shares.iter().map(decode).collect::<Option<_>>();
+        let public = cluster_key.verifying_shares.iter().map(decode).collect::<Option<_>>();
         Ok(Self {
             own: secret(own)?,
             public: public.ok_or(not_on_curve(PointKind::VerifyingShare))?,
@@ -61,7 +67,10 @@ pub fn sum(shares: &BTreeMap<MemberId, SignatureShare>) -> Option<Signature> {
         .keys()
         .flat_map(|member| weight::<Bls12381>(*member, shares.keys()).to_bytes())
         .collect();
-    Some(Signature::new(Algorithm::Bls12381, points.mult(&weights, 255).to_signature().compress()))
+    Some(Signature::new(
+        Algorithm::Bls12381,
+        points.mult(&weights, SCALAR_BITS).to_signature().compress(),
+    ))
 }
 
 /// Tests that each set of t members can sign, as [`crate::frost::deal::Dealt::prove`] does.

@@ -104,11 +104,11 @@ pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Atomically replaces the content of a file and keeps its permissions. A crash leaves either the
 /// old content or the new.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let unnamed = write_temp_file(path, content)?;
+    let temp_file = write_temp_file(path, content)?;
     // The file may contain a secret, so it is created private and gets its permissions only now.
-    unnamed.as_file().set_permissions(metadata(path)?.permissions())?;
-    unnamed.as_file().sync_all()?;
-    unnamed.persist(path)?;
+    temp_file.as_file().set_permissions(metadata(path)?.permissions())?;
+    temp_file.as_file().sync_all()?;
+    temp_file.persist(path)?;
     sync_directory_of(path)
 }
 
@@ -209,7 +209,7 @@ mod tests {
             assert_eq!(metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
             assert_eq!(read(path).unwrap(), b"first");
         }
-        assert_eq!(read_dir(root.path()).unwrap().count(), 2, "nothing else is left");
+        assert_eq!(read_dir(root.path()).unwrap().count(), 2, "no temporary file may remain");
     }
 
     #[test]
@@ -236,7 +236,7 @@ mod tests {
             assert_eq!(read(&path).unwrap(), b"new");
             assert_eq!(metadata(&path).unwrap().permissions().mode() & 0o777, mode);
         }
-        assert_eq!(read_dir(root.path()).unwrap().count(), 2, "nothing else is left");
+        assert_eq!(read_dir(root.path()).unwrap().count(), 2, "no temporary file may remain");
     }
 
     #[test]

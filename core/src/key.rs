@@ -1,4 +1,8 @@
 //! One chain's key, as this cosigner holds it.
+//!
+//! A key is either *split* into shares, or *whole*: kept in one piece in a backend, and used only
+//! after a majority of the cosigners have approved. A *receipt* is a value whose type proves that a
+//! check has passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -147,39 +151,40 @@ impl ChainKey {
     /// cosigner.
     pub fn new(
         me: MemberId,
-        listed: &ClusterKey,
+        cluster_key: &ClusterKey,
         setup: SetupHash,
         share: impl Into<KeyShare>,
     ) -> Result<Self, ChainKeyError> {
-        let chain = listed.chain.clone();
-        let threshold = listed.threshold.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
-        let encoding = |source| ChainKeyError::Encoding { chain: listed.chain.clone(), source };
+        let chain = cluster_key.chain.clone();
+        let threshold = cluster_key.threshold.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
+        let encoding_error =
+            |source| ChainKeyError::Encoding { chain: cluster_key.chain.clone(), source };
 
         let share = share.into();
-        let private = match listed.public_key.algorithm() {
+        let private = match cluster_key.public_key.algorithm() {
             Algorithm::Bls12381 => share
                 .to_curve_share()
-                .and_then(|own| bls::Shares::new(listed, &own))
+                .and_then(|own| bls::Shares::new(cluster_key, &own))
                 .map(PrivatePart::Bls),
-            _ => FrostShares::new(listed, &share).map(Box::new).map(PrivatePart::Frost),
+            _ => FrostShares::new(cluster_key, &share).map(Box::new).map(PrivatePart::Frost),
         };
-        let private = private.map_err(encoding)?;
+        let private = private.map_err(encoding_error)?;
 
-        let verifier = Verifier::new(&listed.public_key)
+        let verifier = Verifier::new(&cluster_key.public_key)
             .map_err(|source| ChainKeyError::Unusable { chain: chain.clone(), source })?;
-        if listed.verifying_shares.get(&me) != Some(share.public()) {
+        if cluster_key.verifying_shares.get(&me) != Some(share.public()) {
             return Err(ChainKeyError::ForeignShare { chain, me });
         }
 
         let public = PublicPart {
             chain,
-            id: listed.public_key.id(),
-            public_key: listed.public_key.clone(),
+            id: cluster_key.public_key.id(),
+            public_key: cluster_key.public_key.clone(),
             verifier,
             threshold,
             setup,
-            generation: listed.generation,
-            members: listed.verifying_shares.keys().copied().collect(),
+            generation: cluster_key.generation,
+            members: cluster_key.verifying_shares.keys().copied().collect(),
             dialect: Dialect::default(),
             vote_encoding: VoteEncoding::default(),
         };
@@ -263,7 +268,7 @@ impl ChainKey {
         SigningPackage::new(&self.split()?.verifying_key, commitments, message)
     }
 
-    /// I5: aggregates shares into a signature, and verifies it over the package's message.
+    /// Aggregates shares into a signature, and verifies it over the package's message (I5).
     ///
     /// # Errors
     /// As for [`SigningPackage::aggregate`], and if the key is not split for FROST.
@@ -318,13 +323,13 @@ impl ChainKey {
 }
 
 impl FrostShares {
-    fn new(listed: &ClusterKey, share: &KeyShare) -> Result<Self, FrostError> {
-        let verifying_key = VerifyingKey::from_public_key(&listed.public_key)?;
+    fn new(cluster_key: &ClusterKey, share: &KeyShare) -> Result<Self, FrostError> {
+        let verifying_key = VerifyingKey::from_public_key(&cluster_key.public_key)?;
         let decode = |(member, bytes): (&MemberId, &Vec<u8>)| {
             Ok((*member, VerifyingShare::from_slice(bytes)?))
         };
         let verifying_shares =
-            listed.verifying_shares.iter().map(decode).collect::<Result<_, FrostError>>()?;
+            cluster_key.verifying_shares.iter().map(decode).collect::<Result<_, FrostError>>()?;
         Ok(Self { verifying_key, verifying_shares, share: share.to_curve_share()? })
     }
 }

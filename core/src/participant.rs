@@ -9,6 +9,11 @@
 //!
 //! This module writes no files. The binary must write every [`Transition`] that it is given, and
 //! must use only one [`Participant`] for each chain and key.
+//!
+//! A *caller* is the coordinator that sent a request, locally or over a *link* (a peer connection).
+//! Each reshare creates a new *generation* of key shares, which its *setup hash* identifies. An
+//! *incarnation* is a version of a cosigner's identity that rises with each state recovery.
+//! `non_rp` is the part of a vote extension without replay protection.
 
 mod approvals;
 mod commands;
@@ -81,7 +86,9 @@ pub struct Participant {
     incarnation: Incarnation,
     /// The highest recorded incarnation of each other member (I8).
     incarnations: BTreeMap<MemberId, Incarnation>,
+    /// The proof that the disk was not rolled back. Without it, every request is refused.
     state_current: Option<StateCurrent>,
+    /// A secret that is mixed into each nonce, in case the random generator is weak.
     hedge: HedgeSecret,
     pools: BTreeMap<Caller, NoncePool>,
     /// The extensions that each link has recently carried.
@@ -112,7 +119,7 @@ struct ChainState {
     unsettled_holders: Option<BTreeSet<MemberId>>,
     /// The highest record that this cosigner has agreed to. Its write may still be in flight.
     record: Record,
-    /// The votes that this cosigner has recently agreed to, for the chain check.
+    /// The votes that this cosigner has recently agreed to, to detect another signer's votes.
     agreements: Agreements,
     /// The receipt of the latest completed write. `None` while the file is damaged.
     receipt: Option<Watermarked>,
@@ -253,8 +260,10 @@ impl Participant {
 
         // Limit what one caller can queue, before the rule can cause a write.
         let is_long = extension.as_ref().is_some_and(Extension::is_long);
-        let slot = is_long.then(|| (caller, request.chain.clone()));
-        let computing = slot.as_ref().and_then(|slot| self.computing.get(slot).copied());
+        let computing_key = is_long.then(|| (caller, request.chain.clone()));
+        let computing = computing_key
+            .as_ref()
+            .and_then(|computing_key| self.computing.get(computing_key).copied());
         let computing = computing.unwrap_or_default();
         if state.is_busy(caller) || computing >= MAX_BACKGROUND_COMPUTATIONS {
             return Err(failure(Failure::Busy, sets));
@@ -266,8 +275,8 @@ impl Participant {
         {
             Ok(write) => {
                 let fields = request.fields;
-                if let Some(slot) = slot {
-                    self.computing.insert(slot, computing.saturating_add(1));
+                if let Some(computing_key) = computing_key {
+                    self.computing.insert(computing_key, computing.saturating_add(1));
                 }
                 let work =
                     Work { state_current, caller, session, key, fields, extension, non_rp, spent };

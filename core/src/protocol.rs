@@ -1,5 +1,10 @@
 //! The requests that a coordinator sends to a cosigner, and the cosigner's answers, as validated
 //! values.
+//!
+//! A *link* is a connection between two cosigners. A *whole key* is not split, so cosigners approve
+//! its use instead of giving shares. An *incarnation* is a version of a cosigner's identity that
+//! rises with each *state recovery*, in which a cosigner whose disk may be stale asks its peers
+//! what was signed. Each reshare creates a new *generation* of key shares.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -333,11 +338,11 @@ pub struct KnownWatermark {
     pub mark: Option<Mark>,
     /// The ceiling that the operator has set. The cosigner signs nothing above this height.
     pub ceiling: Option<Height>,
-    /// Whether another signer may have signed since.
+    /// Why the key is inactive, if it is. Another signer may then have signed since.
     pub elsewhere: Option<InactiveReason>,
-    /// The height of the foreign vote, if the key is left out because it is suspended.
+    /// The height of another signer's vote that has suspended the key, if there is one.
     pub suspended_at: Option<Height>,
-    /// The epochs of `ceiling` and `elsewhere`.
+    /// The versions of `ceiling` and `elsewhere`, which show whether they are outdated.
     pub epochs: Epochs,
     /// The lowest generation of shares that the cosigner still signs with.
     pub min_generation: u32,

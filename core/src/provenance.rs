@@ -9,6 +9,9 @@
 //! A cosigner denies only what it knows for certain. Anything that it may have forgotten never
 //! counts against a vote. The check can therefore miss a foreign vote, but it cannot be made to
 //! reject one of the cluster's own.
+//!
+//! An *incarnation* is a version of a cosigner's identity that rises with each state recovery. A
+//! process with a lower one is *superseded*, and may have a stale disk.
 
 use std::collections::{BTreeMap, VecDeque};
 

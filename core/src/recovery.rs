@@ -10,6 +10,11 @@
 //!
 //! - `answers` decides whose answers are needed.
 //! - `unserved` tracks and reports the chains that this cosigner does not serve.
+//!
+//! Each attempt has a new *incarnation*: a version of the cosigner's identity. Peers record it and
+//! then refuse earlier ones, which shuts out other copies of the disk. A cosigner *serves* the
+//! chains that it signs for. A *limit* is a maximum height, a handover to another signer, or the
+//! retirement of old key shares.
 
 mod answers;
 #[cfg(test)]
@@ -63,9 +68,9 @@ pub fn known_signers(participant: &Participant, unserved: &UnservedChains) -> Kn
 }
 
 impl Recovery {
-    /// Starts a recovery for the incarnation `asked`.
-    pub fn new(me: MemberId, plan: RecoveryPlan, asked: Incarnation) -> Self {
-        Self { answers: RecoveryAnswers::new(me, plan.needed, asked), plan }
+    /// Starts a recovery for this cosigner's new incarnation.
+    pub fn new(me: MemberId, plan: RecoveryPlan, incarnation: Incarnation) -> Self {
+        Self { answers: RecoveryAnswers::new(me, plan.needed, incarnation), plan }
     }
 
     /// The plan for the next attempt after [`Progress::BeginAbove`]. A disk that has lost an
@@ -227,14 +232,14 @@ fn reject_height_jump(
     reported: &KnownWatermark,
     now: UnixMillis,
 ) -> Option<IgnoreReason> {
-    let at = reported.mark.as_ref().map(Mark::hrs)?;
+    let reported_hrs = reported.mark.as_ref().map(Mark::hrs)?;
     let (own, limit) = match participant.readable_record(&reported.chain, &reported.key) {
         Some((record, limit)) => (record, limit),
         None => (unserved.record(&reported.chain, &reported.key)?, JumpLimit::default()),
     };
 
-    let own_at = own.hrs()?;
-    let is_plausible = own.allows_rise_to(at.height, now, limit);
+    let own_hrs = own.hrs()?;
+    let is_plausible = own.allows_rise_to(reported_hrs.height, now, limit);
     let chain = reported.chain.clone();
-    (!is_plausible).then_some(IgnoreReason::TooFar { chain, reported: at, own: own_at })
+    (!is_plausible).then_some(IgnoreReason::TooFar { chain, reported: reported_hrs, own: own_hrs })
 }

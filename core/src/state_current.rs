@@ -11,6 +11,12 @@
 //!
 //! These are pure functions, and they trust the evidence that the caller has read. They cannot
 //! detect a VM snapshot with memory, which also restores the boot record and the receipt.
+//!
+//! The *boot record* is an in-memory file with each watermark file's write count, and a *tag*: a
+//! random ID of the last start, which is also on the disk. It *proves* a disk whose tag matches and
+//! whose counts are not lower. In *state recovery*, a cosigner fetches the watermarks from its
+//! peers under a new *incarnation*, a version of its identity that supersedes older copies of its
+//! disk. A chain is *served* if this process signs for it.
 
 mod standalone;
 mod verdict;
@@ -40,6 +46,7 @@ pub const INCARNATIONS: &str = "incarnations";
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct StateCurrent {
+    /// Whether it was issued to a standalone signer, without the checks that a cluster needs.
     is_alone: bool,
 }
 
@@ -85,6 +92,7 @@ pub enum Start {
 /// The requirements of a state recovery. Only [`DiskAtStart::start`] can create a plan.
 #[derive(Clone, Copy, Debug)]
 pub struct RecoveryPlan {
+    /// The minimum number of peers that must answer.
     pub(crate) needed: usize,
     is_lost: bool,
     pub(crate) is_operator_trusted: bool,

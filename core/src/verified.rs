@@ -21,14 +21,14 @@ pub struct Verified {
 }
 
 impl Verified {
-    /// I5: verifies a signature from any source: an aggregate, a peer or the Raft state.
+    /// Verifies a signature from any source: an aggregate, a peer or the Raft state.
     pub fn check(key: &ChainKey, fields: &Fields, signature: &Signature) -> Option<Self> {
         let message = key.sign_bytes(fields);
         let accepted = key.verifier.accepts(&message, signature);
         accepted.then(|| Self::new(key, fields, signature.clone()))
     }
 
-    /// I5: aggregates shares. `frost` verifies the result over the package's message, so that
+    /// Aggregates shares. `frost` verifies the result over the package's message, so that
     /// message must be the sign bytes of these fields.
     ///
     /// # Errors
@@ -54,9 +54,9 @@ impl Verified {
         &self.fields
     }
 
-    /// I5: the signature and timestamp with which to answer a request for `asked`. `None` if
+    /// The signature and timestamp with which to answer a request for `asked`. `None` if
     /// anything but the timestamp differs from what was signed. The node receives the signed
-    /// timestamp, so the answer is not a second content.
+    /// timestamp, so the answer is not a double sign.
     pub fn answer_for(&self, asked: &Fields) -> Option<(Signature, Timestamp)> {
         match self.fields.diff(asked) {
             FieldsDiff::Identical | FieldsDiff::TimestampOnly => {
@@ -72,8 +72,8 @@ impl Verified {
     }
 }
 
-/// I5 for extensions: whether there is a valid signature for each kind of bytes in the extension,
-/// and no other signature.
+/// Whether the extension's replay-protected part and its unprotected (`non_rp`) part, if any, each
+/// have a valid signature, and there is no other signature.
 pub fn extension_is_signed(
     key: &ChainKey,
     hrs: Hrs,
@@ -86,14 +86,14 @@ pub fn extension_is_signed(
         (Some(_), None) | (None, Some(_)) => return false,
     };
 
-    let non_rp = match (extension.non_rp(), &signature.non_rp) {
+    let non_rp_is_valid = match (extension.non_rp(), &signature.non_rp) {
         (Some(raw), Some(signature)) => key.verifier.accepts(raw, signature),
         (None, None) => true,
         (Some(_), None) | (None, Some(_)) => false,
     };
 
     let message = extension.sign_bytes(&key.chain, hrs);
-    non_rp && key.verifier.accepts(&message, &signature.replay_protected)
+    non_rp_is_valid && key.verifier.accepts(&message, &signature.replay_protected)
 }
 
 #[cfg(test)]
@@ -126,7 +126,7 @@ mod tests {
             .verifying_shares
             .iter()
             .map(|(member, share)| (*member, share.to_bytes().to_vec()));
-        let listed = ClusterKey {
+        let cluster_key = ClusterKey {
             chain: ChainId::new("c").unwrap(),
             public_key: dealt.public_key.clone(),
             threshold: Some(threshold),
@@ -144,7 +144,7 @@ mod tests {
         }
 
         let own = dealt.shares.remove(&MemberId::FIRST).unwrap();
-        let key = ChainKey::new(MemberId::FIRST, &listed, SetupHash([0; 32]), own).unwrap();
+        let key = ChainKey::new(MemberId::FIRST, &cluster_key, SetupHash([0; 32]), own).unwrap();
         let package = key.package(&commitments, &key.sign_bytes(&prevote(5))).unwrap();
         let share = |(member, nonces)| {
             let share = dealt.shares.get(&member).unwrap_or(&key.split().unwrap().share);

@@ -1,4 +1,9 @@
 //! Tests which approvals count, and what the receipt for a complete set contains.
+//!
+//! A key that is not split may sign only after a majority of the cosigners, including the
+//! coordinator, have approved the same bytes. The *receipt* (`Approved`) proves that. An
+//! *incarnation* is a version of a cosigner's identity, and `non_rp` is the part of a vote
+//! extension without replay protection.
 
 use super::*;
 use crate::privval::{BlockId, Version, Vote, VoteKind, sign_bytes};
@@ -64,6 +69,7 @@ fn approval_from(by: u64) -> Approval {
     Approval { coordinator: member(1), content, incarnation: incarnation(10 + by) }
 }
 
+/// The sign bytes of the vote and of its extension.
 fn bytes() -> (Vec<u8>, Vec<u8>) {
     let extension = extension().sign_bytes(&chain(), precommit(5).hrs());
     (sign_bytes(&chain(), &precommit(5)), extension)

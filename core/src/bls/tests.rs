@@ -32,8 +32,13 @@ fn signed<'s>(
 }
 
 /// Runs a plan, passing each dealing through its byte encoding. Returns the key and the new shares.
-fn run_plan(plan: &PlanIn<Bls12381>, present: &MemberShares, n: u16) -> (PublicKey, MemberShares) {
-    let deal = |dealer| (dealer, plan.deal(dealer, present.get(&dealer), &mut SysRng).unwrap());
+fn run_plan(
+    plan: &PlanIn<Bls12381>,
+    current_shares: &MemberShares,
+    n: u16,
+) -> (PublicKey, MemberShares) {
+    let deal =
+        |dealer| (dealer, plan.deal(dealer, current_shares.get(&dealer), &mut SysRng).unwrap());
     let mut all: BTreeMap<_, _> = plan.dealers().into_iter().map(deal).collect();
     let sent = all.iter().map(|(dealer, (dealing, _))| {
         (*dealer, DealingIn::from_bytes(plan, &dealing.to_bytes()).unwrap())
@@ -108,6 +113,7 @@ proptest! {
         message: Vec<u8>,
         order in (2..=9_u16).prop_flat_map(|n| Just(Vec::from_iter(members(n))).prop_shuffle()),
     ) {
+        // Keep the big-endian scalar below the group order.
         private[0] &= 0x3f;
         let n = u16::try_from(order.len()).unwrap();
         let dealt = dealt(&private, n / 2 + 1, n);

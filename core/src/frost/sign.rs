@@ -7,7 +7,8 @@ use crate::types::MemberId;
 
 /// Computes `me`'s signature share for the package. Consumes the nonces even if it fails (I4).
 ///
-/// The share is z = d + ρe + λcs, where only ρ and λc are public. The secret values are multiplied
+/// The share is z = d + ρe + λcs, with the nonces d and e, the binding factor ρ, the Lagrange
+/// coefficient λ, the challenge c and the key share s. The secrets d, e and s are multiplied
 /// and added in constant time, and then wiped. The caller must check the number of signers, because
 /// this function does not know the threshold.
 ///

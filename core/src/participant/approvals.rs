@@ -5,6 +5,10 @@
 //! The order is the same as for FROST shares: check the request, apply the rule, write the
 //! watermark, and only then respond (I3). An approval states that this cosigner's rule has agreed
 //! to the bytes. [`crate::approvals`] defines what a complete set of approvals permits.
+//!
+//! A *whole key* is not split into shares. `request.asked` lists the cosigners that the request was
+//! sent to, each with its *incarnation*: the version of its identity, which rises with each state
+//! recovery. `non_rp` is the part of a vote extension without replay protection.
 
 use std::sync::Arc;
 
@@ -112,9 +116,11 @@ impl Participant {
 
         let is_extension_valid =
             request.extension.is_none() || request.fields.may_carry_extension();
-        let both_asked = request.asked.contains_key(&self.me) && request.asked.contains_key(&from);
+        let includes_both =
+            request.asked.contains_key(&self.me) && request.asked.contains_key(&from);
         // The coordinator of a BLS signature does not have to contribute a share itself.
-        let is_asked = both_asked || (key.is_split_bls() && request.asked.contains_key(&self.me));
+        let is_asked =
+            includes_both || (key.is_split_bls() && request.asked.contains_key(&self.me));
         if key.has_nonces() || !is_extension_valid || !is_asked {
             return Err(Failure::Malformed);
         }

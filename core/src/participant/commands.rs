@@ -2,6 +2,9 @@
 //!
 //! These are the events of `state ceiling` and `state export`. The caller has to know that a
 //! threshold of operators have approved the command.
+//!
+//! A pause sets the *ceiling*, the highest height that may be signed. A key is *suspended* if
+//! another signer's vote with it was found on the chain.
 
 use super::Participant;
 use crate::types::{ChainId, Height, SetupHash, UnixMillis};

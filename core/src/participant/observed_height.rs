@@ -9,10 +9,10 @@ use crate::watermark::ObservedHeight;
 impl Participant {
     /// Whether a height is so far above the record that only elapsed time, or an empty record,
     /// allows it.
-    pub fn is_far_ahead(&self, chain: &ChainId, asked: Height) -> bool {
+    pub fn is_far_ahead(&self, chain: &ChainId, requested: Height) -> bool {
         self.chains.get(chain).is_some_and(|state| {
-            state.record.hrs().is_none_or(|own| {
-                let rise = asked.get().saturating_sub(own.height.get());
+            state.record.hrs().is_none_or(|watermark| {
+                let rise = requested.get().saturating_sub(watermark.height.get());
                 u64::try_from(rise).is_ok_and(|rise| rise > state.height_jump.most)
             })
         })

@@ -2,6 +2,9 @@
 //!
 //! They are created inside a [`PendingResponse`], which cannot be sent. Only the receipt of a write
 //! that covers it turns it into a [`ReadyResponse`]. Denials and failures need no receipt.
+//!
+//! An *approval* takes the place of a signature share if the key is whole (not split). A *signing
+//! set* is one group of t cosigners whose shares are aggregated.
 
 use std::sync::Arc;
 
@@ -28,7 +31,7 @@ pub enum Caller {
 
 /// Shares or an approval that must not leave until a write that covers them has completed (I3).
 pub struct PendingResponse {
-    /// I8: no response can be created without it.
+    /// The proof that the disk was not rolled back. No response can be created without it (I8).
     pub(super) _state_current: StateCurrent,
     /// Only a receipt for this key releases the response.
     pub(super) key: Arc<ChainKey>,

@@ -1,5 +1,10 @@
 //! Checks that apply to every request for a share or an approval: key, setup, signing sets and
 //! incarnations.
+//!
+//! The *setup* hash identifies one generation of key shares. A *signing set* is the t cosigners
+//! that sign together. An *incarnation* is a version of a cosigner's identity that rises with each
+//! state recovery, so a process with a lower one may be running on a stale disk.
+//! [`Failure::Fenced`] means that this cosigner's own disk is not known to be current.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

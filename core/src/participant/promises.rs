@@ -1,5 +1,10 @@
 //! The participant's part in state recovery (I8): which watermarks and incarnations it reports to
 //! its peers, and how it adopts theirs.
+//!
+//! A disk is *proven* once it is known not to have been rolled back. An *incarnation* is a version
+//! of a cosigner's identity that rises with each recovery. A *limit* is a maximum height, a
+//! handover to another signer, or a minimum *generation* of key shares (each reshare creates a new
+//! one).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,6 +75,8 @@ impl Participant {
             // them.
             let is_changing = state.unsettled_holders.is_some()
                 || state.other_generations.iter().any(|other| other.members != state.key.members);
+            // While the holders are changing, report the active generation as the minimum. A
+            // minimum of 0 retires nothing.
             let present = if is_changing { state.key.generation } else { 0 };
             watermarks.push(KnownWatermark::from_record(
                 chain.clone(),

@@ -100,7 +100,7 @@ impl Participant {
         let failure = |failure| answer(RawAnswerBody::Failed(failure));
 
         // I4: take the nonces out of the pool before any check can fail.
-        let taken = self.spend(caller, &request.sets);
+        let spent_nonces = self.spend(caller, &request.sets);
 
         let Some(state) = self.chains.get(&request.chain) else {
             return Err(failure(Failure::UnknownKey));
@@ -109,10 +109,11 @@ impl Participant {
         let (state_current, key) =
             preconditions::check_split_key(state, &local, request.key, request.setup)
                 .map_err(failure)?;
+        // A BLS key uses no nonces, so its request must have no signing sets.
         if key.has_nonces() || !request.sets.is_empty() {
             preconditions::check_sets(key, &local, &request.sets).map_err(failure)?;
         }
-        let sets = taken.ok_or_else(|| failure(Failure::UnknownNonce))?;
+        let sets = spent_nonces.ok_or_else(|| failure(Failure::UnknownNonce))?;
 
         if waiting >= MAX_WAITING_RAW_REQUESTS {
             return Err(failure(Failure::Busy));

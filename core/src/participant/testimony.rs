@@ -1,5 +1,9 @@
 //! A cosigner's part in the chain check: testifying about a vote, and suspending and resuming its
 //! key.
+//!
+//! The *chain check* looks for *foreign votes*: votes on the chain with this key that the cluster
+//! did not sign. A *claim* describes a vote, and each cosigner *testifies* whether it agreed to
+//! that vote. If a threshold deny it, the key is suspended and signs nothing until it is resumed.
 
 use super::Participant;
 use crate::provenance::{Claim, ForeignVote, Statement, Testimony};

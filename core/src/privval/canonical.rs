@@ -123,6 +123,7 @@ fn extension_body_len(chain: &ChainId, height: Height, round: Round, extension: 
         0 => 0,
         _ => length.saturating_add(1 + encoded_len_varint(length as u64)),
     };
+    // One byte for the tag, and eight for the value.
     let fixed_field_len = |is_zero: bool| if is_zero { 0 } else { 9 };
 
     bytes_field_len(extension)
@@ -161,6 +162,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<(ChainId, Fields, VoteEncoding), Ca
     // input that the decoder tolerates.
     let malformed = |_| CanonicalError::Malformed;
     let (chain, fields, encoding) = match body {
+        // Field 1 as a varint, with the value `TYPE_PROPOSAL`.
         [0x08, 32, ..] => {
             let (chain, fields) = proposal(CanonicalProposal::decode(body).map_err(malformed)?)?;
             (chain, fields, VoteEncoding::Standard)

@@ -265,6 +265,8 @@ fn is_message(mut body: &[u8]) -> bool {
 
 /// Skips one protobuf field and returns the remaining bytes, or `None` if the field is malformed.
 fn skip_field(mut body: &[u8]) -> Option<&[u8]> {
+    // The low three bits of a tag are the wire type: 0 varint, 1 fixed64, 2 length-delimited, 3 and
+    // 4 the start and end of a group, 5 fixed32.
     let length = match varint(&mut body)? & 7 {
         0 => varint(&mut body).map(|_| 0)?,
         1 => 8,

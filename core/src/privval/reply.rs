@@ -254,6 +254,7 @@ impl SignedReply {
                 }
             }
             Fields::Proposal(proposal) => {
+                // 32 is `SIGNED_MSG_TYPE_PROPOSAL`.
                 put_varint(&mut body, 1, 32);
                 put_int(&mut body, 2, proposal.height.get());
                 put_int(&mut body, 3, proposal.round.get());

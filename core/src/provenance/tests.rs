@@ -1,4 +1,10 @@
 //! Tests what a cosigner testifies about a vote, and when a vote is judged foreign.
+//!
+//! Asked about a vote on the chain (a *claim*), a cosigner answers `Agreed` if it remembers
+//! agreeing to it, `Covered` if it may have forgotten or another signer was meant to sign, and
+//! otherwise `Denied`. A vote is *foreign*, not signed by this cluster, if a threshold deny it.
+//! `setup` identifies a cosigner's generation of key shares. An *incarnation* is a version of its
+//! identity, and a higher one supersedes it.
 
 use ed25519_dalek::{Signer as _, SigningKey};
 
@@ -40,32 +46,32 @@ fn after(record: &Record, event: Event<'_>) -> Record {
 
 #[test]
 fn a_cosigner_denies_only_votes_above_its_start_that_it_never_agreed_to() {
-    let mut memory = Agreements::above(record(5).hrs());
-    [vote(6, 0), vote(6, 1), vote(8, 0)].iter().for_each(|vote| memory.add(vote));
+    let mut agreements = Agreements::above(record(5).hrs());
+    [vote(6, 0), vote(6, 1), vote(8, 0)].iter().for_each(|vote| agreements.add(vote));
 
     let claims = [claim(5, 9), claim(6, 0), claim(6, 1), claim(6, 2), claim(7, 0), claim(9, 0)];
-    let testimonies = claims.map(|claim| memory.testify(&record(8), &claim));
+    let testimonies = claims.map(|claim| agreements.testify(&record(8), &claim));
     assert_eq!(testimonies, [Covered, Agreed, Agreed, Denied, Denied, Denied]);
 }
 
 #[test]
 fn vote_evicted_from_the_agreements_is_not_denied() {
-    let mut memory = Agreements::above(None);
+    let mut agreements = Agreements::above(None);
     let last = i64::try_from(MAX_AGREEMENTS).unwrap() + 2;
-    (1..=last).for_each(|at| memory.add(&vote(at, 0)));
+    (1..=last).for_each(|at| agreements.add(&vote(at, 0)));
 
-    let testimonies =
-        [claim(2, 0), claim(3, 0), claim(3, 1)].map(|seen| memory.testify(&record(last), &seen));
+    let testimonies = [claim(2, 0), claim(3, 0), claim(3, 1)]
+        .map(|observed| agreements.testify(&record(last), &observed));
     assert_eq!(testimonies, [Covered, Agreed, Denied]);
 }
 
 #[test]
 fn a_timestamp_that_is_not_signed_is_not_compared() {
-    let mut memory = Agreements::above(None);
-    memory.add(&vote(6, 1));
+    let mut agreements = Agreements::above(None);
+    agreements.add(&vote(6, 1));
     let encoding = VoteEncoding::NoTimestamp;
-    let seen = Claim::Vote(encoding.signed_fields(&vote(6, 2)), encoding);
-    assert_eq!(memory.testify(&record(6), &seen), Agreed);
+    let observed = Claim::Vote(encoding.signed_fields(&vote(6, 2)), encoding);
+    assert_eq!(agreements.testify(&record(6), &observed), Agreed);
 }
 
 #[test]
@@ -78,8 +84,9 @@ fn votes_expected_from_another_signer_are_not_denied() {
         (after(&limited, Event::Suspend(&vote(6, 0))), [Denied, Covered]),
         (limited, [Denied, Covered]),
     ] {
-        let memory = Agreements::above(None);
-        let testimonies = [claim(7, 0), claim(8, 0)].map(|claim| memory.testify(&record, &claim));
+        let agreements = Agreements::above(None);
+        let testimonies =
+            [claim(7, 0), claim(8, 0)].map(|claim| agreements.testify(&record, &claim));
         assert_eq!(testimonies, expected, "{record:?}");
     }
 }
@@ -87,15 +94,16 @@ fn votes_expected_from_another_signer_are_not_denied() {
 #[test]
 fn votes_of_the_chain_before_a_reset_are_not_denied() {
     let reset = after(&record(900), Event::Reset);
-    let memory = Agreements::above(None);
-    let testimonies = [-5, 60, 61].map(|later| memory.testify(&reset, &claim(900, later)));
+    let agreements = Agreements::above(None);
+    let testimonies = [-5, 60, 61].map(|later| agreements.testify(&reset, &claim(900, later)));
     assert_eq!(testimonies, [Covered, Covered, Denied]);
 }
 
 #[test]
 fn a_step_without_content_is_denied_only_above_the_watermark() {
-    let memory = Agreements::above(None);
-    let testimonies = [5, 6].map(|at| memory.testify(&record(5), &Claim::Step(vote(at, 0).hrs())));
+    let agreements = Agreements::above(None);
+    let testimonies =
+        [5, 6].map(|at| agreements.testify(&record(5), &Claim::Step(vote(at, 0).hrs())));
     assert_eq!(testimonies, [Covered, Denied]);
 }
 

@@ -8,6 +8,11 @@
 //!
 //! An exhaustive search (`tests/model` in the repository) has determined the conditions. Each has a
 //! test that fails without it. They assume that the peers answer truthfully.
+//!
+//! An *incarnation* is a version of a cosigner's identity. Each recovery starts a higher one, which
+//! *supersedes* every process with a lower one. A reshare creates a new *generation* of key shares,
+//! and *retired* generations no longer sign. In [`KnownSigners`], `members` may have signed with
+//! any generation, and `present` hold the active one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +28,7 @@ pub(super) struct RecoveryAnswers {
     /// The minimum number of answers, normally n − t + 1. With one fewer, a signing set could exist
     /// in which no peer has answered.
     needed: usize,
+    /// The incarnation that is recovering. Every answer must name it.
     asked: Incarnation,
     /// The members that may have signed, according to this cosigner's own disk.
     signers: KnownSigners,
@@ -37,10 +43,13 @@ pub(super) struct RecoveryAnswers {
 
 /// The answer of one peer.
 struct PeerAnswer {
+    /// The peer's own incarnation.
     incarnation: Incarnation,
     watermarks: Vec<KnownWatermark>,
+    /// The highest incarnation that the peer has recorded of each member.
     incarnations: BTreeMap<MemberId, Incarnation>,
     signers: KnownSigners,
+    /// The members whose machines the peer reports as replaced, with their new certificates.
     replaced: BTreeMap<MemberId, CertificatePin>,
 }
 
@@ -327,8 +336,8 @@ impl RecoveryAnswers {
     fn ignore_replaced(&mut self) {
         self.ignored.retain(|_, reason| !matches!(reason, IgnoreReason::Replaced { .. }));
 
-        let named = self.received.values().flat_map(|answer| answer.replaced.keys());
-        for &member in named.filter(|member| **member != self.me) {
+        let replaced_members = self.received.values().flat_map(|answer| answer.replaced.keys());
+        for &member in replaced_members.filter(|member| **member != self.me) {
             let others = self.received.iter().filter(|(reporter, _)| **reporter != member);
             let reported: Vec<_> =
                 others.filter_map(|(_, answer)| answer.replaced.get(&member)).collect();
@@ -377,8 +386,9 @@ impl RecoveryAnswers {
         let matching = all.filter(|(_, reported)| reported.chain == *chain && reported.key == *key);
 
         let to_report = |(member, reported): (&MemberId, &KnownWatermark)| {
-            // A new member treats every chain as left out until it has a share. That says nothing
-            // about the cosigners that are signing.
+            // `is_idle` means that the peer does not sign for the chain, and `elsewhere` is why its
+            // key is inactive. A new member treats every chain as left out (not configured) until
+            // it has a share. That says nothing about the cosigners that are signing.
             let has_no_share = reported.is_idle && !self.can_have_signed(*member);
             let elsewhere = reported
                 .elsewhere

@@ -1,4 +1,10 @@
 //! Tests how the answers to a state recovery are counted.
+//!
+//! Cosigner `ME` may have a rolled-back disk, and asks its peers what was signed. An *incarnation*
+//! is a version of a cosigner's identity: each recovery starts a higher one, which supersedes the
+//! others. In `KnownSigners`, `members` may have signed and `present` hold the active shares. An
+//! empty list with `is_changing` means that the sender's shares are retired. The last argument of
+//! `set_signers` is how many peers must report a replacement or a departure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +26,7 @@ const fn incarnation(number: u64) -> Incarnation {
 }
 
 const ME: u64 = 1;
-const ASKED: Incarnation = incarnation(7);
+const OWN_INCARNATION: Incarnation = incarnation(7);
 
 /// An answer from a peer in its first incarnation, which has recorded these (member ID, incarnation
 /// number) pairs.
@@ -34,7 +40,7 @@ fn peer_answer(incarnations: &[(u64, u64)]) -> RecoveryAnswer {
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
     };
-    RecoveryAnswer { asked: ASKED, body }
+    RecoveryAnswer { asked: OWN_INCARNATION, body }
 }
 
 /// The progress after each answer, when two answers are needed and this cosigner has recorded the
@@ -45,7 +51,7 @@ fn progress_after_each(
 ) -> Vec<Progress> {
     let recorded = recorded.iter().map(|&(member, number)| incarnation_of(member, number));
     let recorded = recorded.collect();
-    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     let progress = |(from, answer): &(u64, RecoveryAnswer)| {
         recovery.add_answer(id(*from), answer.clone(), &recorded)
     };
@@ -67,13 +73,13 @@ fn recovery_requires_enough_distinct_peers() {
     assert_eq!(
         progress_after_each(&[(2, peer_answer(&[])), (ME, own)], &[]),
         [Wait, Wait],
-        "its own does not count"
+        "the cosigner's own answer must not count"
     );
 }
 
 #[test]
 fn recovery_needs_the_minimum_answers_even_if_all_signers_answered() {
-    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     let members = [ME, 2].map(id).into();
     recovery.set_signers(KnownSigners { members, is_changing: true, ..KnownSigners::default() }, 1);
     let steps =
@@ -83,20 +89,29 @@ fn recovery_needs_the_minimum_answers_even_if_all_signers_answered() {
 
 #[test]
 fn recovery_ignores_an_answer_addressed_to_another_incarnation() {
-    let to = |number| RecoveryAnswer { asked: incarnation(number), ..peer_answer(&[]) };
-    assert_eq!(progress_after_each(&[(2, to(7)), (3, to(6))], &[]), [Progress::Wait; 2]);
-    assert_eq!(progress_after_each(&[(2, to(7)), (3, to(8))], &[]), [Progress::Wait; 2]);
-    let other = RecoveryAnswer { asked: Incarnation { id: [1; 16], ..ASKED }, ..peer_answer(&[]) };
-    assert_eq!(progress_after_each(&[(2, to(7)), (3, other)], &[]), [Progress::Wait; 2]);
+    let answer_to = |number| RecoveryAnswer { asked: incarnation(number), ..peer_answer(&[]) };
+    assert_eq!(
+        progress_after_each(&[(2, answer_to(7)), (3, answer_to(6))], &[]),
+        [Progress::Wait; 2]
+    );
+    assert_eq!(
+        progress_after_each(&[(2, answer_to(7)), (3, answer_to(8))], &[]),
+        [Progress::Wait; 2]
+    );
+    let other = RecoveryAnswer {
+        asked: Incarnation { id: [1; 16], ..OWN_INCARNATION },
+        ..peer_answer(&[])
+    };
+    assert_eq!(progress_after_each(&[(2, answer_to(7)), (3, other)], &[]), [Progress::Wait; 2]);
 }
 
 #[test]
 fn recovery_ignores_an_answer_from_a_superseded_incarnation() {
     use Progress::{Enough, Wait};
     let stale = (2, peer_answer(&[]));
-    let knows = (3, peer_answer(&[(2, 2)]));
-    assert_eq!(progress_after_each(&[stale.clone(), knows.clone()], &[]), [Wait, Wait]);
-    assert_eq!(progress_after_each(&[knows, stale.clone()], &[]), [Wait, Wait]);
+    let superseding = (3, peer_answer(&[(2, 2)]));
+    assert_eq!(progress_after_each(&[stale.clone(), superseding.clone()], &[]), [Wait, Wait]);
+    assert_eq!(progress_after_each(&[superseding, stale.clone()], &[]), [Wait, Wait]);
 
     let other = (3, peer_answer(&[]));
     let last = (4, peer_answer(&[]));
@@ -104,7 +119,7 @@ fn recovery_ignores_an_answer_from_a_superseded_incarnation() {
     assert_eq!(
         progress_after_each(&all, &[(2, 2)]),
         [Wait, Wait, Enough],
-        "this disk itself knows of it"
+        "the later incarnation is recorded locally"
     );
     assert_eq!(progress_after_each(&all, &[(2, 1)])[..2], [Wait, Enough]);
 
@@ -115,8 +130,10 @@ fn recovery_ignores_an_answer_from_a_superseded_incarnation() {
 
 #[test]
 fn recovery_restarts_above_a_reported_later_own_incarnation() {
-    let refused =
-        RecoveryAnswer { asked: ASKED, body: RecoveryBody::Refused(incarnation_of(ME, 9)) };
+    let refused = RecoveryAnswer {
+        asked: OWN_INCARNATION,
+        body: RecoveryBody::Refused(incarnation_of(ME, 9)),
+    };
     assert_eq!(progress_after_each(&[(2, refused)], &[]), [Progress::BeginAbove(9)]);
     assert_eq!(
         progress_after_each(&[(2, peer_answer(&[(3, 99), (ME, 8)]))], &[]),
@@ -126,19 +143,19 @@ fn recovery_restarts_above_a_reported_later_own_incarnation() {
     assert_eq!(
         progress_after_each(&[(2, peer_answer(&[(ME, 7)]))], &[]),
         [Progress::Wait],
-        "that is the one that asks"
+        "the current incarnation must not cause a restart"
     );
 
     // A refusal is ignored if it names another member's incarnation or an earlier one.
     for wrong in [incarnation_of(3, 9), incarnation_of(ME, 6)] {
-        let refused = RecoveryAnswer { asked: ASKED, body: RecoveryBody::Refused(wrong) };
+        let refused = RecoveryAnswer { asked: OWN_INCARNATION, body: RecoveryBody::Refused(wrong) };
         assert_eq!(progress_after_each(&[(2, refused)], &[]), [Progress::Wait]);
     }
 }
 
 #[test]
 fn recovery_collects_every_reported_peer_incarnation() {
-    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     let recorded = BTreeMap::new();
     recovery.add_answer(id(2), peer_answer(&[(4, 3), (3, 1), (ME, 7)]), &recorded);
     recovery.add_answer(id(3), peer_answer(&[(4, 5)]), &recorded);
@@ -148,7 +165,7 @@ fn recovery_collects_every_reported_peer_incarnation() {
 
 #[test]
 fn ignored_peer_counts_again_after_a_new_answer() {
-    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     let recorded = BTreeMap::new();
     recovery.add_answer(id(2), peer_answer(&[]), &recorded);
     let reason = IgnoreReason::Superseded { reported: incarnation(1), known: incarnation(2) };
@@ -175,7 +192,7 @@ fn recovery_ignores_an_answer_from_a_replaced_cosigner() {
         (1, reporting_replaced(&[2]), Progress::Enough),
         (1, reporting_replaced(&[]), Progress::Enough),
     ] {
-        let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+        let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
         recovery.set_signers(KnownSigners::default(), required_reports);
         recovery.add_answer(id(2), from_two, &recorded);
         assert_eq!(recovery.add_answer(id(3), peer_answer(&[]), &recorded), expected);
@@ -183,7 +200,7 @@ fn recovery_ignores_an_answer_from_a_replaced_cosigner() {
 
     // Even enough other answers do not suffice until this cosigner has accepted the new machine.
     // The peers then stop reporting the replacement.
-    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     recovery.add_answer(id(2), reporting_replaced(&[5]), &recorded);
     assert_eq!(recovery.add_answer(id(3), peer_answer(&[]), &recorded), Progress::Wait);
     assert_eq!(recovery.add_answer(id(2), peer_answer(&[]), &recorded), Progress::Enough);
@@ -191,7 +208,7 @@ fn recovery_ignores_an_answer_from_a_replaced_cosigner() {
 
 #[test]
 fn chain_unknown_to_all_peers_is_reported_once() {
-    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     let [one, other] = ["one", "other"].map(|name| ChainId::new(name).unwrap());
     assert!(recovery.ignore_all_lacking_chain(&one));
     assert!(!recovery.ignore_all_lacking_chain(&one));
@@ -209,8 +226,8 @@ fn recovery_waits_for_all_peers_while_share_holders_change() {
 
     // Peers 2 to 5 answer in turn, and two answers are needed. Peer 2 reports the signers in
     // `reported`. The others agree with this disk.
-    let turns = |own: KnownSigners, reported: KnownSigners| {
-        let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let progress_per_peer = |own: KnownSigners, reported: KnownSigners| {
+        let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
         recovery.set_signers(own.clone(), 1);
         let same = if own.members.is_empty() { reported.clone() } else { own };
         let same = KnownSigners { is_changing: false, ..same };
@@ -225,36 +242,36 @@ fn recovery_waits_for_all_peers_while_share_holders_change() {
 
     let four = || known(&[1, 2, 3, 4], false);
     let table = [
-        (four(), KnownSigners::default(), 4, "who names nobody does not agree"),
+        (four(), KnownSigners::default(), 4, "an empty signer list is not agreement"),
         (four(), four(), 3, "nothing changes"),
-        (four(), known(&[1, 2, 3, 4], true), 4, "somebody gets a share"),
-        (known(&[1, 2, 3, 4], true), four(), 4, "this one knows of it"),
-        (
-            four(),
-            known(&[1, 2, 3, 4, 5], false),
-            4,
-            "one says that another has joined, and all others agree with this disk",
-        ),
-        (four(), known(&[1, 2, 3], false), 4, "one has left"),
+        (four(), known(&[1, 2, 3, 4], true), 4, "a peer reports a change in progress"),
+        (known(&[1, 2, 3, 4], true), four(), 4, "the local disk shows a change in progress"),
+        (four(), known(&[1, 2, 3, 4, 5], false), 4, "only one peer reports a new member"),
+        (four(), known(&[1, 2, 3], false), 4, "a peer reports that a member has left"),
         (
             known(&[1, 2, 4, 5], false),
             known(&[1, 2, 4, 5], false),
             4,
-            "who has no share does not count",
+            "a peer without a share must not count",
         ),
-        (KnownSigners::default(), known(&[2, 3, 4], false), 3, "this one has no share yet"),
+        (
+            KnownSigners::default(),
+            known(&[2, 3, 4], false),
+            3,
+            "the local cosigner has no share yet",
+        ),
     ];
 
-    for (own, reported, enough_with, what) in table {
-        let expected = [2, 3, 4, 5].map(|from| if from < enough_with { Wait } else { Enough });
-        assert_eq!(turns(own, reported), expected, "{what}");
+    for (own, reported, last_needed_peer, case) in table {
+        let expected = [2, 3, 4, 5].map(|from| if from < last_needed_peer { Wait } else { Enough });
+        assert_eq!(progress_per_peer(own, reported), expected, "{case}");
     }
 }
 
 #[test]
 fn cosigner_without_a_share_does_not_trust_one_peers_signer_list() {
     use Progress::{Enough, Wait};
-    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     let answers = [&[2, 9][..], &[2, 3, 4], &[2, 3, 4]].map(|members| {
         let mut answer = peer_answer(&[]);
         if let RecoveryBody::Given { signers, .. } = &mut answer.body {
@@ -281,7 +298,7 @@ fn removed_cosigners_answer_counts_once_the_others_have_reshared() {
     };
 
     for (present, expected) in [(&[ME, 3][..], Enough), (&[ME, 2, 3], Wait), (&[], Wait)] {
-        let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+        let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
         recovery.set_signers(changing(&[ME, 3]), 1);
         let retired = KnownSigners { is_changing: true, ..KnownSigners::default() };
         let steps = [(2, retired), (3, changing(present))].map(|(from, reported)| {
@@ -299,7 +316,7 @@ fn removed_cosigners_answer_counts_once_the_others_have_reshared() {
 #[test]
 fn recovery_waits_for_signers_unknown_to_a_peer_without_a_share() {
     use Progress::{Enough, Wait};
-    let mut recovery = RecoveryAnswers::new(id(ME), 1, ASKED);
+    let mut recovery = RecoveryAnswers::new(id(ME), 1, OWN_INCARNATION);
     let known = |members: &[u64], is_changing| KnownSigners {
         members: members.iter().map(|member| id(*member)).collect(),
         is_changing,
@@ -317,24 +334,24 @@ fn recovery_waits_for_signers_unknown_to_a_peer_without_a_share() {
     });
 
     let steps: Vec<Progress> = steps.collect();
-    assert_eq!(steps, [Wait, Wait, Enough], "only the last one says that it has left");
+    assert_eq!(steps, [Wait, Wait, Enough], "only member 4 reports that member 2 has left");
 }
 
 #[test]
 fn left_out_report_counts_only_from_a_share_holder() {
     let chain = ChainId::new("c").unwrap();
     let key = KeyId::from_bytes([1; 32]);
-    let reported_limit = |known_here: &[u64], holders: &[u64], elsewhere| {
+    let reported_limit = |local_signers: &[u64], holders: &[u64], reason| {
         let mut answer = peer_answer(&[]);
         let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else { panic!() };
-        let record = Record::never_signed(UnixMillis(0)).with_inactive_reason(Some(elsewhere));
+        let record = Record::never_signed(UnixMillis(0)).with_inactive_reason(Some(reason));
         watermarks.push(KnownWatermark {
             is_idle: true,
             ..KnownWatermark::from_record(chain.clone(), key, &record, 0)
         });
         signers.members = holders.iter().map(|member| id(*member)).collect();
-        let mut answers = RecoveryAnswers::new(id(ME), 2, ASKED);
-        let members = known_here.iter().map(|member| id(*member)).collect();
+        let mut answers = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
+        let members = local_signers.iter().map(|member| id(*member)).collect();
         answers.set_signers(KnownSigners { members, ..KnownSigners::default() }, 1);
         answers.add_answer(id(2), answer, &BTreeMap::new());
         answers.reports_for(&chain, &key, UnixMillis(0))[0].record.inactive_reason()
@@ -345,8 +362,12 @@ fn left_out_report_counts_only_from_a_share_holder() {
     assert_eq!(reported_limit(&[1, 3], &[1, 2, 3], left_out), Some(left_out));
     assert_eq!(reported_limit(&[1, 3], &[], left_out), None);
     assert_eq!(reported_limit(&[1, 3], &[], handed_over), Some(handed_over));
-    assert_eq!(reported_limit(&[1, 2, 3], &[], left_out), Some(left_out), "it has dropped the key");
-    assert_eq!(reported_limit(&[], &[], left_out), Some(left_out), "all have");
+    assert_eq!(
+        reported_limit(&[1, 2, 3], &[], left_out),
+        Some(left_out),
+        "the peer has dropped the key"
+    );
+    assert_eq!(reported_limit(&[], &[], left_out), Some(left_out), "all have dropped the key");
 }
 
 /// Member 3 was unreachable when it was removed, and is still running.
@@ -355,7 +376,7 @@ fn removed_cosigner_does_not_count_as_serving_a_chain() {
     let chain = ChainId::new("c").unwrap();
     let key = KeyId::from_bytes([1; 32]);
     let is_served = |present: &[u64], required_reports| {
-        let mut answers = RecoveryAnswers::new(id(ME), 2, ASKED);
+        let mut answers = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
         answers.set_signers(KnownSigners::default(), required_reports);
         for (from, present) in [(2, present), (3, &[ME, 2, 3])] {
             let mut answer = peer_answer(&[]);
@@ -372,7 +393,7 @@ fn removed_cosigner_does_not_count_as_serving_a_chain() {
 
     assert!(is_served(&[ME, 2, 3], 1));
     assert!(!is_served(&[ME, 2, 4], 1));
-    assert!(is_served(&[ME, 2, 4], 2), "one that may lie cannot say so alone");
+    assert!(is_served(&[ME, 2, 4], 2), "one report must not suffice if two are required");
 }
 
 /// If the operator vouches for a disk, the peers that could report a departure may not have
@@ -382,7 +403,7 @@ fn peer_without_a_share_does_not_count_as_serving_a_chain() {
     let chain = ChainId::new("c").unwrap();
     let key = KeyId::from_bytes([1; 32]);
     let is_served = |present: &[u64], is_retired| {
-        let mut answers = RecoveryAnswers::new(id(ME), 2, ASKED);
+        let mut answers = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
         let present = present.iter().map(|member| id(*member)).collect();
         answers.set_signers(KnownSigners { present, ..KnownSigners::default() }, 1);
         let mut answer = peer_answer(&[]);

@@ -1,5 +1,8 @@
 //! Chains that this process does not serve. It signs nothing for them, but recovering peers rely on
 //! its reports of who holds shares of their keys, and of what was signed.
+//!
+//! Each reshare creates a new *generation* of key shares. Generations below a record's
+//! `min_generation` are *retired* and no longer sign.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,7 +74,7 @@ impl UnservedChains {
 
     /// Whether the member list has a key for the chain.
     pub fn has_key(&self, chain: &ChainId) -> bool {
-        self.keys.keys().any(|(listed, _)| listed == chain)
+        self.keys.keys().any(|(key_chain, _)| key_chain == chain)
     }
 
     /// The record of a chain and key.

@@ -7,6 +7,9 @@
 //!
 //! A disk that is restored across a reboot leaves no evidence, except in its own history, so such a
 //! rollback can go undetected.
+//!
+//! A *boot record* is an in-memory copy of the write counts. A *staged* key is inactive until the
+//! previous signer stops, and a *handed-over* key was exported to another signer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,11 +77,11 @@ impl StandaloneDisk {
     pub fn notes(&self) -> WriteCounts {
         // Another home directory on this machine may be using a key that is handed over here. A
         // stale staged key must still be noted, or it would be activated a second time.
-        let is_own = |file: &&Stored| {
+        let must_check = |file: &&Stored| {
             self.predates_a_start || file.record.state().is_active() || file.record.is_staged()
         };
         let served = self.served.iter().map(|(chain, key)| file_name(chain, key));
-        self.stale(served.chain(self.files.iter().filter(is_own).map(Stored::file_name)))
+        self.stale(served.chain(self.files.iter().filter(must_check).map(Stored::file_name)))
     }
 
     /// What has to be noted before these files are changed, so that the stale ones stay stale.
@@ -112,11 +115,11 @@ impl StandaloneDisk {
     fn stale(&self, names: impl IntoIterator<Item = String>) -> WriteCounts {
         let required = self.required();
         let counts = self.counts();
-        let if_stale = |name: String| {
+        let required_if_stale = |name: String| {
             let count = required.get(&name).filter(|count| counts.get(&name) < Some(count))?;
             Some((name, *count))
         };
-        names.into_iter().filter_map(if_stale).collect()
+        names.into_iter().filter_map(required_if_stale).collect()
     }
 
     fn counts(&self) -> WriteCounts {

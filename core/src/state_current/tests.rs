@@ -1,4 +1,8 @@
 //! Tests the decisions about whether a disk is current.
+//!
+//! The in-memory *boot record* proves a disk current if it is from this boot, has the same *tag*
+//! (the ID of the last start), and matches the files' write counts. Otherwise the cosigner recovers
+//! its state from its peers. It need not wait for them if the operator vouches for the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,8 +43,8 @@ fn start(change: fn(&mut DiskAtStart<'_>)) -> &'static str {
     change(&mut disk);
     match disk.start(&three_holders()) {
         Start::StateCurrent(_) => "signs",
-        Start::StateRecovery(plan) if plan.is_operator_trusted() => "tells the others",
-        Start::StateRecovery(_) => "asks",
+        Start::StateRecovery(plan) if plan.is_operator_trusted() => "recovers without waiting",
+        Start::StateRecovery(_) => "recovers",
     }
 }
 
@@ -52,25 +56,30 @@ fn only_a_boot_record_matching_the_whole_disk_proves_it_current() {
         "signs",
         "killed between disk and boot record"
     );
-    assert_eq!(start(|disk| disk.previous = disk.current.take()), "signs", "in another place");
-    assert_eq!(start(|disk| disk.writes = writes(99)), "asks");
-    assert_eq!(start(|disk| disk.writes = writes(1000)), "asks", "the file of another member");
-    assert_eq!(start(|disk| disk.current = None), "asks");
-    assert_eq!(start(|disk| disk.tag = None), "asks");
-    assert_eq!(start(|disk| disk.boot = Some(BootId([9; 16]))), "asks");
-    assert_eq!(start(|disk| disk.is_lost = true), "asks");
+    assert_eq!(
+        start(|disk| disk.previous = disk.current.take()),
+        "signs",
+        "the boot record directory has changed"
+    );
+    assert_eq!(start(|disk| disk.writes = writes(99)), "recovers");
+    assert_eq!(start(|disk| disk.writes = writes(1000)), "recovers", "the file of another member");
+    assert_eq!(start(|disk| disk.current = None), "recovers");
+    assert_eq!(start(|disk| disk.tag = None), "recovers");
+    assert_eq!(start(|disk| disk.boot = Some(BootId([9; 16]))), "recovers");
+    assert_eq!(start(|disk| disk.is_lost = true), "recovers");
 }
 
 #[test]
 fn operator_override_requires_its_boot_record() {
-    assert_eq!(start(|disk| disk.is_vouched_for = true), "tells the others");
-    assert_eq!(start(|disk| (disk.is_vouched_for, disk.current) = (true, None)), "asks");
+    assert_eq!(start(|disk| disk.is_vouched_for = true), "recovers without waiting");
+    assert_eq!(start(|disk| (disk.is_vouched_for, disk.current) = (true, None)), "recovers");
 }
 
+/// The number of answers that the recovery of an unproven disk needs.
 fn needed(is_replacement: bool, holders: &Holders) -> usize {
     match (DiskAtStart { is_replacement, ..DiskAtStart::default() }).start(holders) {
         Start::StateRecovery(plan) => plan.needed,
-        Start::StateCurrent(_) => panic!("nothing proves this disk"),
+        Start::StateCurrent(_) => panic!("expected a state recovery"),
     }
 }
 
@@ -133,16 +142,16 @@ fn a_recorded_rollback_outweighs_a_boot_record_and_the_operator() {
     fn rebooted(disk: &mut DiskAtStart<'_>) {
         (disk.current, disk.never_restored_since) = (None, Some(BootId([9; 16])));
     }
-    assert_eq!(start(|disk| disk.has_recorded_rollback = true), "asks");
+    assert_eq!(start(|disk| disk.has_recorded_rollback = true), "recovers");
     assert_eq!(
         start(|disk| (disk.has_recorded_rollback, disk.is_vouched_for) = (true, true)),
-        "asks"
+        "recovers"
     );
 
-    assert_eq!(start(rebooted), "tells the others");
+    assert_eq!(start(rebooted), "recovers without waiting");
     let rebooted_after_a_rollback = |disk: &mut DiskAtStart<'_>| {
         rebooted(disk);
         disk.has_recorded_rollback = true;
     };
-    assert_eq!(start(rebooted_after_a_rollback), "asks");
+    assert_eq!(start(rebooted_after_a_rollback), "recovers");
 }

@@ -67,12 +67,12 @@ mod tests {
 
     #[test]
     fn verification_code_is_stable_and_has_five_groups_of_four_digits() {
-        let number = |byte| VerificationCode::from_hash(&[byte; 32]).unwrap().to_string();
+        let code = |byte| VerificationCode::from_hash(&[byte; 32]).unwrap().to_string();
         // The code must be the same in all releases.
-        assert_eq!(number(1), "0851 1717 7209 8482 9691");
-        assert_ne!(number(1), number(2));
+        assert_eq!(code(1), "0851 1717 7209 8482 9691");
+        assert_ne!(code(1), code(2));
 
-        let groups = number(2);
+        let groups = code(2);
         let groups: Vec<&str> = groups.split(' ').collect();
         let is_group =
             |group: &&str| group.len() == 4 && group.bytes().all(|byte| byte.is_ascii_digit());

@@ -2,6 +2,11 @@
 //!
 //! This module validates and hashes the list. The `config` module reads and writes it as
 //! `cluster.toml`.
+//!
+//! An *edition* is a version of the list, numbered by its serial. A *whole key* is not split into
+//! shares. A list gets a *name*, the hash of its original members, when its members or share
+//! holders first change. Only a list with a name may have gaps in its IDs, or members without a
+//! share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -214,7 +219,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`] as for [`Self::new`].
     pub fn with_key(&self, key: ClusterKey) -> Result<Self, ClusterError> {
-        let others = self.keys.values().filter(|listed| listed.chain != key.chain).cloned();
+        let others = self.keys.values().filter(|existing| existing.chain != key.chain).cloned();
         let keys = others.chain([key.clone()]).collect();
 
         // A list in which some member has no share of a key is valid only if it has a name.
@@ -340,7 +345,7 @@ fn absorb(digest: &mut Sha256, field: &[u8]) {
 
 fn checked_members(
     members: Vec<Member>,
-    has_changed: bool,
+    has_name: bool,
 ) -> Result<BTreeMap<MemberId, Member>, ClusterError> {
     let count = members.len();
     if count == 0 || count > 15 {
@@ -349,7 +354,7 @@ fn checked_members(
 
     let mut by_id: BTreeMap<MemberId, Member> = BTreeMap::new();
     for member in members {
-        let is_gap = !has_changed && usize::from(member.id.get()) > count;
+        let is_gap = !has_name && usize::from(member.id.get()) > count;
         if is_gap || by_id.contains_key(&member.id) {
             return Err(ClusterError::Ids { members: count, found: member.id });
         }
@@ -376,15 +381,17 @@ fn checked_members(
 fn check_shares(
     key: &ClusterKey,
     members: &BTreeMap<MemberId, Member>,
-    has_changed: bool,
+    has_name: bool,
 ) -> Result<(), ClusterError> {
     let algorithm = key.public_key.algorithm();
-    let dealt = key.threshold.map_or(0, |threshold| usize::from(threshold.n()));
+    let share_count = key.threshold.map_or(0, |threshold| usize::from(threshold.n()));
     let expected: BTreeSet<MemberId> = match key.threshold {
         Some(_) if algorithm.public_share_bytes().is_none() => {
             return Err(ClusterError::Unsplittable { chain: key.chain.clone(), algorithm });
         }
-        Some(threshold) if dealt != members.len() && !(has_changed && dealt < members.len()) => {
+        Some(threshold)
+            if share_count != members.len() && !(has_name && share_count < members.len()) =>
+        {
             return Err(ClusterError::MemberCount {
                 chain: key.chain.clone(),
                 threshold,
@@ -392,7 +399,7 @@ fn check_shares(
             });
         }
         // Some members may hold no share, but every holder must be a member.
-        Some(_) if dealt < members.len() && key.verifying_shares.len() == dealt => {
+        Some(_) if share_count < members.len() && key.verifying_shares.len() == share_count => {
             let holders = key.verifying_shares.keys().copied();
             holders.filter(|holder| members.contains_key(holder)).collect()
         }
@@ -526,8 +533,12 @@ mod tests {
         let base = Cluster::new(4, three(), vec![key("a", 2, 3)]).unwrap();
         let grown = base.with_members((1..=4).map(member).collect()).unwrap();
         assert_eq!((grown.serial(), grown.signers().len()), (5, 3));
-        assert_eq!(grown.members_hash(), base.members_hash(), "they still work together");
-        assert_eq!(grown.key_hash(&chain), base.key_hash(&chain), "and sign together");
+        assert_eq!(
+            grown.members_hash(),
+            base.members_hash(),
+            "the cluster's identity must not change"
+        );
+        assert_eq!(grown.key_hash(&chain), base.key_hash(&chain), "the key's hash must not change");
         assert_ne!(grown.hash_excluding(&chain), base.hash_excluding(&chain));
 
         let all = grown.with_key(ClusterKey { generation: 2, ..key("a", 3, 4) }).unwrap();
@@ -548,18 +559,21 @@ mod tests {
 
         let whole =
             ClusterKey { threshold: None, verifying_shares: BTreeMap::new(), ..key("a", 2, 3) };
-        let around_whole = Cluster::new(1, three(), vec![whole]).unwrap();
-        let grown = around_whole.with_members((1..=4).map(member).collect());
+        let with_whole_key = Cluster::new(1, three(), vec![whole]).unwrap();
+        let grown = with_whole_key.with_members((1..=4).map(member).collect());
         assert_eq!(grown, Err(ClusterError::WholeKey(chain)));
 
         // A member can also lose its share in a list whose membership has never changed.
         let two = base.with_key(key("a", 2, 2)).unwrap();
         assert_eq!((two.signers().len(), two.members_hash()), (2, base.members_hash()));
 
-        let mut stranger = key("a", 2, 3);
-        stranger.verifying_shares.remove(&id(3));
-        stranger.verifying_shares.insert(id(9), vec![1; 32]);
-        assert!(matches!(all.with_key(stranger), Err(ClusterError::VerifyingShares { .. })));
+        let mut held_by_non_member = key("a", 2, 3);
+        held_by_non_member.verifying_shares.remove(&id(3));
+        held_by_non_member.verifying_shares.insert(id(9), vec![1; 32]);
+        assert!(matches!(
+            all.with_key(held_by_non_member),
+            Err(ClusterError::VerifyingShares { .. })
+        ));
     }
 
     #[test]
@@ -588,7 +602,7 @@ mod tests {
             } else if algorithm == Algorithm::Bls12381 {
                 assert!(
                     matches!(split, Err(ClusterError::VerifyingShares { .. })),
-                    "its shares are longer"
+                    "BLS public shares have 48 bytes"
                 );
             } else {
                 let chain = ChainId::new("a").unwrap();
@@ -625,10 +639,10 @@ mod tests {
             let both = Cluster::new(1, three(), vec![key("a", 2, 3), other]).unwrap();
             both.hash_excluding(&chain)
         };
-        let mut renewed = key("b", 2, 3);
-        renewed.generation += 1;
-        renewed.verifying_shares.insert(id(2), vec![2; 32]);
-        assert_eq!(hash_with(key("b", 2, 3)), hash_with(renewed));
+        let mut reshared = key("b", 2, 3);
+        reshared.generation += 1;
+        reshared.verifying_shares.insert(id(2), vec![2; 32]);
+        assert_eq!(hash_with(key("b", 2, 3)), hash_with(reshared));
         assert_ne!(hash_with(key("b", 2, 3)), base.hash_excluding(&chain));
     }
 }

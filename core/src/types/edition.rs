@@ -1,4 +1,4 @@
-//! Compares editions of the member list, to explain how an outdated cosigner can catch up.
+//! Compares editions (versions) of the member list, to tell an outdated cosigner how to catch up.
 
 use std::collections::BTreeSet;
 

@@ -65,7 +65,7 @@ impl Height {
 }
 
 impl Round {
-    /// The highest possible round. A floor at this round covers its whole height.
+    /// The highest possible round. A watermark at its precommit step covers its whole height.
     pub const MAX: Self = Self(i32::MAX);
 
     /// Validates a round.

@@ -379,7 +379,7 @@ mod tests {
             assert_eq!(Algorithm::from_name(algorithm.name()), Ok(algorithm));
         }
         assert_eq!("mldsa65".parse(), Ok(Algorithm::MlDsa65));
-        assert!(Algorithm::from_name("mldsa65").is_err(), "on the wire there is one name");
+        assert!(Algorithm::from_name("mldsa65").is_err(), "the alias is not valid on the wire");
         assert_eq!("rsa".parse::<Algorithm>(), Err(UnknownAlgorithm("rsa".to_owned())));
     }
 

@@ -75,48 +75,48 @@ mod tests {
     #[test]
     fn line_limit_allows_a_quota_per_window_and_counts_the_rest() {
         let mut limit = LineLimit::new(2, WINDOW);
-        let begin = Instant::now();
+        let start = Instant::now();
         let mut written = 0;
 
         for n in 0..600_u32 {
             // Ten lines a second for a minute.
-            let now = begin + SECOND / 10 * n;
+            let now = start + SECOND / 10 * n;
             written += u32::from(limit.line(now) == Line::Write);
             assert_eq!(limit.take_suppressed(now), None, "the window is not over");
         }
 
         assert_eq!(written, 2);
-        assert_eq!(limit.take_suppressed(begin + WINDOW), Some(598));
-        assert_eq!(limit.take_suppressed(begin + WINDOW), None, "told once");
-        assert_eq!(limit.line(begin + WINDOW), Line::Write);
+        assert_eq!(limit.take_suppressed(start + WINDOW), Some(598));
+        assert_eq!(limit.take_suppressed(start + WINDOW), None, "the count is reported only once");
+        assert_eq!(limit.line(start + WINDOW), Line::Write);
     }
 
     #[test]
     fn suppressed_line_count_carries_over_into_the_next_window() {
         let mut limit = LineLimit::new(1, WINDOW);
-        let begin = Instant::now();
-        assert_eq!(limit.line(begin), Line::Write);
-        assert_eq!(limit.line(begin), Line::LeaveOut);
-        assert_eq!(limit.line(begin + WINDOW), Line::Write);
-        assert_eq!(limit.take_suppressed(begin + WINDOW + SECOND), None);
-        assert_eq!(limit.take_suppressed(begin + WINDOW + WINDOW), Some(1));
+        let start = Instant::now();
+        assert_eq!(limit.line(start), Line::Write);
+        assert_eq!(limit.line(start), Line::LeaveOut);
+        assert_eq!(limit.line(start + WINDOW), Line::Write);
+        assert_eq!(limit.take_suppressed(start + WINDOW + SECOND), None);
+        assert_eq!(limit.take_suppressed(start + WINDOW + WINDOW), Some(1));
     }
 
     #[test]
     fn line_limit_reports_nothing_if_no_line_was_suppressed() {
         let mut limit = LineLimit::new(1, WINDOW);
-        let begin = Instant::now();
-        assert_eq!(limit.line(begin), Line::Write);
-        assert_eq!(limit.take_suppressed(begin + WINDOW), None);
-        limit.suppress(begin);
-        assert_eq!(limit.take_suppressed(begin + WINDOW), Some(1));
+        let start = Instant::now();
+        assert_eq!(limit.line(start), Line::Write);
+        assert_eq!(limit.take_suppressed(start + WINDOW), None);
+        limit.suppress(start);
+        assert_eq!(limit.take_suppressed(start + WINDOW), Some(1));
     }
 
     #[test]
     fn line_limit_holds_when_the_clock_goes_backwards() {
         let mut limit = LineLimit::new(1, WINDOW);
-        let begin = Instant::now() + WINDOW;
-        assert_eq!(limit.line(begin), Line::Write);
-        assert_eq!(limit.line(begin - SECOND), Line::LeaveOut);
+        let start = Instant::now() + WINDOW;
+        assert_eq!(limit.line(start), Line::Write);
+        assert_eq!(limit.line(start - SECOND), Line::LeaveOut);
     }
 }

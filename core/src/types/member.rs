@@ -277,11 +277,11 @@ mod tests {
             for other in lists {
                 let one = generation(one.0, one.1);
                 let other = generation(other.0, other.1);
-                let meet =
+                let always_overlap =
                     sets(&one).iter().all(|a| sets(&other).iter().all(|b| !a.is_disjoint(b)));
                 assert_eq!(
                     quorums_intersect((&one.0, one.1), (&other.0, other.1)),
-                    meet,
+                    always_overlap,
                     "{one:?} {other:?}"
                 );
             }

@@ -149,7 +149,7 @@ mod tests {
         for text in ["AAECAw==", " AAEC\r\nAw==\n", "AAEC Aw=="] {
             assert_eq!(**base64_bytes(text).unwrap(), [0, 1, 2, 3]);
         }
-        assert!(base64_bytes("AAECAw==AAECAw==").is_none(), "two of them");
+        assert!(base64_bytes("AAECAw==AAECAw==").is_none(), "concatenated values must be rejected");
         assert!(base64_bytes("?").is_none());
         for bytes in 0..100 {
             let text = BASE64.encode(vec![7; bytes]);

@@ -215,7 +215,7 @@ mod tests {
 
         let right = sign(b"message", b"");
         assert_eq!(right.as_bytes().len(), Algorithm::MlDsa65.signature_bytes());
-        assert_eq!(right, sign(b"message", b""), "the variant without randomness");
+        assert_eq!(right, sign(b"message", b""), "signing must be deterministic");
         assert!(verifier.accepts(b"message", &right));
         assert!(!verifier.accepts(b"other", &right));
         assert!(!verifier.accepts(b"message", &sign(b"message", b"context")));

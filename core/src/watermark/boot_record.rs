@@ -7,7 +7,7 @@
 //! The boot record proves that a disk is current if three conditions hold: it was written in this
 //! boot, it has the tag of the last start from this disk, and no file on the disk is older than it
 //! records. Only a process whose disk is known to be current may write it. Any other process
-//! invalidates it.
+//! *disowns* it: it clears the tag and keeps the sequence numbers.
 //!
 //! A reboot erases the boot record, and a VM snapshot with memory rolls it back with the disk.
 //! Without proof, a cosigner in a cluster runs state recovery. A standalone signer has no peers, so
@@ -43,6 +43,7 @@ use format::ENTRY_BYTES;
 pub struct BootRecord {
     path: PathBuf,
     file: Arc<BootRecordFile>,
+    /// A hash that identifies the home directory, and is the same for all copies of it.
     owner: [u8; 32],
     boot: BootId,
     /// The content that the previous process left, if it is valid.
@@ -229,8 +230,8 @@ impl BootRecord {
         })
     }
 
-    /// Invalidates the boot record. It then proves no disk, but still contradicts a rolled-back
-    /// one.
+    /// Clears the tag and keeps the sequence numbers. The boot record can then no longer show that
+    /// a disk is current, but it still detects a rollback.
     ///
     /// A start without proof must call this before it answers any peer. If the disk were later
     /// rolled back to before that start, it would have forgotten those answers, and the old boot
@@ -250,7 +251,7 @@ impl BootRecord {
 
     /// Starts the boot record of this process. The disk must be known to be current, from the old
     /// boot record, the peers or the operator. `tag` is new and already on the disk. `disk` has
-    /// every file that will be written, and each gets a slot.
+    /// every file that will be written. Each gets a slot: the handle that updates its entry.
     ///
     /// If this fails, the process has no boot record. The old one is [disowned](Self::disown),
     /// because it will miss the writes of this process.
@@ -302,7 +303,7 @@ impl BootRecord {
         let has_same_files =
             self.previous.as_ref().is_some_and(|content| content.files.keys().eq(disk.keys()));
         if !has_same_files {
-            self.invalidate().map_err(BootRecordError::io(&self.path, "write"))?;
+            self.truncate().map_err(BootRecordError::io(&self.path, "write"))?;
         }
         slots
             .values_mut()
@@ -313,7 +314,7 @@ impl BootRecord {
     }
 
     /// Empties the file, so that it is not a valid boot record until a header is written.
-    fn invalidate(&self) -> std::io::Result<()> {
+    fn truncate(&self) -> std::io::Result<()> {
         self.file.set_len(0)
     }
 }

@@ -1,4 +1,9 @@
 //! Tests the watermark file together with its boot record.
+//!
+//! The boot record (*witness* in error names) is an in-memory copy of each file's sequence number,
+//! or write count, which reveals a disk rollback. Its *tag* identifies a process start.
+//! `WatermarkFile::prove` attaches the file's entry (slot) in the boot record, and every later
+//! write updates it. A write returns a *receipt* once it is durable.
 
 use std::cell::RefCell;
 use std::fs;
@@ -59,6 +64,7 @@ impl RunDir {
 }
 
 fn read_recorded_seq(path: &Path) -> u64 {
+    // The first entry follows the 128-byte header, and starts with its sequence number.
     u64::from_be_bytes(fs::read(path).unwrap()[128..136].try_into().unwrap())
 }
 
@@ -70,8 +76,9 @@ struct ObservingDisk(Rc<RefCell<DiskState>>);
 struct DiskState {
     content: Vec<u8>,
     boot_record: PathBuf,
-    seen: Vec<(&'static str, u64)>,
+    observations: Vec<(&'static str, u64)>,
     fails: bool,
+    /// Whether the path still leads to the open file.
     in_place: bool,
 }
 
@@ -85,25 +92,30 @@ impl ObservingDisk {
 
         let content = [slot(8), slot(7)].concat();
         let boot_record = run.path();
-        let platter =
-            DiskState { content, boot_record, seen: Vec::new(), fails: false, in_place: true };
-        Self(Rc::new(RefCell::new(platter)))
+        let state = DiskState {
+            content,
+            boot_record,
+            observations: Vec::new(),
+            fails: false,
+            in_place: true,
+        };
+        Self(Rc::new(RefCell::new(state)))
     }
 
     fn open(&self) -> (WatermarkFile<Self>, Record, Watermarked) {
         WatermarkFile::open_on(self.clone(), Path::new("w"), &chain(), &KEY).unwrap()
     }
 
-    fn observe(&self, what: &'static str) {
-        let mut platter = self.0.borrow_mut();
-        if platter.boot_record.exists() {
-            let seq = read_recorded_seq(&platter.boot_record);
-            platter.seen.push((what, seq));
+    fn observe(&self, operation: &'static str) {
+        let mut state = self.0.borrow_mut();
+        if state.boot_record.exists() {
+            let seq = read_recorded_seq(&state.boot_record);
+            state.observations.push((operation, seq));
         }
     }
 
     fn take_observations(&self) -> Vec<(&'static str, u64)> {
-        std::mem::take(&mut self.0.borrow_mut().seen)
+        std::mem::take(&mut self.0.borrow_mut().observations)
     }
 }
 
@@ -114,16 +126,16 @@ impl SlotDisk for ObservingDisk {
 
     fn write_slot(&mut self, index: usize, slot: &[u8; SLOT_BYTES]) -> io::Result<()> {
         self.observe("write");
-        let mut platter = self.0.borrow_mut();
-        if platter.fails {
+        let mut state = self.0.borrow_mut();
+        if state.fails {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        platter.content[index * SLOT_BYTES..][..SLOT_BYTES].copy_from_slice(slot);
+        state.content[index * SLOT_BYTES..][..SLOT_BYTES].copy_from_slice(slot);
         Ok(())
     }
 
     fn is_in_place(&self) -> io::Result<bool> {
-        self.observe("place");
+        self.observe("path check");
         Ok(self.0.borrow().in_place)
     }
 }
@@ -137,12 +149,12 @@ fn write_updates_the_disk_then_the_boot_record_before_its_receipt() {
     assert_eq!((disk.take_observations(), run.recorded_seq()), (Vec::new(), 8));
 
     file.prove(slot).unwrap();
-    assert_eq!(run.recorded_seq(), 9, "the rewrite at opening");
+    assert_eq!(run.recorded_seq(), 9, "the rewrite during opening must be recorded");
 
     for seq in 10..14 {
         let receipt = file.write(&record(i64::try_from(seq).unwrap())).unwrap();
         assert_eq!((receipt.seq(), run.recorded_seq()), (seq, seq));
-        assert_eq!(disk.take_observations(), [("write", seq - 1), ("place", seq - 1)]);
+        assert_eq!(disk.take_observations(), [("write", seq - 1), ("path check", seq - 1)]);
     }
 
     file.set_ceiling(Height::new(90).ok()).unwrap();
@@ -170,7 +182,7 @@ fn write_fails_if_the_boot_record_update_fails() {
 #[test]
 fn failed_write_does_not_advance_the_boot_record() {
     let failures: [fn(&mut DiskState); 2] =
-        [|platter| platter.fails = true, |platter| platter.in_place = false];
+        [|state| state.fails = true, |state| state.in_place = false];
     for fail in failures {
         let run = RunDir::new();
         let disk = ObservingDisk::with(&run, &record(4));

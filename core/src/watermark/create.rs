@@ -1,4 +1,7 @@
 //! The content of a watermark file that is created, or that replaces a damaged one.
+//!
+//! A file has two slots, each with a record and the sequence number of its write. The numbers must
+//! be consecutive, with the even one in the first slot.
 
 use std::path::Path;
 

@@ -11,6 +11,9 @@
 //! clock. A limit that all cosigners hold does not depend on any clock: while disks are restored
 //! one at a time, fewer than a threshold are without it. With wrong clocks, a limit that only some
 //! hold can be kept too long, or be ignored by a threshold that does not hold it.
+//!
+//! A peer that is *left out* does not sign for the chain, but has not handed the key over either.
+//! `own` is the local cosigner's record.
 
 use super::merge::PeerReport;
 use super::rule::{InactiveReason, Record};
@@ -42,8 +45,8 @@ impl Epoch {
     /// limit does not become new by spreading. No peer can date a limit in the future.
     pub(super) fn adopting(self, reported: impl Iterator<Item = Self>, now: UnixMillis) -> Self {
         let next = self.next(now);
-        let dated = reported.map(|epoch| if epoch == Self::NONE { next } else { epoch.min(next) });
-        dated.max().map_or(next, |epoch| epoch.max(self))
+        let capped = reported.map(|epoch| if epoch == Self::NONE { next } else { epoch.min(next) });
+        capped.max().map_or(next, |epoch| epoch.max(self))
     }
 }
 

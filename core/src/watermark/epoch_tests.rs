@@ -68,29 +68,38 @@ fn a_limit_is_ignored_only_if_a_threshold_has_lifted_it_later() {
         let lifted = after_event(&stale, lift, 20);
         assert!(signs(&lifted, &reports_from(&[&lifted, &stale])), "{lift:?}");
 
-        assert!(!signs(&lifted, &reports_from(&[&stale, &stale])), "lifted on one only");
+        assert!(
+            !signs(&lifted, &reports_from(&[&stale, &stale])),
+            "only one cosigner lifted the limit"
+        );
         assert!(
             !signs(&lifted, &reports_from(&[&never_limited(), &stale])),
-            "the other never had it"
+            "a peer that never had the limit has not lifted it"
         );
         assert!(
             !signs(&lifted, &reports_from(&[&lifted, &after_event(&stale, set, 30)])),
-            "set again"
+            "the limit was set again later"
         );
         assert!(
             !signs(&lifted, &reports_from(&[&lifted, &after_event(&stale, set, 20)])),
-            "at the same time"
+            "the limit was set and lifted in the same epoch"
         );
 
         let unversioned = stale.clone().with_epochs(Epochs::NONE);
         assert!(
             !signs(&lifted, &reports_from(&[&lifted, &unversioned])),
-            "from an earlier release"
+            "a limit without an epoch must be kept"
         );
 
         let idle = PeerReport { record: lifted.clone(), is_served: false };
-        assert!(!signs(&lifted, &[idle, stale.clone().into()]), "the other has no share");
-        assert!(!signs(&stale, &reports_from(&[&lifted, &lifted])), "the own limit stays");
+        assert!(
+            !signs(&lifted, &[idle, stale.clone().into()]),
+            "a peer without a share must not count"
+        );
+        assert!(
+            !signs(&stale, &reports_from(&[&lifted, &lifted])),
+            "peers must not lift a local limit"
+        );
     }
 }
 
@@ -124,7 +133,7 @@ fn recovery_waits_for_peers_that_could_confirm_a_lifted_limit() {
         assert!(waits(&[&lifted, &stale, &stale]), "{lift:?}");
         assert!(!waits(&[&lifted, &lifted, &stale]), "three have lifted it");
         // Even with the missing answer, at most two cosigners would have lifted the limit.
-        assert!(!waits(&[&stale, &stale, &stale]), "at most two have");
+        assert!(!waits(&[&stale, &stale, &stale]), "the threshold is out of reach");
     }
 }
 
@@ -139,8 +148,14 @@ fn start_without_waiting_ignores_only_limits_lifted_locally_later() {
         assert!(signs_after(&lifted, &stale), "{lift:?}");
 
         assert!(!signs_after(&never_limited(), &stale), "it never had the limit");
-        assert!(!signs_after(&lifted, &after_event(&stale, set, 30)), "set again");
-        assert!(!signs_after(&lifted, &stale.with_epochs(Epochs::NONE)), "from an earlier release");
+        assert!(
+            !signs_after(&lifted, &after_event(&stale, set, 30)),
+            "the limit was set again later"
+        );
+        assert!(
+            !signs_after(&lifted, &stale.with_epochs(Epochs::NONE)),
+            "a limit without an epoch must be kept"
+        );
     }
 }
 
@@ -155,7 +170,7 @@ fn an_adopted_limit_keeps_its_epoch() {
     };
 
     assert_eq!(adopted(Epoch(10)), Epoch(10));
-    assert_eq!(adopted(Epoch::NONE), Epoch(NOW.0), "it may be new");
+    assert_eq!(adopted(Epoch::NONE), Epoch(NOW.0), "a limit without an epoch counts as new");
     assert_eq!(adopted(Epoch(u64::MAX)), Epoch(NOW.0), "a peer cannot make it permanent");
 }
 
@@ -192,6 +207,7 @@ fn stored_epochs_count_only_with_the_limits_that_they_were_written_for() {
         assert_eq!(torn(&changed, &limited), changed.with_epochs(Epochs::NONE));
     }
 
+    // These bytes hold the epochs and their checksum.
     for byte in 512..560 {
         let mut slot = encode(&stored(&limited)).unwrap();
         slot[byte] ^= 1;

@@ -1,4 +1,7 @@
 //! What can be wrong with a watermark file, and how to fix it.
+//!
+//! A file has two *slots* that are written in turn, each with a record and a sequence number.
+//! *Witness* is the released name of the boot record, the in-memory file that detects rollbacks.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -75,7 +78,7 @@ pub enum Fault {
     #[error(
         "slot {slot} is damaged. The other slot (write {seq}) says {}, which may be one signature \
          behind. Run `cosigner state raise --height H` with {SAFE_HEIGHT_ADVICE}",
-        at(*hrs)
+        describe_watermark(*hrs)
     )]
     OneSlotDamaged {
         /// The damaged slot, 0 or 1.
@@ -162,7 +165,7 @@ pub enum Fault {
         found: String,
     },
     /// A write would lower the watermark (I2).
-    #[error("the watermark is at {} and cannot be lowered to {}", at(*recorded), at(*asked))]
+    #[error("the watermark is at {} and cannot be lowered to {}", describe_watermark(*recorded), describe_watermark(*asked))]
     Lower {
         /// The watermark.
         recorded: Option<Hrs>,
@@ -207,6 +210,6 @@ impl Fault {
     }
 }
 
-fn at(hrs: Option<Hrs>) -> String {
+fn describe_watermark(hrs: Option<Hrs>) -> String {
     hrs.map_or_else(|| "never signed".to_owned(), |hrs| hrs.to_string())
 }

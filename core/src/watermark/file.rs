@@ -7,6 +7,10 @@
 //!
 //! The file cannot detect that it was replaced by an older copy between two starts. That is the job
 //! of the boot record and of state recovery (I8).
+//!
+//! Besides the watermark, a record has a *ceiling* (the highest height that may be signed) and may
+//! mark a *handover* of the key to another signer. The *boot record* is an in-memory copy of each
+//! file's sequence number. *State recovery* fetches the watermarks from the peers.
 
 pub(super) mod repair;
 
@@ -234,8 +238,8 @@ impl<D: SlotDisk> WatermarkFile<D> {
     ///
     /// # Errors
     /// [`FileError`] if a write fails, as for [`Self::write`].
-    pub fn set_elsewhere(&mut self, elsewhere: Option<InactiveReason>) -> Result<(), FileError> {
-        self.persist_in_both_slots(&self.current.record.clone().with_inactive_reason(elsewhere))
+    pub fn set_elsewhere(&mut self, reason: Option<InactiveReason>) -> Result<(), FileError> {
+        self.persist_in_both_slots(&self.current.record.clone().with_inactive_reason(reason))
     }
 
     fn persist_in_both_slots(&mut self, record: &Record) -> Result<(), FileError> {

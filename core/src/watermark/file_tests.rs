@@ -1,4 +1,9 @@
 //! Tests the watermark file on a fake disk with injected faults, and on a real disk.
+//!
+//! The file has two *slots* that are written in turn: even sequence numbers go to slot 0. A record
+//! is in the first 512-byte sector of its slot. A durable write returns a *receipt*. A *ceiling* is
+//! the highest height that may be signed, and a *floor* is a watermark at the end of a height.
+//! `set_elsewhere` deactivates a key because another signer may be using it.
 
 use std::cell::RefCell;
 use std::fs;
@@ -58,15 +63,17 @@ struct DiskState {
     tear: Option<u8>,
     /// The next write fails with this error and changes nothing.
     error: Option<io::Error>,
+    /// Whether the path still leads to the open file.
     in_place: bool,
 }
 
 impl FakeDisk {
     fn new(content: Vec<u8>) -> Self {
-        let platter = DiskState { content, tear: None, error: None, in_place: true };
-        Self(Rc::new(RefCell::new(platter)))
+        let state = DiskState { content, tear: None, error: None, in_place: true };
+        Self(Rc::new(RefCell::new(state)))
     }
 
+    /// An intact file with `newer` at sequence number `seq`, and `older` just before it.
     fn holding(seq: u64, older: &Record, newer: &Record) -> Self {
         let older = slot(seq - 1, older);
         let newer = slot(seq, newer);
@@ -77,7 +84,7 @@ impl FakeDisk {
         WatermarkFile::open_on(self.clone(), Path::new("w"), &chain(), &KEY)
     }
 
-    fn refusal(&self) -> Fault {
+    fn open_fault(&self) -> Fault {
         let before = self.0.borrow().content.clone();
         let fault = self.open().unwrap_err().fault;
         assert_eq!(self.0.borrow().content, before, "a refused file is left as it is");
@@ -91,18 +98,18 @@ impl SlotDisk for FakeDisk {
     }
 
     fn write_slot(&mut self, index: usize, slot: &[u8; SLOT_BYTES]) -> io::Result<()> {
-        let mut platter = self.0.borrow_mut();
-        if let Some(error) = platter.error.take() {
+        let mut state = self.0.borrow_mut();
+        if let Some(error) = state.error.take() {
             return Err(error);
         }
 
-        let torn = platter.tear.take();
+        let torn = state.tear.take();
         let start = index * SLOT_BYTES;
         for sector in 0..8 {
             if torn.is_none_or(|mask| mask & (1 << sector) != 0) {
                 let from = sector * 512;
                 let to = (sector + 1) * 512;
-                platter.content[start + from..start + to].copy_from_slice(&slot[from..to]);
+                state.content[start + from..start + to].copy_from_slice(&slot[from..to]);
             }
         }
         if torn.is_some() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
@@ -129,7 +136,7 @@ fn opening_rewrites_the_newest_record_into_the_other_slot() {
 fn opening_fails_if_the_rewrite_fails() {
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 0));
     disk.0.borrow_mut().error = Some(io::ErrorKind::StorageFull.into());
-    assert!(matches!(disk.refusal(), Fault::Io { action: "write", .. }));
+    assert!(matches!(disk.open_fault(), Fault::Io { action: "write", .. }));
 }
 
 #[test]
@@ -163,12 +170,13 @@ fn a_write_torn_at_any_sector_leaves_the_old_record_or_the_new_one() {
 #[test]
 fn damage_to_either_slot_is_refused() {
     for seq in [8, 9] {
-        let whole = FakeDisk::holding(seq, &record(4, 0), &record(5, 0)).0.borrow().content.clone();
+        let intact =
+            FakeDisk::holding(seq, &record(4, 0), &record(5, 0)).0.borrow().content.clone();
         for damaged in 0..2 {
             for offset in [0, 8, 16, 100, 200, 479, 480, 511] {
-                let mut content = whole.clone();
+                let mut content = intact.clone();
                 content[damaged * SLOT_BYTES + offset] ^= 0x80;
-                let fault = FakeDisk::new(content).refusal();
+                let fault = FakeDisk::new(content).open_fault();
                 let newer = u64::try_from(damaged).unwrap() != seq % 2;
                 let (other, height) = if newer { (seq, 5) } else { (seq - 1, 4) };
                 let Fault::OneSlotDamaged { slot, seq, hrs } = fault else { panic!("{fault}") };
@@ -180,7 +188,7 @@ fn damage_to_either_slot_is_refused() {
 
 #[test]
 fn two_damaged_slots_are_refused() {
-    let fault = FakeDisk::new(vec![0; 2 * SLOT_BYTES]).refusal();
+    let fault = FakeDisk::new(vec![0; 2 * SLOT_BYTES]).open_fault();
     assert!(matches!(fault, Fault::BothSlotsDamaged));
     assert!(fault.to_string().contains("state raise"), "{fault}");
 }
@@ -190,7 +198,7 @@ fn non_consecutive_sequence_numbers_are_refused() {
     let pairs = [(8, 5), (8, 11), (0, u64::MAX), (2, 5)];
     for (first, second) in pairs {
         let content = [slot(first, &record(5, 0)), slot(second, &record(5, 0))].concat();
-        match FakeDisk::new(content).refusal() {
+        match FakeDisk::new(content).open_fault() {
             Fault::SequenceGap { first: a, second: b } => assert_eq!((a, b), (first, second)),
             other => panic!("{other}"),
         }
@@ -201,24 +209,24 @@ fn non_consecutive_sequence_numbers_are_refused() {
 fn duplicated_slot_is_reported_as_damaged() {
     for (seq, damaged) in [(8, 1), (9, 0)] {
         let content = slot(seq, &record(5, 0)).repeat(2);
-        let fault = FakeDisk::new(content).refusal();
+        let fault = FakeDisk::new(content).open_fault();
         assert!(matches!(fault, Fault::OneSlotDamaged { slot, .. } if slot == damaged), "{fault}");
     }
 }
 
 #[test]
 fn a_newer_slot_with_a_lower_record_is_refused() {
-    let fault = FakeDisk::holding(8, &record(5, 0), &record(4, 0)).refusal();
+    let fault = FakeDisk::holding(8, &record(5, 0), &record(4, 0)).open_fault();
     assert!(matches!(fault, Fault::Lower { .. }), "{fault}");
 }
 
 #[test]
 fn watermark_file_of_the_wrong_length_is_refused() {
-    let whole = FakeDisk::holding(8, &record(4, 0), &record(5, 0)).0.borrow().content.clone();
+    let intact = FakeDisk::holding(8, &record(4, 0), &record(5, 0)).0.borrow().content.clone();
     for length in [0, 1, 511, 512, 4095, 4096, 4608, 8191, 8193, 12_288] {
-        let mut content = whole.clone();
+        let mut content = intact.clone();
         content.resize(length, 0);
-        let fault = FakeDisk::new(content).refusal();
+        let fault = FakeDisk::new(content).open_fault();
         assert!(matches!(fault, Fault::Length { expected: 8192, found } if found == length));
     }
 }
@@ -246,7 +254,7 @@ fn another_chain_or_key_is_refused() {
     // Two slots that do not belong together.
     let foreign = Stored { chain: chain(), key: other, seq: 7, record: record(5, 0) };
     let content = [slot(8, &record(5, 0)), encode(&foreign).unwrap().to_vec()].concat();
-    assert!(matches!(FakeDisk::new(content).refusal(), Fault::OtherKey { .. }));
+    assert!(matches!(FakeDisk::new(content).open_fault(), Fault::OtherKey { .. }));
 }
 
 #[test]
@@ -273,21 +281,22 @@ fn content_at_the_same_step_may_be_cleared_but_not_replaced() {
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 3));
     let (mut file, ..) = disk.open().unwrap();
     let other_time = Record::at_mark(Mark::signed(vote(5, 3, 1)), NOW);
-    let exchanged =
+    let is_other_content =
         |fault| matches!(fault, Fault::OtherContent { hrs } if Some(hrs) == record(5, 3).hrs());
 
-    assert!(exchanged(file.write(&other_time).unwrap_err().fault));
+    assert!(is_other_content(file.write(&other_time).unwrap_err().fault));
     file.write(&record(5, 3)).unwrap();
 
     let forgotten = Record::at_mark(Mark::bytes_unknown(vote(5, 3, 0).hrs()), NOW);
     file.write(&forgotten).unwrap();
-    assert!(exchanged(file.write(&record(5, 3)).unwrap_err().fault));
+    assert!(is_other_content(file.write(&record(5, 3)).unwrap_err().fault));
     assert_eq!(disk.open().unwrap().1, forgotten);
 }
 
 #[test]
 fn after_a_failed_write_every_later_one_fails() {
-    let full = || io::Error::from_raw_os_error(28);
+    const ENOSPC: i32 = 28;
+    let full = || io::Error::from_raw_os_error(ENOSPC);
     let disk = FakeDisk::holding(8, &record(4, 0), &record(5, 0));
     let (mut file, ..) = disk.open().unwrap();
 
@@ -319,7 +328,7 @@ fn write_to_a_moved_file_returns_no_receipt() {
 #[test]
 fn sequence_number_overflow_is_an_error() {
     let disk = FakeDisk::holding(u64::MAX, &record(4, 0), &record(5, 0));
-    assert!(matches!(disk.refusal(), Fault::SequenceExhausted));
+    assert!(matches!(disk.open_fault(), Fault::SequenceExhausted));
 }
 
 #[test]
@@ -355,16 +364,16 @@ proptest! {
         let mut height = 1;
         for (rise, tear) in writes {
             height += rise;
-            let asked = record(height, 0);
+            let next = record(height, 0);
             disk.0.borrow_mut().tear = tear;
-            match file.write(&asked) {
+            match file.write(&next) {
                 Ok(receipt) => {
-                    prop_assert!(tear.is_none() && receipt.hrs() == asked.hrs());
-                    acknowledged = asked;
+                    prop_assert!(tear.is_none() && receipt.hrs() == next.hrs());
+                    acknowledged = next;
                 }
                 Err(_) => {
                     let (reopened, found, _) = disk.open().unwrap();
-                    prop_assert!(found == acknowledged || found == asked);
+                    prop_assert!(found == acknowledged || found == next);
                     (file, acknowledged) = (reopened, found);
                 }
             }
@@ -435,7 +444,7 @@ fn signing_decisions_stay_consistent_across_restarts() {
         let (mut file, recorded, _) = home.open().unwrap();
         let limit = JumpLimit::default();
         let decision = decide(&recorded, &chain(), &vote(height, 0, 0), NOW, limit).unwrap();
-        let Decision::Advance(next) = decision else { panic!("an advance") };
+        let Decision::Advance(next) = decision else { panic!("expected Decision::Advance") };
         let receipt = file.write(&next).unwrap();
         assert!(receipt.covers(&chain(), &KEY, vote(height, 0, 0).hrs()));
 
@@ -483,9 +492,9 @@ fn loose_watermark_permissions_are_refused_with_a_chmod_hint() {
 #[test]
 fn symlinked_watermark_file_is_refused() {
     let home = Home::with(&record(4, 0));
-    let elsewhere = home.dir().join("elsewhere");
-    fs::rename(home.path(), &elsewhere).unwrap();
-    symlink(&elsewhere, home.path()).unwrap();
+    let target = home.dir().join("elsewhere");
+    fs::rename(home.path(), &target).unwrap();
+    symlink(&target, home.path()).unwrap();
     assert!(matches!(home.fault(), Fault::Io { action: "open", .. }));
 }
 
@@ -638,7 +647,7 @@ fn raise_reactivates_a_handed_over_key_and_keeps_its_ceiling() {
         WatermarkFile::raise(home.dir(), &chain(), &KEY, &floor, 40).unwrap();
         let (file, raised, _) = home.open().unwrap();
         assert_eq!(raised, floor.with_ceiling(height(50)), "the ceiling stays");
-        assert!(file.seq() > 40, "newer than all that a boot record has seen");
+        assert!(file.seq() > 40, "the sequence number must exceed the given minimum");
     }
 }
 
@@ -686,7 +695,7 @@ fn reset_clears_the_record_but_keeps_the_sequence_number() {
     reset().unwrap();
     let (file, opened, _) = home.open().unwrap();
     assert_eq!(opened, never);
-    assert!(file.seq() > seq, "it must not look older than it was");
+    assert!(file.seq() > seq, "a reset must not look like a rollback");
     drop(file);
 
     fs::write(home.path(), b"damaged").unwrap();
@@ -709,8 +718,8 @@ fn peek_needs_no_lock_and_does_not_modify_the_file() {
     let (mut file, ..) = home.open().unwrap();
     file.write(&record(5, 0)).unwrap();
     let before = fs::read(home.path()).unwrap();
-    let seen = peek(home.dir(), &chain(), &KEY).unwrap();
-    assert_eq!(seen, Stored { chain: chain(), key: KEY, seq: 4, record: record(5, 0) });
+    let peeked = peek(home.dir(), &chain(), &KEY).unwrap();
+    assert_eq!(peeked, Stored { chain: chain(), key: KEY, seq: 4, record: record(5, 0) });
     assert_eq!(fs::read(home.path()).unwrap(), before);
 
     file.write(&record(6, 0)).unwrap();
@@ -732,9 +741,9 @@ fn peek_during_writes_sees_valid_records_in_sequence() {
 
     let mut last = 0;
     while !writer.is_finished() {
-        let seen = peek(home.dir(), &chain(), &KEY).unwrap();
-        assert!(seen.seq >= last);
-        last = seen.seq;
+        let peeked = peek(home.dir(), &chain(), &KEY).unwrap();
+        assert!(peeked.seq >= last);
+        last = peeked.seq;
     }
 
     writer.join().unwrap();
@@ -750,8 +759,8 @@ fn listing_shows_every_file_with_its_chain_and_key_and_every_fault() {
     fs::copy(home.path(), home.dir().join("zzzz.watermark")).unwrap();
     fs::write(home.dir().join("notes.txt"), b"not ours").unwrap();
 
-    let listed = list(home.dir()).unwrap();
-    let descriptions: Vec<String> = listed
+    let entries = list(home.dir()).unwrap();
+    let descriptions: Vec<String> = entries
         .iter()
         .map(|entry| match entry {
             Ok(stored) => format!("{} {:?}", stored.chain, stored.record.hrs()),
@@ -761,14 +770,14 @@ fn listing_shows_every_file_with_its_chain_and_key_and_every_fault() {
         })
         .collect();
 
-    let mut whole =
+    let mut intact =
         [format!("test-chain-1 {:?}", record(4, 0).hrs()), "../../etc/passwd None".to_owned()];
     let mut found = [descriptions[1].clone(), descriptions[2].clone()];
-    whole.sort();
+    intact.sort();
     found.sort();
     assert_eq!(
         (descriptions[0].as_str(), descriptions[3].as_str(), found),
-        ("5 bytes", "misnamed", whole)
+        ("5 bytes", "misnamed", intact)
     );
     assert!(list(&home.dir().join("nowhere")).is_err());
 }

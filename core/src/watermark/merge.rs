@@ -8,6 +8,10 @@
 //!
 //! The functions are pure, and judge only the reports that they are given. The caller must collect
 //! reports from enough peers, and reject implausible heights ([`Record::allows_rise_to`]).
+//!
+//! `own` is the local record. A peer *serves* a chain if it signs for it. A chain is *left out* on
+//! a cosigner that was started without it, and *staged* while the previous signer still has the
+//! key. In both cases the key is inactive, as after a handover.
 
 use std::cmp::Reverse;
 
@@ -94,6 +98,7 @@ fn merge_confirmed(
     let merged = merge(own, reports.iter().map(|peer| peer.record.mark()), now);
     let record = merged.or_else(|| own.cloned())?;
 
+    // Adopt the highest minimum generation that the required number of peers have reached.
     let mut reported: Vec<u32> = reports.iter().map(|peer| peer.record.min_generation()).collect();
     reported.sort_unstable_by_key(|generation| Reverse(*generation));
     let required = required_reports(reports, needed, |record| record.min_generation() > 0);
@@ -301,6 +306,7 @@ mod tests {
 
     #[test]
     fn merge_takes_the_highest_mark_and_keeps_only_undisputed_content() {
+        // The local watermark, the reported ones, and the result (`=` for unchanged).
         let table: [(&str, &[&str], &str); 22] = [
             ("5a", &[], "="),
             ("-", &["-", "-"], "="),
@@ -387,12 +393,12 @@ mod tests {
             notation => {
                 let height = notation.trim_end_matches(['x', 'o']);
                 let ceiling = height.parse().ok().and_then(|height| Height::new(height).ok());
-                let elsewhere = match notation.chars().last() {
+                let reason = match notation.chars().last() {
                     Some('x') => Some(InactiveReason::HandedOver),
                     Some('o') => Some(InactiveReason::LeftOut),
                     _ => None,
                 };
-                record.with_ceiling(ceiling).with_inactive_reason(elsewhere)
+                record.with_ceiling(ceiling).with_inactive_reason(reason)
             }
         }
     }
@@ -402,6 +408,7 @@ mod tests {
         // 2-of-3 and 3-of-5 tolerate no malicious cosigner, so one report confirms a limit. 3-of-4
         // tolerates one, and needs two reports. In 3-of-3, one report is enough, because a second
         // peer may have lost the limit.
+        // Columns: t, n, the local record, the reports, and the result (`=` for unchanged).
         let table: [(u16, u16, &str, &[&str], &str); 47] = [
             (2, 3, "5a", &["5a|70"], "5a|70"),
             (2, 3, "5a|60", &["5a|70", "5a"], "="),
@@ -479,8 +486,11 @@ mod tests {
         assert_eq!(merge_records(Some(&own), &[idle("5a"), idle("5a")], threshold, NOW), None);
 
         // Reports during a reshare do not say which peers sign.
-        let held = PeerReport::by_holder(record("5a"), Some(&own));
-        assert_eq!(merge_records(Some(&own), &[held.clone(), held], threshold, NOW), None);
+        let holder_report = PeerReport::by_holder(record("5a"), Some(&own));
+        assert_eq!(
+            merge_records(Some(&own), &[holder_report.clone(), holder_report], threshold, NOW),
+            None
+        );
 
         // A lost file adopts the watermark and all limits.
         let reports = [record("5a|70/2"), record("4a")].map(PeerReport::from);
@@ -500,13 +510,13 @@ mod tests {
         assert_eq!(merge_records(None, &adopted, threshold, NOW), Some(record("5?|o")));
 
         // The active peer may also have received more requests since.
-        let asked = [record("6a"), record("5a|o")].map(PeerReport::from);
-        assert_eq!(merge_records(None, &asked, threshold, NOW), Some(record("6a|o")));
+        let advanced = [record("6a"), record("5a|o")].map(PeerReport::from);
+        assert_eq!(merge_records(None, &advanced, threshold, NOW), Some(record("6a|o")));
 
         assert_eq!(
             merge_records(Some(&raised), &reports, threshold, NOW),
             None,
-            "who has begun goes on"
+            "an active cosigner must stay active"
         );
     }
 

@@ -106,13 +106,13 @@ mod tests {
 
     #[test]
     fn observed_height_limits_the_jump_from_an_old_record() {
-        let day = UnixMillis(NOW.0 - 86_400_000);
-        let record = Record::at_mark(Mark::signed(fields(900, 86_400)), day);
+        let yesterday = UnixMillis(NOW.0 - 86_400_000);
+        let record = Record::at_mark(Mark::signed(fields(900, 86_400)), yesterday);
         let far = fields(1_000_000, 0);
         let chain = crate::types::ChainId::new("c-1").unwrap();
         assert!(
             decide(&record, &chain, &far, NOW, JumpLimit::default()).is_ok(),
-            "by its own time"
+            "the record's age alone allows this jump"
         );
 
         let observed_height = ObservedHeight::from_fields(&fields(1000, 10));
@@ -128,7 +128,7 @@ mod tests {
         let record = Record::at_mark(Mark::signed(fields(2000, 60)), NOW);
         let observed_height = ObservedHeight::from_fields(&fields(1000, 0));
         assert!(allows(observed_height, &record, 2000) && allows(observed_height, &record, 1));
-        assert!(allows(observed_height, &record, i64::MAX), "the rule denies it by its own credit");
+        assert!(allows(observed_height, &record, i64::MAX), "only `decide` limits this jump");
     }
 
     #[test]

@@ -1,4 +1,8 @@
 //! Tests how a cosigner that can ask its peers opens and repairs damaged files.
+//!
+//! A watermark file has two *slots*, each with a record and a sequence number. It is damaged if a
+//! slot is unreadable or the numbers are not consecutive. `Opened::Whole` is an intact file, and
+//! `begin` opens it for writing.
 
 use std::fs;
 
@@ -59,7 +63,7 @@ impl Home {
     fn damaged(&self) -> (Option<Record>, Repair) {
         match self.open().unwrap() {
             Opened::Damaged { best, mend: repair } => (best, repair),
-            Opened::Whole(..) => panic!("it is damaged"),
+            Opened::Whole(..) => panic!("expected a damaged file"),
         }
     }
 }
@@ -75,7 +79,7 @@ fn intact_file_is_rewritten_by_begin() {
             assert_eq!(file.name(), file_name(&chain(), &KEY));
             assert!(matches!(home.fault(), Fault::Locked));
         }
-        Opened::Damaged { .. } => panic!("it is whole"),
+        Opened::Damaged { .. } => panic!("expected an intact file"),
     }
 }
 
@@ -184,6 +188,7 @@ fn faults_other_than_damage_are_not_repaired_from_peers() {
     let fault = Home::with(&[slot(8, &record(4)), slot(7, &record(5))].concat()).fault();
     assert!(matches!(fault, Fault::Lower { .. }));
 
+    // Set the format version to 2, and recompute the checksum.
     let mut newer = slot(8, &record(5));
     newer[9] = 2;
     let sum = <sha2::Sha256 as sha2::Digest>::digest(&newer[..480]);

@@ -9,6 +9,10 @@
 //! `privval/file.go`. This project adds the ceiling, which is the highest height that may be
 //! signed, and the height-jump limit. A jump spends *credit*, an allowance of heights that grows
 //! with time, so that one request for a huge height cannot block the key.
+//!
+//! A *foreign vote* is a vote on the chain with this key that the cosigners did not sign. It
+//! suspends the key. An *epoch* is the version of a ceiling or a handover. Each reshare creates a
+//! new *generation* of key shares.
 
 use std::cmp::Ordering;
 
@@ -87,8 +91,11 @@ pub enum InactiveReason {
 /// The record of a cosigner for one chain and key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
+    /// The watermark, or `None` if the key has never signed.
     mark: Option<Mark>,
+    /// The time up to which `credit` has been counted.
     at: UnixMillis,
+    /// The heights saved up for a jump.
     credit: u64,
     /// The configured ceiling (`state ceiling`).
     ceiling: Option<Height>,
@@ -237,8 +244,8 @@ impl Record {
     /// that a validator that was offline for days has enough credit for the heights that it missed.
     #[must_use]
     pub fn imported(mark: Mark, now: UnixMillis) -> Self {
-        let voted = mark.fields().and_then(|fields| fields.timestamp().unix_millis());
-        let at = voted.map_or(now, |voted| voted.min(now));
+        let voted_at = mark.fields().and_then(|fields| fields.timestamp().unix_millis());
+        let at = voted_at.map_or(now, |voted_at| voted_at.min(now));
         Self { at, ..Self::at_mark(mark, now) }
     }
 

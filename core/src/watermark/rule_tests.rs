@@ -1,11 +1,16 @@
 //! Tests the double-sign rule with truth tables and with random requests.
+//!
+//! A request may be ahead of the watermark only by the record's *credit*: an allowance of heights
+//! that grows with time. At most `JumpLimit::most` can be saved up. A *ceiling* is the highest
+//! height that may be signed. A *floor* is a watermark at the end of a height, with unknown
+//! content.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
 use super::rule::MAX_CREDIT;
-use super::rule::decide as decide_within;
+use super::rule::decide as decide_with_limit;
 use super::{Decision, Denial, InactiveReason, JumpLimit, Mark, Record};
 use crate::privval::{BlockId, Fields, Kind, Proposal, Vote, VoteKind, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, Round, Step, Timestamp, UnixMillis};
@@ -17,10 +22,10 @@ const NOW: UnixMillis = UnixMillis(1_700_000_000_000);
 fn decide(
     recorded: &Record,
     chain: &ChainId,
-    asked: &Fields,
+    requested: &Fields,
     now: UnixMillis,
 ) -> Result<Decision, Denial> {
-    decide_within(recorded, chain, asked, now, JumpLimit::default())
+    decide_with_limit(recorded, chain, requested, now, JumpLimit::default())
 }
 
 fn chain() -> ChainId {
@@ -53,7 +58,7 @@ fn fields(kind: Kind, h: i64, r: i32, block_id: Option<BlockId>) -> Fields {
     }
 }
 
-fn later(fields: &Fields) -> Fields {
+fn with_later_timestamp(fields: &Fields) -> Fields {
     fields.with_timestamp(Timestamp::new(100, 7).unwrap())
 }
 
@@ -67,13 +72,13 @@ fn unknown(hrs: Hrs) -> Record {
 
 /// Returns the name of the rule's outcome, and checks that a denial carries both sides of the
 /// comparison.
-fn outcome(recorded: &Record, asked: &Fields) -> &'static str {
+fn outcome(recorded: &Record, requested: &Fields) -> &'static str {
     let last = recorded.hrs().unwrap();
-    let hrs = asked.hrs();
+    let hrs = requested.hrs();
 
-    match decide(recorded, &chain(), asked, NOW) {
+    match decide(recorded, &chain(), requested, NOW) {
         Ok(Decision::Advance(next)) => {
-            assert_eq!(next.mark(), Some(&Mark::signed(asked.clone())));
+            assert_eq!(next.mark(), Some(&Mark::signed(requested.clone())));
             "advance"
         }
         Ok(Decision::Again) => "again",
@@ -123,17 +128,17 @@ fn signing_rule_covers_every_height_round_and_step_ordering() {
     ];
 
     for (recorded_kind, by_step) in KINDS.into_iter().zip(BY_STEP) {
-        for (asked_kind, at_equal) in KINDS.into_iter().zip(by_step) {
+        for (requested_kind, at_equal) in KINDS.into_iter().zip(by_step) {
             for (h, by_round) in (9..).zip(BY_HEIGHT_AND_ROUND) {
                 for (r, entry) in (4..).zip(by_round) {
                     for content in [None, Some(block(0xaa))] {
                         let last = fields(recorded_kind, 10, 5, content.clone());
-                        let asked = fields(asked_kind, h, r, content);
+                        let requested = fields(requested_kind, h, r, content);
                         let expected = if entry == "=" { at_equal } else { entry };
-                        let case = format!("{} after {}", asked.hrs(), last.hrs());
-                        assert_eq!(outcome(&signed(&last), &asked), expected, "{case}");
+                        let case = format!("{} after {}", requested.hrs(), last.hrs());
+                        assert_eq!(outcome(&signed(&last), &requested), expected, "{case}");
                         // Content matters only at the same step, and there it must be known.
-                        let unknown = outcome(&unknown(last.hrs()), &asked);
+                        let unknown = outcome(&unknown(last.hrs()), &requested);
                         let expected = if expected == "again" { "bytes_unknown" } else { expected };
                         assert_eq!(unknown, expected, "{case}, bytes unknown");
                     }
@@ -160,16 +165,28 @@ fn signing_again_at_the_same_step_requires_the_same_content() {
         for recorded in [None, Some(base.clone())] {
             let recorded = fields(kind, 10, 5, recorded);
             assert_eq!(outcome(&signed(&recorded), &recorded), "again", "{kind}");
-            assert_eq!(outcome(&signed(&recorded), &later(&recorded)), same_with_time, "{kind}");
+            assert_eq!(
+                outcome(&signed(&recorded), &with_later_timestamp(&recorded)),
+                same_with_time,
+                "{kind}"
+            );
         }
 
         let recorded = fields(kind, 10, 5, Some(base.clone()));
         for (what, other) in &others {
             let other = fields(kind, 10, 5, other.clone());
-            for (recorded, asked) in [(&recorded, &other), (&other, &recorded)] {
-                assert_eq!(outcome(&signed(recorded), asked), "conflicting_data", "{kind} {what}");
-                let asked = later(asked);
-                assert_eq!(outcome(&signed(recorded), &asked), "conflicting_data", "{kind} {what}");
+            for (recorded, requested) in [(&recorded, &other), (&other, &recorded)] {
+                assert_eq!(
+                    outcome(&signed(recorded), requested),
+                    "conflicting_data",
+                    "{kind} {what}"
+                );
+                let requested = with_later_timestamp(requested);
+                assert_eq!(
+                    outcome(&signed(recorded), &requested),
+                    "conflicting_data",
+                    "{kind} {what}"
+                );
             }
         }
     }
@@ -178,7 +195,7 @@ fn signing_again_at_the_same_step_requires_the_same_content() {
 #[test]
 fn proposal_with_a_different_pol_round_is_denied() {
     let proposal = fields(Kind::Proposal, 10, 5, Some(block(0xaa)));
-    let Fields::Proposal(mut other) = proposal.clone() else { panic!("a proposal") };
+    let Fields::Proposal(mut other) = proposal.clone() else { panic!("expected a proposal") };
     other.pol_round = 4;
     assert_eq!(outcome(&signed(&proposal), &Fields::Proposal(other)), "conflicting_data");
 }
@@ -212,14 +229,14 @@ fn denials_use_the_cometbft_wording() {
 
 #[test]
 fn handed_over_key_is_denied_even_at_the_first_height() {
-    for (recorded, asked) in [(None, 1), (Some(1), 1), (Some(1), 2), (Some(7), 8)] {
+    for (recorded, requested) in [(None, 1), (Some(1), 1), (Some(1), 2), (Some(7), 8)] {
         let record = recorded.map_or(Record::never_signed(NOW), |at| signed(&prevote(at)));
-        let asked = fields(Kind::Precommit, asked, 3, None);
-        assert!(decide(&record, &chain(), &asked, NOW).is_ok());
+        let requested = fields(Kind::Precommit, requested, 3, None);
+        assert!(decide(&record, &chain(), &requested, NOW).is_ok());
         let denial = decide(
             &record.with_inactive_reason(Some(InactiveReason::HandedOver)),
             &chain(),
-            &asked,
+            &requested,
             NOW,
         )
         .unwrap_err();
@@ -234,19 +251,19 @@ fn every_request_above_the_ceiling_is_denied() {
     let above = height(11);
 
     for kind in KINDS {
-        let asked = fields(kind, 11, 0, block_id());
+        let requested = fields(kind, 11, 0, block_id());
         let records = [
             ("never signed", Record::never_signed(NOW)),
             ("below the ceiling", signed(&prevote(5))),
             ("at the ceiling", Record::floor(below, NOW)),
-            ("this very content", signed(&asked)),
+            ("same content", signed(&requested)),
             ("other content", signed(&fields(kind, 11, 0, None))),
-            ("unknown content", unknown(asked.hrs())),
+            ("unknown content", unknown(requested.hrs())),
             ("far above the ceiling", Record::floor(height(5_000), NOW)),
         ];
         for (what, record) in records {
             let record = record.with_ceiling(Some(below));
-            let denial = decide(&record, &chain(), &asked, NOW).unwrap_err();
+            let denial = decide(&record, &chain(), &requested, NOW).unwrap_err();
             assert_eq!(denial, Denial::CeilingReached { asked: above, ceiling: below }, "{what}");
             assert_eq!(denial.reason(), "ceiling_reached");
         }
@@ -263,10 +280,10 @@ fn signing_up_to_the_ceiling_works_normally_and_keeps_the_ceiling() {
     let mut record = Record::never_signed(NOW).with_ceiling(Some(height(10)));
     for (h, r) in [(9, 0), (10, 0), (10, i32::MAX)] {
         for kind in KINDS {
-            let asked = fields(kind, h, r, None);
-            record = advance(&record, &asked, NOW);
+            let requested = fields(kind, h, r, None);
+            record = advance(&record, &requested, NOW);
             assert_eq!(record.ceiling(), Some(height(10)), "a signature never changes it");
-            assert_eq!(decide(&record, &chain(), &asked, NOW), Ok(Decision::Again));
+            assert_eq!(decide(&record, &chain(), &requested, NOW), Ok(Decision::Again));
         }
     }
 
@@ -275,9 +292,9 @@ fn signing_up_to_the_ceiling_works_normally_and_keeps_the_ceiling() {
     assert_eq!(advance(&cleared, &prevote(11), NOW).ceiling(), None);
 
     // A ceiling below the watermark permits nothing.
-    let buried = signed(&prevote(20)).with_ceiling(Some(height(10)));
-    assert_eq!(outcome(&buried, &prevote(10)), "height_regression");
-    assert!(decide(&buried, &chain(), &prevote(20), NOW).is_err());
+    let above_ceiling = signed(&prevote(20)).with_ceiling(Some(height(10)));
+    assert_eq!(outcome(&above_ceiling, &prevote(10)), "height_regression");
+    assert!(decide(&above_ceiling, &chain(), &prevote(20), NOW).is_err());
 }
 
 #[test]
@@ -285,16 +302,16 @@ fn a_floor_covers_its_height_in_every_round() {
     let floor = Record::floor(height(10), NOW);
     for kind in KINDS {
         for r in [0, 1, i32::MAX - 1] {
-            let asked = fields(kind, 10, r, Some(block(1)));
-            assert_eq!(outcome(&floor, &asked), "round_regression");
+            let requested = fields(kind, 10, r, Some(block(1)));
+            assert_eq!(outcome(&floor, &requested), "round_regression");
         }
         assert_eq!(outcome(&floor, &fields(kind, 9, i32::MAX, None)), "height_regression");
         assert_eq!(outcome(&floor, &fields(kind, 11, 0, None)), "advance");
     }
 }
 
-fn advance(recorded: &Record, asked: &Fields, now: UnixMillis) -> Record {
-    match decide(recorded, &chain(), asked, now) {
+fn advance(recorded: &Record, requested: &Fields, now: UnixMillis) -> Record {
+    match decide(recorded, &chain(), requested, now) {
         Ok(Decision::Advance(next)) => *next,
         other => panic!("{other:?}"),
     }
@@ -313,11 +330,11 @@ fn the_first_signature_may_be_at_any_height() {
     }
 }
 
-fn jump(recorded: &Record, asked: i64, now: UnixMillis) -> Option<i64> {
-    match decide(recorded, &chain(), &prevote(asked), now) {
+fn max_height_if_denied(recorded: &Record, requested: i64, now: UnixMillis) -> Option<i64> {
+    match decide(recorded, &chain(), &prevote(requested), now) {
         Ok(_) => None,
         Err(Denial::HeightJump { asked: a, recorded: r, allowed }) => {
-            assert_eq!((a, Some(r)), (height(asked), recorded.hrs().map(|hrs| hrs.height)));
+            assert_eq!((a, Some(r)), (height(requested), recorded.hrs().map(|hrs| hrs.height)));
             Some(allowed.get())
         }
         Err(other) => panic!("{other:?}"),
@@ -327,17 +344,17 @@ fn jump(recorded: &Record, asked: i64, now: UnixMillis) -> Option<i64> {
 #[test]
 fn a_jump_spends_credit_and_time_earns_twenty_heights_a_second() {
     for record in [signed(&prevote(100)), Record::floor(height(100), NOW)] {
-        assert_eq!(jump(&record, 10_100, NOW), None);
-        assert_eq!(jump(&record, 10_101, NOW), Some(10_100));
+        assert_eq!(max_height_if_denied(&record, 10_100, NOW), None);
+        assert_eq!(max_height_if_denied(&record, 10_101, NOW), Some(10_100));
 
         let spent = advance(&record, &prevote(10_100), NOW);
         assert_eq!(spent.credit(), 0);
-        assert_eq!(jump(&spent, 10_101, NOW), Some(10_100));
-        assert_eq!(jump(&spent, 10_101, UnixMillis(NOW.0 + 49)), Some(10_100));
-        assert_eq!(jump(&spent, 10_101, UnixMillis(NOW.0 + 50)), None);
+        assert_eq!(max_height_if_denied(&spent, 10_101, NOW), Some(10_100));
+        assert_eq!(max_height_if_denied(&spent, 10_101, UnixMillis(NOW.0 + 49)), Some(10_100));
+        assert_eq!(max_height_if_denied(&spent, 10_101, UnixMillis(NOW.0 + 50)), None);
 
         let in_a_minute = UnixMillis(NOW.0 + 60_000);
-        assert_eq!(jump(&spent, 11_301, in_a_minute), Some(11_300));
+        assert_eq!(max_height_if_denied(&spent, 11_301, in_a_minute), Some(11_300));
         let risen = advance(&spent, &prevote(10_200), in_a_minute);
         assert_eq!((risen.credit(), risen.at()), (1_100, in_a_minute));
     }
@@ -348,12 +365,12 @@ fn external_marks_have_the_same_jump_limit_as_requests() {
     let recorded = signed(&prevote(100_000));
     let limit = JumpLimit { most: 50, per_second: 20 };
     for seconds in [0, 1, 60] {
-        let now = after(seconds);
+        let now = seconds_later(seconds);
         let max_height = 100_050 + 20 * i64::try_from(seconds).unwrap();
-        for asked in [100_001, max_height, max_height + 1, i64::MAX] {
-            let is_allowed = recorded.allows_rise_to(height(asked), now, limit);
-            assert_eq!(is_allowed, asked <= max_height, "{asked} after {seconds} s");
-            assert_eq!(is_allowed, within(limit, &recorded, asked, now).is_some());
+        for requested in [100_001, max_height, max_height + 1, i64::MAX] {
+            let is_allowed = recorded.allows_rise_to(height(requested), now, limit);
+            assert_eq!(is_allowed, requested <= max_height, "{requested} after {seconds} s");
+            assert_eq!(is_allowed, try_advance(limit, &recorded, requested, now).is_some());
         }
 
         for lower in [0, 1, 99_999, 100_000] {
@@ -368,8 +385,8 @@ fn external_marks_have_the_same_jump_limit_as_requests() {
 fn day_offline_allows_a_day_of_heights_but_saved_credit_is_capped() {
     let record = signed(&prevote(100));
     let tomorrow = UnixMillis(NOW.0 + 86_400_000);
-    assert_eq!(jump(&record, 100 + 10_000 + 1_728_000, tomorrow), None);
-    assert_eq!(jump(&record, 100 + 10_000 + 1_728_001, tomorrow), Some(1_738_100));
+    assert_eq!(max_height_if_denied(&record, 100 + 10_000 + 1_728_000, tomorrow), None);
+    assert_eq!(max_height_if_denied(&record, 100 + 10_000 + 1_728_001, tomorrow), Some(1_738_100));
     assert_eq!(advance(&record, &prevote(101), tomorrow).credit(), MAX_CREDIT);
 }
 
@@ -401,8 +418,8 @@ fn short_steps_lose_no_credit_to_rounding() {
 fn backwards_clock_neither_adds_nor_removes_credit() {
     let record = advance(&signed(&prevote(0)), &prevote(9_900), NOW);
     let earlier = UnixMillis(NOW.0 - 3_600_000);
-    assert_eq!(jump(&record, 10_000, earlier), None);
-    assert_eq!(jump(&record, 10_001, earlier), Some(10_000));
+    assert_eq!(max_height_if_denied(&record, 10_000, earlier), None);
+    assert_eq!(max_height_if_denied(&record, 10_001, earlier), Some(10_000));
     let next = advance(&record, &prevote(9_901), earlier);
     assert_eq!((next.credit(), next.at()), (99, earlier));
     assert_eq!(advance(&record, &prevote(9_901), UnixMillis(0)).at(), UnixMillis(0));
@@ -413,95 +430,107 @@ fn extreme_heights_and_times_neither_wrap_nor_panic() {
     let start = UnixMillis(0);
     let end = UnixMillis(u64::MAX);
     let zero = Record::at_mark(Mark::signed(prevote(0)), start);
-    assert_eq!(jump(&zero, i64::MAX, start), Some(10_000));
+    assert_eq!(max_height_if_denied(&zero, i64::MAX, start), Some(10_000));
     let earned = i64::try_from(u64::MAX / 50 + 10_000).unwrap();
-    assert_eq!(jump(&zero, i64::MAX, end), Some(earned));
+    assert_eq!(max_height_if_denied(&zero, i64::MAX, end), Some(earned));
 
     let top = Record::at_mark(Mark::signed(prevote(i64::MAX - 1)), start);
-    assert_eq!(jump(&top, i64::MAX, end), None);
+    assert_eq!(max_height_if_denied(&top, i64::MAX, end), None);
     let top = advance(&top, &prevote(i64::MAX), end);
     assert_eq!(top.credit(), MAX_CREDIT);
     assert_eq!(outcome(&top, &fields(Kind::Precommit, i64::MAX, i32::MAX, None)), "advance");
     assert_eq!(outcome(&top, &prevote(0)), "height_regression");
 
     let near_top = advance(&signed(&prevote(i64::MAX - 20_000)), &prevote(i64::MAX - 10_001), NOW);
-    assert_eq!(jump(&near_top, i64::MAX, UnixMillis(NOW.0)), Some(i64::MAX - 10_001 + 1));
+    assert_eq!(
+        max_height_if_denied(&near_top, i64::MAX, UnixMillis(NOW.0)),
+        Some(i64::MAX - 10_001 + 1)
+    );
 }
 
-fn within(limit: JumpLimit, recorded: &Record, asked: i64, now: UnixMillis) -> Option<Record> {
-    match decide_within(recorded, &chain(), &prevote(asked), now, limit) {
+/// The record after a prevote at `requested`, or `None` if the jump is too large.
+fn try_advance(
+    limit: JumpLimit,
+    recorded: &Record,
+    requested: i64,
+    now: UnixMillis,
+) -> Option<Record> {
+    match decide_with_limit(recorded, &chain(), &prevote(requested), now, limit) {
         Ok(Decision::Advance(next)) => Some(*next),
         Err(Denial::HeightJump { .. }) => None,
         other => panic!("{other:?}"),
     }
 }
 
-fn after(seconds: u64) -> UnixMillis {
+fn seconds_later(seconds: u64) -> UnixMillis {
     UnixMillis(NOW.0 + seconds * 1000)
 }
 
 #[test]
 fn per_chain_jump_limit_overrides_the_default() {
     let limit = JumpLimit { most: 100, per_second: 3 };
-    let first = within(limit, &Record::never_signed(NOW), 1_000, NOW).unwrap();
-    assert_eq!(first.credit(), 100, "what a key has after its first signature");
-    assert!(within(limit, &first, 1_101, NOW).is_none());
-    assert_eq!(within(limit, &first, 1_100, NOW).unwrap().credit(), 0);
-    assert!(within(limit, &first, 1_131, after(10)).is_none());
-    assert!(within(limit, &first, 1_130, after(10)).is_some());
+    let first = try_advance(limit, &Record::never_signed(NOW), 1_000, NOW).unwrap();
+    assert_eq!(first.credit(), 100, "the first signature grants the maximum credit");
+    assert!(try_advance(limit, &first, 1_101, NOW).is_none());
+    assert_eq!(try_advance(limit, &first, 1_100, NOW).unwrap().credit(), 0);
+    assert!(try_advance(limit, &first, 1_131, seconds_later(10)).is_none());
+    assert!(try_advance(limit, &first, 1_130, seconds_later(10)).is_some());
 
     let more = JumpLimit { most: 50_000, per_second: 1 };
-    let first = within(more, &Record::never_signed(NOW), 1, NOW).unwrap();
-    assert!(within(more, &first, 50_001, NOW).is_some());
-    assert!(within(more, &first, 50_002, NOW).is_none());
+    let first = try_advance(more, &Record::never_signed(NOW), 1, NOW).unwrap();
+    assert!(try_advance(more, &first, 50_001, NOW).is_some());
+    assert!(try_advance(more, &first, 50_002, NOW).is_none());
 }
 
 #[test]
 fn saved_credit_is_capped_by_a_lowered_jump_limit() {
     let limit = JumpLimit { most: 10, per_second: 20 };
     let record = Record::from_parts(Some(Mark::signed(prevote(100))), NOW, u64::MAX);
-    assert!(within(limit, &record, 111, NOW).is_none());
-    assert_eq!(within(limit, &record, 105, NOW).unwrap().credit(), 5);
+    assert!(try_advance(limit, &record, 111, NOW).is_none());
+    assert_eq!(try_advance(limit, &record, 105, NOW).unwrap().credit(), 5);
 }
 
 #[test]
 fn zero_credit_cap_counts_only_time_since_the_last_signature() {
     let limit = JumpLimit { most: 0, per_second: 2 };
-    let mut record = within(limit, &Record::never_signed(NOW), 100, NOW).unwrap();
-    assert!(within(limit, &record, 101, NOW).is_none());
+    let mut record = try_advance(limit, &Record::never_signed(NOW), 100, NOW).unwrap();
+    assert!(try_advance(limit, &record, 101, NOW).is_none());
     // A chain with one block per second continues indefinitely, even after an outage.
     for second in 1..1_000 {
         let height = 100 + i64::try_from(second).unwrap();
-        record = within(limit, &record, height, after(second)).unwrap();
+        record = try_advance(limit, &record, height, seconds_later(second)).unwrap();
         assert_eq!(record.credit(), 0);
     }
-    assert!(within(limit, &record, 2_000, after(1_999)).is_some());
+    assert!(try_advance(limit, &record, 2_000, seconds_later(1_999)).is_some());
 }
 
 #[test]
 fn zero_credit_rate_allows_only_the_saved_credit() {
     let limit = JumpLimit { most: 2, per_second: 0 };
-    let first = within(limit, &Record::never_signed(NOW), 100, NOW).unwrap();
-    let next = within(limit, &first, 102, after(86_400)).unwrap();
-    assert_eq!((next.credit(), next.at()), (0, after(86_400)));
-    assert!(within(limit, &next, 103, after(1_000_000)).is_none());
+    let first = try_advance(limit, &Record::never_signed(NOW), 100, NOW).unwrap();
+    let next = try_advance(limit, &first, 102, seconds_later(86_400)).unwrap();
+    assert_eq!((next.credit(), next.at()), (0, seconds_later(86_400)));
+    assert!(try_advance(limit, &next, 103, seconds_later(1_000_000)).is_none());
 
     let none = JumpLimit { most: 0, per_second: 0 };
-    assert!(within(none, &first, 101, after(9)).is_none());
+    assert!(try_advance(none, &first, 101, seconds_later(9)).is_none());
     let precommit = fields(Kind::Precommit, 100, 0, None);
-    assert!(decide_within(&first, &chain(), &precommit, NOW, none).is_ok(), "no rise, no jump");
+    assert!(
+        decide_with_limit(&first, &chain(), &precommit, NOW, none).is_ok(),
+        "the same height needs no credit"
+    );
 }
 
 #[test]
 fn extreme_credit_rates_neither_wrap_nor_panic() {
     let start = Record::at_mark(Mark::signed(prevote(0)), UnixMillis(0));
     let fast = JumpLimit { most: u64::MAX, per_second: u32::MAX };
-    let next = within(fast, &start, i64::MAX, UnixMillis(u64::MAX)).unwrap();
+    let next = try_advance(fast, &start, i64::MAX, UnixMillis(u64::MAX)).unwrap();
     assert_eq!(next.at(), UnixMillis(u64::MAX));
 
     let slow = JumpLimit { most: 0, per_second: 1 };
-    assert!(within(slow, &start, 1, UnixMillis(999)).is_none());
-    assert_eq!(within(slow, &start, 1, UnixMillis(1_999)).unwrap().at(), UnixMillis(1_000));
+    assert!(try_advance(slow, &start, 1, UnixMillis(999)).is_none());
+    assert_eq!(try_advance(slow, &start, 1, UnixMillis(1_999)).unwrap().at(), UnixMillis(1_000));
 }
 
 /// The content by which two requests at one height, round and step are compared.
@@ -538,23 +567,23 @@ proptest! {
         let mut record = start;
         let mut allowed: BTreeMap<Hrs, Fields> = BTreeMap::new();
 
-        for (asked, clock) in requests {
+        for (requested, clock) in requests {
             let before = record.hrs();
-            match decide(&record, &chain(), &asked, UnixMillis(NOW.0 - 1_000_000 + clock)) {
+            match decide(&record, &chain(), &requested, UnixMillis(NOW.0 - 1_000_000 + clock)) {
                 Ok(Decision::Advance(next)) => {
                     record = *next;
                     prop_assert!(record.hrs() > before);
-                    prop_assert_eq!(record.hrs(), Some(asked.hrs()));
+                    prop_assert_eq!(record.hrs(), Some(requested.hrs()));
                 }
-                Ok(Decision::Again) => prop_assert_eq!(before, Some(asked.hrs())),
+                Ok(Decision::Again) => prop_assert_eq!(before, Some(requested.hrs())),
                 Err(_) => continue,
             }
 
-            prop_assert!(Some(asked.hrs()) > floor);
-            prop_assert!(ceiling.is_none_or(|ceiling| asked.hrs().height <= ceiling));
+            prop_assert!(Some(requested.hrs()) > floor);
+            prop_assert!(ceiling.is_none_or(|ceiling| requested.hrs().height <= ceiling));
             prop_assert_eq!(record.ceiling(), ceiling);
-            let first = allowed.entry(asked.hrs()).or_insert_with(|| content(&asked));
-            prop_assert_eq!(&content(&asked), &*first);
+            let first = allowed.entry(requested.hrs()).or_insert_with(|| content(&requested));
+            prop_assert_eq!(&content(&requested), &*first);
         }
     }
 
@@ -576,9 +605,9 @@ proptest! {
             let saved = record.credit().min(most);
             let available = u128::from(saved) + earned;
 
-            let asked = before.saturating_add(rise);
-            let precommit = fields(Kind::Precommit, asked, 0, None);
-            match decide_within(&record, &chain(), &precommit, now, limit) {
+            let requested = before.saturating_add(rise);
+            let precommit = fields(Kind::Precommit, requested, 0, None);
+            match decide_with_limit(&record, &chain(), &precommit, now, limit) {
                 Ok(Decision::Advance(next)) => {
                     prop_assert!(u128::try_from(rise).unwrap() <= available);
                     let left = available - u128::try_from(rise).unwrap();
@@ -589,7 +618,7 @@ proptest! {
                 Ok(Decision::Again) => prop_assert_eq!(rise, 0),
                 Err(Denial::HeightJump { allowed, .. }) => {
                     prop_assert!(u128::try_from(rise).unwrap() > available);
-                    prop_assert!(allowed.get() >= before && allowed.get() < asked);
+                    prop_assert!(allowed.get() >= before && allowed.get() < requested);
                 }
                 Err(_) => prop_assert_eq!(rise, 0),
             }

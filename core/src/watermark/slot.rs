@@ -1,4 +1,8 @@
-//! The format of a slot in a watermark file.
+//! The format of a slot: one of the two copies of the record in a watermark file.
+//!
+//! Besides the watermark, a record has *credit* (the allowance of heights for a jump) and two
+//! *limits*: a ceiling on the height, and a handover to another signer. An *epoch* is the version
+//! of a limit. A key is inactive if it was handed over, or *left out* of the cosigner's settings.
 //!
 //! The record is in the first 512 bytes, which disks write completely or not at all. An interrupted
 //! write leaves the old record or the new one, never a broken slot. Numbers are big-endian.
@@ -7,8 +11,9 @@
 //! Their checksum covers the limits but not the watermark, so they survive the interrupted write of
 //! a vote. If the checksum does not match, the limits have no epochs.
 //!
-//! The notes of the chain check follow in the same way. Without them, a suspended key reads as left
-//! out, and still signs nothing. The rest of the slot is zero.
+//! Two *notes* follow in the same way: the height at which another signer's vote suspended the key,
+//! and the time of the last reset. Without them, a suspended key reads as left out, and still signs
+//! nothing. The rest of the slot is zero.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -202,7 +207,7 @@ fn with_stored_epochs(record: Record, bytes: &[u8]) -> Record {
     if is_valid { versioned } else { versioned.with_epochs(Epochs::NONE) }
 }
 
-/// The notes of the chain check with their checksum; `None` if there are none.
+/// The suspension height and the reset time with their checksum; `None` if there are none.
 fn note_bytes(
     suspended_at: Option<Height>,
     reset_at: Option<UnixMillis>,
@@ -339,6 +344,7 @@ fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
     })
 }
 
+/// Returns `None` for an invalid field, and `Some(None)` if there is no ceiling.
 fn read_ceiling(mut rest: Reader<'_>) -> Option<Option<Height>> {
     match i64::from_be_bytes(rest.take()?) {
         0 => Some(None),

@@ -1,4 +1,8 @@
-//! Tests the byte format of a slot.
+//! Tests the encoding of one of the two copies (slots) of the record in a watermark file.
+//!
+//! The record and its checksum fill the first 512-byte sector. *Credit* is the allowance of heights
+//! for a jump, and the *ceiling* is the highest height that may be signed. A *floor* is a watermark
+//! at the end of a height, without sign bytes.
 
 use sha2::{Digest as _, Sha256};
 
@@ -7,7 +11,23 @@ use super::{Fault, InactiveReason, Mark, Record};
 use crate::privval::{BlockId, Fields, Proposal, Vote, VoteKind, sign_bytes};
 use crate::types::{ChainId, Height, KeyId, Round, Timestamp, UnixMillis};
 
+const SECTOR_BYTES: usize = 512;
 const AT: UnixMillis = UnixMillis(1_704_164_645_000);
+
+// Byte offsets of the fields in a slot.
+const MAGIC: usize = 0;
+const VERSION: usize = 8;
+const KIND: usize = 10;
+const CHAIN_ID_LENGTH: usize = 11;
+const CHAIN_ID: usize = 56;
+const STEP: usize = 106;
+const RESERVED: usize = 107;
+const ROUND_LOW_BYTE: usize = 111;
+const HEIGHT_LOW_BYTE: usize = 119;
+const CREDIT: usize = 128;
+const SIGN_BYTES_LENGTH: usize = 136;
+const CEILING: usize = 472;
+const CHECKSUM: usize = 480;
 
 fn stored(chain: &str, key: [u8; 32], seq: u64, record: Record) -> Stored {
     let chain = ChainId::new(chain).unwrap();
@@ -37,7 +57,7 @@ fn signed() -> Stored {
 /// Builds a slot from hex parts, with the checksum at offset 480.
 fn golden(parts: &[&str], checksum: &str) -> Vec<u8> {
     let mut bytes = hex::decode(parts.concat()).unwrap();
-    bytes.resize(480, 0);
+    bytes.resize(CHECKSUM, 0);
     bytes.extend(hex::decode(checksum).unwrap());
     bytes.resize(4096, 0);
     bytes
@@ -45,19 +65,23 @@ fn golden(parts: &[&str], checksum: &str) -> Vec<u8> {
 
 fn assert_golden(stored: &Stored, golden: &[u8]) {
     let slot = encode(stored).unwrap();
-    assert_eq!(hex::encode(&slot[..512]), hex::encode(&golden[..512]));
-    assert_eq!(slot[512..], golden[512..]);
+    assert_eq!(hex::encode(&slot[..SECTOR_BYTES]), hex::encode(&golden[..SECTOR_BYTES]));
+    assert_eq!(slot[SECTOR_BYTES..], golden[SECTOR_BYTES..]);
     assert_eq!(decode(golden).as_ref(), Ok(stored));
 }
 
+/// An inactive key reuses the credit field: the two highest bits give the reason, and the others
+/// hold the ceiling. A large credit or ceiling must not be mistaken for a reason.
 #[test]
 fn maximum_credit_and_ceiling_do_not_affect_the_inactive_reason() {
-    let read = |record| decode(&encode(&Stored { record, ..signed() }).unwrap()).unwrap().record;
-    let rich = Record::from_parts(Some(Mark::signed(precommit())), AT, i64::MAX.unsigned_abs());
-    assert_eq!(read(rich.clone()), rich);
-    for elsewhere in [InactiveReason::HandedOver, InactiveReason::LeftOut].map(Some) {
-        let limited = rich.clone().with_ceiling(Height::new(i64::MAX).ok());
-        assert_eq!(read(limited.with_inactive_reason(elsewhere)).inactive_reason(), elsewhere);
+    let round_trip =
+        |record| decode(&encode(&Stored { record, ..signed() }).unwrap()).unwrap().record;
+    let max_credit =
+        Record::from_parts(Some(Mark::signed(precommit())), AT, i64::MAX.unsigned_abs());
+    assert_eq!(round_trip(max_credit.clone()), max_credit);
+    for reason in [InactiveReason::HandedOver, InactiveReason::LeftOut].map(Some) {
+        let limited = max_credit.clone().with_ceiling(Height::new(i64::MAX).ok());
+        assert_eq!(round_trip(limited.with_inactive_reason(reason)).inactive_reason(), reason);
     }
 }
 
@@ -65,27 +89,27 @@ fn maximum_credit_and_ceiling_do_not_affect_the_inactive_reason() {
 fn a_signed_record_has_exactly_these_bytes() {
     let golden = golden(
         &[
-            "636f7369676e776d",
-            "0001",
-            "02",
-            "0c",
-            "00000000",
-            "0000000000000007",
-            &"11".repeat(32),
-            "746573742d636861696e2d31",
-            &"00".repeat(38),
-            "03",
-            "00",
-            "00000002",
-            "0000000000003039",
-            "0000018cc820d888",
-            "000000000000270f",
-            "0077",
-            "76080211393000000000000019020000000000000022480a20",
-            &"aa".repeat(32),
-            "122408071220",
-            &"bb".repeat(32),
-            "2a0808a5facdac061006320c746573742d636861696e2d31",
+            "636f7369676e776d",                                   // magic
+            "0001",                                               // version
+            "02",                                                 // kind: signed
+            "0c",                                                 // chain ID length
+            "00000000",                                           // minimum share generation
+            "0000000000000007",                                   // sequence number
+            &"11".repeat(32),                                     // key ID
+            "746573742d636861696e2d31",                           // chain ID
+            &"00".repeat(38),                                     // padding
+            "03",                                                 // step
+            "00",                                                 // reserved
+            "00000002",                                           // round
+            "0000000000003039",                                   // height
+            "0000018cc820d888",                                   // time
+            "000000000000270f",                                   // credit
+            "0077",                                               // length of the sign bytes
+            "76080211393000000000000019020000000000000022480a20", // sign bytes: start
+            &"aa".repeat(32),                                     // block hash
+            "122408071220",                                       // part set header
+            &"bb".repeat(32),                                     // part set hash
+            "2a0808a5facdac061006320c746573742d636861696e2d31",   // timestamp and chain ID
         ],
         "5ff61fef376711970c7cafaf1317af5b0d9973aff589424d3148c6eaa4364597",
     );
@@ -96,20 +120,20 @@ fn a_signed_record_has_exactly_these_bytes() {
 fn a_floor_has_exactly_these_bytes() {
     let golden = golden(
         &[
-            "636f7369676e776d",
-            "0001",
-            "01",
-            "32",
-            "00000000",
-            "0102030405060708",
-            "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f",
-            &"78".repeat(50),
-            "03",
-            "00",
-            "7fffffff",
-            "0000000001312d00",
-            "0000018cc820d888",
-            "0000000000002710",
+            "636f7369676e776d",                                                 // magic
+            "0001",                                                             // version
+            "01",               // kind: bytes unknown
+            "32",               // chain ID length
+            "00000000",         // minimum share generation
+            "0102030405060708", // sequence number
+            "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f", // key ID
+            &"78".repeat(50),   // chain ID
+            "03",               // step
+            "00",               // reserved
+            "7fffffff",         // round
+            "0000000001312d00", // height
+            "0000018cc820d888", // time
+            "0000000000002710", // credit
         ],
         "8d9a9246c33d046b4bba660f796a56679780d0a7c73d62608a98ae882c20200c",
     );
@@ -122,16 +146,16 @@ fn a_floor_has_exactly_these_bytes() {
 fn a_key_that_never_signed_has_exactly_these_bytes() {
     let golden = golden(
         &[
-            "636f7369676e776d",
-            "0001",
-            "00",
-            "0c",
-            "00000000",
-            "0000000000000001",
-            &"11".repeat(32),
-            "746573742d636861696e2d31",
-            &"00".repeat(60),
-            "0000000000002710",
+            "636f7369676e776d",         // magic
+            "0001",                     // version
+            "00",                       // kind: never signed
+            "0c",                       // chain ID length
+            "00000000",                 // minimum share generation
+            "0000000000000001",         // sequence number
+            &"11".repeat(32),           // key ID
+            "746573742d636861696e2d31", // chain ID
+            &"00".repeat(60),           // padding, step, round, height and time
+            "0000000000002710",         // credit
         ],
         "12db3e67ca6259a6964f2258b2f298020e64d53577bbf6d21c89e4272cdd8ff6",
     );
@@ -162,17 +186,17 @@ fn the_longest_record_fits_into_the_first_sector() {
         .with_ceiling(Height::new(i64::MAX).ok());
     let longest = stored(&"x".repeat(50), [0xff; 32], u64::MAX, record);
     let slot = encode(&longest).unwrap();
-    assert_eq!(decode(&slot[..512]), Ok(longest));
-    assert_eq!(slot[512..], [0; SLOT_BYTES - 512]);
+    assert_eq!(decode(&slot[..SECTOR_BYTES]), Ok(longest));
+    assert_eq!(slot[SECTOR_BYTES..], [0; SLOT_BYTES - SECTOR_BYTES]);
 }
 
 #[test]
 fn only_changes_in_the_first_sector_count_as_damage() {
-    let whole = encode(&signed()).unwrap();
+    let intact = encode(&signed()).unwrap();
     for index in 0..SLOT_BYTES {
-        let mut slot = whole;
+        let mut slot = intact;
         slot[index] ^= 0x01;
-        let expected = if index < 512 { Err(DecodeError::Damaged) } else { Ok(signed()) };
+        let expected = if index < SECTOR_BYTES { Err(DecodeError::Damaged) } else { Ok(signed()) };
         assert_eq!(decode(&slot), expected, "byte {index}");
     }
 }
@@ -181,26 +205,26 @@ fn only_changes_in_the_first_sector_count_as_damage() {
 fn blank_or_short_slot_is_reported_as_damaged() {
     assert_eq!(decode(&[0; SLOT_BYTES]), Err(DecodeError::Damaged));
     assert_eq!(decode(&[0xff; SLOT_BYTES]), Err(DecodeError::Damaged));
-    let whole = encode(&signed()).unwrap();
+    let intact = encode(&signed()).unwrap();
     for length in [0, 8, 479, 480, 511] {
-        assert_eq!(decode(&whole[..length]), Err(DecodeError::Damaged), "{length} bytes");
+        assert_eq!(decode(&intact[..length]), Err(DecodeError::Damaged), "{length} bytes");
     }
 }
 
 /// The slot with some bytes replaced, and a matching checksum.
-fn resealed(at: usize, bytes: &[u8]) -> [u8; SLOT_BYTES] {
+fn patched(at: usize, bytes: &[u8]) -> [u8; SLOT_BYTES] {
     let mut slot = encode(&signed()).unwrap();
     slot[at..at + bytes.len()].copy_from_slice(bytes);
-    let sum: [u8; 32] = Sha256::digest(&slot[..480]).into();
-    slot[480..512].copy_from_slice(&sum);
+    let sum: [u8; 32] = Sha256::digest(&slot[..CHECKSUM]).into();
+    slot[CHECKSUM..SECTOR_BYTES].copy_from_slice(&sum);
     slot
 }
 
 #[test]
 fn intact_slot_of_another_version_reports_a_version_error() {
-    assert_eq!(decode(&resealed(8, &[0, 2])), Err(DecodeError::Version(2)));
-    assert_eq!(decode(&resealed(8, &[0, 0])), Err(DecodeError::Version(0)));
-    assert_eq!(decode(&resealed(8, &[0, 1])), Ok(signed()));
+    assert_eq!(decode(&patched(VERSION, &[0, 2])), Err(DecodeError::Version(2)));
+    assert_eq!(decode(&patched(VERSION, &[0, 0])), Err(DecodeError::Version(0)));
+    assert_eq!(decode(&patched(VERSION, &[0, 1])), Ok(signed()));
 }
 
 #[test]
@@ -217,36 +241,40 @@ fn minimum_share_generation_is_stored_and_never_lowered() {
 #[test]
 fn inconsistent_slot_is_damaged_despite_a_valid_checksum() {
     let cases: [(&str, usize, &[u8]); 12] = [
-        ("magic", 0, b"C"),
-        ("kind never signed with a mark", 10, &[0]),
-        ("kind unknown with bytes", 10, &[1]),
-        ("no such kind", 10, &[3]),
-        ("chain id too long", 11, &[51]),
-        ("chain id empty", 11, &[0]),
-        ("chain id other than in the sign bytes", 56, b"T"),
-        ("reserved byte", 107, &[1]),
-        ("step other than in the sign bytes", 106, &[2]),
-        ("round other than in the sign bytes", 111, &[3]),
-        ("height other than in the sign bytes", 119, &[0x3a]),
-        ("sign bytes longer than their place", 136, &335_u16.to_be_bytes()),
+        ("magic", MAGIC, b"C"),
+        ("kind never signed with a mark", KIND, &[0]),
+        ("kind unknown with bytes", KIND, &[1]),
+        ("no such kind", KIND, &[3]),
+        ("chain id too long", CHAIN_ID_LENGTH, &[51]),
+        ("chain id empty", CHAIN_ID_LENGTH, &[0]),
+        ("chain id other than in the sign bytes", CHAIN_ID, b"T"),
+        ("reserved byte", RESERVED, &[1]),
+        ("step other than in the sign bytes", STEP, &[2]),
+        ("round other than in the sign bytes", ROUND_LOW_BYTE, &[3]),
+        ("height other than in the sign bytes", HEIGHT_LOW_BYTE, &[0x3a]),
+        ("sign bytes longer than their field", SIGN_BYTES_LENGTH, &335_u16.to_be_bytes()),
     ];
 
-    for (what, at, bytes) in cases {
-        assert_eq!(decode(&resealed(at, bytes)), Err(DecodeError::Damaged), "{what}");
+    for (case, at, bytes) in cases {
+        assert_eq!(decode(&patched(at, bytes)), Err(DecodeError::Damaged), "{case}");
     }
 
-    assert_eq!(decode(&resealed(471, &[1])), Err(DecodeError::Damaged), "after the sign bytes");
-    assert_eq!(decode(&resealed(472, &[0x80])), Err(DecodeError::Damaged), "a negative ceiling");
-    let much = decode(&resealed(128, &u64::MAX.to_be_bytes())).unwrap();
-    assert_eq!(much.record.credit(), u64::MAX, "how much of it counts is the rule's business");
-    let at_last_byte = resealed(472, &335_i64.to_be_bytes());
-    assert_eq!(decode(&at_last_byte).unwrap().record.ceiling(), Height::new(335).ok());
+    assert_eq!(
+        decode(&patched(CEILING - 1, &[1])),
+        Err(DecodeError::Damaged),
+        "after the sign bytes"
+    );
+    assert_eq!(decode(&patched(CEILING, &[0x80])), Err(DecodeError::Damaged), "a negative ceiling");
+    let decoded = decode(&patched(CREDIT, &u64::MAX.to_be_bytes())).unwrap();
+    assert_eq!(decoded.record.credit(), u64::MAX, "decoding must not clamp the credit");
+    let capped_slot = patched(CEILING, &335_i64.to_be_bytes());
+    assert_eq!(decode(&capped_slot).unwrap().record.ceiling(), Height::new(335).ok());
 }
 
 #[test]
 fn serialized_record_is_the_first_sector_of_its_slot() {
     let bytes = signed().to_bytes().unwrap();
-    assert_eq!(bytes.as_slice(), &encode(&signed()).unwrap()[..512]);
+    assert_eq!(bytes.as_slice(), &encode(&signed()).unwrap()[..SECTOR_BYTES]);
     assert_eq!(Stored::from_bytes(&bytes), Some(signed()));
     assert_eq!(Stored::from_bytes(&bytes[..511]), None);
     assert_eq!(Stored::from_bytes(&[bytes.as_slice(), &[0]].concat()), None);
@@ -260,9 +288,9 @@ fn ceiling_is_stored_in_the_eight_bytes_before_the_checksum() {
     let with = encode(&capped).unwrap();
     let without = encode(&signed()).unwrap();
 
-    assert_eq!(with[..472], without[..472]);
-    assert_eq!(with[472..480], [1, 2, 3, 4, 5, 6, 7, 8]);
-    assert_eq!(without[472..480], [0; 8], "no ceiling");
+    assert_eq!(with[..CEILING], without[..CEILING]);
+    assert_eq!(with[CEILING..CHECKSUM], [1, 2, 3, 4, 5, 6, 7, 8]);
+    assert_eq!(without[CEILING..CHECKSUM], [0; 8], "no ceiling");
     assert_eq!(decode(&with), Ok(capped));
 
     for record in [Record::never_signed(AT), Record::floor(Height::new(9).unwrap(), AT)] {

@@ -1,4 +1,6 @@
 //! Tests of splitting a key and of signing with the new shares.
+//!
+//! `Dealt::prove` checks a split by signing with every set of t members.
 
 use super::*;
 use crate::frost::error::DealError;
@@ -14,6 +16,7 @@ fn known_key_pair() -> ([u8; 32], PublicKey) {
 fn threshold_of_shares_reconstructs_the_key() {
     let dealt = dealt(2, 3);
     let seed = ed25519_dalek::hazmat::ExpandedSecretKey::from(&[42; 32]);
+    // Each pair is a member ID, and the member whose share is supplied under that ID.
     let combined = |members: &[(u64, u64)]| {
         let share = |(member, owner): &(u64, u64)| {
             let bytes = dealt.shares[&id(*owner)].to_bytes();
@@ -39,9 +42,9 @@ fn every_quorum_signs_for_the_key_that_was_split() {
         assert_eq!(dealt.public_key, public_key);
         assert_eq!(dealt.shares.len(), usize::from(n));
 
-        let mut seen = Vec::new();
-        dealt.prove(|done, all| seen.push((done, all))).unwrap();
-        assert_eq!(seen, (0..=sets).map(|done| (done, sets)).collect::<Vec<_>>());
+        let mut progress = Vec::new();
+        dealt.prove(|done, all| progress.push((done, all))).unwrap();
+        assert_eq!(progress, (0..=sets).map(|done| (done, sets)).collect::<Vec<_>>());
     }
 }
 
@@ -118,7 +121,10 @@ fn share_check_rejects_swapped_missing_and_extra_shares() {
     let mut long = dealt(2, 3);
     let stray = SigningShare::from_bytes(&[1; 32]).unwrap();
     long.verifying_shares.insert(id(4), stray.verifying_share());
-    assert!(matches!(long.prove(|_, _| ()), Err(DealError::Share(_))), "nobody has this one");
+    assert!(
+        matches!(long.prove(|_, _| ()), Err(DealError::Share(_))),
+        "a public share without a secret share"
+    );
 }
 
 #[test]

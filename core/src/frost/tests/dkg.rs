@@ -1,4 +1,8 @@
 //! Tests that DKG and resharing produce working shares, and identify every malicious dealer.
+//!
+//! A *plan* names the dealers, the receivers and the threshold. Each dealer publishes a *dealing*
+//! (commitments and a proof), and sends each receiver a secret *part* of its new share. The
+//! *transcript* holds all verified dealings.
 
 use curve25519_dalek::scalar::Scalar;
 use serde_json::Value;
@@ -81,16 +85,19 @@ fn dkg_generates_a_key_that_needs_a_threshold_to_sign() {
 fn reshare_keeps_the_key_across_threshold_and_membership_changes() {
     let first = dealt(2, 3);
     // Reshare among the same members, then to five members without member 2, then back to 2-of-3.
-    let renewed =
+    let refreshed =
         new_shares(&reshare(&first, &[1, 3], 2, &[1, 2, 3]), Some(&first), first.threshold);
     let wide = Threshold::new(3, 5).unwrap();
-    let more = reshare(&renewed, &[1, 2], 3, &[1, 3, 4, 5, 6]);
-    let more = new_shares(&more, Some(&renewed), wide);
-    let back = new_shares(&reshare(&more, &[3, 4, 6], 2, &[1, 2, 6]), Some(&more), first.threshold);
+    let grown = reshare(&refreshed, &[1, 2], 3, &[1, 3, 4, 5, 6]);
+    let grown = new_shares(&grown, Some(&refreshed), wide);
+    let shrunk =
+        new_shares(&reshare(&grown, &[3, 4, 6], 2, &[1, 2, 6]), Some(&grown), first.threshold);
 
-    for (reshared, few, enough) in
-        [(&renewed, &[2][..], &[1, 2][..]), (&more, &[3, 6], &[3, 5, 6]), (&back, &[2], &[2, 6])]
-    {
+    for (reshared, few, enough) in [
+        (&refreshed, &[2][..], &[1, 2][..]),
+        (&grown, &[3, 6], &[3, 5, 6]),
+        (&shrunk, &[2], &[2, 6]),
+    ] {
         assert_eq!(reshared.public_key, first.public_key);
         assert!(signs(reshared, enough) && !signs(reshared, few));
     }
@@ -114,10 +121,10 @@ fn transcript_hash_differs_for_different_plans() {
         *plan.transcript(deal_all(plan, from).0).unwrap().hash()
     };
     let threshold = Threshold::new(2, 3).unwrap();
-    let other_occasion = Plan::new_key([8; 32], threshold, ids(&[1, 2, 3])).unwrap();
+    let other_context = Plan::new_key([8; 32], threshold, ids(&[1, 2, 3])).unwrap();
     let hashes = BTreeSet::from([
         hash(&new_key(2, 3), None),
-        hash(&other_occasion, None),
+        hash(&other_context, None),
         hash(&new_key(3, 3), None),
         hash(&Plan::new_key([7; 32], threshold, ids(&[1, 2, 4])).unwrap(), None),
         hash(&reshare(&first, &[1, 2], 2, &[1, 2, 3]), Some(&first)),
@@ -193,16 +200,19 @@ fn invalid(member: u64, fault: DkgFault) -> DkgError {
 #[test]
 fn dkg_identifies_the_dealer_of_an_invalid_dealing() {
     let first = dealt(2, 3);
-    let fresh = new_key(2, 3);
-    let moved = reshare(&first, &[1, 2], 2, &[1, 2, 3]);
+    let dkg_plan = new_key(2, 3);
+    let reshare_plan = reshare(&first, &[1, 2], 2, &[1, 2, 3]);
 
     // A copy of another dealer's dealing has that dealer's proof and share.
     let copied = |dealings: &mut Dealings| {
         let copy = dealings[&id(1)].clone();
         dealings.insert(id(2), copy);
     };
-    assert_eq!(tampered_transcript(&fresh, None, copied).unwrap_err(), invalid(2, DkgFault::Proof));
-    let refused = tampered_transcript(&moved, Some(&first), copied).unwrap_err();
+    assert_eq!(
+        tampered_transcript(&dkg_plan, None, copied).unwrap_err(),
+        invalid(2, DkgFault::Proof)
+    );
+    let refused = tampered_transcript(&reshare_plan, Some(&first), copied).unwrap_err();
     assert_eq!(refused, invalid(2, DkgFault::NotItsShare));
     assert_eq!(
         refused.to_string(),
@@ -214,7 +224,7 @@ fn dkg_identifies_the_dealer_of_an_invalid_dealing() {
         dealings.insert(id(2), deal_all(&new_key(3, 3), None).0.remove(&id(2)).unwrap());
     };
     assert_eq!(
-        tampered_transcript(&fresh, None, higher).unwrap_err(),
+        tampered_transcript(&dkg_plan, None, higher).unwrap_err(),
         invalid(2, DkgFault::Threshold)
     );
 
@@ -223,7 +233,7 @@ fn dkg_identifies_the_dealer_of_an_invalid_dealing() {
         let dealing = dealings.remove(&id(2)).unwrap();
         dealings.insert(id(4), dealing);
     };
-    let refused = tampered_transcript(&fresh, None, other).unwrap_err();
+    let refused = tampered_transcript(&dkg_plan, None, other).unwrap_err();
     assert_eq!(refused, DkgError::WrongDealers { missing: ids(&[2]), foreign: ids(&[4]) });
 }
 
@@ -237,7 +247,7 @@ fn invalid_share_part_is_detected_by_receiver_and_third_parties() {
     let foreign_part = parts.remove(&id(3)).unwrap().remove(&id(2)).unwrap();
     assert!(transcript.accepts(id(2), id(3), &foreign_part));
     assert!(!transcript.accepts(id(2), id(1), &foreign_part));
-    assert!(!transcript.accepts(id(4), id(1), &foreign_part), "who is no dealer");
+    assert!(!transcript.accepts(id(4), id(1), &foreign_part), "member 4 is not a dealer");
 
     own.insert(id(2), foreign_part);
     let refused = transcript.signing_share(id(1), &own).err();
@@ -252,9 +262,9 @@ fn invalid_share_part_is_detected_by_receiver_and_third_parties() {
 #[test]
 fn dealing_encoding_round_trips_and_rejects_invalid_bytes() {
     let first = dealt(2, 3);
-    let fresh = new_key(2, 3);
-    let moved = reshare(&first, &[1, 2], 2, &[1, 2, 3]);
-    for (plan, from) in [(&fresh, None), (&moved, Some(&first))] {
+    let dkg_plan = new_key(2, 3);
+    let reshare_plan = reshare(&first, &[1, 2], 2, &[1, 2, 3]);
+    for (plan, from) in [(&dkg_plan, None), (&reshare_plan, Some(&first))] {
         let dealing = deal_all(plan, from).0.remove(&id(1)).unwrap();
         let bytes = dealing.to_bytes();
         assert_eq!(bytes.len(), 128);

@@ -47,7 +47,7 @@ fn inconsistent_verifying_shares_yield_no_threshold() {
         assert_eq!(
             threshold_after(&key(&dealt), &change),
             None,
-            "member {member} has that of another key"
+            "member {member} has a share of another key"
         );
 
         for partner in (1..=5).filter(|partner| *partner != member) {

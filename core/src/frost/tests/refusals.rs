@@ -128,18 +128,18 @@ fn nonce_generation_fails_if_the_rng_fails() {
 #[test]
 fn repeating_rng_does_not_cause_nonce_reuse() {
     let hedge = HedgeSecret::random(&mut SeededRng::new(1)).unwrap();
-    let mut seen = BTreeSet::new();
+    let mut used_nonces = BTreeSet::new();
     for _ in 0..10 {
         let (nonces, _) = commit(&hedge, &mut BrokenRng::Repeats(0)).unwrap();
-        assert!(seen.insert(nonces.hiding().to_bytes()));
-        assert!(seen.insert(nonces.binding().to_bytes()));
+        assert!(used_nonces.insert(nonces.hiding().to_bytes()));
+        assert!(used_nonces.insert(nonces.binding().to_bytes()));
     }
 
     // Two processes do not repeat each other's nonces either, if their generators worked at
     // startup.
     let other = HedgeSecret::random(&mut SeededRng::new(2)).unwrap();
     let (nonces, _) = commit(&other, &mut BrokenRng::Repeats(0)).unwrap();
-    assert!(seen.insert(nonces.hiding().to_bytes()));
+    assert!(used_nonces.insert(nonces.hiding().to_bytes()));
 }
 
 #[test]
@@ -147,10 +147,10 @@ fn signing_rejects_a_replaced_commitment_or_a_non_signer() {
     let dealt = dealt(2, 3);
     let mut original = session(&dealt, &[1, 2], b"message", 1);
     let mut replaced = original.commitments.clone();
-    let stranger = session(&dealt, &[1, 2], b"message", 2).commitments[&id(1)].clone();
-    let named = Box::new(stranger.raw());
+    let other_commitment = session(&dealt, &[1, 2], b"message", 2).commitments[&id(1)].clone();
+    let named = Box::new(other_commitment.raw());
     let own = Box::new(replaced[&id(1)].raw());
-    replaced.insert(id(1), stranger);
+    replaced.insert(id(1), other_commitment);
 
     let package = SigningPackage::new(&key(&dealt), &replaced, b"message").unwrap();
     let nonces = original.nonces.remove(&id(1)).unwrap();
@@ -170,21 +170,21 @@ fn signer_with_a_different_signing_package_is_a_culprit() {
     let dealt = dealt(3, 5);
     let signers = [1, 3, 4];
     let other_list = |commitments: &mut BTreeMap<_, _>| {
-        let stranger = session(&dealt, &signers, b"message", 8).commitments[&id(1)].clone();
-        commitments.insert(id(1), stranger);
+        let other_commitment = session(&dealt, &signers, b"message", 8).commitments[&id(1)].clone();
+        commitments.insert(id(1), other_commitment);
     };
 
     for (message, replace) in [(b"message", true), (b"Message", false)] {
         let Session { mut nonces, commitments, package } = session(&dealt, &signers, b"message", 1);
-        let mut shown = commitments;
+        let mut tampered = commitments;
         if replace {
-            other_list(&mut shown);
+            other_list(&mut tampered);
         }
-        let shown = SigningPackage::new(&key(&dealt), &shown, message).unwrap();
+        let tampered = SigningPackage::new(&key(&dealt), &tampered, message).unwrap();
 
         let mut shares = BTreeMap::new();
         for number in signers {
-            let package = if number == 4 { &shown } else { &package };
+            let package = if number == 4 { &tampered } else { &package };
             let nonces = nonces.remove(&id(number)).unwrap();
             let share = sign(nonces, id(number), &dealt.shares[&id(number)], package).unwrap();
             shares.insert(id(number), share);

@@ -86,7 +86,7 @@ fn proposal_encodes_a_missing_pol_round_in_ten_bytes() {
 #[test]
 fn an_empty_block_id_is_nil() {
     let empty = Some(BlockId { hash: None, parts_total: 0, parts_hash: None });
-    let Fields::Vote(vote) = precommit() else { panic!("a vote") };
+    let Fields::Vote(vote) = precommit() else { panic!("expected a vote") };
     let empty = Fields::Vote(Vote { block_id: empty, ..vote.clone() });
     let nil = Fields::Vote(Vote { block_id: None, ..vote });
     assert_eq!(sign_bytes(&chain(), &empty), sign_bytes(&chain(), &nil));

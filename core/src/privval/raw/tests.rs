@@ -1,4 +1,8 @@
 //! Tests of which raw bytes may be signed.
+//!
+//! Raw bytes bypass the watermark, so anything that could decode as a vote, a proposal or an
+//! extension must be refused. A `non_rp` extension (CometBFT v2, no replay protection) is signed
+//! unchanged, and gets the same check.
 
 use std::collections::BTreeSet;
 
@@ -131,7 +135,7 @@ fn raw_check_allows_a_wrong_length_prefix_or_invalid_protobuf() {
     let mut vote = sign_bytes(&chain(), &precommit());
     assert!(plain(&vote).is_err());
     vote.push(0);
-    assert!(plain(&vote).is_ok(), "no decoder of sign bytes takes more than its length");
+    assert!(plain(&vote).is_ok(), "the length prefix no longer matches");
     assert!(plain(b"").is_ok());
 
     // Wire types 6 and 7 do not exist, and a field must not extend past the end of the message.
@@ -208,7 +212,10 @@ fn raw_check_refuses_more_than_one_mebibyte() {
     let unique_id = "job".to_owned();
     let message = RawMessage::Celestia { raw_bytes, unique_id };
     let refused = RawAllowed::new(&chain(), &CELESTIA, &message);
-    assert!(matches!(refused, Err(RawRefused::TooLong { .. })), "with what is put around it");
+    assert!(
+        matches!(refused, Err(RawRefused::TooLong { .. })),
+        "the envelope counts towards the limit"
+    );
 }
 
 #[test]
@@ -332,21 +339,21 @@ proptest! {
         bytes in any_canonical(),
         foreign in proptest::collection::vec(any_field(), 0..4),
         seed in any::<u64>(),
-        more in proptest::collection::vec(0..10_usize, 1..9),
+        paddings in proptest::collection::vec(0..10_usize, 1..9),
     ) {
         let mut body = bytes.as_slice();
         decode_varint(&mut body).unwrap();
         let mut fields = split_fields(body);
-        prop_assert_eq!(&join(&fields, &[0]), &bytes, "cut and joined again it is the same");
+        prop_assert_eq!(&join(&fields, &[0]), &bytes, "splitting and joining must round-trip");
 
-        let twice = fields.first().cloned();
-        fields.extend(twice);
+        let duplicate = fields.first().cloned();
+        fields.extend(duplicate);
         fields.extend(foreign);
         fields.sort_by_key(|field| {
             <[u8; 32]>::from(Sha256::digest(format!("{seed} {field:?}")))
         });
 
-        let joined = join(&fields, &more);
+        let joined = join(&fields, &paddings);
         prop_assert!(joined.len() == HASH_BYTES || plain(&joined).is_err());
     }
 
@@ -356,9 +363,9 @@ proptest! {
         flips in proptest::collection::vec((any::<prop::sample::Index>(), 0..8_u8), 1..4),
     ) {
         let mut damaged = bytes;
-        for (place, bit) in flips {
-            let place = place.index(damaged.len());
-            damaged[place] ^= 1 << bit;
+        for (position, bit) in flips {
+            let position = position.index(damaged.len());
+            damaged[position] ^= 1 << bit;
         }
         if damaged.len() != HASH_BYTES && has_exact_length_prefix(&damaged) && decodes_as_consensus(&damaged) {
             prop_assert!(plain(&damaged).is_err());

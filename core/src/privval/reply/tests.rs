@@ -116,7 +116,9 @@ fn vote_with_the_longest_signatures_fits_the_node_reply_limit() {
     let extension = ExtensionSignature { replay_protected: longest(), non_rp: Some(longest()) };
     let v2 = Dialect { version: Version::V2, non_rp_extensions: true, ..Dialect::default() };
     let request = message(proto::message::Sum::SignVoteRequest(vote_request()));
-    let Ok(Request::Sign { echo, .. }) = parse_for(&request, &v2) else { panic!("no vote") };
+    let Ok(Request::Sign { echo, .. }) = parse_for(&request, &v2) else {
+        panic!("expected a sign request")
+    };
     let length = echo.signed(longest(), time(), Some(extension)).unwrap().encode().len();
     assert!(length > 9927 && length < 10_240, "{length}");
 }
@@ -177,7 +179,7 @@ fn a_repeated_vote_carries_the_timestamp_that_was_signed_first() {
 
     let read = proto::Message::decode_length_delimited(reply.encode().as_slice()).unwrap();
     let Some(proto::message::Sum::SignedVoteResponse(response)) = read.sum else {
-        panic!("a signed vote")
+        panic!("expected a signed vote response")
     };
     let vote = response.vote.unwrap();
     assert_eq!(vote.timestamp, Some(proto::Timestamp { seconds: 1_704_164_600, nanos: 1 }));
@@ -198,16 +200,16 @@ fn vote_reply_stays_small_with_a_large_extension() {
 
 #[test]
 fn extension_signature_is_sent_if_and_only_if_requested() {
-    let asked = vote_echo(|vote| vote.extension.clear());
-    let missing = asked.signed(signature(1), time(), None);
+    let precommit_echo = vote_echo(|vote| vote.extension.clear());
+    let missing = precommit_echo.signed(signature(1), time(), None);
     assert_eq!(missing, Err(ReplyError::ExtensionSignatureMissing));
 
-    let not_asked = vote_echo(|vote| {
+    let prevote_echo = vote_echo(|vote| {
         vote.r#type = 1;
         vote.extension.clear();
     });
-    let unasked = not_asked.signed(signature(1), time(), extension_signature(2));
-    assert_eq!(unasked, Err(ReplyError::ExtensionSignatureUnasked));
+    let result = prevote_echo.signed(signature(1), time(), extension_signature(2));
+    assert_eq!(result, Err(ReplyError::ExtensionSignatureUnasked));
 }
 
 #[test]
@@ -242,7 +244,7 @@ fn long_error_description_is_truncated_at_a_character_boundary() {
 
     let read = proto::Message::decode_length_delimited(written.as_slice()).unwrap();
     let Some(proto::message::Sum::SignedVoteResponse(response)) = read.sum else {
-        panic!("a signed vote response")
+        panic!("expected a signed vote response")
     };
     let description = response.error.unwrap().description;
     assert!(description.starts_with("error signing vote: éé") && description.len() > 2040);
@@ -261,7 +263,9 @@ fn v2_reply_carries_both_extension_signatures_or_neither() {
         let mut request = vote_request();
         request.vote.as_mut().unwrap().non_rp_extension = raw.to_vec();
         let body = message(proto::message::Sum::SignVoteRequest(request));
-        let Ok(Request::Sign { echo, .. }) = parse_for(&body, &v2) else { panic!("a request") };
+        let Ok(Request::Sign { echo, .. }) = parse_for(&body, &v2) else {
+            panic!("expected a sign request")
+        };
 
         let one_signature = echo.clone().signed(signature(1), time(), extension_signature(2));
         assert_eq!(one_signature, Err(ReplyError::NonRpSignatureMissing));
@@ -273,7 +277,7 @@ fn v2_reply_carries_both_extension_signatures_or_neither() {
 
         let read = proto::Message::decode_length_delimited(reply.encode().as_slice()).unwrap();
         let Some(proto::message::Sum::SignedVoteResponse(response)) = read.sum else {
-            panic!("a signed vote")
+            panic!("expected a signed vote response")
         };
         let vote = response.vote.unwrap();
         assert_eq!(vote.extension_signature, vec![2; 64]);
@@ -284,7 +288,7 @@ fn v2_reply_carries_both_extension_signatures_or_neither() {
             echo.signed(signature(1), time(), None),
             Err(ReplyError::ExtensionSignatureMissing)
         );
-        let unasked = vote_echo(|_| ()).signed(signature(1), time(), both);
-        assert_eq!(unasked, Err(ReplyError::NonRpSignatureUnasked));
+        let result = vote_echo(|_| ()).signed(signature(1), time(), both);
+        assert_eq!(result, Err(ReplyError::NonRpSignatureUnasked));
     }
 }

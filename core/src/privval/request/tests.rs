@@ -1,4 +1,6 @@
 //! Tests of parsing and validating a node's requests.
+//!
+//! `non_rp` is CometBFT v2's part of a vote extension without replay protection.
 
 use proptest::prelude::*;
 
@@ -52,7 +54,9 @@ fn reads_the_vote_request_of_cometbft() {
     assert_eq!(frame.len(), 0x8b);
     assert_eq!(frame, changed_vote(|_, _| ()));
 
-    let Ok(Request::Sign { chain, request, echo }) = parse(&frame) else { panic!("a request") };
+    let Ok(Request::Sign { chain, request, echo }) = parse(&frame) else {
+        panic!("expected a sign request")
+    };
     assert_eq!(chain, CHAIN);
     assert_eq!(request.fields, precommit());
     assert_eq!(request.extension, Some(Extension::new("ext")));

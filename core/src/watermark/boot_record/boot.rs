@@ -1,8 +1,11 @@
 //! The identity of a boot, and of a start of a cosigner.
+//!
+//! The boot record, an in-memory file that detects disk rollbacks, stores both. It can show that a
+//! disk is current only if both match.
 
 use std::{fmt, fs, io};
 
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The kernel's id of one boot of the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +22,9 @@ impl BootId {
     /// # Errors
     /// An error if the kernel does not provide it.
     pub fn present() -> io::Result<Self> {
-        let text = fs::read_to_string(BOOT_ID)?;
+        let text = fs::read_to_string(BOOT_ID_PATH)?;
         Self::parse(&text).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID} contains {text:?}"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID_PATH} contains {text:?}"))
         })
     }
 

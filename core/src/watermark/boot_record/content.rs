@@ -3,6 +3,10 @@
 //!
 //! A boot record is a file in memory. It has each file's sequence number, which every write raises,
 //! and a tag that identifies the start that wrote it.
+//!
+//! It *proves* a disk if it shows that the disk has lost no write, and *contradicts* a disk if it
+//! shows a lost write. It may do neither. `disk` always maps file names to their sequence numbers
+//! on disk.
 
 use std::collections::BTreeMap;
 

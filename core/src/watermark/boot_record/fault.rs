@@ -1,4 +1,9 @@
 //! Why a boot record does not prove a disk, and what can be wrong with its file.
+//!
+//! The boot record is an in-memory file that detects disk rollbacks. It has the sequence number
+//! (write count) of each watermark file, and a *tag*: the ID of the process start that wrote it,
+//! which is also stored on the disk. Public names call it the *witness*, its name in earlier
+//! releases.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -120,7 +125,7 @@ pub enum BootRecordError {
         /// The maximum number of files.
         most: u16,
     },
-    /// The boot record cannot be invalidated, so it still proves an older state of the disk.
+    /// The tag cannot be cleared, so the boot record could make a stale disk look current.
     #[error(
         "the boot record {} describes an earlier state of this disk and cannot be updated: \
          {source}. Remove it and restart",

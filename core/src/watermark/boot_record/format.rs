@@ -19,6 +19,9 @@
 //! | 8 | length of the name |
 //! | 9..96 | name, then zero |
 //! | 96..128 | SHA-256 of bytes 0..96 |
+//!
+//! The *tag* identifies the process start that wrote the record, and the *owner* is a hash that
+//! identifies the home directory. An entry's sequence number counts the writes to the named file.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,6 +36,7 @@ pub(super) const ENTRY_BYTES: usize = 128;
 const MAGIC: [u8; 8] = *b"cosignwt";
 const VERSION: u16 = 1;
 const BODY_BYTES: usize = 96;
+const BOOT_ID_OFFSET: usize = 16;
 const OWNER: Range<usize> = 48..80;
 const NAME_FIELD_BYTES: usize = 88;
 const MAX_NAME_BYTES: usize = 64;
@@ -50,15 +54,15 @@ pub(super) fn from_bytes_of_any_owner(content: &[u8]) -> Option<BootRecordConten
 /// Decodes the boot record of this owner. Returns `None` for bytes that this program would not
 /// write.
 pub(super) fn from_bytes(content: &[u8], owner: &[u8; 32]) -> Option<BootRecordContent> {
-    let (sectors, []) = content.as_chunks::<ENTRY_BYTES>() else { return None };
-    let (first, entries) = sectors.split_first()?;
-    let (_, rest) = first.split_first_chunk::<16>()?;
+    let (chunks, []) = content.as_chunks::<ENTRY_BYTES>() else { return None };
+    let (stored_header, entries) = chunks.split_first()?;
+    let (_, rest) = stored_header.split_first_chunk::<BOOT_ID_OFFSET>()?;
     let (boot, rest) = rest.split_first_chunk()?;
     let boot = BootId(*boot);
     let tag = Tag(*rest.first_chunk()?);
 
     // This compares magic, version, number of entries, owner and checksum at once.
-    if *first != header(u16::try_from(entries.len()).ok()?, boot, tag, owner) {
+    if *stored_header != header(u16::try_from(entries.len()).ok()?, boot, tag, owner) {
         return None;
     }
 

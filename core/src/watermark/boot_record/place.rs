@@ -1,5 +1,9 @@
 //! Opens and locks boot records and lock files, and checks their location: it must be in memory and
 //! private to its owner.
+//!
+//! A boot record counts the writes to each watermark file, to detect a disk rollback. If it were on
+//! a disk, it could be rolled back, too. The `owner` argument is a hash that identifies a home
+//! directory, not a Unix user.
 
 use std::fs::{DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io::{self, Read as _};
@@ -112,13 +116,14 @@ fn lock(file: &File, sharing: Sharing) -> Result<(), TryLockError> {
         }
 
         // Another cosigner may be writing the cluster's ID.
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
     Err(TryLockError::WouldBlock)
 }
 
 /// How often a cosigner tries to take a shared lock.
 const MAX_LOCK_ATTEMPTS: usize = 10;
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// When root runs a command, the file must still belong to the service user, who owns the
 /// directory.
@@ -164,6 +169,7 @@ fn check_directory(dir: &Path) -> Result<(), BootRecordError> {
     check_mode(dir, &metadata, 0o755)
 }
 
+/// Refuses any permission for the group or for others that is not in `allowed`.
 fn check_mode(path: &Path, metadata: &Metadata, allowed: u32) -> Result<(), BootRecordError> {
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 & !allowed == 0 {

@@ -1,4 +1,7 @@
 //! The entry of one file in the boot record. The writer of that file owns the entry.
+//!
+//! The boot record is kept in memory. Each entry has the sequence number of a file's last write, so
+//! a lower number on disk at the next start reveals a rollback.
 
 use std::io;
 use std::sync::Arc;
@@ -26,12 +29,12 @@ impl BootRecordSlot {
         name: &str,
         seq: u64,
     ) -> Option<Self> {
-        let field = EncodedName::new(name)?;
+        let encoded_name = EncodedName::new(name)?;
         Some(Self {
             file: Arc::clone(file),
             offset,
             name: name.to_owned(),
-            encoded_name: field,
+            encoded_name,
             seq,
             mirror: None,
         })

@@ -1,4 +1,10 @@
 //! Tests the boot record across restarts, reboots, copies and rolled-back disks.
+//!
+//! The boot record (*witness* in public names) is an in-memory file with each file's sequence
+//! number, or write count, and a *tag* that identifies the process start. It *proves* a disk
+//! current if the boot and the tag match and no file is older. It *contradicts* a disk with an
+//! older or missing file. `begin` writes a new record, `note` updates one entry, and `disown`
+//! clears the tag.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
@@ -71,7 +77,7 @@ fn a_restart_in_the_same_boot_is_proven_and_a_first_start_is_not() {
 #[test]
 fn a_disk_that_is_ahead_of_its_boot_record_is_current() {
     let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
-    assert_eq!(run.proves(&[("a", 5), ("b", 9)]), Ok(()), "killed between disk and witness");
+    assert_eq!(run.proves(&[("a", 5), ("b", 9)]), Ok(()), "killed before the boot record update");
     assert_eq!(run.proves(&[("a", 4), ("b", 900)]), Ok(()), "raised offline");
     assert_eq!(run.proves(&[("a", 4), ("b", 9), ("c", 1)]), Ok(()), "a chain was added");
 }
@@ -111,11 +117,11 @@ fn boot_record_is_ignored_after_a_reboot() {
 fn boot_record_proves_only_the_most_recently_started_disk_copy() {
     let disk = files(&[("a", 4)]);
     let run = RunDir::left_with(&disk);
-    let renewed = Tag([3; 16]);
-    run.open().begin(&renewed, &disk).unwrap();
-    let expected = Unproven::OtherTag { witness: renewed, disk: TAG };
+    let new_tag = Tag([3; 16]);
+    run.open().begin(&new_tag, &disk).unwrap();
+    let expected = Unproven::OtherTag { witness: new_tag, disk: TAG };
     assert_eq!(run.open().proves(&TAG, &disk), Err(expected));
-    assert_eq!(run.open().proves(&renewed, &disk), Ok(()));
+    assert_eq!(run.open().proves(&new_tag, &disk), Ok(()));
 }
 
 #[test]
@@ -151,14 +157,14 @@ fn disowned_boot_record_proves_nothing_but_detects_rollback() {
     run.open().disown().unwrap();
     let disk = [("a", 4), ("b", 9)];
     let expected = Unproven::OtherTag { witness: Tag::NONE, disk: TAG };
-    assert_eq!(run.proves(&disk), Err(expected), "the disk that it was written for");
+    assert_eq!(run.proves(&disk), Err(expected), "even the original disk must be unproven");
     assert_eq!(run.open().contradicts(&files(&disk)), None);
     let older = Unproven::Lower { name: "a".to_owned(), witness: 4, disk: 3 };
     assert_eq!(run.open().contradicts(&files(&[("a", 3), ("b", 9)])), Some(older));
 
-    let never = RunDir::new();
-    never.open().disown().unwrap();
-    assert_eq!(never.proves(&[]), Err(Unproven::NoWitness));
+    let empty = RunDir::new();
+    empty.open().disown().unwrap();
+    assert_eq!(empty.proves(&[]), Err(Unproven::NoWitness));
 }
 
 #[test]
@@ -166,10 +172,10 @@ fn interrupted_boot_record_setup_proves_nothing_but_detects_rollback() {
     let disk = files(&[("a", 4), ("b", 9)]);
     let run = RunDir::left_with(&disk);
     let old = run.content();
-    let renewed = Tag([3; 16]);
-    let begun = RunDir::new();
-    begun.open().begin(&renewed, &disk).unwrap();
-    let new = begun.content();
+    let new_tag = Tag([3; 16]);
+    let completed = RunDir::new();
+    completed.open().begin(&new_tag, &disk).unwrap();
+    let new = completed.content();
 
     // All entries, but no header yet.
     let boot_record = run.open();
@@ -177,8 +183,8 @@ fn interrupted_boot_record_setup_proves_nothing_but_detects_rollback() {
     let slots = boot_record.write_entries(&disk).unwrap();
     drop((boot_record, slots));
     assert_eq!(run.content()[ENTRY_BYTES..], new[ENTRY_BYTES..]);
-    let nobodys = Err(Unproven::OtherTag { witness: Tag::NONE, disk: TAG });
-    assert_eq!(run.proves(&[("a", 4), ("b", 9)]), nobodys);
+    let tag_mismatch = Err(Unproven::OtherTag { witness: Tag::NONE, disk: TAG });
+    assert_eq!(run.proves(&[("a", 4), ("b", 9)]), tag_mismatch);
     assert!(run.open().contradicts(&files(&[("a", 4), ("b", 8)])).is_some());
 
     // If the set of files has changed, there is no valid boot record until the header is written.
@@ -188,7 +194,7 @@ fn interrupted_boot_record_setup_proves_nothing_but_detects_rollback() {
     assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
 
     // Interrupted before the entries are written.
-    run.open().invalidate().unwrap();
+    run.open().truncate().unwrap();
     assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
 
     // A new boot record keeps nothing of a longer previous one.
@@ -211,7 +217,7 @@ fn failed_boot_record_setup_proves_nothing_but_detects_rollback() {
     let failed = run.open().begin(&TAG, &many);
     assert!(matches!(failed, Err(BootRecordError::TooMany { found: 65_536, .. })));
     let expected = Unproven::OtherTag { witness: Tag::NONE, disk: TAG };
-    assert_eq!(run.proves(&[("a", 4)]), Err(expected), "what is given now is not witnessed");
+    assert_eq!(run.proves(&[("a", 4)]), Err(expected), "a failed setup must clear the tag");
     assert!(run.open().contradicts(&files(&[("a", 3)])).is_some());
 
     let longest = "x".repeat(64);
@@ -222,22 +228,22 @@ fn failed_boot_record_setup_proves_nothing_but_detects_rollback() {
 #[test]
 fn corrupt_boot_record_is_treated_as_missing() {
     let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
-    let whole = run.content();
-    assert!(format::from_bytes(&whole, &OWNER).is_some());
+    let intact = run.content();
+    assert!(format::from_bytes(&intact, &OWNER).is_some());
 
-    for byte in 0..whole.len() {
-        let mut content = whole.clone();
+    for byte in 0..intact.len() {
+        let mut content = intact.clone();
         content[byte] ^= 0x20;
         assert_eq!(format::from_bytes(&content, &OWNER), None, "byte {byte}");
-        assert_eq!(format::from_bytes(&whole[..byte], &OWNER), None, "{byte} bytes");
+        assert_eq!(format::from_bytes(&intact[..byte], &OWNER), None, "{byte} bytes");
     }
 
-    let doubled = [&whole[..256], &whole[128..256]].concat();
+    let doubled = [&intact[..256], &intact[128..256]].concat();
     assert_eq!(format::from_bytes(&doubled, &OWNER), None);
-    assert_eq!(format::from_bytes(&[&whole[..], &[0]].concat(), &OWNER), None);
+    assert_eq!(format::from_bytes(&[&intact[..], &[0]].concat(), &OWNER), None);
     let mut other_owner = OWNER;
     other_owner[31] ^= 1;
-    assert_eq!(format::from_bytes(&whole, &other_owner), None);
+    assert_eq!(format::from_bytes(&intact, &other_owner), None);
 
     fs::write(run.path(), "nonsense").unwrap();
     assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
@@ -271,12 +277,12 @@ fn concurrent_boot_record_writes_allocate_no_extra_space() {
     let disk: Files = names.iter().map(|name| (name.clone(), 1)).collect();
     let (_lock, slots) = run.open().begin(&TAG, &disk).unwrap();
 
-    let room = |run: &RunDir| {
+    let length_and_blocks = |run: &RunDir| {
         let metadata = fs::metadata(run.path()).unwrap();
         (metadata.len(), metadata.blocks())
     };
 
-    let initial_size = room(&run);
+    let initial_size = length_and_blocks(&run);
     assert!(
         initial_size.0 == 201 * 128 && initial_size.1 * 512 >= initial_size.0,
         "{initial_size:?}"
@@ -288,7 +294,7 @@ fn concurrent_boot_record_writes_allocate_no_extra_space() {
         }
     });
 
-    assert_eq!(room(&run), initial_size);
+    assert_eq!(length_and_blocks(&run), initial_size);
     let content = format::from_bytes(&run.content(), &OWNER).unwrap();
     assert!(content.files.values().all(|seq| *seq == 49) && content.files.len() == 200);
 }
@@ -305,20 +311,20 @@ fn boot_record_contradicts_only_a_stale_or_missing_file() {
 
 #[test]
 fn write_counts_are_read_from_all_boot_records_of_this_boot() {
-    let places = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
+    let dirs = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
     let present = BootId::present().unwrap();
 
-    for (place, owner, boot, written) in [
+    for (run_dir, owner, boot, written) in [
         (0, 1, present, [("a", 4), ("b", 1)]),
         (0, 2, present, [("a", 6), ("c", 1)]),
         (1, 1, present, [("a", 5), ("d", 3)]),
         (1, 2, BOOT, [("a", 9), ("b", 9)]),
     ] {
-        let left = BootRecord::open_in_boot(places[place].path(), &[owner; 32], boot).unwrap();
-        left.begin(&TAG, &files(&written)).unwrap();
+        let previous = BootRecord::open_in_boot(dirs[run_dir].path(), &[owner; 32], boot).unwrap();
+        previous.begin(&TAG, &files(&written)).unwrap();
     }
 
-    let written = places.iter().flat_map(|place| BootRecord::writes_in(place.path()));
+    let written = dirs.iter().flat_map(|run_dir| BootRecord::writes_in(run_dir.path()));
     let mut written: Vec<_> = written.collect();
     written.sort();
     let of_this_boot = [[("a", 4), ("b", 1)], [("a", 5), ("d", 3)], [("a", 6), ("c", 1)]];
@@ -406,18 +412,18 @@ fn boot_record_and_its_directory_have_owner_only_permissions() {
     let file = dir.join("cosigner-abababababababab.witness");
     assert_eq!(mode(&file), 0o600);
 
-    for (loose, tight, wrong) in
+    for (target, allowed_mode, wrong) in
         [(&dir, 0o755, [0o775, 0o757, 0o1777]), (&file, 0o600, [0o640, 0o604, 0o620])]
     {
         for wrong in wrong {
-            fs::set_permissions(loose, Permissions::from_mode(wrong)).unwrap();
+            fs::set_permissions(target, Permissions::from_mode(wrong)).unwrap();
             let refused = BootRecord::open(&dir, &OWNER).unwrap_err();
             let BootRecordError::Mode { path, mode, .. } = &refused else { panic!("{refused}") };
-            assert_eq!((path, *mode), (loose, wrong));
-            let chmod = format!("chmod {tight:o} {}", loose.display());
+            assert_eq!((path, *mode), (target, wrong));
+            let chmod = format!("chmod {allowed_mode:o} {}", target.display());
             assert!(refused.to_string().contains(&chmod), "{refused}");
         }
-        fs::set_permissions(loose, Permissions::from_mode(tight)).unwrap();
+        fs::set_permissions(target, Permissions::from_mode(allowed_mode)).unwrap();
         BootRecord::open(&dir, &OWNER).unwrap();
     }
 }

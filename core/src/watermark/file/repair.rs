@@ -3,6 +3,10 @@
 //! A repair never goes below a slot that can still be read (I2), and keeps that slot's ceiling. It
 //! cannot know what a lost slot held, so the caller must supply a record that covers every
 //! signature.
+//!
+//! A file has two *slots*, each with a record and the sequence number of its write. The boot record
+//! keeps a copy of that number in memory, and treats a lower number on disk as a rollback. The
+//! *ceiling* is the highest height that may be signed.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -88,12 +92,12 @@ impl ReadFile {
         let chain = self.stored.chain.clone();
         let key = self.stored.key;
 
-        let written = self.into_repair().persist(&record, sequence_at(now));
-        match written {
+        let result = self.into_repair().persist(&record, sequence_at(now));
+        match result {
             // A full disk has no room for a replacement, but the existing file is still writable.
             Err(FileError { fault: Fault::Io { source, .. }, .. })
                 if source.kind() == ErrorKind::StorageFull => {}
-            written => written?,
+            result => result?,
         }
 
         WatermarkFile::open_on(FileDisk::open(&path)?, &path, &chain, &key)
@@ -303,8 +307,9 @@ impl Repair {
             self.readable.iter().map(|stored| &stored.record).max_by_key(|record| record.hrs())?;
         let marks = self.readable.iter().map(|stored| stored.record.mark());
         let best = merge(Some(best), marks, best.at()).unwrap_or_else(|| best.clone());
-        let elsewhere = self.readable.iter().find_map(|stored| stored.record.inactive_reason());
-        Some(best.with_ceiling(self.lowest_ceiling()).with_inactive_reason(elsewhere))
+        let inactive_reason =
+            self.readable.iter().find_map(|stored| stored.record.inactive_reason());
+        Some(best.with_ceiling(self.lowest_ceiling()).with_inactive_reason(inactive_reason))
     }
 
     fn lowest_ceiling(&self) -> Option<Height> {

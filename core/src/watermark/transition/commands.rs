@@ -1,4 +1,9 @@
 //! Events that come from this cosigner's own operator.
+//!
+//! Each function takes the current record (`own`) and returns the next one. A key is inactive while
+//! another signer may be using it: it is *staged* until the previous signer's last signature is
+//! known, *handed over* after an export, and *left out* if the cosigner was started without the
+//! chain. The *ceiling* is the highest height that may be signed.
 
 use super::{FileCondition, Refusal};
 use crate::types::{Height, UnixMillis};
@@ -32,7 +37,8 @@ pub(super) fn leave_out(own: &Record) -> Record {
     }
 }
 
-/// Raising an inactive key also activates it, unless the operator may only be repairing the file.
+/// Moves the watermark to the end of `height`. This also activates an inactive key, unless the
+/// operator may only be repairing the file.
 pub(super) fn raise(
     own: Option<&Record>,
     height: Height,
@@ -80,6 +86,7 @@ pub(super) fn import(
     }
 }
 
+/// Forgets all signatures, for a test network that restarts.
 pub(super) fn reset(own: Option<&Record>, now: UnixMillis) -> Result<Record, Refusal> {
     // The previous signer keeps signing in the restarted network.
     if own.map(Record::state) == Some(KeyState::Staged) {
@@ -88,7 +95,9 @@ pub(super) fn reset(own: Option<&Record>, now: UnixMillis) -> Result<Record, Ref
     Ok(Record::never_signed(now).with_reset_at(Some(now)))
 }
 
-/// One record raises the watermark and activates the key, so no crash can separate the two (I2).
+/// Activates the key at the highest of three watermarks: its own, the previous signer's (`last`),
+/// and those of the `active` peers. One record does both, so no crash can separate the raise from
+/// the activation (I2).
 pub(super) fn begin(
     own: &Record,
     last: &Mark,

@@ -4,6 +4,8 @@
 //! The *limits* of a record are its ceiling, its handover and its minimum share generation. A chain
 //! is *unserved* if this cosigner does not sign for it. It is *left out* if the cosigner was
 //! started without it, so that another signer may have used the key.
+//!
+//! `own` is the local record, or `None` if none can be read.
 
 use super::{Refusal, Reports, suspension};
 use crate::types::UnixMillis;
@@ -17,6 +19,7 @@ pub(super) fn merged(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis
     record.with_min_generation(reports.min_generation)
 }
 
+/// Merges the reports for a chain that this cosigner serves.
 pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
     let record = merged(own, reports, now);
 
@@ -27,6 +30,7 @@ pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis)
         .suspended_if_left_out(suspension::reported_height(own, reports))
 }
 
+/// Merges the reports for an unserved chain. The local reason for being inactive takes precedence.
 pub(super) fn learn_unserved(
     own: Option<&Record>,
     reports: Reports<'_>,
@@ -41,23 +45,28 @@ pub(super) fn learn_unserved(
     record.with_inactive_reason(inactive_reason)
 }
 
-pub(super) fn store_unserved(own: Option<&Record>, learnt: &Record, is_damaged: bool) -> Record {
+/// Combines `recovered`, the result of [`learn_unserved`], with what the file holds now. If the
+/// file `is_damaged`, `own` is its readable part, and the key becomes inactive.
+pub(super) fn store_unserved(own: Option<&Record>, recovered: &Record, is_damaged: bool) -> Record {
     if !is_damaged {
         // A reshare may have raised the file since the recovery read it, and a watermark never goes
         // down (I2).
-        let newer = own.filter(|own| learnt.hrs() < own.hrs());
-        return newer.unwrap_or(learnt).clone().keeping_limits_of(learnt);
+        let newer = own.filter(|own| recovered.hrs() < own.hrs());
+        return newer.unwrap_or(recovered).clone().keeping_limits_of(recovered);
     }
 
     // The recovery has not seen the readable part of this file, so never go below that (I2).
-    let raised = merge(own, [learnt.mark()], learnt.at());
-    let record = raised.or_else(|| own.cloned()).unwrap_or_else(|| learnt.clone());
+    let raised = merge(own, [recovered.mark()], recovered.at());
+    let record = raised.or_else(|| own.cloned()).unwrap_or_else(|| recovered.clone());
 
     // The lost slot may have said that the chain was left out.
-    let known = own.and_then(Record::inactive_reason).or(learnt.inactive_reason());
-    record.keeping_limits_of(learnt).with_inactive_reason(known.or(Some(InactiveReason::LeftOut)))
+    let known = own.and_then(Record::inactive_reason).or(recovered.inactive_reason());
+    record
+        .keeping_limits_of(recovered)
+        .with_inactive_reason(known.or(Some(InactiveReason::LeftOut)))
 }
 
+/// Activates an inactive key if enough peers report that they sign with it.
 pub(super) fn follow(
     own: &Record,
     reports: Reports<'_>,

@@ -1,4 +1,8 @@
 //! Events that add a key or a share to a home directory that may already have its watermark.
+//!
+//! `own` is the existing record, and `initial` is the one that the operator supplies. A key is
+//! inactive if it is *staged* (the previous signer still has it) or *left out* (this cosigner has
+//! run without the chain, so another signer may have used the key).
 
 use super::Reports;
 use super::peers::merged;
@@ -8,36 +12,41 @@ use crate::watermark::merge::{PeerReport, merge};
 use crate::watermark::rule::{InactiveReason, Record};
 
 /// An initial state above the watermark activates the key, as an import does.
-pub(super) fn add_chain(own: &Record, first: Option<&Record>) -> Record {
-    let Some(first) = first else { return own.clone() };
-    let higher = if first.hrs() > own.hrs() { first } else { own };
+pub(super) fn add_chain(own: &Record, initial: Option<&Record>) -> Record {
+    let Some(initial) = initial else { return own.clone() };
+    let higher = if initial.hrs() > own.hrs() { initial } else { own };
 
     // The previous signer is still signing, regardless of the earlier local record.
-    if first.state() == KeyState::Staged {
+    if initial.state() == KeyState::Staged {
         return higher
             .clone()
-            .with_inactive_reason(own.inactive_reason().or(first.inactive_reason()));
+            .with_inactive_reason(own.inactive_reason().or(initial.inactive_reason()));
     }
     higher.clone()
 }
 
+/// Adds a key to a running cosigner. `is_first_generation` means that these are the key's first
+/// shares, not the result of a later reshare.
 pub(super) fn add_key(
     own: &Record,
-    first: &Record,
+    initial: &Record,
     is_first_generation: bool,
     now: UnixMillis,
 ) -> Record {
     // A key cannot have been removed before its first shares exist, so "left out" then only means
     // that this cosigner heard of the key in a state recovery. The key still stays inactive if the
     // initial state is below that record, because such a state is outdated.
-    let was_only_heard_of =
+    let is_known_only_from_peers =
         is_first_generation && own.inactive_reason() == Some(InactiveReason::LeftOut);
-    let kept = own.inactive_reason().filter(|_| !was_only_heard_of || first.hrs() < own.hrs());
+    let retained_reason =
+        own.inactive_reason().filter(|_| !is_known_only_from_peers || initial.hrs() < own.hrs());
 
-    let raised = merge(Some(own), [first.mark()], now).unwrap_or_else(|| own.clone());
-    raised.with_inactive_reason(kept.or(first.inactive_reason()))
+    let raised = merge(Some(own), [initial.mark()], now).unwrap_or_else(|| own.clone());
+    raised.with_inactive_reason(retained_reason.or(initial.inactive_reason()))
 }
 
+/// Merges the `records` that the share holders send in a reshare. `has_share` says whether this
+/// cosigner held a share before.
 pub(super) fn join_holders(
     own: Option<&Record>,
     records: &[Record],

@@ -1,5 +1,7 @@
 //! Suspends a key because of a foreign vote, and resumes it. A foreign vote is one on the chain
 //! that has this key's signature, but that the cosigners did not sign.
+//!
+//! `own` is this cosigner's current record.
 
 use super::{Event, Refusal, Reports};
 use crate::privval::Fields;
@@ -7,7 +9,8 @@ use crate::types::{Height, UnixMillis};
 use crate::watermark::merge::highest;
 use crate::watermark::rule::{InactiveReason, Mark, Record};
 
-/// The watermark rises to the vote, so that no command can activate the key below it (I2).
+/// Suspends an active key. The watermark rises to the vote, so that no command can activate the key
+/// below it (I2).
 pub(super) fn suspend(own: &Record, vote: &Fields, now: UnixMillis) -> Result<Record, Refusal> {
     if !own.state().is_active() {
         return Err(Refusal::Inactive);
@@ -19,6 +22,8 @@ pub(super) fn suspend(own: &Record, vote: &Fields, now: UnixMillis) -> Result<Re
     Ok(Record::at_mark(mark, now).suspended(vote.hrs().height.max(Height::FIRST)))
 }
 
+/// Activates a suspended key. The watermark moves to the end of `height`, or of its current height
+/// if that is greater.
 pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Record, Refusal> {
     if own.suspended_at().is_none() {
         return Err(Refusal::NotSuspended);
@@ -87,8 +92,8 @@ mod tests {
         let behind = after(&Record::floor(height(20), NOW), Event::Suspend(&vote(9))).unwrap();
         assert_eq!(behind.hrs().unwrap().height, height(20));
 
-        for (asked, floor) in [(3, 9), (30, 30)] {
-            let resumed = after(&own, Event::Resume(height(asked))).unwrap();
+        for (requested, floor) in [(3, 9), (30, 30)] {
+            let resumed = after(&own, Event::Resume(height(requested))).unwrap();
             assert_eq!(resumed.state(), KeyState::Active);
             assert_eq!(resumed.hrs(), Record::floor(height(floor), NOW).hrs());
         }
@@ -109,7 +114,7 @@ mod tests {
     fn a_recovery_adopts_a_suspension_only_if_nothing_else_stops_the_key() {
         let active = Record::floor(height(5), NOW);
         let left_out = after(&active, Event::LeaveOut).unwrap();
-        let learnt = |own: Option<&Record>, other: &Record| {
+        let recovered_state = |own: Option<&Record>, other: &Record| {
             let peer_reports = [suspended().into(), other.clone().into()];
             let reports = Reports {
                 peer_reports: &peer_reports,
@@ -119,10 +124,10 @@ mod tests {
             transition(own, Event::Learn(reports), NOW).unwrap().record().state()
         };
 
-        assert_eq!(learnt(Some(&active), &suspended()), KeyState::Suspended(height(9)));
-        assert_eq!(learnt(None, &suspended()), KeyState::Suspended(height(9)));
-        assert_eq!(learnt(Some(&active), &left_out), KeyState::LeftOut);
-        assert_eq!(learnt(Some(&left_out), &suspended()), KeyState::LeftOut);
+        assert_eq!(recovered_state(Some(&active), &suspended()), KeyState::Suspended(height(9)));
+        assert_eq!(recovered_state(None, &suspended()), KeyState::Suspended(height(9)));
+        assert_eq!(recovered_state(Some(&active), &left_out), KeyState::LeftOut);
+        assert_eq!(recovered_state(Some(&left_out), &suspended()), KeyState::LeftOut);
     }
 
     #[test]
@@ -180,6 +185,8 @@ mod tests {
         let stored = peek(dir.path(), &chain, &key).unwrap();
         assert_eq!(stored.record.state(), KeyState::Suspended(height(9)));
         assert_eq!(stored.record.reset_at(), Some(NOW));
+        // `to_bytes` keeps only the first sector of the slot, which is all that older releases
+        // read.
         let older_release = Stored::from_bytes(&stored.to_bytes().unwrap()).unwrap();
         assert_eq!(older_release.record.state(), KeyState::LeftOut);
     }

@@ -1,5 +1,10 @@
-//! Tests the state diagram of the design page, and exhaustively checks on small values what every
-//! event preserves.
+//! Tests the state diagram of docs/internals/design.md, and exhaustively checks on small values
+//! what every event preserves.
+//!
+//! An inactive key is *staged* (the previous signer still has it), *left out* (the cosigner was
+//! started without the chain) or *handed over* (exported). `Begin` activates a key on the
+//! operators' approval, and `Follow` because its peers are active. `Learn` merges the peers'
+//! records in a state recovery. A *floor* is a watermark at the end of a height.
 
 use super::{Event, FileCondition, Refusal, Reports, transition};
 use crate::privval::{BlockId, Fields, Vote, VoteKind};
@@ -38,12 +43,11 @@ fn records_of(marks: &[Option<Mark>], generations: &[u32]) -> Vec<Record> {
     let mut records = Vec::new();
     for mark in marks {
         for ceiling in [None, Some(height(5))] {
-            for elsewhere in [None, Some(InactiveReason::LeftOut), Some(InactiveReason::HandedOver)]
-            {
+            for reason in [None, Some(InactiveReason::LeftOut), Some(InactiveReason::HandedOver)] {
                 for &min_generation in generations {
                     let record = Record::from_parts(mark.clone(), THEN, 3)
                         .with_min_generation(min_generation);
-                    records.push(record.with_ceiling(ceiling).with_inactive_reason(elsewhere));
+                    records.push(record.with_ceiling(ceiling).with_inactive_reason(reason));
                 }
             }
         }
@@ -56,19 +60,20 @@ fn records() -> Vec<Record> {
 }
 
 /// Every combination of reports from up to two peers.
-fn answers() -> Vec<Vec<PeerReport>> {
+fn report_combinations() -> Vec<Vec<PeerReport>> {
     let records = records_of(&[None, floor(1), Some(vote(5, 1)), Some(vote(6, 1))], &[1]);
     let reports_for = |record: Record| {
         [true, false].map(|is_served| PeerReport { record: record.clone(), is_served })
     };
     let peers: Vec<PeerReport> = records.into_iter().flat_map(reports_for).collect();
 
-    let mut answers = vec![Vec::new()];
+    let mut report_combinations = vec![Vec::new()];
     for (index, first) in peers.iter().enumerate() {
-        answers.push(vec![first.clone()]);
-        answers.extend(peers[index..].iter().map(|second| vec![first.clone(), second.clone()]));
+        report_combinations.push(vec![first.clone()]);
+        report_combinations
+            .extend(peers[index..].iter().map(|second| vec![first.clone(), second.clone()]));
     }
-    answers
+    report_combinations
 }
 
 fn reports(peer_reports: &[PeerReport]) -> Reports<'_> {
@@ -87,6 +92,7 @@ fn in_each_state() -> [Record; 5] {
     ]
 }
 
+/// Applies `event` to each record of [`in_each_state`], and compares the outcomes in that order.
 #[track_caller]
 fn assert_leads_to(event: Event<'_>, expected: [Result<KeyState, Refusal>; 5]) {
     let next = |own: Record| transition(Some(&own), event, NOW).map(|next| next.record().state());
@@ -179,8 +185,8 @@ fn assert_only_tightens(own: &Record, event: Event<'_>) -> Option<Record> {
     if !matches!(event, Event::Reset) {
         assert!(next.hrs() >= own.hrs(), "{own:?}, {event:?}");
     }
-    if let (Some(ceiling), false) =
-        (own.configured_ceiling(), matches!(event, Event::Reset | Event::SetCeiling(_)))
+    if let Some(ceiling) = own.configured_ceiling()
+        && !matches!(event, Event::Reset | Event::SetCeiling(_))
     {
         assert!(
             next.configured_ceiling().is_some_and(|next| next <= ceiling),
@@ -213,11 +219,16 @@ fn commands_never_lower_a_watermark_or_lift_a_limit_as_a_side_effect() {
 #[test]
 fn recovery_and_reshare_reports_never_activate_a_key() {
     let records = records();
-    for peer_reports in &answers() {
-        let held: Vec<Record> = peer_reports.iter().map(|peer| peer.record.clone()).collect();
+    for peer_reports in &report_combinations() {
+        let holder_records: Vec<Record> =
+            peer_reports.iter().map(|peer| peer.record.clone()).collect();
         let threshold = reports(peer_reports).threshold;
-        let join =
-            Event::JoinHolders { records: &held, threshold, min_generation: 0, has_share: true };
+        let join = Event::JoinHolders {
+            records: &holder_records,
+            threshold,
+            min_generation: 0,
+            has_share: true,
+        };
         for own in &records {
             for event in [
                 Event::Learn(reports(peer_reports)),

@@ -318,7 +318,13 @@ impl ApprovedStates {
 
     /// Builds the reply for a peer. `is_ready_to_sign` means that only the record could prevent
     /// this cosigner from signing.
-    pub fn reply(&self, chain: &ChainId, key: KeyId, own: Record, is_ready_to_sign: bool) -> BeginReply {
+    pub fn reply(
+        &self,
+        chain: &ChainId,
+        key: KeyId,
+        own: Record,
+        is_ready_to_sign: bool,
+    ) -> BeginReply {
         let has_begun = own.state().is_active();
         let last_known = last_known(Some(&own));
         let signs = is_ready_to_sign && has_begun;

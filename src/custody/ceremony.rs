@@ -86,8 +86,8 @@ impl Ceremony {
             (None, existing_key) => existing_key,
         };
 
-        let is_bls =
-            existing_key.map_or(proposal.is_bls, |key| key.public_key.algorithm() == Algorithm::Bls12381);
+        let is_bls = existing_key
+            .map_or(proposal.is_bls, |key| key.public_key.algorithm() == Algorithm::Bls12381);
         let dealings: Box<dyn Dealings> = if is_bls {
             Box::new(CurveDealings::<Bls12381>::new(me, proposal, existing_key, share)?)
         } else {
@@ -128,7 +128,8 @@ impl<C: Curve> CurveDealings<C> {
         };
 
         let is_dealer = plan.dealers().contains(&me);
-        let own_contribution = is_dealer.then(|| plan.deal(me, share.as_ref(), &mut SysRng)).transpose()?;
+        let own_contribution =
+            is_dealer.then(|| plan.deal(me, share.as_ref(), &mut SysRng)).transpose()?;
         Ok(Self {
             me,
             chain,

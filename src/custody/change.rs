@@ -398,7 +398,8 @@ mod tests {
         let all_new = [4, 5, 6].map(|number| machine(number, Role::Joins)).to_vec();
         assert!(refused(all_new, &[1, 2, 3]).contains("no cosigner with a share would remain"));
 
-        let invalid_address = Machine { address: "\u{1b}[2J".to_owned(), ..machine(4, Role::Joins) };
+        let invalid_address =
+            Machine { address: "\u{1b}[2J".to_owned(), ..machine(4, Role::Joins) };
         assert!(matches!(change((2, 3), vec![invalid_address], &[]), Err(ChangeError::Address(_))));
     }
 

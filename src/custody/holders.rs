@@ -193,8 +193,9 @@ mod tests {
         let mut path = Vec::new();
 
         while at != *to {
-            let next =
-                at.next(to, &offline).unwrap_or_else(|| panic!("no safe step from {at:?} to {to:?}"));
+            let next = at
+                .next(to, &offline)
+                .unwrap_or_else(|| panic!("no safe step from {at:?} to {to:?}"));
             assert!(next.may_follow(&at, to), "{at:?} {next:?}");
             at = next;
             path.push((at.members.iter().map(|id| id.get()).collect(), at.threshold.t()));
@@ -265,7 +266,10 @@ mod tests {
         let three = holders(&[1, 2, 3], 2);
         let four = [1, 2, 3, 4];
         assert_eq!(path(&two, &three, &[]), [(vec![1, 2, 3], 2)]);
-        assert!(!two.can_reach(&holders(&four, 3), &BTreeSet::new()), "2-of-2 must grow in separate changes");
+        assert!(
+            !two.can_reach(&holders(&four, 3), &BTreeSet::new()),
+            "2-of-2 must grow in separate changes"
+        );
         assert!(three.can_reach(&holders(&four, 3), &BTreeSet::new()));
     }
 
@@ -281,7 +285,9 @@ mod tests {
                     let is_offline = |(bit, _): &(usize, &MemberId)| offline_mask & (1 << bit) != 0;
                     let offline_members =
                         leaving.iter().enumerate().filter(is_offline).map(|(_, member)| *member);
-                    let Some(next) = present.next(&wanted, &offline_members.collect()) else { continue };
+                    let Some(next) = present.next(&wanted, &offline_members.collect()) else {
+                        continue;
+                    };
                     // The exception for n-of-n keys, which tolerate no malicious member.
                     if next.members.len() > present.members.len()
                         && next.threshold.t() == present.threshold.t()

@@ -319,7 +319,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let local = self.local_state(chain).await?;
         let mut request = request.clone();
 
-        let previous_request = lock(&self.approvals).get(chain).map(|approval| approval.request.clone());
+        let previous_request =
+            lock(&self.approvals).get(chain).map(|approval| approval.request.clone());
         let changes_holders = request.changes_holders();
         let is_same = |earlier: &ReshareRequest| {
             changes_holders && earlier.add == request.add && earlier.remove == request.remove
@@ -695,7 +696,8 @@ impl LocalKeyState {
             dealers.any(|(dealer, share)| key.verifying_shares.get(dealer) == Some(&share.0))
         };
 
-        let mut reshared_keys = self.held.values().chain(self.cluster.keys().get(chain)).filter(is_being_reshared);
+        let mut reshared_keys =
+            self.held.values().chain(self.cluster.keys().get(chain)).filter(is_being_reshared);
         match reshared_keys.find(|key| key.generation < self.min_generation) {
             Some(key) => Err(CustodyError::RetiredGeneration(key.generation)),
             None => Ok(()),

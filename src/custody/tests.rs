@@ -260,7 +260,10 @@ impl World {
                 let has_disjoint_quorums = signers.len() >= t(one).into()
                     && others.len() >= t(other).into()
                     && signers.union(&others).count() >= usize::from(t(one) + t(other));
-                assert!(!has_disjoint_quorums, "disjoint quorums: {one:?} of {signers:?}, {other:?} of {others:?}");
+                assert!(
+                    !has_disjoint_quorums,
+                    "disjoint quorums: {one:?} of {signers:?}, {other:?} of {others:?}"
+                );
             }
         }
     }
@@ -285,7 +288,11 @@ impl World {
         let mut shares = BTreeMap::new();
         for (member, disk) in &self.disks {
             let disk = disk.lock().unwrap();
-            assert_eq!(disk.cluster.keys()[&chain()], key, "all member lists must have the same key");
+            assert_eq!(
+                disk.cluster.keys()[&chain()],
+                key,
+                "all member lists must have the same key"
+            );
             if !key.verifying_shares.contains_key(member) {
                 assert!(disk.held.is_empty(), "removed member {member} still has a share");
                 continue;
@@ -496,7 +503,8 @@ async fn cosigners_create_a_key_with_dkg_and_reshare_it() {
 
 async fn create_and_reshare(algorithm: Algorithm) {
     let world = World::new(None, 3, 1);
-    let created_key = world.process(id(2)).new_key(&chain(), (2, algorithm), &ignore_progress).await.unwrap();
+    let created_key =
+        world.process(id(2)).new_key(&chain(), (2, algorithm), &ignore_progress).await.unwrap();
     assert_eq!((world.key(), created_key.public_key.algorithm()), (created_key.clone(), algorithm));
 
     let refused = world.process(id(1)).new_key(&chain(), (2, algorithm), &ignore_progress).await;
@@ -508,14 +516,16 @@ async fn create_and_reshare(algorithm: Algorithm) {
         if threshold.is_some() {
             // Each cosigner waits for its own operator.
             for member in [1, 2] {
-                let refused = world.process(id(member)).reshare(&chain(), &request, &ignore_progress).await;
+                let refused =
+                    world.process(id(member)).reshare(&chain(), &request, &ignore_progress).await;
                 let refused = refused.unwrap_err().to_string();
                 let expected = "cosigner 3 refused: waits for its own operator";
                 assert!(refused.contains(expected), "{refused}");
             }
         }
 
-        let reshared = world.process(id(3)).reshare(&chain(), &request, &ignore_progress).await.unwrap();
+        let reshared =
+            world.process(id(3)).reshare(&chain(), &request, &ignore_progress).await.unwrap();
         assert_eq!(world.key(), reshared);
         assert_eq!(reshared.public_key, created_key.public_key);
         assert_eq!(
@@ -536,13 +546,17 @@ async fn reshare_refuses_unsafe_thresholds_offline_peers_and_mismatched_lists() 
     let world = World::new(Some(2), 3, 1);
     let one = world.process(id(1));
     let key = world.key();
-    let refused = one.reshare(&chain(), &with_threshold(1), &ignore_progress).await.unwrap_err().to_string();
+    let refused =
+        one.reshare(&chain(), &with_threshold(1), &ignore_progress).await.unwrap_err().to_string();
     assert!(refused.contains("1-of-3 threshold is unsafe"), "{refused}");
 
     let other = ChainId::new("other-1").unwrap();
     world.crashed.lock().unwrap().extend([id(2), id(3)]);
-    let refused =
-        one.reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await.unwrap_err().to_string();
+    let refused = one
+        .reshare(&chain(), &ReshareRequest::default(), &ignore_progress)
+        .await
+        .unwrap_err()
+        .to_string();
     assert_eq!(refused, "cosigner 2 is gone; cosigner 3 is gone");
 
     world.start_all();
@@ -560,7 +574,8 @@ async fn reshare_refuses_unsafe_thresholds_offline_peers_and_mismatched_lists() 
         .cluster
         .with_key(ClusterKey { chain: ChainId::new("other-1").unwrap(), ..key });
     world.disks[&id(3)].lock().unwrap().cluster = more.unwrap();
-    let refused = world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await;
+    let refused =
+        world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await;
     assert_eq!(refused, Err(CustodyError::DifferentLists(vec![id(3)])));
 }
 
@@ -573,7 +588,11 @@ async fn stored_but_inactive() -> (Arc<World>, Generation) {
             world.crashed.lock().unwrap().insert(id(1));
         }
     };
-    world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &crash_on_progress).await.unwrap_err();
+    world
+        .process(id(1))
+        .reshare(&chain(), &ReshareRequest::default(), &crash_on_progress)
+        .await
+        .unwrap_err();
 
     world.start_all();
     let held = world.disks[&id(1)].lock().unwrap().held.keys().next_back().copied().unwrap();
@@ -710,7 +729,8 @@ async fn interrupted_change_resumes_to_the_intended_threshold() {
 
     // If no cosigner remembers the request, the threshold must be specified.
     let world = World::new(Some(3), 3, 1);
-    let refused = world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await.unwrap_err();
+    let refused =
+        world.process(id(1)).reshare(&chain(), &leave, &ignore_progress).await.unwrap_err();
     assert!(refused.to_string().contains("the threshold is currently 3-of-3"), "{refused}");
     let unknown = world.process(id(1)).reshare(&chain(), &adding(&[7]), &ignore_progress).await;
     assert_eq!(unknown, Err(CustodyError::Unlisted(vec![id(7)])));
@@ -887,8 +907,10 @@ async fn reshare_is_refused_if_any_cosigner_knows_the_generation_is_retired() {
         let world = World::new(Some(2), 3, 1);
         let key = world.key();
         world.disks[&id(informed_member)].lock().unwrap().min_generation = 3;
-        let refused =
-            world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await;
+        let refused = world
+            .process(id(1))
+            .reshare(&chain(), &ReshareRequest::default(), &ignore_progress)
+            .await;
         assert_eq!(refused, Err(CustodyError::RetiredGeneration(1)));
 
         // A malicious leader may skip that check. Member 3 is not a dealer, and only receives.
@@ -946,15 +968,21 @@ async fn reshare_repairs_a_missing_or_stale_share() {
     *world.has_lost_shares.lock().unwrap() = true;
     let first = world.disks[&id(3)].lock().unwrap().held.clone();
     let list = world.disks[&id(3)].lock().unwrap().cluster.clone();
-    world.process(id(1)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await.unwrap();
+    world
+        .process(id(1))
+        .reshare(&chain(), &ReshareRequest::default(), &ignore_progress)
+        .await
+        .unwrap();
 
     for lost in [BTreeMap::new(), first] {
         let is_restored = !lost.is_empty();
         world.disks[&id(3)].lock().unwrap().held = lost;
         if is_restored {
             world.disks[&id(3)].lock().unwrap().cluster = list.clone();
-            let refused =
-                world.process(id(3)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await;
+            let refused = world
+                .process(id(3))
+                .reshare(&chain(), &ReshareRequest::default(), &ignore_progress)
+                .await;
             assert_eq!(refused, Err(CustodyError::Outdated(vec![id(1), id(2)])));
         }
         let reshared = world
@@ -985,13 +1013,17 @@ async fn adding_and_removing_holders_preserves_the_public_key() {
     let public_key =
         world.disks[&id(1)].lock().unwrap().cluster.keys()[&chain()].public_key.clone();
 
-    let reshared =
-        world.process(id(2)).reshare(&chain(), &ReshareRequest::default(), &ignore_progress).await.unwrap();
+    let reshared = world
+        .process(id(2))
+        .reshare(&chain(), &ReshareRequest::default(), &ignore_progress)
+        .await
+        .unwrap();
     assert_eq!(signers(&reshared).0, ids(&[1, 2, 3]), "a plain reshare must not add holders");
 
     // No cosigner can add or remove a holder on behalf of its peers.
     let join = adding(&[4, 5]);
-    let refused = world.process(id(2)).reshare(&chain(), &join, &ignore_progress).await.unwrap_err();
+    let refused =
+        world.process(id(2)).reshare(&chain(), &join, &ignore_progress).await.unwrap_err();
     assert!(
         refused.to_string().contains("cosigner 3 refused: waits for its own operator"),
         "{refused}"
@@ -1005,7 +1037,8 @@ async fn adding_and_removing_holders_preserves_the_public_key() {
     assert_eq!(world.key(), reshared);
 
     let leave = removing(&[1, 5]);
-    let refused = world.process(id(2)).reshare(&chain(), &leave, &ignore_progress).await.unwrap_err();
+    let refused =
+        world.process(id(2)).reshare(&chain(), &leave, &ignore_progress).await.unwrap_err();
     assert!(
         refused.to_string().contains("cosigner 3 refused: waits for its own operator"),
         "{refused}"

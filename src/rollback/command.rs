@@ -255,7 +255,9 @@ impl<'t> StoppedDisk<'t> {
     fn count_above_every_copy(&self, chain: &ChainId, key: &KeyId) -> u64 {
         match &self.signer {
             Signer::Member(_) => 0,
-            Signer::Standalone(standalone) => standalone.disk.count_above_every_copy(chain, key, now()),
+            Signer::Standalone(standalone) => {
+                standalone.disk.count_above_every_copy(chain, key, now())
+            }
         }
     }
 }

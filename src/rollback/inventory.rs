@@ -67,7 +67,8 @@ impl Inventory {
 
     /// The readable files of all keys that are not in `configured`.
     pub(super) fn unconfigured_chains(&self, configured: &Keys) -> Vec<UnconfiguredChain> {
-        let others = self.readable.iter().filter(|file| configured.get(&file.chain) != Some(&file.key));
+        let others =
+            self.readable.iter().filter(|file| configured.get(&file.chain) != Some(&file.key));
         others
             .cloned()
             .map(|Stored { chain, key, record, .. }| UnconfiguredChain { chain, key, record })

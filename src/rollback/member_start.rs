@@ -56,8 +56,9 @@ impl MemberStart {
         let is_never_restored = node.disk_is_never_restored;
 
         // The commands that a refusal suggests must find the same boot record.
-        let member_start = Self::judge_in(home, places.clone(), membership, chains, is_never_restored)
-            .inspect_err(|_| places.save_if_unset(home))?;
+        let member_start =
+            Self::judge_in(home, places.clone(), membership, chains, is_never_restored)
+                .inspect_err(|_| places.save_if_unset(home))?;
         disown_forgotten_boot_records(&places, membership)?;
         Ok(member_start)
     }
@@ -191,7 +192,8 @@ fn begin_incarnation(
 /// peers, for keys of which it never had a share.
 fn has_key(membership: &Membership, file: &UnconfiguredChain) -> bool {
     let cluster_key = membership.cluster.keys().get(&file.chain);
-    let split_key = cluster_key.filter(|key| key.threshold.is_some() && key.public_key.id() == file.key);
+    let split_key =
+        cluster_key.filter(|key| key.threshold.is_some() && key.public_key.id() == file.key);
     let Some(split_key) = split_key else { return true };
 
     // The cosigner's first share may be stored but not active yet.
@@ -456,7 +458,8 @@ pub(super) mod tests {
         let home = Home::new(dir.path());
         fs::create_dir_all(home.watermarks()).unwrap();
         let mut membership = membership(dir.path());
-        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
+        let places =
+            BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
         let owner = membership.name().0;
         let boot_record = || BootRecord::open(boot_record_dir.path(), &owner).unwrap();
 
@@ -474,7 +477,10 @@ pub(super) mod tests {
             !is_operator_trusted(None, previous),
             "an unfinished state recovery clears the tag, so the disk must not be trusted"
         );
-        assert!(!is_operator_trusted(tag, None), "a disk that was never proven must not be trusted");
+        assert!(
+            !is_operator_trusted(tag, None),
+            "a disk that was never proven must not be trusted"
+        );
         assert!(
             !is_operator_trusted(tag, BootId::present().ok()),
             "within one boot, the boot record must decide"

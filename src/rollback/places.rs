@@ -310,11 +310,15 @@ mod tests {
         fs::create_dir(home.state()).unwrap();
         let [unit, login] = ["run", "user"].map(|name| root.path().join(name));
         fs::create_dir(&unit).unwrap();
-        let places =
-            |preferred| BootRecordPlaces::choose(preferred, saved_dir(&home), || Some(login.clone()));
+        let places = |preferred| {
+            BootRecordPlaces::choose(preferred, saved_dir(&home), || Some(login.clone()))
+        };
 
         let service_places = places([None, Some(unit.clone())]);
-        assert_eq!(service_places, BootRecordPlaces { current: Some(unit.clone()), previous: None });
+        assert_eq!(
+            service_places,
+            BootRecordPlaces { current: Some(unit.clone()), previous: None }
+        );
         service_places.save(&home);
         // A start from a login session, which may end before the next reboot, uses the same
         // directory.

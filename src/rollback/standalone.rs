@@ -33,7 +33,8 @@ use crate::watermark::{BootRecord, BootRecordError, Sharing, Stored, file_name, 
 /// Returns whether a watermark is stale.
 pub fn record_rollback(home: &Home) -> bool {
     let judge = || Standalone::judge(home, BootRecordPlaces::locate(home, None), Keys::new());
-    !home.cluster_toml().exists() && judge().is_ok_and(|standalone| !standalone.disk.notes().is_empty())
+    !home.cluster_toml().exists()
+        && judge().is_ok_and(|standalone| !standalone.disk.notes().is_empty())
 }
 
 /// Fails as a start would, if `loaded` is a standalone signer whose disk is refused.
@@ -85,7 +86,10 @@ impl Standalone {
         let is_first_use_in_this_boot = |file: &&Stored| {
             served.get(&file.chain) == Some(&file.key) && !started.contains(&file.chain)
         };
-        let behind = files.iter().filter(is_first_use_in_this_boot).filter(|file| is_behind_history(home, file));
+        let behind = files
+            .iter()
+            .filter(is_first_use_in_this_boot)
+            .filter(|file| is_behind_history(home, file));
         let behind_history = behind.map(Stored::file_name).collect();
 
         let disk = StandaloneDisk {

@@ -174,7 +174,8 @@ mod tests {
         let home = Home::new(dir.path());
         let watermarks = home.watermarks();
         fs::create_dir_all(&watermarks).unwrap();
-        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
+        let places =
+            BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
 
         let key = KeyId::from_bytes([8; 32]);
         let [a, b, c] = ["a-1", "b-1", "c-1"].map(|name| ChainId::new(name).unwrap());
@@ -250,7 +251,8 @@ mod tests {
         let before = fs::read(watermarks.join(file_name(&a, &key))).unwrap();
         leave_out_each(&home);
         fs::write(watermarks.join(file_name(&a, &key)), before).unwrap();
-        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
+        let places =
+            BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
         let refused = open_checked(&places, &BTreeMap::from([(a, key)]), &home).map(drop);
         assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");
     }
@@ -313,7 +315,9 @@ mod tests {
 
         let served = BTreeMap::from([(chain.clone(), key)]);
         let earlier_record = BootRecord::open(boot_record_dir.path(), &owner_of(&served)).unwrap();
-        earlier_record.begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &key), 9)])).unwrap();
+        earlier_record
+            .begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &key), 9)]))
+            .unwrap();
         leave_out_each(&home);
 
         // A snapshot from an earlier boot, in which the key is active.
@@ -322,7 +326,8 @@ mod tests {
         let active = Record::never_signed(UnixMillis(1));
         WatermarkFile::create_after(&home.watermarks(), &chain, &key, &active, 1000).unwrap();
 
-        let places = BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
+        let places =
+            BootRecordPlaces { current: Some(boot_record_dir.path().to_owned()), previous: None };
         let refused = open_checked(&places, &served, &home).map(drop);
         assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");
     }
@@ -335,7 +340,9 @@ mod tests {
         let (chain, keys) = with_two_keys(&home, boot_record_dir.path());
         let served = BTreeMap::from([(chain.clone(), keys[0])]);
         let earlier_record = BootRecord::open(boot_record_dir.path(), &owner_of(&served)).unwrap();
-        earlier_record.begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &keys[0]), 9)])).unwrap();
+        earlier_record
+            .begin(&Tag::STANDALONE, &BTreeMap::from([(file_name(&chain, &keys[0]), 9)]))
+            .unwrap();
         leave_out_each(&home);
 
         // After a reboot, the chain is back in the settings.

@@ -146,7 +146,8 @@ impl Watermarks {
             "the chain is not in cosigner.toml, so it is marked as handed over to another signer"
         );
 
-        let (mut file, record, _) = open_for_writing(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
+        let (mut file, record, _) =
+            open_for_writing(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
         let next = transition(Some(&record), Event::LeaveOut, now());
         file.commit(&next.map_err(RollbackError::persist)?)?;
         unconfigured.record = file.record().clone();
@@ -332,7 +333,9 @@ mod tests {
                     }
                     fs::write(&path, content).unwrap();
                 }
-                watermarks(dir.path()).store_recovered(&chain, &key, &recovered(&record_at(found))).unwrap();
+                watermarks(dir.path())
+                    .store_recovered(&chain, &key, &recovered(&record_at(found)))
+                    .unwrap();
                 let own_can_be_read = case == "intact" || case == "one slot damaged";
                 let expected = if own_can_be_read { local.max(found) } else { found };
                 assert_eq!(

@@ -130,8 +130,10 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let last = LastSigned::from_mark(&chain, &args.highest_mark(home, &chain, &key, floor)?);
     let is_from_height = floor.is_some();
-    let options =
-        Options { is_from_height_flag: args.state_height.is_some(), allow_far_ahead: args.far_ahead };
+    let options = Options {
+        is_from_height_flag: args.state_height.is_some(),
+        allow_far_ahead: args.far_ahead,
+    };
     let rpc_to_watch = check_chain(rpc.as_ref(), last.hrs, options)?;
 
     let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|stored| stored.record);

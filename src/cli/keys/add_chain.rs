@@ -33,8 +33,9 @@ pub(in crate::cli) fn add_to_all(
     create_shares: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure>,
 ) -> Result<String, Failure> {
     let chain = &key.args.chain_id;
-    let is_same_key =
-        |cluster_key: &ClusterKey| cluster_key.public_key == key.public_key && cluster_key.threshold == threshold;
+    let is_same_key = |cluster_key: &ClusterKey| {
+        cluster_key.public_key == key.public_key && cluster_key.threshold == threshold
+    };
     let progress = addition_progress(homes, chain, is_same_key)?;
     crate::cli::warn(warnings);
 

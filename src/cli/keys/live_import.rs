@@ -125,7 +125,8 @@ impl<'h> RunningMember<'h> {
         }
 
         let stored_record = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
-        let imported_history = key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
+        let imported_history =
+            key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
         let is_staged_import = imported_history == SigningHistory::Staged;
         if is_staged_import && stored_record.is_staged() {
             return Ok(());
@@ -148,7 +149,9 @@ impl<'h> RunningMember<'h> {
             )));
         }
 
-        if imported_history <= SigningHistory::from_record(&stored_record) && stored_record.state().is_active() {
+        if imported_history <= SigningHistory::from_record(&stored_record)
+            && stored_record.state().is_active()
+        {
             return Ok(());
         }
 

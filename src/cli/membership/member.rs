@@ -139,8 +139,11 @@ pub(in crate::cli) fn create_pending_identity(home: &Home) -> Result<Identity, F
 }
 
 fn list(home: &Home, arguments: &[String]) -> Result<(), Failure> {
-    let requests =
-        if arguments.is_empty() { Vec::new() } else { parse_join_requests(&read_arguments(arguments)?)? };
+    let requests = if arguments.is_empty() {
+        Vec::new()
+    } else {
+        parse_join_requests(&read_arguments(arguments)?)?
+    };
     let text = match home.cluster_toml().symlink_metadata() {
         Ok(_) => show_existing_list(home, requests)?,
         Err(_) => create_list(home, requests)?,

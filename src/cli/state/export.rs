@@ -174,7 +174,8 @@ pub(in crate::cli) fn open_current<'t>(
 /// Refuses a cosigner without a share of a split key, because only holders learn of signatures.
 fn check_holder(home: &Home, locked: &LockedState, chain: &ChainId) -> Result<(), Failure> {
     let cluster = home.cluster()?;
-    let cluster_key = cluster.keys().get(chain).filter(|cluster_key| cluster_key.threshold.is_some());
+    let cluster_key =
+        cluster.keys().get(chain).filter(|cluster_key| cluster_key.threshold.is_some());
     let me = locked.settings.node.as_ref().map(|node| node.id);
 
     match cluster_key.zip(me) {
@@ -490,7 +491,10 @@ mod tests {
         let below = settled(&prevote(6, 1));
         let signatures = [below, above.clone(), forged(&prevote(9, 1))];
         assert_eq!(export(&record(prevote(5, 1)), &signatures), (7, Some(above.clone())));
-        assert_eq!(export(&Record::never_signed(UnixMillis(0)), &signatures), (7, Some(above.clone())));
+        assert_eq!(
+            export(&Record::never_signed(UnixMillis(0)), &signatures),
+            (7, Some(above.clone()))
+        );
         assert_eq!(export(&record(prevote(5, 1)), &[forged(&prevote(9, 1))]), (5, None));
     }
 }

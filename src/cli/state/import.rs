@@ -196,7 +196,8 @@ fn import(
     };
 
     let imported_hrs = imported_mark.as_ref().map(Mark::hrs);
-    let next = match transition(Some(&stored_record), Event::Import(imported_mark.as_ref()), now()) {
+    let next = match transition(Some(&stored_record), Event::Import(imported_mark.as_ref()), now())
+    {
         Err(Refusal::NotHigher(hrs)) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: this cosigner ({}) is ahead of the state files ({}). A watermark \

@@ -57,7 +57,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     };
 
     let activation_warning =
-        if current_record.is_some_and(|current_record| !current_record.state().is_active()) { ACTIVATION_WARNING } else { "" };
+        if current_record.is_some_and(|current_record| !current_record.state().is_active()) {
+            ACTIVATION_WARNING
+        } else {
+            ""
+        };
     let before = match stored {
         Ok(stored) => describe_hrs(stored.record.hrs()),
         Err(error) => error.fault.to_string(),

@@ -51,7 +51,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
         // ignored, and wiped at the end.
         let is_activated = all.holdings.values().any(|holding| holding.active.is_some());
         let interrupted_generation = if is_activated { all.latest() } else { None };
-        if is_activated && interrupted_generation.is_none_or(|interrupted_generation| all.is_finished(interrupted_generation)) {
+        if is_activated
+            && interrupted_generation
+                .is_none_or(|interrupted_generation| all.is_finished(interrupted_generation))
+        {
             return Err(CustodyError::HasKey(chain.clone()));
         }
 
@@ -478,8 +481,9 @@ fn choose_dealers(
         return Err(CustodyError::TooFewHolders { needed, holders });
     }
 
-    let share =
-        |member: &MemberId| Some((*member, Bytes(cluster_key.verifying_shares.get(member)?.clone())));
+    let share = |member: &MemberId| {
+        Some((*member, Bytes(cluster_key.verifying_shares.get(member)?.clone())))
+    };
     Ok(holders.iter().filter_map(share).take(needed.into()).collect())
 }
 

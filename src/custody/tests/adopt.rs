@@ -20,7 +20,13 @@ fn signed_up_to(height: i64) -> Option<SigningHistory> {
 }
 
 /// The shard of member `owner`, addressed to member `recipient`.
-fn shard(dealt: &Dealt, owner: u16, recipient: u16, t: u16, last_signed: Option<SigningHistory>) -> Shard {
+fn shard(
+    dealt: &Dealt,
+    owner: u16,
+    recipient: u16,
+    t: u16,
+    last_signed: Option<SigningHistory>,
+) -> Shard {
     Shard::new(
         &chain(),
         id(recipient),
@@ -95,7 +101,8 @@ async fn last_shard_import_creates_fresh_shares_of_the_same_key() {
 #[tokio::test]
 async fn key_imported_with_a_state_cannot_be_reimported_as_staged() {
     let dealt = dealt(7, 2, 3);
-    let (world, _) = import_all([1, 2, 3].map(|owner| shard(&dealt, owner, owner, 2, signed_up_to(5)))).await;
+    let (world, _) =
+        import_all([1, 2, 3].map(|owner| shard(&dealt, owner, owner, 2, signed_up_to(5)))).await;
     let again = import(&world, 3, shard(&dealt, 3, 3, 2, Some(SigningHistory::Staged))).await;
     assert_eq!(again, Err(CustodyError::NotStaged(chain())));
 }
@@ -118,8 +125,10 @@ async fn interrupted_import_refuses_a_later_state_or_another_key() {
         }
         world.start_all();
 
-        let active_generation = |member: &MemberId| generation(&world.disks[member].lock().unwrap().cluster);
-        let count_inactive = || world.disks.keys().filter(|id| active_generation(id).is_none()).count();
+        let active_generation =
+            |member: &MemberId| generation(&world.disks[member].lock().unwrap().cluster);
+        let count_inactive =
+            || world.disks.keys().filter(|id| active_generation(id).is_none()).count();
         let before = count_inactive();
         if before == 0 || before == 3 {
             continue;
@@ -131,7 +140,8 @@ async fn interrupted_import_refuses_a_later_state_or_another_key() {
                 let refused = import(&world, owner, own(owner, later)).await;
                 assert_eq!(refused, Err(CustodyError::EarlierState(chain())));
             }
-            let refused = import(&world, owner, shard(&other, owner, owner, 2, signed_up_to(5))).await;
+            let refused =
+                import(&world, owner, shard(&other, owner, owner, 2, signed_up_to(5))).await;
             assert_eq!(refused, Err(CustodyError::HasKey(chain())));
         }
 
@@ -148,8 +158,14 @@ async fn mismatched_shards_are_refused_before_anything_is_stored() {
     let own = |owner: u16| shard(&dealt, owner, owner, 2, signed_up_to(5));
     let with_threshold = |owner: u16, t: u16| shard(&dealt, owner, owner, t, signed_up_to(5));
     // Another chain's shard, whose public key was edited.
-    let foreign =
-        Shard::new(&chain(), id(2), 2, &dealt.public_key, &(&other.shares[&id(2)]).into(), signed_up_to(5));
+    let foreign = Shard::new(
+        &chain(),
+        id(2),
+        2,
+        &dealt.public_key,
+        &(&other.shares[&id(2)]).into(),
+        signed_up_to(5),
+    );
     let never = |owner: u16| shard(&dealt, owner, owner, 2, None);
     let three = self::dealt(9, 3, 3);
     let of_three = |owner: u16| shard(&three, owner, owner, 2, signed_up_to(5));
@@ -164,7 +180,11 @@ async fn mismatched_shards_are_refused_before_anything_is_stored() {
             "do not match: cosigner 2 has the shard of another chain or cosigner",
         ),
         (
-            [shard(&dealt, 2, 1, 2, signed_up_to(5)), shard(&dealt, 1, 2, 2, signed_up_to(5)), own(3)],
+            [
+                shard(&dealt, 2, 1, 2, signed_up_to(5)),
+                shard(&dealt, 1, 2, 2, signed_up_to(5)),
+                own(3),
+            ],
             "at least one cosigner has",
         ),
         (
@@ -201,7 +221,8 @@ async fn cosigner_deals_its_shard_only_if_the_description_matches() {
     import(&three, 3, shard(&dealt, 3, 3, 2, signed_up_to(9))).await.unwrap();
     for (world, owner) in [(&world, 1), (&world, 2), (&three, 3)] {
         let call = Call::Shard { chain: chain() };
-        let CallReply::Shard(Some(shard)) = world.process(id(owner)).answer(id(1), call).await else {
+        let CallReply::Shard(Some(shard)) = world.process(id(owner)).answer(id(1), call).await
+        else {
             panic!()
         };
         shards.insert(id(owner), shard);

@@ -251,10 +251,12 @@ async fn latest_vote(
     let signed = watermark.map(|hrs| hrs.height.get());
     let lowest = signed.unwrap_or(1).max(status.earliest).max(1);
     let first_recent = lowest.max(status.latest.saturating_sub(RECENT_BLOCKS - 1));
-    let last_above_watermark = signed.map_or(0, |signed| signed.saturating_add(BLOCKS_ABOVE_WATERMARK));
+    let last_above_watermark =
+        signed.map_or(0, |signed| signed.saturating_add(BLOCKS_ABOVE_WATERMARK));
     let above_watermark = lowest..=last_above_watermark.min(first_recent - 1).min(status.latest);
 
-    let mut commits = pin!(node.reader.commits(above_watermark.chain(first_recent..=status.latest).rev()));
+    let mut commits =
+        pin!(node.reader.commits(above_watermark.chain(first_recent..=status.latest).rev()));
     while let Some((_, commit)) = commits.next().await {
         if let Some(vote) = commit?.and_then(|commit| chain.verify(&commit.vote?)) {
             return Ok(Some(vote));

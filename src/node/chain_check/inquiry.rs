@@ -53,7 +53,9 @@ pub(in crate::node) enum CheckCall {
 pub(in crate::node) enum CheckReply {
     Statement(Statement),
     /// The peer's initial check has succeeded. `held` is a height that it refuses to sign.
-    Vouched { held: Option<i64> },
+    Vouched {
+        held: Option<i64>,
+    },
     Key(KeyReport),
 }
 
@@ -145,7 +147,8 @@ impl ChainChecker {
         let peers_without_statement = engine.reachable.iter().filter(|(member, peer)| {
             peer.state_current && statements.is_none_or(|(_, others)| !others.contains_key(member))
         });
-        let highest = peers_without_statement.filter_map(|(_, peer)| peer.watermarks.get(&chain.id)).max();
+        let highest =
+            peers_without_statement.filter_map(|(_, peer)| peer.watermarks.get(&chain.id)).max();
         if highest >= Some(&hrs) { Provenance::Explained } else { verdict }
     }
 

@@ -108,7 +108,8 @@ impl BeginKeeper {
         let may_not_dial = |record: &Record| !record.state().permits(KeyUse::Dial);
         let undialled_chains =
             chains.clone().filter(|chain| chain.record.as_ref().is_some_and(may_not_dial));
-        let undialled_chains: BTreeSet<ChainId> = undialled_chains.map(|chain| chain.key.chain.clone()).collect();
+        let undialled_chains: BTreeSet<ChainId> =
+            undialled_chains.map(|chain| chain.key.chain.clone()).collect();
         for chain in &undialled_chains {
             info!(%chain,
                 "the key is staged: not connecting to the chain's nodes until `cosigner begin` \
@@ -162,7 +163,8 @@ impl BeginKeeper {
                     let all_are_signing = self.ask_holders(chain, own).await.are_all_signing();
                     if all_are_signing || since.elapsed() >= FOLLOW_TIMEOUT {
                         info!(%chain, "the key is active: connecting to the chain's nodes");
-                        self.not_dialled.send_modify(|undialled_chains| drop(undialled_chains.take(chain)));
+                        self.not_dialled
+                            .send_modify(|undialled_chains| drop(undialled_chains.take(chain)));
                     }
                 }
             }

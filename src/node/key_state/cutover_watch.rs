@@ -96,7 +96,8 @@ impl CutoverWatch {
 
         if matches!(found, LaterVote::None | LaterVote::NoneInBlocks) {
             // The newest commit is not final, and may still gain the vote.
-            self.searched_through_height = self.searched_through_height.max(search.status.latest - 1);
+            self.searched_through_height =
+                self.searched_through_height.max(search.status.latest - 1);
         }
         Ok(found)
     }

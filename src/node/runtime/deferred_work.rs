@@ -96,7 +96,9 @@ impl DeferredWork {
 
     pub(in crate::node) fn is_overdue(&self, now: Instant) -> bool {
         self.replies.len() + self.raw_replies.len() + self.coordinated.len() >= MAX_DEFERRED_ENTRIES
-            || self.oldest_queued_at.is_some_and(|oldest_queued_at| now.saturating_duration_since(oldest_queued_at) >= MAX_DEFERRAL)
+            || self.oldest_queued_at.is_some_and(|oldest_queued_at| {
+                now.saturating_duration_since(oldest_queued_at) >= MAX_DEFERRAL
+            })
     }
 
     pub(in crate::node) fn flush(&mut self) {

@@ -258,7 +258,8 @@ impl EngineThread {
     /// Fires the engine's timer. The timer retries requests, so first abandon those for which no
     /// node is waiting.
     fn handle_timer(&mut self) {
-        let abandoned = self.requests.iter().filter(|(_, (_, reply_sender))| reply_sender.is_closed());
+        let abandoned =
+            self.requests.iter().filter(|(_, (_, reply_sender))| reply_sender.is_closed());
         for ticket in abandoned.map(|(ticket, _)| *ticket).collect::<Vec<u64>>() {
             self.handle_input(Input::Abandoned(ticket));
         }

@@ -105,10 +105,12 @@ pub(in crate::node) fn spawn_watched(
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<mpsc::Receiver<()>> {
     let (running, ended) = mpsc::channel();
-    std::thread::Builder::new().name(name.chars().take(MAX_THREAD_NAME_LEN).collect()).spawn(move || {
-        work();
-        drop(running);
-    })?;
+    std::thread::Builder::new().name(name.chars().take(MAX_THREAD_NAME_LEN).collect()).spawn(
+        move || {
+            work();
+            drop(running);
+        },
+    )?;
     Ok(ended)
 }
 

@@ -167,8 +167,15 @@ mod tests {
             serde_json::from_slice::<Envelope<String>>(&sent).unwrap().open(id(1), &receiver)
         };
 
-        assert_eq!(opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 2))), Ok("call".to_owned()));
-        assert_eq!(opened(snapshot_with(2, (3, 9)), snapshot_with(3, (3, 9))), Ok("call".to_owned()), "unknown incarnations must be accepted");
+        assert_eq!(
+            opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 2))),
+            Ok("call".to_owned())
+        );
+        assert_eq!(
+            opened(snapshot_with(2, (3, 9)), snapshot_with(3, (3, 9))),
+            Ok("call".to_owned()),
+            "unknown incarnations must be accepted"
+        );
 
         let reason = opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 4))).unwrap_err();
         assert!(reason.contains("the calling cosigner"), "{reason}");

@@ -127,7 +127,8 @@ impl Network {
         services.spawn(run_and_log_error(serving, "the server for other cosigners has stopped"));
 
         let dialling = peer::dial_all(setup, events.clone(), stopped(stop));
-        services.spawn(run_and_log_error(dialling, "this cosigner no longer connects to the others"));
+        services
+            .spawn(run_and_log_error(dialling, "this cosigner no longer connects to the others"));
         Ok(())
     }
 }

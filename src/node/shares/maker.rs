@@ -271,7 +271,8 @@ impl Vault for HomeVault {
         generation: Generation,
     ) -> Result<Option<String>, String> {
         let changed_chain = chain.clone();
-        self.change(chain, move |shares| shares.forget_previous(&changed_chain, generation)).await?;
+        self.change(chain, move |shares| shares.forget_previous(&changed_chain, generation))
+            .await?;
 
         let purged = self.blocking(|home, _| home.open()?.purge()).await;
         Ok(purged.err().map(|reason| {
@@ -374,8 +375,9 @@ impl Vault for HomeVault {
         }
 
         let tables = self.imported(&key).map(|imported| imported.tables);
-        let list =
-            move |shares: &KeyShares<'_>| shares.list_whole(key, &initial_record, tables.as_deref(), wall());
+        let list = move |shares: &KeyShares<'_>| {
+            shares.list_whole(key, &initial_record, tables.as_deref(), wall())
+        };
         let warning = self.change(chain, list).await?.map(|reason| not_in_settings(chain, &reason));
 
         info!(%chain, "added the whole key to the member list");
@@ -550,7 +552,9 @@ impl HomeVault {
                 let shares = home.open()?;
                 let output = change(&shares)?;
                 let input = match served {
-                    Some(facts) => generations_input(&shares, me, &facts, &changed_chain).transpose()?,
+                    Some(facts) => {
+                        generations_input(&shares, me, &facts, &changed_chain).transpose()?
+                    }
                     // The peers learn of the key at once, although this process does not serve the
                     // chain.
                     None => unserved_input(home, &shares, me, &changed_chain)?,

@@ -263,8 +263,8 @@ impl KeyShares<'_> {
         // because `begin` would also activate it for older member lists.
         let stored = read_watermark(self.home, &key.chain, &key.public_key.id())?;
         let is_inactive = |Stored { record, .. }| !record.state().is_active();
-        let was_dropped =
-            last_generation.is_some() || (key.threshold.is_none() && stored.is_some_and(is_inactive));
+        let was_dropped = last_generation.is_some()
+            || (key.threshold.is_none() && stored.is_some_and(is_inactive));
 
         // A cluster gets a name only when its members or its share holders first change.
         let has_original_members = cluster.name().is_none();

@@ -34,10 +34,21 @@ pub(in crate::node) fn unserved_key(
     let key = cluster_key.public_key.id();
     // The list also names a cosigner that has replaced a holder but has no share yet.
     let has_share = cluster_key.verifying_shares.contains_key(&me) && !shares.held.is_empty();
-    Some(UnservedKey { chain, key, signers, threshold, generation: cluster_key.generation, has_share })
+    Some(UnservedKey {
+        chain,
+        key,
+        signers,
+        threshold,
+        generation: cluster_key.generation,
+        has_share,
+    })
 }
 
-fn signers_from_shares(me: MemberId, cluster_key: &ClusterKey, shares: &KnownShares) -> KnownSigners {
+fn signers_from_shares(
+    me: MemberId,
+    cluster_key: &ClusterKey,
+    shares: &KnownShares,
+) -> KnownSigners {
     // A cosigner that has never had a share does not know who holds one now.
     if !cluster_key.verifying_shares.contains_key(&me) && shares.held.is_empty() {
         return KnownSigners::default();

@@ -142,7 +142,8 @@ impl Explainer {
         let answer = channels.history(to, question.encode_to_vec(), PEER_TIMEOUT).await?;
 
         // Events are nested one level deeper here than in a history answer.
-        let report = Some(answer).filter(|answer| count_fields(answer, HISTORY_DEPTH + 1) <= MAX_FIELDS);
+        let report =
+            Some(answer).filter(|answer| count_fields(answer, HISTORY_DEPTH + 1) <= MAX_FIELDS);
         let report = report.and_then(|answer| LiveReport::decode(answer.as_slice()).ok());
         let reason = "its answer is too long or malformed".to_owned();
         let mut report = report.ok_or(RaftCallError::Refused { to, reason })?;

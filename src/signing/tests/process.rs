@@ -110,7 +110,8 @@ impl Process {
         let unconfigured_chains = disk.unconfigured_chains.iter().map(|((chain, key), record)| {
             UnconfiguredChain { chain: chain.clone(), key: *key, record: record.clone() }
         });
-        let announces_incarnation = matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());
+        let announces_incarnation =
+            matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());
         let options = EngineOptions {
             me: member,
             signed_incarnation,

@@ -38,7 +38,10 @@ pub(super) fn reports(
     request_reports(home, ChainRequest::Report(chain.clone()))
 }
 
-fn request_reports(home: &Home, chain_request: ChainRequest) -> Result<(HolderReports, LastSignature), Failure> {
+fn request_reports(
+    home: &Home,
+    chain_request: ChainRequest,
+) -> Result<(HolderReports, LastSignature), Failure> {
     match request(home, chain_request)? {
         ChainReply::Reports { holders, last_signed } => Ok((holders, last_signed)),
         other => Err(unexpected(&other)),

@@ -112,9 +112,10 @@ impl LockedHome {
 
         // Check that the members match the ones that the keystore is sealed to, and that every
         // served chain with a split key has its share.
-        let split_chains = locked_state.settings.chains.iter().map(|chain| &chain.id).filter(|chain| {
-            list.keys().get(chain).is_some_and(|cluster_key| cluster_key.threshold.is_some())
-        });
+        let split_chains =
+            locked_state.settings.chains.iter().map(|chain| &chain.id).filter(|chain| {
+                list.keys().get(chain).is_some_and(|cluster_key| cluster_key.threshold.is_some())
+            });
         keystore.keys(&list, split_chains)?;
 
         Ok(Self { home, me, list, list_text, settings_text, locked_state, keystore })

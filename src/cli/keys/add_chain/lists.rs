@@ -182,7 +182,8 @@ pub(super) fn adopts_list(
     if next.serial() > own.serial() {
         let must_stay_unchanged = |known: &&ChainId| *known != chain || home.serves(chain);
         let mut protected_chains = own.keys().keys().filter(must_stay_unchanged);
-        let changed_chain = protected_chains.find(|known| own.key_hash(known) != next.key_hash(known));
+        let changed_chain =
+            protected_chains.find(|known| own.key_hash(known) != next.key_hash(known));
         return match changed_chain {
             None => Ok(true),
             Some(changed_chain) => Err(Failure::refused(format!(

@@ -91,7 +91,12 @@ impl Import<'_> {
             .clone()
             .map(|urls| NewChain { rpc: Some(urls), ..NewChain::split(chain) }.render());
         let tables = tables.as_ref().map(|tables| tables.as_str());
-        let new = NewChainKey { chain, public_key: &public_key, first: initial_watermark.as_ref(), tables };
+        let new = NewChainKey {
+            chain,
+            public_key: &public_key,
+            first: initial_watermark.as_ref(),
+            tables,
+        };
         let Some(created) = running.submit(&new, shard)? else {
             return crate::cli::print(IMPORT_PENDING);
         };
@@ -114,7 +119,10 @@ impl Import<'_> {
             |path: &PathBuf| read_state_file(home, path, Dialect::Horcrux, self.chain, key, hint);
         let marks: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-        Ok(self.watermark_from_flags.clone().or_else(|| Some(Record::at_mark(highest(marks)?, now()))))
+        Ok(self
+            .watermark_from_flags
+            .clone()
+            .or_else(|| Some(Record::at_mark(highest(marks)?, now()))))
     }
 }
 
@@ -154,7 +162,8 @@ pub(super) fn check_compatible(cluster_key: &ClusterKey) -> Result<(), Failure> 
         )));
     }
 
-    let holders: Vec<u16> = cluster_key.verifying_shares.keys().map(|member| member.get()).collect();
+    let holders: Vec<u16> =
+        cluster_key.verifying_shares.keys().map(|member| member.get()).collect();
     if (1..).zip(&holders).all(|(number, holder)| number == *holder) {
         return Ok(());
     }

@@ -15,7 +15,9 @@ use super::{PassphraseArgs, share_file_failure};
 use crate::cli::address::chain_id;
 use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::common::values::{now, parse_height};
-use crate::cli::keys::add_chain::{Addition, InitialWatermark, LockedHome, already_added, write_all};
+use crate::cli::keys::add_chain::{
+    Addition, InitialWatermark, LockedHome, already_added, write_all,
+};
 use crate::cli::keys::live_import::{IMPORT_PENDING, NewChainKey, RunningMember};
 use crate::cli::membership::reshare::describe_shares;
 use crate::cli::state::describe_hrs;
@@ -85,7 +87,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     if let (Some(Program::Horcrux), Some(chain), Some(threshold)) =
         (args.from, &args.chain_id, args.threshold)
     {
-        let watermark_from_flags = watermark_from_flags.or_else(|| args.state_later.then(|| Record::staged(now())));
+        let watermark_from_flags =
+            watermark_from_flags.or_else(|| args.state_later.then(|| Record::staged(now())));
         let file = &args.file;
         let state_files = &args.state_files;
         return horcrux::Import {
@@ -150,9 +153,10 @@ fn open(
     let initial_watermark = parse_watermark(&head, &key.public_key.id(), &content.floor)
         .ok_or_else(|| inconsistent("its watermark does not match its chain and key"))?;
 
-    if let (Some(watermark_from_flags), Some(in_file)) =
-        (watermark_from_flags.and_then(Record::hrs), initial_watermark.as_ref().and_then(Record::hrs))
-        && in_file > watermark_from_flags
+    if let (Some(watermark_from_flags), Some(in_file)) = (
+        watermark_from_flags.and_then(Record::hrs),
+        initial_watermark.as_ref().and_then(Record::hrs),
+    ) && in_file > watermark_from_flags
     {
         return Err(Failure::refused(format!(
             "--state-height is below the watermark in {} ({watermark_from_flags} is below {in_file}). Use a \
@@ -181,7 +185,9 @@ fn import_while_running(
     let KnownMembers { me, cluster, .. } = &running.known;
     let file = args.file.display();
     let OpenedShareFile { head, content, key, share, initial_watermark, .. } =
-        open(args, watermark_from_flags.as_ref(), |head| check_member(cluster, *me, head, &args.file))?;
+        open(args, watermark_from_flags.as_ref(), |head| {
+            check_member(cluster, *me, head, &args.file)
+        })?;
 
     let chain = &head.chain;
     let existing_key = cluster.keys().get(&head.chain);
@@ -190,7 +196,9 @@ fn import_while_running(
     });
     // A running cosigner cannot import a file from `share export`, which has no watermark, or a new
     // split of an existing key with a different threshold.
-    let (Some(initial_watermark), Some(threshold), false) = (initial_watermark, key.threshold, changes_threshold) else {
+    let (Some(initial_watermark), Some(threshold), false) =
+        (initial_watermark, key.threshold, changes_threshold)
+    else {
         return Err(Failure::refused(format!(
             "{file} is for a key that the cluster already has. Stop this cosigner, then import the \
              file"
@@ -218,8 +226,12 @@ fn import_while_running(
         &share,
         Some(SigningHistory::from_record(&initial_watermark)),
     );
-    let new =
-        NewChainKey { chain, public_key, first: Some(&initial_watermark), tables: Some(&content.settings) };
+    let new = NewChainKey {
+        chain,
+        public_key,
+        first: Some(&initial_watermark),
+        tables: Some(&content.settings),
+    };
     crate::cli::print(&match running.submit(&new, shard)? {
         Some(created) => format!(
             "{}Now delete all copies of the share files, and run `cosigner backup` on each \
@@ -230,7 +242,11 @@ fn import_while_running(
     })
 }
 
-fn import_while_stopped(home: &Home, args: &Args, watermark_from_flags: Option<Record>) -> Result<(), Failure> {
+fn import_while_stopped(
+    home: &Home,
+    args: &Args,
+    watermark_from_flags: Option<Record>,
+) -> Result<(), Failure> {
     let locked = LockedHome::lock(home.root())?;
     let check = |head: &ShareHead| {
         check_member(&locked.list, locked.me, head, &args.file)?;
@@ -251,7 +267,10 @@ fn import_while_stopped(home: &Home, args: &Args, watermark_from_flags: Option<R
         ));
     }
 
-    let floor = watermark_from_flags.map(InitialWatermark::Given).or(initial_watermark.map(InitialWatermark::Initial)).unwrap_or(InitialWatermark::Unknown);
+    let floor = watermark_from_flags
+        .map(InitialWatermark::Given)
+        .or(initial_watermark.map(InitialWatermark::Initial))
+        .unwrap_or(InitialWatermark::Unknown);
     let change = locked.plan(Addition {
         chain: &head.chain,
         list: &list,

@@ -110,7 +110,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 fn withdraw(home: &Home) -> Result<(), Failure> {
     // `cutover_chains` have an inactive key here, or had an approved activation. `abort_checks`
     // says for each configured chain whether its old signer may start again.
-    let Withdrawal { changed: withdrew_activation, concerned: mut cutover_chains, abort_checks } = begin::withdraw(home)?;
+    let Withdrawal { changed: withdrew_activation, concerned: mut cutover_chains, abort_checks } =
+        begin::withdraw(home)?;
     let chain_command_report = proposal::withdraw(home);
 
     // A standalone signer has no membership change to withdraw.
@@ -121,7 +122,8 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
     // An operator who withdraws another kind of proposal is not aborting a finished cutover. So
     // ignore the chains whose key is already active on some cosigner (`begun`).
     if !withdrew_activation && (withdrew_membership_change || !chain_command_report.is_empty()) {
-        cutover_chains.retain(|chain| abort_checks.get(chain).is_none_or(|check| check.begun.is_empty()));
+        cutover_chains
+            .retain(|chain| abort_checks.get(chain).is_none_or(|check| check.begun.is_empty()));
     }
 
     let summary = match (withdrew_activation, withdrew_membership_change) {
@@ -144,10 +146,12 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
             format!("chain {chain} is active: no other signer may use its key\n")
         }
     };
-    let lines: String = [chain_command_report].into_iter().chain(abort_checks.iter().map(line)).collect();
+    let lines: String =
+        [chain_command_report].into_iter().chain(abort_checks.iter().map(line)).collect();
 
-    let cannot_abort =
-        abort_checks.iter().any(|(chain, check)| cutover_chains.contains(chain) && !check.is_safe());
+    let cannot_abort = abort_checks
+        .iter()
+        .any(|(chain, check)| cutover_chains.contains(chain) && !check.is_safe());
     if cannot_abort {
         Err(Failure::refused(format!("{summary}\n{}", lines.trim_end())))
     } else {
@@ -195,7 +199,10 @@ fn approval_message(missing_approvers: &BTreeSet<MemberId>) -> String {
             its progress\n"
             .to_owned();
     }
-    format!("approved. Waiting for {}. Run `cosigner approve` there\n", name_members(missing_approvers))
+    format!(
+        "approved. Waiting for {}. Run `cosigner approve` there\n",
+        name_members(missing_approvers)
+    )
 }
 
 /// Checks the verification code of a new machine.

@@ -258,7 +258,10 @@ fn unanimous<T: PartialEq>(mut all: impl Iterator<Item = T>) -> Option<T> {
 
 /// Returns the node addresses that all members dial. Local addresses, such as a Unix socket, are
 /// excluded, because they lead to a different node on each machine. Prints the excluded addresses.
-fn common_node_addresses(welcomes: &BTreeMap<MemberId, Welcome>, own_address: &HostPort) -> Validators {
+fn common_node_addresses(
+    welcomes: &BTreeMap<MemberId, Welcome>,
+    own_address: &HostPort,
+) -> Validators {
     let is_local = |address: &str| match address
         .rsplit_once(['/', '@'])
         .map(|(_, endpoint)| endpoint.parse::<HostPort>())

@@ -40,7 +40,8 @@ fn keys_in(home: &Home, settings: &Settings) -> Vec<Key> {
     let chain_keys = settings.chains.iter().filter_map(|chain| {
         let KeySource::Whole(source) = &chain.key else { return None };
         let cluster_key = cluster.as_ref().and_then(|cluster| cluster.keys().get(&chain.id));
-        let public_key = cluster_key.map(|key| &key.public_key).or(chain.public_key.as_ref()).cloned();
+        let public_key =
+            cluster_key.map(|key| &key.public_key).or(chain.public_key.as_ref()).cloned();
         Some(Key { name: chain_key_name(chain.id.as_str()), source: source.clone(), public_key })
     });
 

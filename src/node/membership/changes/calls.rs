@@ -111,9 +111,12 @@ impl ChangeKeeper {
             }
         }
 
-        let has_removed_leavers = change.leaving.iter().all(|member| !list.members().contains_key(member));
+        let has_removed_leavers =
+            change.leaving.iter().all(|member| !list.members().contains_key(member));
         let will_remove_leavers = has_removed_leavers || self.change().as_ref() == Some(change);
-        Ok(will_remove_leavers && change.has_its_holders(&list) && !self.is_leading.load(Ordering::SeqCst))
+        Ok(will_remove_leavers
+            && change.has_its_holders(&list)
+            && !self.is_leading.load(Ordering::SeqCst))
     }
 
     /// Asks the leaving members to disconnect from their nodes. They have forwarded their nodes'

@@ -189,7 +189,7 @@ fn leader_logs_the_remedy_for_a_cosigner_restored_to_before_its_rejoin() {
 }
 
 #[test]
-fn cosigner_rejoins_from_a_new_machine_with_only_its_keys_and_settings() {
+fn member_rejoins_from_a_new_machine_with_only_its_keys_and_settings() {
     let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
     assert_signs(&mut mock_node, 1..=5);
     cluster.kill(3);

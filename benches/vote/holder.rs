@@ -32,7 +32,7 @@ pub(crate) fn measure(run: &mut Run) {
     let address = format!("tcp://127.0.0.1:{}", ports::free());
     let shape = ClusterSpec::new(2, 3)
         .key_file(node.take_key())
-        .validator_of_all(&address)
+        .shared_node(&address)
         .give_up_after("never");
     let mut cluster = Cluster::new(shape);
     cluster.start_all();
@@ -49,7 +49,7 @@ pub(crate) fn measure(run: &mut Run) {
 
         cluster.start(holder);
         cluster.wait_ready(holder);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
         node.wait_blocks(BLOCKS, STEP_TIMEOUT);
     }
 

@@ -68,7 +68,7 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
             thread::sleep(TIME_BEFORE_FAULT + VOTE_INTERVAL * number / FAIL_OVERS);
             match fault {
                 LeaderFault::Dies => cluster.kill(leader),
-                LeaderFault::Hangs => cluster.stop(leader),
+                LeaderFault::Hangs => cluster.pause(leader),
                 LeaderFault::CutOff => mesh.as_ref().unwrap().cut_off(leader),
             }
             thread::sleep(TIME_AFTER_FAULT);
@@ -76,11 +76,11 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
 
         match fault {
             LeaderFault::Dies => cluster.start(leader),
-            LeaderFault::Hangs => cluster.cont(leader),
+            LeaderFault::Hangs => cluster.resume(leader),
             LeaderFault::CutOff => mesh.as_ref().unwrap().heal(leader),
         }
         cluster.wait_ready(leader);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
 
         gaps.push(longest_gap(&voted));
         votes.extend(voted);

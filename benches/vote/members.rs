@@ -60,7 +60,7 @@ impl MemberFault {
                 let pid = i32::try_from(site.cluster.pid(follower)).unwrap();
                 kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
             }
-            Self::Stopped => site.cluster.stop(follower),
+            Self::Stopped => site.cluster.pause(follower),
             Self::Far => site.mesh.as_ref().unwrap().move_away(follower, FAR_DELAY),
             Self::SlowDisk => return slow(follower),
             Self::SlowLeader => return slow(leader),

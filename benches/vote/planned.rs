@@ -104,5 +104,5 @@ fn restart(cluster: &mut Cluster, id: usize) {
     cluster.terminate(id);
     cluster.start(id);
     cluster.wait_ready(id);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 }

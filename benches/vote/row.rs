@@ -41,7 +41,7 @@ pub(crate) enum Goal {
 
 /// One step in signing a vote.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Moment {
+pub(crate) struct TimedStep {
     /// For example, `validator` or `member 1 (leader)`.
     pub(crate) place: String,
     /// For example, `share computed`.
@@ -56,7 +56,7 @@ pub(crate) struct Waterfall {
     /// The kind of cluster, for example `2-of-3`.
     pub(crate) name: String,
     /// The steps of the median vote, in order.
-    pub(crate) moments: Vec<Moment>,
+    pub(crate) moments: Vec<TimedStep>,
 }
 
 /// All results of one run.

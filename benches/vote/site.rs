@@ -82,7 +82,7 @@ impl Site {
             cluster.start_as(id, &binary);
         }
         cluster.wait_all_ready();
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
 
         for node in &mut nodes {
             node.verify_with(cluster.public_key());

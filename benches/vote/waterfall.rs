@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::log::{newest_first, now, since};
-use crate::row::{Moment, Waterfall};
+use crate::row::{TimedStep, Waterfall};
 use crate::run::{Run, report_skipped};
 use crate::site::{Site, nth_vote, vote};
 use crate::support::cluster::{Cluster, ClusterSpec};
@@ -58,7 +58,7 @@ pub(crate) fn measure(run: &mut Run) {
 }
 
 /// Returns the steps of the vote with the median latency.
-fn moments(shape: ClusterSpec) -> Vec<Moment> {
+fn moments(shape: ClusterSpec) -> Vec<TimedStep> {
     let is_standalone = shape.members == 1;
     let Site { cluster, mut nodes, .. } = Site::start(shape.log_level(LOG_LEVEL));
     let leader = if is_standalone { 1 } else { cluster.wait_leader() };
@@ -86,7 +86,7 @@ fn moments(shape: ClusterSpec) -> Vec<Moment> {
 }
 
 /// The steps of all cosigners, from the leader's first step after `began` to its last.
-fn steps(cluster: &Cluster, leader: usize, began: Duration) -> Vec<Moment> {
+fn steps(cluster: &Cluster, leader: usize, began: Duration) -> Vec<TimedStep> {
     let mut all = Vec::new();
     for id in cluster.ids() {
         let place =
@@ -110,6 +110,6 @@ fn steps(cluster: &Cluster, leader: usize, began: Duration) -> Vec<Moment> {
     all.split_off(first.min(last))
 }
 
-fn moment(place: String, step: &str, at: Duration) -> Moment {
-    Moment { place, step: step.to_owned(), at: at.as_secs_f64() * 1e6 }
+fn moment(place: String, step: &str, at: Duration) -> TimedStep {
+    TimedStep { place, step: step.to_owned(), at: at.as_secs_f64() * 1e6 }
 }

@@ -67,7 +67,7 @@ impl Backends {
     /// therefore affects only its own chain.
     ///
     /// Fails if the key is already known to be wrong or unusable.
-    pub fn open_known(
+    pub fn open_or_defer(
         &mut self,
         source: &Source,
         expected: &PublicKey,
@@ -200,7 +200,7 @@ mod known_tests {
 
         let mut backends = Backends::default();
         assert!(matches!(backends.open(&source, None), Err(OpenError::File(_))));
-        let mut key = backends.open_known(&source, &public_key).unwrap();
+        let mut key = backends.open_or_defer(&source, &public_key).unwrap();
         assert_eq!(*key.public_key(), public_key);
         assert_eq!(key.health().unwrap_err().reason_code(), "not_found");
         let approved = || approval(&public_key, 5, None).0;
@@ -234,7 +234,7 @@ mod known_tests {
 
         let other = comet_key_file(algorithm, 8).1;
         let source = Source::File(FileSource { algorithm, path });
-        let refused = Backends::default().open_known(&source, &other).err().unwrap();
+        let refused = Backends::default().open_or_defer(&source, &other).err().unwrap();
         assert!(matches!(refused, OpenError::File(FileKeyError::WrongKey { .. })));
     }
 }

@@ -273,7 +273,7 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     });
     findings.extend(remaining.map(|finding| {
         // Before the cutover, the node still uses its old signer.
-        let is_expected = matches!(finding.word.as_str(), "validator_away" | "not_in_set");
+        let is_expected = matches!(finding.code.as_str(), "validator_away" | "not_in_set");
         if finding.level == ops::Level::Problem && !is_expected {
             Finding::problem(READY, &finding.text, &finding.remedy)
         } else {

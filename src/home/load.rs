@@ -1,8 +1,8 @@
 //! Loads everything that a cosigner needs from its home before it opens a socket.
 //!
 //! The checks run in this order: permissions, the lock, the text files, the keys against the member
-//! list, and finally the state. Loading signs nothing and changes no state, because the verdict on
-//! the disk must be based on the unmodified evidence (I8).
+//! list, and finally the state. Loading signs nothing and changes no state, because rollback
+//! detection must see the files unchanged (I8).
 
 mod error;
 mod key_lock;
@@ -94,7 +94,7 @@ pub struct LoadedChain {
 /// A chain's watermark as it was found.
 pub enum LoadedWatermark {
     /// Intact, and not yet written by this process.
-    Whole(ReadFile),
+    Intact(ReadFile),
     /// Damaged, in a cluster. State recovery will restore what was lost (I8).
     Damaged {
         /// The highest record that can still be read.
@@ -439,7 +439,7 @@ fn whole_key_of_cluster(
         return Err(unusable());
     };
 
-    // I6, I7: more than half of all members, counted in the sealed list.
+    // I6, I7: more than half of all members, counted in the authenticated member list.
     let members = u16::try_from(cluster.members().len()).unwrap_or(u16::MAX);
     let approvals = Threshold::majority(members).map_err(|_| unusable())?;
 
@@ -479,7 +479,7 @@ fn open_key(
 ) -> Result<Box<dyn WholeKey>, LoadError> {
     let refused = |source| LoadError::Key { chain: chain.clone(), source: Box::new(source) };
     let key = match expected {
-        Some(expected) => backends.open_known(source, expected),
+        Some(expected) => backends.open_or_defer(source, expected),
         None => backends.open(source, None),
     };
     let key = key.map_err(refused)?;
@@ -538,9 +538,9 @@ fn open_watermark(
     // I2: a missing or damaged watermark either fails the start here or waits for state recovery
     // (I8). It never silently starts from zero.
     let opened = match membership.map(|membership| membership.incarnations.lost) {
-        None => WatermarkFile::read(&dir, chain, &key).map(LoadedWatermark::Whole),
+        None => WatermarkFile::read(&dir, chain, &key).map(LoadedWatermark::Intact),
         Some(lost) => match WatermarkFile::open_for_recovery(&dir, chain, &key) {
-            Ok(Opened::Whole(file)) => Ok(LoadedWatermark::Whole(file)),
+            Ok(Opened::Whole(file)) => Ok(LoadedWatermark::Intact(file)),
             Ok(Opened::Damaged { best, mend: repair }) => {
                 Ok(LoadedWatermark::Damaged { best, repair })
             }

@@ -10,7 +10,7 @@ use crate::node::key_state::chain_actions::ChainActions;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::membership::changes::ChangeKeeper;
-use crate::node::membership::members::MemberKeeper;
+use crate::node::membership::members::MemberListUpdater;
 use crate::node::shares::maker::ShareMaker;
 
 /// The components that change a running cosigner. A standalone signer has no certificates, shares
@@ -19,7 +19,7 @@ use crate::node::shares::maker::ShareMaker;
 pub(in crate::node) struct Keepers {
     pub(in crate::node) certificates: Option<CertificateKeeper>,
     pub(in crate::node) shares: Option<Arc<ShareMaker>>,
-    pub(in crate::node) members: Option<MemberKeeper>,
+    pub(in crate::node) members: Option<MemberListUpdater>,
     /// Carries out approved membership changes, using the three components above.
     pub(in crate::node) changes: Option<Arc<ChangeKeeper>>,
     /// Activates imported keys (`cosigner begin`).

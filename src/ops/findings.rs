@@ -63,19 +63,19 @@ fn all_findings(view: &View) -> Vec<Finding> {
         return vec![Finding::warning("removed", text, remedy)];
     }
 
-    let mut findings = Vec::from_iter(backups::restored(view, own));
+    let mut findings = Vec::from_iter(backups::home_obsolete(view, own));
     findings.extend(reasons::findings(view, own));
     findings.extend(members::findings(view, own));
     for chain in &own.chains {
         findings.extend(chain_check::findings(view, &chain.id));
         findings.extend(chains::findings(view, own, chain));
     }
-    findings.extend(view.statuses().filter_map(backups::obsolete));
+    findings.extend(view.statuses().filter_map(backups::backup_obsolete));
 
     // Joining and leaving members have no share for a while. Finishing the change fixes that.
     if view.statuses().any(|status| status.change.is_some()) {
         let lacks_share = |finding: &&mut Finding| {
-            ["no_key", "former_share", "member_unable"].contains(&&*finding.word)
+            ["no_key", "former_share", "member_unable"].contains(&&*finding.code)
         };
         for finding in findings.iter_mut().filter(lacks_share) {
             finding.remedy.insert_str(

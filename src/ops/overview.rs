@@ -21,7 +21,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         None => finding.level == Level::Problem,
     };
     let findings = view.findings.iter().filter(affects_chain);
-    let mut codes: Vec<String> = findings.clone().map(|finding| finding.word.clone()).collect();
+    let mut codes: Vec<String> = findings.clone().map(|finding| finding.code.clone()).collect();
     codes.dedup();
 
     let has_signed = view.chain_statuses(&chain.id).filter(|(_, status)| !status.is_staged());

@@ -32,7 +32,8 @@ pub struct Status {
     pub not_ready: Vec<String>,
     /// The progress of state recovery. Absent once the disk is known to be current (I8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fence: Option<RecoveryStatus>,
+    #[serde(rename = "fence")]
+    pub recovery: Option<RecoveryStatus>,
     /// Why too few cosigners can sign, and the remedy. Absent if enough can sign.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cannot_sign: Option<String>,
@@ -73,7 +74,8 @@ pub struct Status {
     pub members: Vec<MemberStatus>,
     /// The edition of the member list. Absent for a standalone signer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub members_edition: Option<u64>,
+    #[serde(rename = "members_edition")]
+    pub member_list_version: Option<u64>,
     pub chains: Vec<ChainStatus>,
     pub validators: Vec<ValidatorStatus>,
     /// The watermark of the first chain, under CometKMS's name.
@@ -279,7 +281,8 @@ pub struct ChainStatus {
     pub unable: Option<String>,
     /// How a node's request conflicts with the settings, and the remedy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub misfit: Option<String>,
+    #[serde(rename = "misfit")]
+    pub mismatch: Option<String>,
     /// Requests from this cosigner's nodes since startup, by outcome.
     pub counts: Counts,
     /// Requests to sign raw bytes. They are counted separately because they are not votes.
@@ -446,7 +449,8 @@ pub enum Level {
 #[serde(default)]
 pub struct Finding {
     /// The finding's code, such as `member_away`.
-    pub word: String,
+    #[serde(rename = "word")]
+    pub code: String,
     pub level: Level,
     /// The affected chain. Absent if all chains are affected.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -153,7 +153,7 @@ fn has_lost_state(
     let mut is_lost = incarnations.lost;
     for (chain, loaded) in chains {
         match loaded.watermark {
-            LoadedWatermark::Whole(..) => continue,
+            LoadedWatermark::Intact(..) => continue,
             // `state rejoin` creates a state without watermarks, so this is expected.
             LoadedWatermark::Absent if incarnations.lost => {
                 info!(%chain, "asking the other cosigners for the watermark");

@@ -79,7 +79,7 @@ impl Watermarks {
         loaded: LoadedWatermark,
     ) -> Result<(WritableWatermark, Option<Record>, Option<Watermarked>), FileError> {
         let (state, record, receipt) = match loaded {
-            LoadedWatermark::Whole(file) => {
+            LoadedWatermark::Intact(file) => {
                 let (file, record, receipt) = open_for_writing(file, !self.is_proven)?;
                 (FileState::Open(Box::new(file)), Some(record), Some(receipt))
             }
@@ -292,7 +292,7 @@ mod tests {
             threshold: Threshold::new(2, 3).unwrap(),
             min_generation: 0,
         };
-        transition(Some(record), Event::LearnUnserved(reports), UnixMillis(1)).unwrap()
+        transition(Some(record), Event::RecoverUnserved(reports), UnixMillis(1)).unwrap()
     }
 
     #[test]

@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep_until;
 
 use super::answers::{self, NodeStatus};
-use super::http::{Http, HttpError};
+use super::http::{HttpClient, HttpError};
 use super::url::{RpcUrl, RpcUrls};
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::types::printable;
@@ -95,7 +95,7 @@ struct RateLimit {
 }
 
 pub struct RpcClient {
-    http: Http,
+    http: HttpClient,
     endpoints: Vec<Arc<Endpoint>>,
     /// The endpoint that is tried first, which is the last one that responded.
     preferred: AtomicUsize,
@@ -108,7 +108,7 @@ impl RpcClient {
         let endpoint =
             |url: &RpcUrl| Arc::new(Endpoint { url: url.clone(), rate_limit: Mutex::default() });
         Ok(Self {
-            http: Http::new(urls.iter().any(RpcUrl::is_https))?,
+            http: HttpClient::new(urls.iter().any(RpcUrl::is_https))?,
             endpoints: urls.iter().map(endpoint).collect(),
             preferred: AtomicUsize::new(0),
             retry_timeout,

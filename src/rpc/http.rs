@@ -40,9 +40,9 @@ pub(super) enum HttpError {
 }
 
 #[derive(Clone)]
-pub(super) struct Http(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
+pub(super) struct HttpClient(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
 
-impl Http {
+impl HttpClient {
     /// With `uses_tls`, this reads the system's certificate authorities.
     pub(super) fn new(uses_tls: bool) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
@@ -99,6 +99,7 @@ impl Http {
 
 /// A failed TLS handshake is also a connector error, but it shows that a server is reachable.
 fn classify(error: hyper_util::client::legacy::Error) -> HttpError {
+    // hyper-rustls wraps TLS errors in `io::Error`.
     let is_tls = error.source().is_some_and(|source| source.is::<std::io::Error>());
     if error.is_connect() && !is_tls {
         HttpError::Connect(root_cause(&error))
@@ -114,7 +115,7 @@ fn root_cause(mut error: &dyn Error) -> String {
     error.to_string()
 }
 
-/// Runs the requests of a command.
+/// Runs a future on a temporary runtime, for CLI commands.
 pub fn block_on<T>(requests: impl Future<Output = T>) -> std::io::Result<T> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(requests);
@@ -137,7 +138,7 @@ pub enum LocalError {
 
 /// Returns the body at a path of a server on this machine. Fails for any status but 200.
 pub fn get_local(address: SocketAddr, path: &str) -> Result<String, LocalError> {
-    let http = Http::new(false).map_err(LocalError::NoAnswer)?;
+    let http = HttpClient::new(false).map_err(LocalError::NoAnswer)?;
     let url = format!("http://{address}{path}");
 
     // The caller's thread may already be driving a runtime, in which no second one can start.

@@ -7,7 +7,7 @@
 //! by opening a further set when one is late. With a split BLS key or a whole key, it asks all
 //! cosigners at once. Each leadership change starts an *epoch*, in which the coordinator first
 //! collects the peers' watermarks. That recovery is unrelated to state recovery (I8), by which a
-//! restarted cosigner *proves* that its disk is not rolled back.
+//! restarted cosigner verifies that its disk is not rolled back.
 
 mod approvals;
 mod bls;
@@ -278,7 +278,7 @@ impl Coordinator {
         }
 
         let mut session = SigningSession::new(id, Arc::clone(&queue.key), fields, vote, request);
-        session.excluded.clone_from(&queue.absent);
+        session.excluded.clone_from(&queue.unable_to_serve);
         queue.sessions.push(session);
         self.open_set(chain, id, event.now);
     }
@@ -408,7 +408,7 @@ impl Coordinator {
             queue.key = key;
             queue.other_generation_since.clear();
             for member in std::mem::take(&mut queue.on_other_generation) {
-                queue.absent.remove(&member);
+                queue.unable_to_serve.remove(&member);
             }
         }
     }
@@ -458,7 +458,7 @@ impl Coordinator {
         self.member_table.up(member, incarnation);
 
         for (chain, queue) in &mut self.chain_queues {
-            queue.absent.remove(&member);
+            queue.unable_to_serve.remove(&member);
             queue.on_other_generation.remove(&member);
             queue.other_generation_since.remove(&member);
             let recovering = queue.recovery.epoch == Some(self.epoch);

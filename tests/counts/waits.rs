@@ -80,7 +80,7 @@ fn threads_wait_only_for_documented_resources() {
     }
     let mut node = MockNode::listen();
     let named = node.address().replace("127.0.0.1", "localhost");
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&named));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&named));
     node.verify_with(cluster.public_key());
     cluster.start_all();
 

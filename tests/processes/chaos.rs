@@ -197,7 +197,7 @@ fn peripheral_faults_cause_no_missed_votes() {
     let mut mock_node = MockNode::listen();
     let cluster = Cluster::new(
         ClusterSpec::new(2, 3)
-            .validator_of_all(&mock_node.address())
+            .shared_node(&mock_node.address())
             .log_level(double_sign_oracle::LOG_LEVEL)
             .give_up_after("never"),
     );

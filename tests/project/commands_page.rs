@@ -13,13 +13,13 @@ use crate::code::root;
 const PAGE: &str = "docs/reference/commands.md";
 
 /// If this variable is set, the page is written instead of compared.
-const WRITE: &str = "COSIGNER_TEST_WRITE_PAGES";
+const WRITE_PAGES_ENV: &str = "COSIGNER_TEST_WRITE_PAGES";
 
 #[test]
 fn commands_page_matches_the_help_output() {
     let path = root().join(PAGE);
     let page = page(&cosigner::cli::program());
-    if std::env::var_os(WRITE).is_some() {
+    if std::env::var_os(WRITE_PAGES_ENV).is_some() {
         fs::write(&path, &page).unwrap();
     }
 
@@ -27,14 +27,14 @@ fn commands_page_matches_the_help_output() {
     assert!(
         found == page,
         "{PAGE} does not match --help; paste the text below, or regenerate it:\n\
-         {WRITE}=1 cargo test --test project commands_page\n\n{page}"
+         {WRITE_PAGES_ENV}=1 cargo test --test project commands_page\n\n{page}"
     );
 }
 
 fn page(program: &Command) -> String {
     let mut page = format!(
         "# Commands\n\n\
-         <!-- Generated: {WRITE}=1 cargo test --test project commands_page -->\n\n\
+         <!-- Generated: {WRITE_PAGES_ENV}=1 cargo test --test project commands_page -->\n\n\
          For flags, environment variables and examples, run `cosigner COMMAND --help` or `man cosigner-COMMAND`.\n\n\
          - The home directory is `--home DIR` or `COSIGNER_HOME`. The default is `~/.cosigner`, or `/var/lib/cosigner` if only that one\n  \
          has a `cosigner.toml`. Commands that create a home directory (`init`, `join`, `restore`) never choose `/var/lib/cosigner` by themselves.\n\

@@ -51,7 +51,7 @@ impl World {
 
         // Removing holders can lower the threshold to 2.
         let lowest_threshold =
-            if self.has_fault(FaultKind::Holders) { 2 } else { self.plan.key_setup.t() };
+            if self.has_fault(FaultKind::HolderChanges) { 2 } else { self.plan.key_setup.t() };
         for _ in 1..lowest_threshold {
             let member = self.random_member();
             self.old_signer.careless.insert(member);
@@ -80,7 +80,8 @@ impl World {
             _ => {}
         }
 
-        if let Some(pid) = self.random_process().filter(|pid| self.processes[pid].serves) {
+        if let Some(pid) = self.random_process().filter(|pid| self.processes[pid].has_chain_loaded)
+        {
             self.approve(pid);
             let signed =
                 Height::new(self.old_signer.last_height.unwrap_or(STALE_HEIGHT + 1)).unwrap();

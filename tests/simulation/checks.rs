@@ -88,7 +88,7 @@ impl World {
         let Some(process) = self.processes.get(&pid) else { return };
         let member = process.member;
         let durable = process.writer.durable();
-        let serves = process.serves;
+        let has_chain_loaded = process.has_chain_loaded;
         if self.oracle.is_equivocating(member) {
             return;
         }
@@ -135,7 +135,7 @@ impl World {
                 }
             }
             // A cosigner that does not serve the chain only passes on what its peers have reported.
-            Message::RecoveryAnswer(answer) if serves => {
+            Message::RecoveryAnswer(answer) if has_chain_loaded => {
                 let RecoveryBody::Given { watermarks, .. } = &answer.body else { return };
                 let marks = watermarks.iter().filter_map(|known| known.mark.as_ref());
                 let reported = marks.clone().map(watermark::Mark::hrs).max();

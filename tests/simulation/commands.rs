@@ -1,8 +1,8 @@
 //! Operator commands on a stopped cosigner: `cosigner state …` and `cosigner member replace`.
 //!
-//! A *seat* is a home directory on a machine. A start skips state recovery only if the machine's
-//! boot record (write counts in tmpfs) has the same random *tag* as the disk. Commands therefore
-//! clear the tag to force a state recovery, and `state trust-disk` writes a matching one.
+//! A *seat* pairs a home directory with a machine. A start skips state recovery only if the
+//! machine's boot record (write counts in tmpfs) has the same random *tag* as the disk. Commands
+//! therefore clear the tag to force a state recovery, and `state trust-disk` writes a matching one.
 
 use cosigner::types::{Height, MemberId};
 use cosigner::watermark::{
@@ -60,7 +60,7 @@ impl World {
 
         if self.rng.per_mille(500) {
             self.hand_over.ceiling = Height::new(self.highest_height() + 2).ok();
-        } else if !self.initial_key.is_whole() && !self.has_fault(FaultKind::Holders) {
+        } else if !self.initial_key.is_whole() && !self.has_fault(FaultKind::HolderChanges) {
             self.hand_over.removes_chain = self.rng.per_mille(500);
         }
 
@@ -80,11 +80,11 @@ impl World {
             match peek(&home.dir, chain(), &self.initial_key.key.id) {
                 Ok(stored) if ceiling.is_some() => stored.record.configured_ceiling() != ceiling,
                 Ok(stored) if removes_chain => {
-                    home.keys.is_served || stored.record.state().is_active()
+                    home.keys.is_chain_configured || stored.record.state().is_active()
                 }
                 Ok(stored) => stored.record.state() != KeyState::HandedOver,
                 // A member that never had a share has no watermark until it receives one.
-                Err(_) => home.keys.is_served,
+                Err(_) => home.keys.is_chain_configured,
             }
         };
 
@@ -111,8 +111,9 @@ impl World {
     /// Removes the chain from the last member's settings. The other members must keep signing.
     pub fn remove_chain_from_last_member(&mut self) {
         let Some(member) = self.plan.members().pop_last() else { return };
-        let is_served = self.homes[self.seats[self.own_seat(member)].home].keys.is_served;
-        if is_served && self.remove_chain(member) {
+        let is_chain_configured =
+            self.homes[self.seats[self.own_seat(member)].home].keys.is_chain_configured;
+        if is_chain_configured && self.remove_chain(member) {
             self.trace.log(self.now, 0, || format!("member {member} leaves the chain out"));
         }
     }
@@ -121,7 +122,7 @@ impl World {
     fn remove_chain(&mut self, member: MemberId) -> bool {
         let is_removed = self.change_watermark(member, watermark::Event::LeaveOut);
         let home = self.seats[self.own_seat(member)].home;
-        self.homes[home].keys.is_served &= !is_removed;
+        self.homes[home].keys.is_chain_configured &= !is_removed;
         self.stats.removed_chains += u64::from(is_removed);
         is_removed
     }

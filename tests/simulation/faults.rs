@@ -1,7 +1,7 @@
 //! Injects random faults, but never more at once than the design tolerates: only one member at a
 //! time has a faulty disk.
 //!
-//! A *seat* is a home directory on a machine; each member has one, and each clone another. A
+//! A *seat* pairs a home directory with a machine; each member has one, and each clone another. A
 //! *holder* is a member with a key share.
 
 use cosigner::types::MemberId;
@@ -56,7 +56,7 @@ impl World {
                 }
             }
             // The simulated operators run these on their own schedule.
-            FaultKind::Reshare | FaultKind::Holders | FaultKind::OldSigner => {}
+            FaultKind::Reshare | FaultKind::HolderChanges | FaultKind::OldSigner => {}
             FaultKind::InjectMessages => self.send_malicious_message(),
             FaultKind::Raise => self.raise(),
             FaultKind::TrustDisk => self.trust_disk(),
@@ -199,7 +199,7 @@ impl World {
     }
 
     /// Whether the member may fail now without exceeding one faulty member.
-    pub fn may_fail(&self, member: MemberId) -> bool {
+    pub fn is_within_fault_budget(&self, member: MemberId) -> bool {
         self.faulty.is_none_or(|(other, since)| other == member || self.has_recovered(other, since))
     }
 
@@ -248,7 +248,7 @@ impl World {
         let home = self.seats[seat].home;
         let last = self.seats[seat].disk_before_fault.as_ref().unwrap();
         let has_changed = !last.has_same_state(&copy);
-        let is_detectable = copy.is_detectably_behind(last, self.seats[seat].serves);
+        let is_detectable = copy.is_detectably_behind(last, self.seats[seat].has_chain_loaded);
 
         self.homes[home].restore(&copy);
         self.expect_state_current(seat, is_detectable.then_some(false));
@@ -322,7 +322,7 @@ impl World {
             machine,
             process: None,
             starting: false,
-            serves: false,
+            has_chain_loaded: false,
             is_clone: true,
             disk_before_fault: None,
         });

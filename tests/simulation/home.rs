@@ -95,11 +95,11 @@ impl DiskCopy {
     /// either: a start may have renewed it and then died, or a superseded process may have cleared
     /// it.
     ///
-    /// Watermark writes count only if `serves`, because only a process that serves the chain notes
-    /// them in its boot record.
-    pub fn is_detectably_behind(&self, other: &Self, serves: bool) -> bool {
+    /// Watermark writes count only if `has_chain_loaded`, because only a process that serves the
+    /// chain notes them in its boot record.
+    pub fn is_detectably_behind(&self, other: &Self, has_chain_loaded: bool) -> bool {
         self.incarnations.seq + 1 < other.incarnations.seq
-            || (serves && self.seq() + 1 < other.seq())
+            || (has_chain_loaded && self.seq() + 1 < other.seq())
     }
 
     /// The sequence number of the newest slot (see `watermark::slot`).
@@ -143,7 +143,7 @@ impl Home {
         fs::create_dir(&dir).unwrap();
         let keys = KeyShares::new(member, initial_key);
         let key = initial_key.key.id;
-        if keys.is_served {
+        if keys.is_chain_configured {
             WatermarkFile::create(&dir, chain(), &key, initial_record).unwrap();
         }
 

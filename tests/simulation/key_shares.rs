@@ -26,7 +26,7 @@ pub struct KeyShares {
     /// The previous holders, until this cosigner has learned everything that they signed.
     pub unsettled: Option<BTreeSet<MemberId>>,
     /// Whether `cosigner.toml` lists the chain, so that the next start serves it.
-    pub is_served: bool,
+    pub is_chain_configured: bool,
 }
 
 impl KeyShares {
@@ -36,13 +36,13 @@ impl KeyShares {
         let cluster_key = cluster.keys().get(chain()).cloned();
         let share = initial_key.shares.get(&me).copied();
         let held = generation_of(&cluster).zip(cluster_key.zip(share)).into_iter().collect();
-        let is_served = initial_key.is_whole() || share.is_some();
-        Self { me, cluster, held, unsettled: None, is_served }
+        let is_chain_configured = initial_key.is_whole() || share.is_some();
+        Self { me, cluster, held, unsettled: None, is_chain_configured }
     }
 
     /// The state of a new machine, which has only the member list.
     pub fn without_shares(me: MemberId, cluster: Cluster) -> Self {
-        Self { me, cluster, held: BTreeMap::new(), unsettled: None, is_served: false }
+        Self { me, cluster, held: BTreeMap::new(), unsettled: None, is_chain_configured: false }
     }
 
     /// The active generation, according to the member list.
@@ -119,7 +119,7 @@ impl KeyShares {
             self.unsettled = previous;
         }
         self.cluster = next.as_edition(serial);
-        self.is_served |= has_share;
+        self.is_chain_configured |= has_share;
         Ok(())
     }
 

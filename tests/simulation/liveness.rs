@@ -1,7 +1,7 @@
 //! The liveness check: after all faults are repaired, every member must sign a fresh vote in time.
 //!
-//! A *fresh* vote is one above every watermark. A *seat* is a home directory on a machine; each
-//! member has one, and each clone of its disk another.
+//! A *fresh* vote is one above every watermark. A *seat* pairs a home directory with a machine;
+//! each member has one, and each clone of its disk another.
 
 use cosigner::privval::Fields;
 use cosigner::types::Height;
@@ -20,7 +20,7 @@ impl World {
 
         // Skip the check if too few members may have matching shares until `reshare` runs again, or
         // if the key is being handed over and must not sign.
-        if self.has_fault(FaultKind::Holders)
+        if self.has_fault(FaultKind::HolderChanges)
             || self.has_stale_share()
             || self.has_fault(FaultKind::HandOver)
         {
@@ -75,7 +75,7 @@ impl World {
 
         let mut order = members;
         if self.has_fault(FaultKind::LeaveOut) {
-            order.retain(|&seat| self.homes[self.seats[seat].home].keys.is_served);
+            order.retain(|&seat| self.homes[self.seats[seat].home].keys.is_chain_configured);
         }
         while !order.is_empty() {
             let index = usize::try_from(self.rng.below(order.len() as u64)).unwrap();

@@ -1,7 +1,8 @@
 //! The simulated operator, who follows the manual and the commands' output. The operator runs one
 //! command at a time, on any member.
 //!
-//! A *holder* is a member with a key share, and a *seat* is a member's home directory on a machine.
+//! A *holder* is a member with a key share. A *seat* pairs a home directory with a machine and the
+//! process that runs there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,6 +13,9 @@ use cosigner::types::{ClusterKey, MemberId};
 use super::keys::chain;
 use super::plan::{FaultKind, MS, Micros};
 use super::world::{Event, Pid, World};
+
+/// Marks a trace line that belongs to no process.
+const NO_PROCESS: Pid = 0;
 
 #[derive(Default)]
 pub struct Operator {
@@ -47,13 +51,13 @@ impl World {
     fn restart_new_holders(&mut self) {
         for seat in 0..self.seats.len() {
             let Some(pid) = self.seats[seat].process else { continue };
-            let is_served = self.homes[self.seats[seat].home].keys.is_served;
-            if is_served
-                && !self.processes[&pid].serves
+            let is_chain_configured = self.homes[self.seats[seat].home].keys.is_chain_configured;
+            if is_chain_configured
+                && !self.processes[&pid].has_chain_loaded
                 && self.rng.per_mille(self.plan.rates.restart)
             {
                 self.trace.log(self.now, pid, || "is restarted, to sign for the chain".to_owned());
-                self.kill(pid, false);
+                self.restart_process(pid);
             }
         }
     }
@@ -64,9 +68,11 @@ impl World {
         for member in self.plan.members() {
             let seat = self.own_seat(member);
             let home = self.seats[seat].home;
-            let has_left = self.homes[home].keys.is_served && !self.homes[home].keys.is_holder();
+            let has_left =
+                self.homes[home].keys.is_chain_configured && !self.homes[home].keys.is_holder();
             let is_down = self.seats[seat].process.is_none() && !self.seats[seat].starting;
-            if has_left && is_down && self.may_fail(member) && self.rng.per_mille(100) {
+            if has_left && is_down && self.is_within_fault_budget(member) && self.rng.per_mille(100)
+            {
                 self.replace(member);
             }
         }
@@ -86,7 +92,8 @@ impl World {
         let next = self.rng.below(self.operator.untried.len() as u64);
         let member = self.operator.untried.swap_remove(usize::try_from(next).unwrap());
         let process = self.processes.values().find(|process| process.member == member);
-        let Some((pid, maker)) = process.map(|process| (process.pid, Arc::clone(&process.maker)))
+        let Some((pid, share_manager)) =
+            process.map(|process| (process.pid, Arc::clone(&process.share_manager)))
         else {
             return;
         };
@@ -97,8 +104,8 @@ impl World {
 
         let handle = self.tasks.handle.clone();
         self.spawn(pid, async move {
-            let result = match maker.approve_reshare(chain(), &request).await {
-                Ok(_) => maker.reshare(chain(), &request, &|_| {}).await,
+            let result = match share_manager.approve_reshare(chain(), &request).await {
+                Ok(_) => share_manager.reshare(chain(), &request, &|_| {}).await,
                 Err(error) => Err(error),
             };
             handle.with(move |world| world.finish_reshare(pid, &result)).await;
@@ -132,7 +139,7 @@ impl World {
                 for member in members {
                     let running = self.seats[self.own_seat(*member)].process;
                     if let Some(pid) = running {
-                        self.kill(pid, false);
+                        self.restart_process(pid);
                     }
                 }
             }
@@ -169,7 +176,7 @@ impl World {
         let holders: Vec<MemberId> = holders.into_iter().collect();
 
         let mut request = ReshareRequest::default();
-        if !self.has_fault(FaultKind::Holders) {
+        if !self.has_fault(FaultKind::HolderChanges) {
             return request;
         }
 
@@ -188,13 +195,19 @@ impl World {
         request
     }
 
+    /// Kills the process without a power cut. Its seat then starts a new one.
+    fn restart_process(&mut self, pid: Pid) {
+        self.kill(pid, false);
+    }
+
     fn cut_off(&mut self, member: MemberId) {
         let own = self.seats[self.own_seat(member)].machine;
         let others = (0..self.machines.len()).filter(|machine| *machine != own);
         let pairs = others.flat_map(|other| [(own, other), (other, own)]).collect();
         let duration = self.rng.between(500, 4000) * MS;
-        self.trace
-            .log(self.now, 0, || format!("member {member} is cut off for {} ms", duration / MS));
+        self.trace.log(self.now, NO_PROCESS, || {
+            format!("member {member} is cut off for {} ms", duration / MS)
+        });
         self.block(pairs, duration);
     }
 }

@@ -158,7 +158,7 @@ pub enum FaultKind {
     /// The operator reshares the key among the same holders.
     Reshare,
     /// The operator reshares the key, adding and removing holders.
-    Holders,
+    HolderChanges,
     /// The malicious member sends unsolicited messages.
     InjectMessages,
     /// The operator raises a watermark above the chain's height.
@@ -277,7 +277,7 @@ impl Plan {
             (FaultKind::HandOver, 150),
         ];
         let faults = all.into_iter().filter(|(_, per_mille)| rng.per_mille(*per_mille));
-        let faults = faults.map(|(fault, _)| fault).chain([FaultKind::Holders]).collect();
+        let faults = faults.map(|(fault, _)| fault).chain([FaultKind::HolderChanges]).collect();
 
         Self {
             seed,
@@ -325,7 +325,8 @@ impl Plan {
     /// A cluster that runs long enough for several disks to be rolled back.
     fn with_same_holders(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
         let mut plan = Self::with_other_holders(seed, key_setup, rng);
-        plan.faults.retain(|fault| ![FaultKind::Holders, FaultKind::LoseMachine].contains(fault));
+        plan.faults
+            .retain(|fault| ![FaultKind::HolderChanges, FaultKind::LoseMachine].contains(fault));
         let skews = vec![NORMAL_SKEW_MS; key_setup.n().into()];
         Self { key_setup, others: 0, skews, faults_end_at: plan.faults_end_at + 3 * SECOND, ..plan }
     }

@@ -1,7 +1,7 @@
 //! The life cycle of processes: starts, kills, power cuts, and exits after being superseded.
 //!
-//! A *seat* is a home directory on a machine. The machine's *boot record* holds write counts in
-//! tmpfs. After a plain restart it must show that the disk is current; after a rollback it must
+//! A *seat* pairs a home directory with a machine. The machine's *boot record* holds write counts
+//! in tmpfs. After a plain restart it must show that the disk is current; after a rollback it must
 //! not, so that the cosigner recovers its state from its peers.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -70,13 +70,20 @@ impl World {
     }
 
     fn register_process(&mut self, pid: Pid, seat: usize, started: StartedProcess) {
-        let StartedProcess { engine, writer, keeper, replica, is_state_current, serves, shares } =
-            started;
+        let StartedProcess {
+            engine,
+            writer,
+            keeper,
+            replica,
+            is_state_current,
+            has_chain_loaded,
+            shares,
+        } = started;
         let member = self.seats[seat].member;
         self.trace.log(self.now, pid, || {
             let how = if is_state_current { "with a current disk" } else { "in state recovery" };
             let keys = &self.homes[self.seats[seat].home].keys;
-            format!("of member {member} begins, {how}, at seat {seat}, serves {serves}, {keys:?}")
+            format!("of member {member} begins, {how}, at seat {seat}, serves {has_chain_loaded}, {keys:?}")
         });
 
         // After many unrecorded writes, the boot record cannot tell the file from another member's,
@@ -108,8 +115,8 @@ impl World {
             writer,
             keeper,
             replica,
-            serves,
-            maker: share_maker(member, pid, serves, &self.tasks.handle),
+            has_chain_loaded,
+            share_manager: share_maker(member, pid, has_chain_loaded, &self.tasks.handle),
             approved: ApprovedStates::default(),
             timer_at: 0,
             key_uses: VecDeque::new(),
@@ -120,7 +127,7 @@ impl World {
         };
 
         self.seats[seat].process = Some(pid);
-        self.seats[seat].serves = serves;
+        self.seats[seat].has_chain_loaded = has_chain_loaded;
         self.seats[seat].disk_before_fault = None;
         self.processes.insert(pid, process);
         if let Some(shares) = shares {
@@ -136,7 +143,7 @@ impl World {
         self.begin_write(pid);
         self.set_timer(pid);
         self.dial_all(pid);
-        if serves {
+        if has_chain_loaded {
             self.spawn(pid, begin_keeper(pid, member, self.tasks.handle.clone()));
         }
 

@@ -31,16 +31,21 @@ pub struct OtherMembers {
 pub struct HomeVault {
     pid: Pid,
     /// Whether this process signs for the chain.
-    serves: bool,
+    has_chain_loaded: bool,
     handle: WorldHandle,
 }
 
 /// How many times a vault checks whether the watermark has been written.
 const MAX_WRITE_POLLS: usize = 100;
 
-pub fn share_maker(me: MemberId, pid: Pid, serves: bool, handle: &WorldHandle) -> Arc<ShareMaker> {
+pub fn share_maker(
+    me: MemberId,
+    pid: Pid,
+    has_chain_loaded: bool,
+    handle: &WorldHandle,
+) -> Arc<ShareMaker> {
     let peers = OtherMembers { pid, handle: handle.clone() };
-    Arc::new(Member::new(me, peers, HomeVault { pid, serves, handle: handle.clone() }))
+    Arc::new(Member::new(me, peers, HomeVault { pid, has_chain_loaded, handle: handle.clone() }))
 }
 
 impl Peers for OtherMembers {
@@ -101,14 +106,14 @@ impl World {
     ) {
         let Some(process) = self.processes.get(&pid) else { return };
         let is_superseded = self.is_superseded(pid, (from, caller));
-        let maker = Arc::clone(&process.maker);
+        let share_manager = Arc::clone(&process.share_manager);
         let handle = self.tasks.handle.clone();
 
         self.spawn(pid, async move {
             let reply = if is_superseded {
                 CallReply::Refused("another process has begun since".to_owned())
             } else {
-                maker.answer(from, call).await
+                share_manager.answer(from, call).await
             };
             let send = move |world: &mut World| {
                 world.send_out_of_band(conn, side, move |world| world.resolve(&promise, Ok(reply)));
@@ -121,7 +126,7 @@ impl World {
 impl Vault for HomeVault {
     async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, String> {
         let is_proven = self.status().await.recovery.is_none();
-        let serves = self.serves;
+        let has_chain_loaded = self.has_chain_loaded;
         self.with_home(move |home| {
             let min_generation =
                 home.watermark().map_or(0, |stored| stored.record.min_generation());
@@ -132,7 +137,7 @@ impl Vault for HomeVault {
                 is_settled: home.keys.unsettled.is_none(),
                 is_proven,
                 min_generation,
-                serves,
+                serves: has_chain_loaded,
             })
         })
         .await
@@ -166,7 +171,7 @@ impl Vault for HomeVault {
     }
 
     async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, String> {
-        let stored = if self.serves {
+        let stored = if self.has_chain_loaded {
             Some(self.wait_for_watermark(0).await?)
         } else {
             self.with_home(|home| Ok(home.watermark())).await?
@@ -193,7 +198,7 @@ impl Vault for HomeVault {
         }
 
         let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
-        if !self.serves {
+        if !self.has_chain_loaded {
             return self
                 .change(move |home| home.merge_watermarks(&records, min_generation, now))
                 .await;
@@ -258,14 +263,14 @@ impl HomeVault {
         };
         self.handle.with(count).await;
 
-        let serves = self.serves;
+        let has_chain_loaded = self.has_chain_loaded;
         let changed = move |home: &mut Home| {
             let writes = |home: &Home| home.watermark().map_or(0, |stored| stored.seq);
             let before = writes(home);
             let result = change(home)?;
             home.unseen_writes += writes(home) - before;
             let record = home.watermark().map(|stored| stored.record);
-            let input = if serves {
+            let input = if has_chain_loaded {
                 home.keys.engine_input()
             } else {
                 home.keys.unserved().map(|key| Input::Unserved(key, record))

@@ -54,7 +54,7 @@ pub struct StartedProcess {
     /// Whether the disk was proven current without a state recovery.
     pub is_state_current: bool,
     /// Whether the process signs for the chain.
-    pub serves: bool,
+    pub has_chain_loaded: bool,
     /// The first input for the engine, which describes its other generations of shares.
     pub shares: Option<Input>,
 }
@@ -112,7 +112,7 @@ impl Startup<'_> {
         let read = Arc::clone(&replica);
         let mut rng = self.rng.fork();
         let height_jump = JumpLimit::default();
-        let serves = key.is_some();
+        let has_chain_loaded = key.is_some();
         let unconfigured_chains = self.unconfigured(key.is_some());
         let starting = key.map(|key| InitialChainState { key, record, receipt, height_jump });
 
@@ -124,7 +124,13 @@ impl Startup<'_> {
             keep_open: KEEP_OPEN,
             raft_generation: 1,
             unconfigured_chains,
-            unserved_keys: self.home.keys.unserved().filter(|_| !serves).into_iter().collect(),
+            unserved_keys: self
+                .home
+                .keys
+                .unserved()
+                .filter(|_| !has_chain_loaded)
+                .into_iter()
+                .collect(),
             members: self.home.keys.cluster.members().keys().copied().collect(),
             incarnations: self.home.incarnations.recorded.clone(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
@@ -137,7 +143,15 @@ impl Startup<'_> {
         };
 
         let engine = Engine::new(options, rng, self.now, self.wall);
-        Ok(StartedProcess { engine, writer, keeper, replica, is_state_current, serves, shares })
+        Ok(StartedProcess {
+            engine,
+            writer,
+            keeper,
+            replica,
+            is_state_current,
+            has_chain_loaded,
+            shares,
+        })
     }
 
     fn is_standalone(&self) -> bool {
@@ -150,7 +164,7 @@ impl Startup<'_> {
         if self.initial_key.is_whole() {
             return Ok((Some(Arc::clone(&self.initial_key.key)), None));
         }
-        if !self.home.keys.is_served {
+        if !self.home.keys.is_chain_configured {
             return Ok((None, None));
         }
 
@@ -165,8 +179,11 @@ impl Startup<'_> {
     }
 
     /// Mirrors `load::open_watermark`.
-    fn read_watermark(&self, serves: bool) -> Result<Option<Opened>, watermark::FileError> {
-        if !serves {
+    fn read_watermark(
+        &self,
+        has_chain_loaded: bool,
+    ) -> Result<Option<Opened>, watermark::FileError> {
+        if !has_chain_loaded {
             return Ok(None);
         }
         match WatermarkFile::open_for_recovery(&self.home.dir, chain(), &self.initial_key.key.id) {
@@ -178,20 +195,20 @@ impl Startup<'_> {
     }
 
     /// Mirrors `member_start::holders`.
-    fn holders(&self, serves: bool) -> Holders {
+    fn holders(&self, has_chain_loaded: bool) -> Holders {
         let keys = &self.home.keys;
         let held = keys.known().into_values().flat_map(|key| key.verifying_shares.into_keys());
         let others = held.chain(keys.unsettled.iter().flatten().copied()).collect();
-        let is_unsettled = keys.unsettled.is_some() && serves;
+        let is_unsettled = keys.unsettled.is_some() && has_chain_loaded;
         Holders { me: self.home.member, present: keys.cluster.signers(), others, is_unsettled }
     }
 
-    fn unconfigured(&self, serves: bool) -> Vec<UnconfiguredChain> {
-        if !serves && self.home.keys.has_share() {
+    fn unconfigured(&self, has_chain_loaded: bool) -> Vec<UnconfiguredChain> {
+        if !has_chain_loaded && self.home.keys.has_share() {
             self.home.leave_out();
         }
 
-        let found = self.home.watermark().filter(|_| !serves);
+        let found = self.home.watermark().filter(|_| !has_chain_loaded);
         let chain = |stored: Stored| UnconfiguredChain {
             chain: stored.chain,
             key: stored.key,
@@ -233,7 +250,9 @@ impl Startup<'_> {
             is_vouched_for: incarnations.trusted,
             ..DiskAtStart::default()
         };
-        Ok(disk.start(&self.holders(self.home.keys.is_served || self.initial_key.is_whole())))
+        Ok(disk.start(
+            &self.holders(self.home.keys.is_chain_configured || self.initial_key.is_whole()),
+        ))
     }
 
     /// Mirrors `Watermarks::open`: an intact file is rewritten, and a damaged one waits for state
@@ -241,13 +260,13 @@ impl Startup<'_> {
     fn open_writer(
         &self,
         opened: Option<Opened>,
-        serves: bool,
+        has_chain_loaded: bool,
     ) -> Result<(Writer, Option<Record>, Option<Watermarked>), watermark::FileError> {
         let injector = FaultInjector::default();
         let wrong_order = Rc::new(Cell::new(false));
 
         let (held, record, receipt) = match opened {
-            None if serves => (FileState::Absent, None, None),
+            None if has_chain_loaded => (FileState::Absent, None, None),
             None => (FileState::Unserved, None, None),
             Some(Opened::Damaged { best, mend: repair }) => {
                 (FileState::Damaged(repair), best, None)

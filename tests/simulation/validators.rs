@@ -1,7 +1,7 @@
 //! Simulated CometBFT nodes (`Validator` here). They send requests in order, and in every faulty
 //! order that one node, or several with the same key, can produce.
 //!
-//! A node connects to a *seat*, a cosigner's home directory on a machine. A *fresh vote* is the
+//! A node connects to a *seat*, which pairs a home directory with a machine. A *fresh vote* is the
 //! request above every watermark with which the liveness check tests a seat after the faults.
 
 use std::collections::BTreeMap;
@@ -189,7 +189,7 @@ impl World {
 
     /// The process at a seat, if it signs for the chain.
     pub fn serving(&self, seat: usize) -> Option<Pid> {
-        self.seats[seat].process.filter(|pid| self.processes[pid].serves)
+        self.seats[seat].process.filter(|pid| self.processes[pid].has_chain_loaded)
     }
 
     fn random_seat(&mut self) -> usize {

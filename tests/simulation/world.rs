@@ -49,7 +49,7 @@ pub struct Seat {
     /// Whether an `Event::Start` is queued.
     pub starting: bool,
     /// Whether the last process here served the chain.
-    pub serves: bool,
+    pub has_chain_loaded: bool,
     pub is_clone: bool,
     /// The disk contents when the last process stopped, if a disk fault has been injected since.
     pub disk_before_fault: Option<DiskCopy>,
@@ -79,9 +79,9 @@ pub struct Process {
     /// The highest signature that Raft has delivered.
     pub replica: Arc<Mutex<Option<SettledSignature>>>,
     /// Whether the process signs for the chain.
-    pub serves: bool,
+    pub has_chain_loaded: bool,
     /// Runs reshares.
-    pub maker: Arc<ShareMaker>,
+    pub share_manager: Arc<ShareMaker>,
     /// The old signer's last state, as approved by the operator for a migration.
     pub approved: ApprovedStates,
     pub timer_at: Micros,
@@ -250,7 +250,7 @@ impl World {
                 machine: index,
                 process: None,
                 starting: false,
-                serves: false,
+                has_chain_loaded: false,
                 is_clone: false,
                 disk_before_fault: None,
             });
@@ -320,7 +320,7 @@ impl World {
             self.after(at, Event::InjectFault);
         }
 
-        if self.has_fault(FaultKind::Reshare) || self.has_fault(FaultKind::Holders) {
+        if self.has_fault(FaultKind::Reshare) || self.has_fault(FaultKind::HolderChanges) {
             let at = self.rng.between(300, 600) * MS;
             self.after(at, Event::Operate);
         }

@@ -64,7 +64,7 @@ impl CommandOutput {
 
     /// Asserts that the command exited with `code`, and that its stderr contains all these texts.
     #[track_caller]
-    pub(crate) fn assert_fails(&self, code: i32, expected: &[&str]) {
+    pub(crate) fn assert_exit(&self, code: i32, expected: &[&str]) {
         assert_eq!(self.code, code, "{}", self.stderr);
         for text in expected {
             assert!(self.stderr.contains(text), "no {text:?} in: {}", self.stderr);

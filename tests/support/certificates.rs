@@ -54,6 +54,6 @@ pub fn renew(cluster: &mut Cluster, id: usize) {
 
     cluster.restart(id);
     cluster.wait_ready(id);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     wait_renewed(cluster, id, &new);
 }

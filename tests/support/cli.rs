@@ -40,7 +40,7 @@ pub fn run_ok(home: &Path, args: &[&str], word: &str) -> String {
 }
 
 /// Transfers leadership until `to` leads. Raft may elect a different member than requested.
-pub fn hand_over(cluster: &Cluster, to: usize) {
+pub fn transfer_leadership(cluster: &Cluster, to: usize) {
     let leads = || {
         let leader = cluster.wait_leader();
         if leader != to {

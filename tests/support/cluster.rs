@@ -286,7 +286,7 @@ impl Cluster {
         (1..=self.members.len()).collect()
     }
 
-    /// The IDs of the cosigners that are running and not paused by [`Self::stop`].
+    /// The IDs of the cosigners that are running and not paused by [`Self::pause`].
     pub fn running(&self) -> Vec<usize> {
         let is_running =
             |id: &usize| self.member(*id).process.is_some() && !self.member(*id).is_paused;
@@ -335,7 +335,7 @@ impl Cluster {
             self.start(id);
         }
         self.wait_all_ready();
-        self.wait_all_linked();
+        self.wait_peers_connected();
     }
 
     /// `kill -9`.
@@ -350,13 +350,13 @@ impl Cluster {
     }
 
     /// Pauses a cosigner with SIGSTOP.
-    pub fn stop(&mut self, id: usize) {
+    pub fn pause(&mut self, id: usize) {
         self.process(id).stop();
         self.members[id - 1].is_paused = true;
     }
 
     /// Resumes a cosigner with SIGCONT.
-    pub fn cont(&mut self, id: usize) {
+    pub fn resume(&mut self, id: usize) {
         self.process(id).cont();
         self.members[id - 1].is_paused = false;
     }
@@ -380,7 +380,7 @@ impl Cluster {
 
     /// The `state_fenced` line of `/readyz`, which says what state recovery is waiting for. `None`
     /// if the cosigner is not in state recovery.
-    pub fn fenced(&self, id: usize) -> Option<String> {
+    pub fn recovery_status(&self, id: usize) -> Option<String> {
         let answer =
             wait::some(TIMEOUT, || format!("/readyz of member {id}"), || self.get(id, "/readyz"));
         let line = answer.body.lines().find(|line| line.starts_with("state_fenced"));
@@ -394,7 +394,7 @@ impl Cluster {
         let names: Vec<String> = missing.iter().map(|id| format!("cosigner {id}")).collect();
         let suffix =
             format!("waiting for {}; start any cosigner that is offline", names.join(", "));
-        let is_waiting = || self.fenced(id).is_some_and(|line| line.ends_with(&suffix));
+        let is_waiting = || self.recovery_status(id).is_some_and(|line| line.ends_with(&suffix));
         wait::until(
             TIMEOUT,
             || format!("cosigner {id} to be in state recovery, {suffix}"),
@@ -482,7 +482,7 @@ impl Cluster {
     ///
     /// A cosigner that cannot reach the leader coordinates its own requests, and what it signs is
     /// not replicated.
-    pub fn wait_all_linked(&self) {
+    pub fn wait_peers_connected(&self) {
         let all_linked = || self.ids().into_iter().all(|id| self.is_linked(id));
         wait::until(TIMEOUT, || "all members to be connected".into(), all_linked);
     }

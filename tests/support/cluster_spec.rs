@@ -188,7 +188,7 @@ impl ClusterSpec {
     }
 
     /// Every member dials `address`.
-    pub fn validator_of_all(mut self, address: &str) -> Self {
+    pub fn shared_node(mut self, address: &str) -> Self {
         for id in 1..=self.members {
             self = self.validator(id, address);
         }

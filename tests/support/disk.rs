@@ -38,9 +38,9 @@ pub fn make_private(path: &Path) {
 /// Takes a consistent snapshot of part of a running cosigner's home, pausing the process meanwhile.
 pub fn snapshot(cluster: &mut Cluster, id: usize, part: &str, name: &str) -> PathBuf {
     let to = cluster.directory().join(name);
-    cluster.stop(id);
+    cluster.pause(id);
     copy(&cluster.home(id).join(part), &to);
-    cluster.cont(id);
+    cluster.resume(id);
     to
 }
 

@@ -1,4 +1,4 @@
-//! Waits for a finding on every surface that shows findings.
+//! Waits for a finding on every status output.
 //!
 //! A *finding* is a problem that a cosigner reports, with a code (`word` in JSON) and a remedy. The
 //! *surfaces* are `/`, `/status`, `/readyz`, `/metrics` and `cosigner status`.
@@ -31,8 +31,8 @@ pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
         is_shown.then(|| format!("{text}: {remedy}"))
     };
 
-    let what = || format!("{code} at member {id}; it says {}", get(cluster, id, "/"));
-    let finding = wait::some(TIMEOUT, what, poll);
+    let describe_wait = || format!("{code} at member {id}; it says {}", get(cluster, id, "/"));
+    let finding = wait::some(TIMEOUT, describe_wait, poll);
 
     let doctor: Value = serde_json::from_slice(
         &command()

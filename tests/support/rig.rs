@@ -34,7 +34,7 @@ impl Rig {
     /// Creates a stopped cluster without the `rpc` setting. The chain has one block.
     pub fn without_rpc(spec: ClusterSpec) -> Self {
         let mut mock_node = MockNode::listen();
-        let cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
+        let cluster = Cluster::new(spec.shared_node(&mock_node.address()));
         mock_node.verify_with(cluster.public_key());
 
         let file = fs::read(cluster.directory().join("priv_validator_key.json")).unwrap();

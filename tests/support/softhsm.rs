@@ -119,13 +119,13 @@ impl SoftHsm {
     }
 
     /// Moves the token directory away, as if a mount were lost.
-    pub fn take_away(&self) {
+    pub fn remove_token_directory(&self) {
         fs::rename(self.tokens(), self.removed_tokens()).unwrap();
     }
 
     /// Replaces the token directory with an empty one, as if the token were pulled out of its slot.
-    pub fn pull_out(&self) {
-        self.take_away();
+    pub fn empty_slot(&self) {
+        self.remove_token_directory();
         fs::create_dir(self.tokens()).unwrap();
     }
 

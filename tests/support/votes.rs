@@ -42,7 +42,7 @@ pub fn vote_until(stopped: &AtomicBool, node: &mut MockNode) -> Vec<Vote> {
 /// Starts a cluster whose cosigners all dial one node, and has it sign height 1.
 pub fn started(spec: ClusterSpec) -> (Cluster, MockNode) {
     let mut node = MockNode::listen();
-    let mut cluster = Cluster::new(spec.validator_of_all(&node.address()));
+    let mut cluster = Cluster::new(spec.shared_node(&node.address()));
     node.verify_with(cluster.public_key());
     cluster.start_all();
     signs(&mut node, 1);

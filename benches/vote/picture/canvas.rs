@@ -18,8 +18,8 @@ pub(super) const NAME_LEADING: f64 = 15.0;
 
 /// An opaque background keeps the text readable on any page.
 const PAPER: &str = "#fffff8";
-pub(super) const INK: &str = "#2b2b2b";
-pub(super) const QUIET: &str = "#77756e";
+pub(super) const TEXT_COLOR: &str = "#2b2b2b";
+pub(super) const MUTED_COLOR: &str = "#77756e";
 pub(super) const GRID: &str = "#e9e7dc";
 pub(super) const LIGHT: &str = "#d3dae0";
 pub(super) const DARK: &str = "#8fa3b3";
@@ -34,10 +34,10 @@ pub(super) struct Font {
     pub(super) colour: &'static str,
 }
 
-pub(super) const HEADING: Font = Font { size: 17.0, colour: INK };
-pub(super) const NAME: Font = Font { size: 12.0, colour: INK };
-pub(super) const LABEL: Font = Font { size: 10.5, colour: INK };
-pub(super) const NOTE: Font = Font { size: 10.5, colour: QUIET };
+pub(super) const HEADING: Font = Font { size: 17.0, colour: TEXT_COLOR };
+pub(super) const NAME: Font = Font { size: 12.0, colour: TEXT_COLOR };
+pub(super) const LABEL_FONT_SIZE: Font = Font { size: 10.5, colour: TEXT_COLOR };
+pub(super) const NOTE: Font = Font { size: 10.5, colour: MUTED_COLOR };
 
 /// Which part of a text is placed at the given position.
 #[derive(Clone, Copy)]
@@ -65,9 +65,9 @@ impl Canvas {
     }
 
     /// Draws a label that starts at `x`, followed by its number in a lighter colour.
-    pub(super) fn numbered(&mut self, x: f64, baseline: f64, words: &str, number: &str) {
-        let inside = format!(r#"{} <tspan fill="{QUIET}">{number}</tspan>"#, escaped(words));
-        self.text(x, baseline, LABEL, Anchor::Start, &inside);
+    pub(super) fn label_with_value(&mut self, x: f64, baseline: f64, words: &str, number: &str) {
+        let inside = format!(r#"{} <tspan fill="{MUTED_COLOR}">{number}</tspan>"#, escaped(words));
+        self.text(x, baseline, LABEL_FONT_SIZE, Anchor::Start, &inside);
     }
 
     fn text(&mut self, x: f64, baseline: f64, font: Font, anchor: Anchor, inside: &str) {

@@ -1,7 +1,7 @@
 //! Draws each row's latency distribution on a shared logarithmic axis.
 
 use super::canvas::{
-    Anchor, Canvas, DARK, FLOOR, INK, LIGHT, NAME_LEADING, NOTE, PLOT_LEFT, name_lines,
+    Anchor, Canvas, DARK, FLOOR, LIGHT, NAME_LEADING, NOTE, PLOT_LEFT, TEXT_COLOR, name_lines,
 };
 use super::scale::{LEGEND_HEIGHT, Scale};
 use crate::row::Row;
@@ -66,8 +66,8 @@ fn strip(canvas: &mut Canvas, votes: [f64; SHOWN.len()], floor: Option<f64>, mid
     let [fastest, tenth, median, ninetieth, ninety_ninth, slowest] = votes;
     canvas.bar([fastest, ninety_ninth], middle, BAR_HEIGHT, LIGHT);
     canvas.bar([tenth, ninetieth], middle, BAR_HEIGHT, DARK);
-    canvas.vertical_line(median, [middle - 7.0, middle + 7.0], 2.0, INK);
-    canvas.dot(slowest, middle, INK);
+    canvas.vertical_line(median, [middle - 7.0, middle + 7.0], 2.0, TEXT_COLOR);
+    canvas.dot(slowest, middle, TEXT_COLOR);
     if let Some(floor) = floor {
         canvas.vertical_line(floor, [middle - 7.0, middle + 7.0], 1.0, FLOOR);
     }

@@ -1,8 +1,11 @@
 //! Draws the timeline of one vote on a linear axis, with one lane per process.
 
-use super::canvas::{Canvas, INK, LABEL, LIGHT, PLOT_LEFT, PLOT_RIGHT, QUIET, name_lines, width};
+use super::canvas::{
+    Canvas, LABEL_FONT_SIZE, LIGHT, MUTED_COLOR, PLOT_LEFT, PLOT_RIGHT, TEXT_COLOR, name_lines,
+    width,
+};
 use super::scale::{LEGEND_HEIGHT, Scale};
-use crate::row::Moment;
+use crate::row::TimedStep;
 
 const BAR_HEIGHT: f64 = 8.0;
 
@@ -10,7 +13,7 @@ const BAR_HEIGHT: f64 = 8.0;
 const LEVEL_HEIGHT: f64 = 14.0;
 
 /// The height of a lane without its labels.
-const BETWEEN_LANES: f64 = 32.0;
+const LANE_BASE_HEIGHT: f64 = 32.0;
 
 /// The gap between a marker line and its label, and between two labels.
 const GAP: f64 = 4.0;
@@ -21,12 +24,12 @@ const MIN_AXIS_MICROS: f64 = 10.0;
 /// The steps of one process.
 struct Lane<'report> {
     place: &'report str,
-    moments: Vec<&'report Moment>,
+    moments: Vec<&'report TimedStep>,
     /// The level of each moment's label.
     levels: Vec<usize>,
 }
 
-pub(super) fn draw(canvas: &mut Canvas, moments: &[Moment]) {
+pub(super) fn draw(canvas: &mut Canvas, moments: &[TimedStep]) {
     let scale = scale(moments);
     let lanes = lanes(moments, &scale);
     let top = canvas.advance(10.0);
@@ -38,15 +41,16 @@ pub(super) fn draw(canvas: &mut Canvas, moments: &[Moment]) {
 }
 
 /// Picks the widest scale at which all labels still fit on the canvas.
-fn scale(moments: &[Moment]) -> Scale {
+fn scale(moments: &[TimedStep]) -> Scale {
     let greatest = moments.iter().map(|moment| moment.at).fold(MIN_AXIS_MICROS, f64::max);
-    let room = |moment: &Moment| PLOT_RIGHT - PLOT_LEFT - label_width(moment);
-    let pixels = moments.iter().map(|moment| room(moment) / moment.at.max(MIN_AXIS_MICROS));
-    Scale::linear(greatest, pixels.fold(f64::INFINITY, f64::min))
+    let room = |moment: &TimedStep| PLOT_RIGHT - PLOT_LEFT - label_width(moment);
+    let pixels_per_micro =
+        moments.iter().map(|moment| room(moment) / moment.at.max(MIN_AXIS_MICROS));
+    Scale::linear(greatest, pixels_per_micro.fold(f64::INFINITY, f64::min))
 }
 
 /// One lane per process, in the order in which the vote reached them.
-fn lanes<'report>(moments: &'report [Moment], scale: &Scale) -> Vec<Lane<'report>> {
+fn lanes<'report>(moments: &'report [TimedStep], scale: &Scale) -> Vec<Lane<'report>> {
     let mut lanes: Vec<Lane<'_>> = Vec::new();
     for moment in moments {
         match lanes.iter_mut().find(|lane| lane.place == moment.place) {
@@ -65,7 +69,7 @@ fn lanes<'report>(moments: &'report [Moment], scale: &Scale) -> Vec<Lane<'report
 
 /// Puts each label above all later labels that start beneath it, so that neither a label nor its
 /// marker line crosses another label.
-fn levels(moments: &[&Moment], scale: &Scale) -> Vec<usize> {
+fn levels(moments: &[&TimedStep], scale: &Scale) -> Vec<usize> {
     let mut levels = vec![0; moments.len()];
     for (index, moment) in moments.iter().enumerate().rev() {
         let end = scale.position(moment.at) + label_width(moment);
@@ -76,14 +80,14 @@ fn levels(moments: &[&Moment], scale: &Scale) -> Vec<usize> {
     levels
 }
 
-fn label_width(moment: &Moment) -> f64 {
-    width(&format!("{} {:.0}", moment.step, moment.at), LABEL) + 2.0 * GAP
+fn label_width(moment: &TimedStep) -> f64 {
+    width(&format!("{} {:.0}", moment.step, moment.at), LABEL_FONT_SIZE) + 2.0 * GAP
 }
 
 impl Lane<'_> {
     fn height(&self) -> f64 {
         let levels = self.levels.iter().max().map_or(0, |highest| highest + 1);
-        LEVEL_HEIGHT * levels as f64 + BETWEEN_LANES
+        LEVEL_HEIGHT * levels as f64 + LANE_BASE_HEIGHT
     }
 
     fn draw(&self, canvas: &mut Canvas, scale: &Scale) {
@@ -97,14 +101,14 @@ impl Lane<'_> {
         for (moment, level) in self.moments.iter().zip(&self.levels) {
             let x = scale.position(moment.at);
             let baseline = middle - 10.0 - LEVEL_HEIGHT * *level as f64;
-            canvas.vertical_line(x, [baseline - 8.0, middle + BAR_HEIGHT / 2.0], 0.75, QUIET);
+            canvas.vertical_line(x, [baseline - 8.0, middle + BAR_HEIGHT / 2.0], 0.75, MUTED_COLOR);
             canvas.vertical_line(
                 x,
                 [middle - BAR_HEIGHT / 2.0, middle + BAR_HEIGHT / 2.0],
                 1.5,
-                INK,
+                TEXT_COLOR,
             );
-            canvas.numbered(x + GAP, baseline, &moment.step, &format!("{:.0}", moment.at));
+            canvas.label_with_value(x + GAP, baseline, &moment.step, &format!("{:.0}", moment.at));
         }
     }
 }

@@ -178,7 +178,7 @@ impl Participant {
         reports: &[PeerReport],
         now: UnixMillis,
     ) -> Option<Transition> {
-        self.apply_event(chain, Event::Begin { last, active: reports }, now)
+        self.apply_event(chain, Event::Activate { last, active: reports }, now)
     }
 
     /// Activates the key because peers with proven disks are already signing for the chain. Returns
@@ -228,7 +228,7 @@ impl Participant {
         let own = (!state.is_unreadable).then_some(&state.record);
         let reports =
             Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
-        let next = transition(own, Event::Learn(reports), now).ok()?;
+        let next = transition(own, Event::Recover(reports), now).ok()?;
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.
         state.agreements.forget_through(next.record().hrs());

@@ -125,7 +125,7 @@ impl UnservedChains {
             let own = self.records.get(&id);
             let reports =
                 Reports { peer_reports: &reports_for(&id.0, &id.1), threshold, min_generation: 0 };
-            if let Ok(next) = transition(own, Event::LearnUnserved(reports), now)
+            if let Ok(next) = transition(own, Event::RecoverUnserved(reports), now)
                 && own != Some(next.record())
             {
                 self.records.insert(id.clone(), next.record().clone());

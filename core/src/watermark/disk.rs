@@ -1,5 +1,5 @@
-//! Durable storage for the two slots: a locked file, behind a trait so that tests can inject
-//! faults.
+//! Durable storage for the two copies (slots) of a watermark: a locked file, behind a trait so that
+//! tests can inject faults.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, Read as _, Seek as _, SeekFrom};
@@ -163,14 +163,14 @@ mod tests {
         assert_ne!(
             plain.kind(),
             io::ErrorKind::Unsupported,
-            "the same without the demand: {plain}"
+            "unsynced I/O must fail with a different error: {plain}"
         );
 
         let plain = file.read_at(&mut [0], 0).unwrap_err();
         assert_ne!(
             plain.kind(),
             io::ErrorKind::InvalidInput,
-            "the same without the demand: {plain}"
+            "unsynced I/O must fail with a different error: {plain}"
         );
 
         let mut disk = FileDisk { path: path.to_owned(), file: file.into(), identity: (0, 0) };

@@ -23,7 +23,7 @@ use crate::types::UnixMillis;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub u64);
 
-/// The versions of both limits of a key.
+/// The versions of the ceiling and the handover of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
     /// The last change of the ceiling.

@@ -53,7 +53,7 @@ fn reports_from(peers: &[&Record]) -> Vec<PeerReport> {
 fn recovered(own: &Record, peer_reports: &[PeerReport], (t, n): (u16, u16)) -> Record {
     let reports =
         Reports { peer_reports, threshold: Threshold::new(t, n).unwrap(), min_generation: 0 };
-    after_event(own, Event::Learn(reports), NOW.0)
+    after_event(own, Event::Recover(reports), NOW.0)
 }
 
 /// Whether a cosigner of 2-of-3 signs above the limit after a state recovery.

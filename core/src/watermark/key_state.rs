@@ -49,7 +49,7 @@ impl KeyState {
             (Self::ActiveUpTo(_), KeyUse::Dial | KeyUse::RawBytes) => true,
             // A node accepts one signer, so dialling could displace the previous one.
             (Self::Staged, _) => false,
-            // The chain is in the settings, so its node gets a denial rather than silence.
+            // If the chain is configured (again), dial so that its node gets a denial.
             (Self::LeftOut | Self::HandedOver | Self::Suspended(_), key_use) => {
                 key_use == KeyUse::Dial
             }

@@ -2,7 +2,7 @@
 //! peers.
 //!
 //! A watermark never goes down, so one request for a huge height would block the key. A request may
-//! therefore be ahead of the last signature only by a jump allowance (the *credit*), which grows
+//! therefore be ahead of the last signature only by a jump allowance, which grows
 //! with the time since that signature ([`JumpLimit`]). The double-sign rule measures the jump from
 //! the cosigner's own record. This module also measures it from a higher observed signature.
 

@@ -290,7 +290,7 @@ impl Record {
         self
     }
 
-    /// The same record with the limits of the previous record, so that no write lifts them. It
+    /// The same record with all limits of `previous` but the handover, so no write lifts them. It
     /// keeps the lower ceiling, the higher minimum generation, and the later epochs and reset time.
     ///
     /// A handover is not carried over. A caller that writes an active record after a handover must

@@ -1,15 +1,15 @@
 //! The format of a slot: one of the two copies of the record in a watermark file.
 //!
-//! Besides the watermark, a record has *credit* (the allowance of heights for a jump) and two
-//! *limits*: a ceiling on the height, and a handover to another signer. An *epoch* is the version
-//! of a limit. A key is inactive if it was handed over, or *left out* of the cosigner's settings.
+//! Besides the watermark, a record has *credit* (the allowance of heights for a jump), a ceiling
+//! on the height, and a handover to another signer. Each of these two limits has an *epoch*, its
+//! version. A key is inactive if it was handed over, or *left out* of the cosigner's settings.
 //!
 //! The record is in the first 512 bytes, which disks write completely or not at all. An interrupted
 //! write leaves the old record or the new one, never a broken slot. Numbers are big-endian.
 //!
 //! The [`Epochs`] follow, if there are any. Older releases do not read them, and write zeros there.
-//! Their checksum covers the limits but not the watermark, so they survive the interrupted write of
-//! a vote. If the checksum does not match, the limits have no epochs.
+//! Their checksum covers those limits but not the watermark, so they survive the interrupted write
+//! of a vote. If the checksum does not match, the limits have no epochs.
 //!
 //! Two *notes* follow in the same way: the height at which another signer's vote suspended the key,
 //! and the time of the last reset. Without them, a suspended key reads as left out, and still signs

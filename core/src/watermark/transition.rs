@@ -4,9 +4,9 @@
 //! [`Event`]. [`transition`] turns it into a [`Transition`] or a [`Refusal`], and a watermark file
 //! takes the `Transition`. The function is pure, so the model and the simulation run it, too.
 //!
-//! A *limit* is a ceiling (the highest height that may be signed), a handover to another signer, or
-//! a minimum share generation. Each reshare creates a new generation of key shares. A cosigner
-//! *serves* a chain if it signs for it.
+//! A *limit* is any restriction that a record holds besides its watermark: the ceiling (the highest
+//! height that may be signed), a handover to another signer, or the minimum share generation. Each
+//! reshare creates a new generation of key shares. A cosigner *serves* a chain if it signs for it.
 //!
 //! An inactive key is *staged* (the previous signer still has it), *left out* (the cosigner was
 //! started without the chain), *handed over*, or *suspended* after a foreign vote.
@@ -42,7 +42,7 @@ pub enum Event<'a> {
     /// `state reset` forgets all signatures, for a test network that restarts.
     Reset,
     /// Enough operators have approved the last signature of the previous signer (`begin`).
-    Begin {
+    Activate {
         /// That signature.
         last: &'a Mark,
         /// The records of the peers that are already active.
@@ -56,11 +56,11 @@ pub enum Event<'a> {
     LeaveOut,
     /// Peers report their records of a chain that this cosigner serves, in a state recovery or a
     /// reshare.
-    Learn(Reports<'a>),
+    Recover(Reports<'a>),
     /// Peers report their records in a state recovery, for a chain that this cosigner does not
     /// serve.
-    LearnUnserved(Reports<'a>),
-    /// Stores the result of [`Self::LearnUnserved`] in a file that may have changed since.
+    RecoverUnserved(Reports<'a>),
+    /// Stores the result of [`Self::RecoverUnserved`] in a file that may have changed since.
     StoreUnserved {
         /// That result.
         learnt: &'a Transition,
@@ -198,7 +198,7 @@ impl Transition {
         self.lifts == LiftedLimits::Nothing
     }
 
-    /// The next record, with the limits of `current` that this transition may not lift.
+    /// The next record, with the minimum generation of `current` and, unless lifted, its ceiling.
     pub(super) fn applied_to(&self, current: &Record) -> Record {
         match self.lifts {
             LiftedLimits::Nothing => self.record.clone().keeping_limits_of(current),
@@ -229,16 +229,16 @@ pub fn transition(
         Event::Raise(height, file) => commands::raise(own, height, file, now)?,
         Event::Import(last) => commands::import(existing?, last, now)?,
         Event::Reset => commands::reset(own, now)?,
-        Event::Begin { last, active } => commands::begin(existing?, last, active, now)?,
+        Event::Activate { last, active } => commands::activate(existing?, last, active, now)?,
         Event::Suspend(vote) => suspension::suspend(existing?, vote, now)?,
         Event::Resume(height) => suspension::resume(existing?, height, now)?,
         Event::LeaveOut => commands::leave_out(existing?),
-        Event::Learn(reports) => peers::learn(own, reports, now),
-        Event::LearnUnserved(reports) => peers::learn_unserved(own, reports, now),
+        Event::Recover(reports) => peers::merge_served(own, reports, now),
+        Event::RecoverUnserved(reports) => peers::merge_unserved(own, reports, now),
         Event::StoreUnserved { learnt, is_damaged } => {
             peers::store_unserved(own, learnt.record(), is_damaged)
         }
-        Event::Follow(reports) => peers::follow(existing?, reports, now)?,
+        Event::Follow(reports) => peers::activate_from_peers(existing?, reports, now)?,
         Event::AddChain { first, min_generation } => {
             provision::add_chain(existing?, first).with_min_generation(min_generation)
         }

@@ -290,7 +290,7 @@ fn summary_of_service(service: &LoadedService, faults: &KeyFaults, text: &mut St
 /// Describes a chain's watermark and key state, as recorded on this disk.
 fn describe_watermark(loaded: &LoadedWatermark) -> String {
     let (record, damage) = match loaded {
-        LoadedWatermark::Whole(file) => (Some(file.record()), ""),
+        LoadedWatermark::Intact(file) => (Some(file.record()), ""),
         LoadedWatermark::Damaged { best, .. } => {
             (best.as_ref(), " (damaged: state recovery runs at the next start)")
         }

@@ -187,7 +187,7 @@ impl Report {
         self.findings.push(Finding::ok(HOME, text));
 
         for (chain, opened) in &mut chains {
-            if !matches!(opened.watermark, LoadedWatermark::Whole(_)) {
+            if !matches!(opened.watermark, LoadedWatermark::Intact(_)) {
                 self.findings.push(Finding::warning(
                     HOME,
                     format!(

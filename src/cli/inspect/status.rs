@@ -123,7 +123,7 @@ impl Display for Screen<'_> {
 
         let is_shown = |finding: &Finding| {
             finding.is_not_ready_reason_for(*node_id)
-                && explained.iter().any(|line| line.code == finding.word)
+                && explained.iter().any(|line| line.code == finding.code)
         };
         for finding in status.findings.iter().filter(|finding| !is_shown(finding)) {
             let level = if finding.level == Level::Problem { "PROBLEM" } else { "WARNING" };

@@ -78,7 +78,8 @@ pub struct Withdrawal {
 pub struct CutoverRpc {
     pub urls: RpcUrls,
     /// Whether the operator named this RPC as a node that is still running. If so, it must answer.
-    pub is_named: bool,
+    #[serde(rename = "is_named")]
+    pub must_respond: bool,
     /// The blocks up to this height have no later vote.
     pub searched: i64,
 }

@@ -38,7 +38,7 @@ pub(in crate::node) struct CutoverWatch {
     /// The blocks up to this height contain no later vote.
     searched_through_height: i64,
     searched_at: Instant,
-    /// The last search has failed.
+    /// The last search has failed. Set by the caller.
     pub(in crate::node) is_failing: bool,
 }
 
@@ -51,7 +51,7 @@ impl CutoverWatch {
         let reader = ChainReader::new(&rpc.urls, RPC_RETRY_TIMEOUT, chain, key)?;
         Ok(Self {
             reader,
-            must_respond: rpc.is_named,
+            must_respond: rpc.must_respond,
             searched_through_height: rpc.searched,
             searched_at: Instant::now(),
             is_failing: false,

@@ -120,7 +120,7 @@ fn chain_obstacle(chain: &ChainId, key: &KeyFacts, snapshot: &Snapshot) -> Optio
 pub(in crate::node) fn with_findings(mut snapshot: Snapshot, findings: &[Finding]) -> Snapshot {
     for (member, peer) in &mut snapshot.reachable {
         let ahead = findings.iter().filter(|finding| {
-            finding.word == "watermark_ahead" && finding.member == Some(member.get())
+            finding.code == "watermark_ahead" && finding.member == Some(member.get())
         });
         let chain_and_reason = |finding: &Finding| {
             Some((ChainId::new(finding.chain_id.as_deref()?).ok()?, finding.text.clone()))

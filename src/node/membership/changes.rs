@@ -38,7 +38,7 @@ use crate::node::control::ChangeRequest;
 use crate::node::control::ControlReply;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
-use crate::node::membership::members::MemberKeeper;
+use crate::node::membership::members::MemberListUpdater;
 use crate::node::runtime::peer_calls::PeerCaller;
 use crate::node::shares::maker::ShareMaker;
 use crate::ops::ChangeStatus;
@@ -57,7 +57,7 @@ pub(in crate::node) struct ChangeContext {
     pub(in crate::node) me: MemberId,
     pub(in crate::node) others: PeerCaller,
     pub(in crate::node) certificates: CertificateKeeper,
-    pub(in crate::node) members: MemberKeeper,
+    pub(in crate::node) members: MemberListUpdater,
     pub(in crate::node) shares: Arc<ShareMaker>,
     pub(in crate::node) reloader: Reloader,
     pub(in crate::node) control: Control,

@@ -13,13 +13,13 @@ use crate::types::name_members;
 
 /// Changes the member list, both on disk and in this process.
 #[derive(Clone)]
-pub(in crate::node) struct MemberKeeper {
+pub(in crate::node) struct MemberListUpdater {
     shares: Arc<ShareMaker>,
     /// The lock serialises changes, so that the newest list is applied last.
     setup: Arc<Mutex<Arc<Setup>>>,
 }
 
-impl MemberKeeper {
+impl MemberListUpdater {
     pub(in crate::node) fn new(shares: Arc<ShareMaker>, setup: Arc<Setup>) -> Self {
         Self { shares, setup: Arc::new(Mutex::new(setup)) }
     }
@@ -29,6 +29,7 @@ impl MemberKeeper {
         let setup = self.setup.lock().await;
         info!(change = describe(&change).as_str(), "member list change requested");
 
+        // The vault stores the list and notifies the signing engine.
         let next = match self.shares.vault().change_members(change).await {
             Ok(next) => next,
             Err(reason) => return ControlReply::Failed { why: reason },

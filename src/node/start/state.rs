@@ -18,7 +18,7 @@ use crate::node::lifecycle::reload::{Origin, ReloadPeers, Reloader};
 use crate::node::listen;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::membership::changes::{ChangeContext, ChangeKeeper};
-use crate::node::membership::members::MemberKeeper;
+use crate::node::membership::members::MemberListUpdater;
 use crate::node::runtime::event::Event;
 use crate::node::runtime::incarnation_keeper::sign_incarnation;
 use crate::node::runtime::peer_calls::PeerCaller;
@@ -162,7 +162,7 @@ impl StartupState {
             Arc::new(ChainActions::new(me, home, events, Some(others.clone()), &reloader, &begins));
 
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
-        let members = MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup));
+        let members = MemberListUpdater::new(Arc::clone(&maker), Arc::clone(setup));
         let context = ChangeContext {
             home: home.clone(),
             me,

@@ -1,9 +1,8 @@
 //! Assembles `/status` and `/metrics` from the engine, Raft and the connections to the nodes.
 //!
 //! A *view* combines the statuses of all cosigners, and *findings* are the problems derived from
-//! it. A block is *compared* once it has been searched for the validator's vote. Some status fields
-//! keep older names: `fence` is the progress of state recovery, and `proven` means that a disk is
-//! known to be current.
+//! it. A block is *compared* once it has been searched for the validator's vote. In a status,
+//! `proven` means that a disk is known to be current.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -164,11 +163,11 @@ impl StatusSource {
             leader_addr: leader.and_then(|leader| self.address_of(leader)),
             ready: false,
             not_ready: Vec::new(),
-            fence: engine.snapshot.recovery.as_ref().map(recovery_status),
+            recovery: engine.snapshot.recovery.as_ref().map(recovery_status),
             cannot_sign: engine.snapshot.quorum_shortfall.as_ref().map(ToString::to_string),
             get_key: self.key_advice(engine),
             members: self.members(engine),
-            members_edition: self.cluster.as_ref().map(|list| list.borrow().serial()),
+            member_list_version: self.cluster.as_ref().map(|list| list.borrow().serial()),
             // CometKMS's field shows the first chain.
             last_sign_state: chains.first().and_then(|chain| chain.watermark),
             chains,
@@ -361,7 +360,7 @@ impl StatusSource {
             last_denied,
             last_failed,
             unable,
-            misfit: mismatch,
+            mismatch,
             counts,
             raw: engine.request_stats.raw_counts(chain),
             raw_refusal: engine.request_stats.raw_refusal(chain),

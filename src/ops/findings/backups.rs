@@ -4,7 +4,7 @@ use super::Finding;
 use crate::ops::status::Status;
 use crate::ops::view::View;
 
-pub(super) fn obsolete(status: &Status) -> Option<Finding> {
+pub(super) fn backup_obsolete(status: &Status) -> Option<Finding> {
     let text = format!(
         "the last backup of cosigner {} is obsolete: {}",
         status.node_id,
@@ -17,20 +17,25 @@ pub(super) fn obsolete(status: &Status) -> Option<Finding> {
 
 /// A cosigner restored from an obsolete backup cannot finish state recovery. Without this finding,
 /// it would only list the peers that it is waiting for.
-pub(super) fn restored(view: &View, own: &Status) -> Option<Finding> {
-    let is_changing = view.statuses().any(|status| status.change.is_some());
-    if own.fence.is_none() || is_changing || own.chains.is_empty() {
+pub(super) fn home_obsolete(view: &View, own: &Status) -> Option<Finding> {
+    let is_membership_changing = view.statuses().any(|status| status.change.is_some());
+    if own.recovery.is_none() || is_membership_changing || own.chains.is_empty() {
         return None;
     }
-    let ours = own.inventory.as_ref()?;
+
+    // An inventory lists the members and keys of a home directory.
+    let own_inventory = own.inventory.as_ref()?;
 
     // Compare only with cosigners that have finished state recovery and whose member list is at
     // least as new as the local one.
-    let current = view
-        .statuses()
-        .filter(|status| status.fence.is_none() && status.members_edition >= own.members_edition);
-    let changes: Option<Vec<_>> =
-        current.map(|status| status.inventory.as_ref()?.changes_since(ours)).collect();
+    let current_peers = view.statuses().filter(|status| {
+        status.recovery.is_none() && status.member_list_version >= own.member_list_version
+    });
+
+    // Warn only if every such peer reports changes, and show those of the last one.
+    let changes: Option<Vec<_>> = current_peers
+        .map(|status| status.inventory.as_ref()?.changes_since(own_inventory))
+        .collect();
     let changes = changes?.pop()?;
 
     let text = format!(

@@ -313,7 +313,10 @@ fn outdated(view: &View) -> Vec<Finding> {
     let edition = |status: &Status| {
         let members =
             status.members.iter().filter_map(|member| MemberId::new(member.id.into()).ok());
-        Some(Edition { serial: status.members_edition?, members: members.collect::<BTreeSet<_>>() })
+        Some(Edition {
+            serial: status.member_list_version?,
+            members: members.collect::<BTreeSet<_>>(),
+        })
     };
     let statuses =
         view.members.iter().filter_map(|(id, response)| Some((*id, response.as_ref().ok()?)));

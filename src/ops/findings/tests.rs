@@ -34,7 +34,7 @@ fn healthy() -> Vec<Status> {
 fn render_findings(view: &View) -> Vec<String> {
     view.findings
         .iter()
-        .map(|finding| format!("{:?} {}: {finding}", finding.level, finding.word))
+        .map(|finding| format!("{:?} {}: {finding}", finding.level, finding.code))
         .collect()
 }
 
@@ -105,7 +105,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
             "state_failed\n",
         ),
         (
-            |status| (status.fence, status.leader_id) = (from(fence()), None),
+            |status| (status.recovery, status.leader_id) = (from(fence()), None),
             "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner \
              that is offline\n",
         ),
@@ -115,7 +115,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
             "no_validator\n",
         ),
         (
-            |status| status.chains[0].misfit = Some("it asks for x".into()),
+            |status| status.chains[0].mismatch = Some("it asks for x".into()),
             "validator_mismatch: it asks for x\n",
         ),
         (
@@ -136,7 +136,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
         assert!(
             view.findings
                 .iter()
-                .any(|finding| finding.word == reason.code() && finding.is_not_ready_reason_for(1)),
+                .any(|finding| finding.code == reason.code() && finding.is_not_ready_reason_for(1)),
             "{reason}"
         );
     }
@@ -159,7 +159,7 @@ fn fault_is_a_problem_on_all_cosigners_and_a_warning_on_one() {
 
     let mismatch = |all: &mut Vec<Status>| {
         all.iter_mut().for_each(|status| {
-            status.chains[0].misfit = Some("it asks for x, says member 2".into())
+            status.chains[0].mismatch = Some("it asks for x, says member 2".into())
         });
     };
     assert_one_finding(
@@ -285,7 +285,7 @@ fn local_problems_of_any_cosigner_appear_in_the_findings() {
     let restored = |all: &mut Vec<Status>| {
         let fourth = MemberStatus { id: 4, ..all[1].members[0].clone() };
         all[1].members.push(fourth);
-        all[1].members_edition = Some(2);
+        all[1].member_list_version = Some(2);
     };
     assert_one_finding(
         restored,
@@ -425,7 +425,7 @@ fn finding_tracks_its_duration_and_missed_votes() {
         timeline.annotate(&mut view);
         view.findings
             .iter()
-            .find(|finding| finding.word == "member_away")
+            .find(|finding| finding.code == "member_away")
             .map(|finding| finding.age(now))
     };
 
@@ -452,7 +452,7 @@ fn votes_missed_before_startup_do_not_count_towards_a_finding() {
         let mut view = View { now: UnixMillis(now), ..view(all, votes) };
         timeline.update(&view);
         timeline.annotate(&mut view);
-        view.findings.iter().find(|finding| finding.word == "member_away").unwrap().missed_votes
+        view.findings.iter().find(|finding| finding.code == "member_away").unwrap().missed_votes
     };
     let timed = |height, verdict, at| Vote { at, ..vote(height, verdict) };
 

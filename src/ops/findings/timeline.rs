@@ -91,7 +91,7 @@ impl Timeline {
 
         let mut resolved = std::mem::take(&mut self.open);
         for finding in &view.findings {
-            let Finding { word, chain_id: chain, member, .. } = finding;
+            let Finding { code, chain_id: chain, member, .. } = finding;
             let new = OpenFinding { since: now, missed: self.missed(chain.as_ref()), logged: None };
             let open = self
                 .open
@@ -105,16 +105,16 @@ impl Timeline {
             }
 
             if is_urgent {
-                error!(finding = word, chain, member, "{finding}");
+                error!(finding = code, chain, member, "{finding}");
             } else {
-                warn!(finding = word, chain, member, "{finding}");
+                warn!(finding = code, chain, member, "{finding}");
             }
         }
 
-        for ((word, chain, member), _) in
+        for ((code, chain, member), _) in
             resolved.into_iter().filter(|(_, open)| open.logged.is_some())
         {
-            info!(finding = word, chain, member, "this finding is over");
+            info!(finding = code, chain, member, "this finding is over");
         }
 
         let started = *self.started.get_or_insert(view.now.0);
@@ -155,7 +155,7 @@ impl Timeline {
 }
 
 fn finding_key(finding: &Finding) -> FindingKey {
-    (finding.word.clone(), finding.chain_id.clone(), finding.member)
+    (finding.code.clone(), finding.chain_id.clone(), finding.member)
 }
 
 #[cfg(test)]

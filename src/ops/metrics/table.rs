@@ -509,7 +509,7 @@ fn findings(sample: &Sample) -> Vec<Row> {
         let level = if finding.level == Level::Problem { "problem" } else { "warning" };
         let peer = finding.member.map(|id| id.to_string()).unwrap_or_default();
         let chain = finding.chain_id.as_ref().filter(is_known).cloned().unwrap_or_default();
-        [finding.word.clone(), level.to_owned(), chain, peer]
+        [finding.code.clone(), level.to_owned(), chain, peer]
     };
 
     let series: BTreeSet<[String; 4]> = sample.status.findings.iter().map(labels).collect();

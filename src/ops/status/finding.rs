@@ -22,7 +22,7 @@ impl Finding {
     ) -> Self {
         let [text, remedy] =
             [text.as_ref(), remedy.as_ref()].map(|part| printable(part, MAX_TEXT_BYTES));
-        Self { word: code.to_owned(), level: Level::Warning, text, remedy, ..Self::default() }
+        Self { code: code.to_owned(), level: Level::Warning, text, remedy, ..Self::default() }
     }
 
     pub(in crate::ops) fn problem_if(self, stops_votes: bool) -> Self {
@@ -39,13 +39,13 @@ impl Finding {
 
     /// Whether this finding is a reason why `member` is not ready.
     pub fn is_not_ready_reason_for(&self, member: u16) -> bool {
-        NotReady::from_code(&self.word).is_some()
+        NotReady::from_code(&self.code).is_some()
             && self.member.is_none_or(|affected| affected == member)
     }
 
     /// Whether this finding says that a peer is offline or cannot be connected to.
     pub fn is_connection_issue(&self) -> bool {
-        CONNECTION_CODES.contains(&self.word.as_str())
+        CONNECTION_CODES.contains(&self.code.as_str())
     }
 
     /// Describes how long the finding has lasted and how many votes were missed meanwhile. `now` is

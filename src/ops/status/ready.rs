@@ -79,7 +79,7 @@ impl NotReady {
     /// need it, and a supervisor would restart a cosigner that reports itself as not ready.
     fn applies(self, status: &Status) -> bool {
         let Status { members, chains, validators, .. } = status;
-        let is_recovering = status.fence.is_some();
+        let is_recovering = status.recovery.is_some();
 
         match self {
             // Raft starts only after state recovery, so a missing leader is expected until then.
@@ -115,7 +115,7 @@ impl NotReady {
                 !chain.state().is_active()
                     || chain.ceiling.is_some_and(|ceiling| height >= Some(ceiling))
             }
-            Self::ValidatorMismatch => chain.misfit.is_some(),
+            Self::ValidatorMismatch => chain.mismatch.is_some(),
             Self::FormerShare => {
                 chain.unable.is_some() && !chain.state_failed && chain.state().is_active()
             }
@@ -252,13 +252,13 @@ impl Status {
                 let explanation = match reason {
                     Some(NotReady::NoQuorum | NotReady::BelowThreshold) => cannot_sign.take(),
                     Some(NotReady::StateFenced) => {
-                        self.fence.as_ref().map(|recovery| self.describe_recovery(recovery))
+                        self.recovery.as_ref().map(|recovery| self.describe_recovery(recovery))
                     }
                     Some(NotReady::NoKey) => {
                         Some(self.get_key.as_deref().unwrap_or(NO_KEY_REMEDY).to_owned())
                     }
                     Some(NotReady::ValidatorMismatch) => {
-                        chain.and_then(|chain| chain.misfit.clone())
+                        chain.and_then(|chain| chain.mismatch.clone())
                     }
                     Some(NotReady::FormerShare | NotReady::CeilingReached) => {
                         chain.and_then(|chain| with_chain(chain.unable.as_ref()?))

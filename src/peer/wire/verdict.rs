@@ -1,4 +1,4 @@
-//! Converts denials and failures.
+//! Protobuf encoding of a peer's reasons for not signing.
 
 use super::fields::{decode_hrs, encode_hrs};
 use super::{WireError, pb};

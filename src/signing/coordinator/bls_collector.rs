@@ -15,7 +15,7 @@ use crate::types::MemberId;
 pub(crate) struct BlsCollector {
     pub(crate) asked: BTreeSet<MemberId>,
     /// Cosigners that have refused, have disconnected, or have sent an invalid share.
-    lost: BTreeSet<MemberId>,
+    dropped_out: BTreeSet<MemberId>,
     received: SharesByMember,
     /// An aggregation is running off the signing thread.
     is_aggregating: bool,
@@ -25,7 +25,7 @@ impl BlsCollector {
     pub(crate) fn new(asked: BTreeSet<MemberId>) -> Self {
         Self {
             asked,
-            lost: BTreeSet::new(),
+            dropped_out: BTreeSet::new(),
             received: SharesByMember::new(),
             is_aggregating: false,
         }
@@ -33,7 +33,7 @@ impl BlsCollector {
 
     /// Cosigners that may still answer.
     pub(crate) fn late(&self) -> BTreeSet<MemberId> {
-        let silent = self.asked.difference(&self.lost);
+        let silent = self.asked.difference(&self.dropped_out);
         silent.filter(|member| !self.received.contains_key(member)).copied().collect()
     }
 
@@ -55,7 +55,7 @@ impl BlsCollector {
 
     /// Stops waiting for a cosigner. Shares that it has already sent are kept.
     pub(crate) fn stop_waiting_for(&mut self, member: MemberId) {
-        self.lost.insert(member);
+        self.dropped_out.insert(member);
     }
 
     /// Returns the shares to aggregate, if there are enough and no aggregation is running.
@@ -70,7 +70,7 @@ impl BlsCollector {
     /// aggregation.
     pub(crate) fn drop_shares(&mut self, culprits: &BTreeSet<MemberId>) {
         self.received.retain(|member, _| !culprits.contains(member));
-        self.lost.extend(culprits);
+        self.dropped_out.extend(culprits);
         self.is_aggregating = false;
     }
 }

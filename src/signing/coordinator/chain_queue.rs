@@ -33,7 +33,7 @@ pub(crate) struct ChainQueue {
     pub(crate) recovery: WatermarkRecovery,
     /// Members that do not serve this chain or have another share generation, as reported on their
     /// current link. Signing sets leave them out.
-    pub(crate) absent: BTreeSet<MemberId>,
+    pub(crate) unable_to_serve: BTreeSet<MemberId>,
     /// The absent members whose share generation differs from this cosigner's.
     pub(crate) on_other_generation: BTreeSet<MemberId>,
     /// Since when each peer has been reporting only other share generations. That is normal for a
@@ -76,7 +76,7 @@ impl ChainQueue {
             sessions: Vec::new(),
             waiting: Vec::new(),
             recovery: WatermarkRecovery { epoch: None, answered: BTreeSet::new() },
-            absent: BTreeSet::new(),
+            unable_to_serve: BTreeSet::new(),
             on_other_generation: BTreeSet::new(),
             other_generation_since: BTreeMap::new(),
             hints: BTreeMap::new(),
@@ -148,7 +148,7 @@ impl ChainQueue {
     /// Whether this cosigner's shares are stale: some peers have another generation, and too few
     /// have the local one. A peer must then coordinate.
     pub(crate) fn has_stale_shares(&self) -> bool {
-        let matching = self.key.members.difference(&self.absent).count();
+        let matching = self.key.members.difference(&self.unable_to_serve).count();
         !self.on_other_generation.is_empty() && matching < usize::from(self.key.threshold.t())
     }
 

@@ -119,6 +119,11 @@ impl OpenSets {
         commitments.find(|commitment| commitment.raw() == *raw).cloned()
     }
 
+    /// Ends every set that includes the member.
+    pub(crate) fn end_all_with(&mut self, member: MemberId) {
+        self.end(member, &[]);
+    }
+
     /// Ends the member's sets that contain these instances, or all of its sets if no instance is
     /// named. Returns `false` if there is no such set.
     pub(crate) fn end(&mut self, member: MemberId, instance_ids: &[u32]) -> bool {

@@ -61,7 +61,7 @@ impl Coordinator {
 
         session.trace.settled = Some(event.now);
         let refused = session.refusers(self.member_table.me());
-        self.note_refusals(&refused, &session.trace.signers, event.now);
+        self.update_refusal_counts(&refused, &session.trace.signers, event.now);
 
         for (index, request) in session.requests.iter().enumerate() {
             // Return all signatures of an extension or none.
@@ -177,7 +177,7 @@ impl Coordinator {
 
                 session.hedges = session.hedges.saturating_add(1);
                 // Other cosigners are late now, so the deferred ones may be the faster choice.
-                session.deferred.clear();
+                session.retry_later.clear();
                 for late in session.late() {
                     self.member_table.suspect(late, now);
                     self.actions.push(Action::Blame { member: late, kind: Misbehaviour::Late });

@@ -1,13 +1,17 @@
-//! Answers that do not contribute to a signature: denials, failures, and answers that were never
-//! asked for.
+//! Handles peer failures, unsolicited answers and share-generation mismatches.
 //!
 //! A *denial* means that the request breaks a cosigner's double-sign rule. A *failure* is any other
 //! reason for not signing. A malicious peer can spoil every signing set (group of t signers) that
-//! includes it. Each of its answers may cost the current request one set. Later requests ask other
+//! includes it. Each of its answers can abort at most one signing attempt. Later requests ask other
 //! cosigners first.
 //!
+//! The session records a failure in `failed`. A transient one also puts the peer in `retry_later`;
+//! after any other, it is `excluded` from the session. A peer without the chain or the current
+//! shares is `unable_to_serve`, which also applies to later sessions.
+//!
 //! A signer is *superseded* if its member has since started a later *incarnation*, the number that
-//! each state recovery raises. A *setup* hash identifies the generation of shares from one reshare.
+//! each state recovery raises. A *setup* hash identifies a key's configuration, including its
+//! share generation and its holders' fingerprints.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -84,8 +88,8 @@ impl Coordinator {
         // Decide whether the same member may succeed if it is asked again.
         let may_retry = match failure {
             Failure::UnknownNonce | Failure::UnknownExtension => true,
-            // If the report is proven, the superseded signer must be left out, not the cosigner
-            // that reports it.
+            // If the local member table confirms the report, drop the superseded signer, not the
+            // cosigner that reports it.
             Failure::SupersededSigner => self.end_superseded(chain, id),
             _ => false,
         };
@@ -93,13 +97,13 @@ impl Coordinator {
         // Correct what caused the failure.
         match failure {
             Failure::UnknownNonce => self.member_table.forget_commitments(member),
-            // Send the bytes again.
+            // Send the vote extension again.
             Failure::UnknownExtension => {
                 if let Some(session) = find_session(&mut self.chain_queues, chain, id) {
                     session.peers_with_extension.remove(&member);
                 }
             }
-            Failure::UnknownKey => self.mark_absent(chain, member, event.now),
+            Failure::UnknownKey => self.mark_not_serving(chain, member, event.now),
             Failure::OtherSetup if self.record_other_generation(chain, member, event.now) => {
                 return self.end_as_unavailable(chain, id, STALE_SHARE_REASON);
             }
@@ -112,7 +116,7 @@ impl Coordinator {
         }
 
         let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
-        // Open another approval session or signing set without the cause.
+        // Open another approval session or signing set without the superseded signer.
         if may_retry && !session.key.has_nonces() && failure == Failure::SupersededSigner {
             self.open_set(chain, id, event.now);
             return self.resume_waiting(chain, event);
@@ -120,24 +124,25 @@ impl Coordinator {
 
         let may_retry = may_retry && session.count_failure(member) <= MAX_TRANSIENT_FAILURES;
         if may_retry {
-            session.deferred.insert(member);
+            session.retry_later.insert(member);
         }
-        self.on_signer_lost(chain, id, member, sets, !may_retry, event);
+        let exclude = !may_retry;
+        self.on_signer_lost(chain, id, member, sets, exclude, event);
     }
 
-    /// Asks the deferred cosigners again at once, if no signing set is possible without them.
+    /// Asks the `retry_later` cosigners again at once, if no signing set is possible without them.
     pub(super) fn ask_again_if_needed(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
         let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         let stuck = session.key.has_nonces() && !session.is_complete() && !session.has_live_set();
-        if stuck && !session.deferred.is_empty() {
-            session.deferred.clear();
+        if stuck && !session.retry_later.is_empty() {
+            session.retry_later.clear();
             self.open_set(chain, id, now);
         }
     }
 
     /// Updates the refusal counts after a request was signed. Cosigners that keep refusing or
     /// failing are ranked below the others.
-    pub(super) fn note_refusals(
+    pub(super) fn update_refusal_counts(
         &mut self,
         refused: &[MemberId],
         signers: &[MemberId],
@@ -170,13 +175,15 @@ impl Coordinator {
         }
 
         for &member in &superseded {
-            session.sets.end(member, &[]);
+            session.sets.end_all_with(member);
             // The member may return in its next incarnation, but only a limited number of times.
             if session.count_failure(member) > MAX_TRANSIENT_FAILURES {
                 session.excluded.insert(member);
             }
         }
 
+        // An approval or BLS session names all of its signers, so one superseded signer invalidates
+        // the answers of all.
         if let Some(approvals) = session.approvals.as_mut() {
             approvals.refused.clone_from(&approvals.asked);
         }
@@ -199,7 +206,7 @@ impl Coordinator {
     /// have the local generation that a peer must coordinate.
     fn record_other_generation(&mut self, chain: &ChainId, member: MemberId, now: Instant) -> bool {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return false };
-        queue.absent.insert(member);
+        queue.unable_to_serve.insert(member);
         let is_new = queue.on_other_generation.insert(member);
         let is_stale = queue.has_stale_shares();
 
@@ -221,18 +228,18 @@ impl Coordinator {
         &mut self,
         chain: &ChainId,
         member: MemberId,
-        setups: &[SetupHash],
+        setup_hashes: &[SetupHash],
         now: Instant,
     ) {
-        if setups.is_empty() {
+        if setup_hashes.is_empty() {
             return;
         }
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
 
-        if setups.contains(&queue.key.setup) {
+        if setup_hashes.contains(&queue.key.setup) {
             queue.other_generation_since.remove(&member);
             if queue.on_other_generation.remove(&member) {
-                queue.absent.remove(&member);
+                queue.unable_to_serve.remove(&member);
             }
             return;
         }
@@ -252,9 +259,9 @@ impl Coordinator {
 
     /// Records that a peer does not serve the chain. That can change only when it restarts, so it
     /// is not asked again until it reconnects, and it is logged once.
-    fn mark_absent(&mut self, chain: &ChainId, member: MemberId, now: Instant) {
+    fn mark_not_serving(&mut self, chain: &ChainId, member: MemberId, now: Instant) {
         if let Some(queue) = self.chain_queues.get_mut(chain)
-            && queue.absent.insert(member)
+            && queue.unable_to_serve.insert(member)
             && self.may_log(member, Failure::UnknownKey, now)
         {
             warn!(%chain, %member, "a cosigner is not serving this chain; the others are signing \

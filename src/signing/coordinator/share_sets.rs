@@ -149,13 +149,13 @@ impl Coordinator {
 
         // Do not wait for a repeatedly busy cosigner if others can sign.
         if session.count_failure(member) > 1 {
-            session.deferred.insert(member);
+            session.retry_later.insert(member);
             self.open_set(chain, id, now);
         }
 
         let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         if !session.has_live_set() {
-            session.deferred.clear();
+            session.retry_later.clear();
             session.hedge_at = Some(now + MIN_RETRY_DELAY * backoff_factor(session.hedges));
         }
     }
@@ -282,7 +282,7 @@ fn open(
 
     let parts = session.wanted();
     let late = session.late();
-    let excluded = session.excluded.union(&session.deferred).copied().collect();
+    let excluded = session.excluded.union(&session.retry_later).copied().collect();
     let wanted = SetRequirements {
         signers: usize::from(session.key.threshold.t()),
         nonces: parts.len(),

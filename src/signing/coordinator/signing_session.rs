@@ -89,7 +89,7 @@ pub(crate) struct SigningSession {
     /// Members that this session does not ask again.
     pub(crate) excluded: BTreeSet<MemberId>,
     /// Members that are busy, or failed and may recover. They are not asked while others can sign.
-    pub(crate) deferred: BTreeSet<MemberId>,
+    pub(crate) retry_later: BTreeSet<MemberId>,
     /// How often each member was busy, had a transient failure, or lost its link.
     failure_counts: BTreeMap<MemberId, u32>,
     /// When to open a further signing set, or to replace the approval or BLS session.
@@ -135,7 +135,7 @@ impl SigningSession {
             refusals: BTreeMap::new(),
             failed: BTreeSet::new(),
             excluded: BTreeSet::new(),
-            deferred: BTreeSet::new(),
+            retry_later: BTreeSet::new(),
             failure_counts: BTreeMap::new(),
             hedge_at: None,
             hedges: 0,

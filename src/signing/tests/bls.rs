@@ -103,12 +103,12 @@ fn too_few_valid_bls_shares_produce_no_signature() {
 fn bls_share_waits_for_the_watermark_write() {
     let mut cluster = cluster(2, 3);
     cluster.kill(id(3));
-    cluster.cosigners.get_mut(&id(2)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_watermark_writes = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     assert!(cluster.reply(id(1), ticket).is_none());
 
-    cluster.write_all(id(2));
+    cluster.flush_watermark_writes(id(2));
     cluster.run();
     assert_is_signed(&cluster.reply(id(1), ticket).unwrap().verdict);
 }
@@ -116,7 +116,7 @@ fn bls_share_waits_for_the_watermark_write() {
 #[test]
 fn slow_leader_disk_does_not_delay_bls_signing() {
     let mut cluster = cluster(2, 3);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
     assert_eq!(cluster.answer(id(1), prevote(5, 1, 6), None).trace.signers, [id(2), id(3)]);
 }
 

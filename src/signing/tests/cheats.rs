@@ -545,7 +545,7 @@ fn coordinator_is_blamed_for_forbidden_raw_bytes() {
 #[test]
 fn approval_request_flood_uses_only_the_senders_quota() {
     let mut cluster = Cluster::whole(3);
-    cluster.cosigners.get_mut(&id(2)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_watermark_writes = true;
     let fields = prevote(5, 1, 6);
     let asked: BTreeMap<_, _> = cluster
         .members
@@ -571,7 +571,7 @@ fn approval_request_flood_uses_only_the_senders_quota() {
     let ticket = cluster.ask(id(1), fields, None);
     cluster.run();
     assert!(cluster.failures.is_empty(), "{:?}", cluster.failures);
-    cluster.write_all(id(2));
+    cluster.flush_watermark_writes(id(2));
     cluster.run();
     assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
 }

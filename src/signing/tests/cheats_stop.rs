@@ -249,7 +249,7 @@ fn unproven_cosigner_bypasses_a_leader_that_denies_everything() {
     cluster.hold_back(|_, to, message| {
         to == id(3) && matches!(message, Message::RecoveryAnswer(_) | Message::Watermark(_))
     });
-    cluster.reboot_unproven(id(3), &[id(1), id(2)]);
+    cluster.reboot_into_pending_recovery(id(3), &[id(1), id(2)]);
     assert_eq!(unsigned_heights(&mut cluster, 60), [0; 0]);
 }
 
@@ -378,7 +378,7 @@ fn stale_watermark_checks_height_jumps_against_raft() {
     cluster.kill(id(2));
     assert_is_signed(&cluster.answer(id(1), current_prevote(50, 1), None).verdict);
     assert!(cluster.cosigners[&id(3)].file.record().hrs().is_some());
-    cluster.restart(id(2), cluster.disk(id(2)));
+    cluster.start_without_recovery(id(2), cluster.disk(id(2)));
     cluster.join(id(2), &[id(1), id(3)]);
     cluster.fill_pools();
 

@@ -321,8 +321,8 @@ impl Walk {
         }
 
         for member in [1, 2, 3, 4].map(id) {
-            self.cluster.write_all(member);
-            self.cluster.store_all(member);
+            self.cluster.flush_watermark_writes(member);
+            self.cluster.flush_recovery_writes(member);
         }
         self.check_invariants();
     }

@@ -103,8 +103,8 @@ pub(super) struct SimCosigner {
     pub(super) engine: Engine<TestRng>,
     pub(super) file: WatermarkFile<MemoryDisk>,
     pub(super) writes: VecDeque<Transition>,
-    /// Writes stay in the queue until [`Cluster::write_all`].
-    pub(super) slow_disk: bool,
+    /// Writes stay in the queue until [`Cluster::flush_watermark_writes`].
+    pub(super) slow_watermark_writes: bool,
     pub(super) replies: Vec<Conclusion>,
     pub(super) replicated: Vec<SettledSignature>,
     /// The latest signature in this cosigner's Raft replica. The test sets it.
@@ -124,7 +124,7 @@ pub(super) struct SimCosigner {
     pub(super) alive: bool,
     /// Pending writes of incarnations and of the results of state recovery.
     pub(super) recovery_writes: VecDeque<RecoveryWrite>,
-    /// Recovery writes stay in the queue until [`Cluster::store_all`].
+    /// Recovery writes stay in the queue until [`Cluster::flush_recovery_writes`].
     pub(super) slow_recovery_writes: bool,
     /// The newer incarnation of the same member that has stopped this process.
     pub(super) superseded: Option<Incarnation>,
@@ -664,12 +664,12 @@ impl Cluster {
                 .cosigners
                 .iter()
                 .filter(|(_, cosigner)| {
-                    cosigner.alive && !cosigner.slow_disk && !cosigner.writes.is_empty()
+                    cosigner.alive && !cosigner.slow_watermark_writes && !cosigner.writes.is_empty()
                 })
                 .map(|(&me, _)| me)
                 .collect();
             for me in &writing {
-                self.write_all(*me);
+                self.flush_watermark_writes(*me);
             }
 
             let signing: Vec<MemberId> = self
@@ -710,7 +710,7 @@ impl Cluster {
                 .map(|(&me, _)| me)
                 .collect();
             for me in &storing {
-                self.store_all(*me);
+                self.flush_recovery_writes(*me);
             }
 
             let Some((from, to, mut message)) = self.wire.pop_front() else {
@@ -761,7 +761,7 @@ impl Cluster {
     }
 
     /// Completes the cosigner's pending watermark writes.
-    pub(super) fn write_all(&mut self, member: MemberId) {
+    pub(super) fn flush_watermark_writes(&mut self, member: MemberId) {
         while let Some(next) = self.cosigners.get_mut(&member).unwrap().writes.pop_front() {
             let receipt = self.cosigners.get_mut(&member).unwrap().file.commit(&next).unwrap();
             self.input(member, Input::Written { chain: chain(), receipt });
@@ -777,12 +777,12 @@ impl Cluster {
     }
 
     /// Completes the cosigner's pending recovery writes.
-    pub(super) fn store_all(&mut self, member: MemberId) {
-        while self.store_one(member) {}
+    pub(super) fn flush_recovery_writes(&mut self, member: MemberId) {
+        while self.complete_recovery_write(member) {}
     }
 
     /// Completes the next recovery write. Returns `false` if none is pending.
-    pub(super) fn store_one(&mut self, member: MemberId) -> bool {
+    pub(super) fn complete_recovery_write(&mut self, member: MemberId) -> bool {
         let Some(write) = self.cosigners.get_mut(&member).unwrap().recovery_writes.pop_front()
         else {
             return false;

@@ -606,11 +606,11 @@ fn large_extension_is_signed_in_the_background_without_delaying_votes() {
 fn background_shares_wait_for_the_watermark_write() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
     let (to, request) = intercept_requests(&mut cluster, large_extension(9)).remove(0);
-    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&to).unwrap().slow_watermark_writes = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
 
     cluster.unresponsive.insert(id(1));
-    cluster.write_all(to);
+    cluster.flush_watermark_writes(to);
     cluster.run();
     let has_sent_shares = cluster.held.iter().any(|(from, _, message)| {
         *from == to
@@ -626,7 +626,7 @@ fn background_shares_wait_for_the_watermark_write() {
 fn coordinator_outside_the_set_aggregates_in_the_background() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
     let leader = cluster.cosigners.get_mut(&id(1)).unwrap();
-    (leader.slow_disk, leader.slow_tasks) = (true, true);
+    (leader.slow_watermark_writes, leader.slow_tasks) = (true, true);
 
     let fields = precommit(5, 1, 6);
     let extension = large_extension(10);

@@ -5,7 +5,7 @@
 //! retry, and `GivenUp` gives it an error.
 //!
 //! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
-//! its older processes. A `Standing` message announces it, and whether the disk is *proven* (known
+//! its older processes. A `Standing` message announces it, and whether the disk is *current* (known
 //! not to be rolled back).
 
 use std::time::Duration;
@@ -228,7 +228,7 @@ fn coordinator_prefers_the_faster_peer() {
 #[test]
 fn leader_with_a_hung_disk_signs_with_its_peers_shares() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(120));
     let reply = cluster.reply(id(1), ticket).unwrap();

@@ -64,11 +64,11 @@ fn answer_to(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> Opti
 fn share_is_sent_only_after_the_watermark_is_durable() {
     let mut cluster = Cluster::new(2, 3);
     let (to, request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
-    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&to).unwrap().slow_watermark_writes = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
 
     cluster.unresponsive.insert(id(1));
-    cluster.write_all(to);
+    cluster.flush_watermark_writes(to);
     cluster.run();
     let shares = cluster.held.iter().any(|(from, _, message)| {
         *from == to
@@ -81,12 +81,12 @@ fn share_is_sent_only_after_the_watermark_is_durable() {
 #[test]
 fn leader_share_is_aggregated_only_after_its_watermark_is_durable() {
     let mut cluster = Cluster::new(2, 2);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
     assert!(cluster.reply(id(1), ticket).is_none(), "the other member's share alone is not enough");
 
-    cluster.write_all(id(1));
+    cluster.flush_watermark_writes(id(1));
     cluster.run();
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
     assert!(matches!(verdict, Verdict::Signed(_)));
@@ -97,7 +97,7 @@ fn cosigner_gives_no_shares_after_a_failed_write() {
     let mut cluster = Cluster::new(2, 3);
     let (to, mut request) = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     request.sets[0].id = 7;
-    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&to).unwrap().slow_watermark_writes = true;
     assert_eq!(answer_to(&mut cluster, to, request), None);
 
     cluster.cosigners.get_mut(&to).unwrap().writes.clear();
@@ -127,7 +127,7 @@ fn share_request_stays_pending_on_a_single_watermark_write() {
     let mut cluster = Cluster::new(2, 3);
     let first = intercept_share_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
     let to = first.0;
-    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&to).unwrap().slow_watermark_writes = true;
     assert_eq!(answer_to(&mut cluster, to, first.1), None);
 
     cluster.advance(Duration::from_millis(60));
@@ -195,14 +195,14 @@ fn nonces_are_discarded_when_their_link_closes() {
 #[test]
 fn closing_a_link_discards_only_its_own_pending_shares() {
     let mut cluster = Cluster::all_leaders(3, 3);
-    cluster.cosigners.get_mut(&id(3)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(3)).unwrap().slow_watermark_writes = true;
     for at in [1, 2] {
         cluster.ask(id(at), prevote(5, 1, 6), None);
     }
     cluster.run();
 
     cluster.cut(id(1), id(3));
-    cluster.write_all(id(3));
+    cluster.flush_watermark_writes(id(3));
     let answers =
         cluster.wire.iter().filter(|(_, _, message)| matches!(message, Message::Answer(_)));
     let answered: Vec<MemberId> = answers.map(|(_, to, _)| *to).collect();
@@ -359,14 +359,14 @@ fn watermark_reports_for_unknown_chains_are_not_stored() {
 #[test]
 fn shares_queued_behind_a_hung_disk_are_bounded() {
     let mut cluster = Cluster::new(2, 2);
-    cluster.cosigners.get_mut(&id(2)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(2)).unwrap().slow_watermark_writes = true;
     for height in 1..400 {
         cluster.ask(id(1), prevote(height, 1, 6), None);
         cluster.run();
     }
 
     cluster.unresponsive.insert(id(1));
-    cluster.write_all(id(2));
+    cluster.flush_watermark_writes(id(2));
     cluster.run();
     let shares = cluster.held.iter().filter(|(from, _, message)| {
         *from == id(2)

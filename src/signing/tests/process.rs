@@ -2,7 +2,7 @@
 //! cloned.
 //!
 //! A *seat* is the address of a process: its member ID, or another ID for a clone. A cosigner signs
-//! only once its disk is *proven*: known not to be rolled back. After a reboot, it proves the disk
+//! only once its disk is *current*: known not to be rolled back. After a reboot, it proves the disk
 //! by announcing a higher *incarnation* (a number and a random ID) and adopting its peers'
 //! watermarks. The *boot record* keeps the proof until the next reboot.
 
@@ -138,7 +138,7 @@ impl Process {
             engine: Engine::new(options, rng, now, wall),
             file,
             writes: VecDeque::new(),
-            slow_disk: false,
+            slow_watermark_writes: false,
             replies: Vec::new(),
             replicated: Vec::new(),
             replica,
@@ -202,7 +202,7 @@ impl Cluster {
 
     /// Starts a process of the member `of` on `disk`, without a boot record. The process stores a
     /// new incarnation and runs state recovery.
-    pub(super) fn boot(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
+    pub(super) fn start_with_recovery(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
         let lost = disk.damage.is_some();
         self.start_process(
             seat,
@@ -217,12 +217,12 @@ impl Cluster {
     pub(super) fn reboot(&mut self, seat: MemberId) {
         self.crash(seat);
         let disk = self.disk(seat);
-        self.boot(seat, seat, disk);
+        self.start_with_recovery(seat, seat, disk);
     }
 
     /// Reboots the process and connects it to `linked`, and asserts that state recovery still lacks
-    /// answers. The process knows no leader, because Raft starts only once the disk is proven.
-    pub(super) fn reboot_unproven(&mut self, seat: MemberId, linked: &[MemberId]) {
+    /// answers. The process knows no leader, because Raft starts only once the disk is current.
+    pub(super) fn reboot_into_pending_recovery(&mut self, seat: MemberId, linked: &[MemberId]) {
         self.reboot(seat);
         self.input(seat, Input::Leader(None));
         self.join(seat, linked);
@@ -231,12 +231,12 @@ impl Cluster {
 
     /// Starts a process on `disk` with a boot record that proves the disk. The incarnation is
     /// unchanged.
-    pub(super) fn restart(&mut self, seat: MemberId, disk: Disk) {
+    pub(super) fn start_without_recovery(&mut self, seat: MemberId, disk: Disk) {
         let of = self.cosigners[&seat].member;
         self.start_process(seat, of, disk, false, super::starts::proven());
     }
 
-    /// Like [`Self::boot`], but the operator vouches for the disk at every boot.
+    /// Like [`Self::start_with_recovery`], but the operator vouches for the disk at every boot.
     pub(super) fn trust_disk(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
         self.start_process(seat, of, disk, true, super::starts::trusted(self.key.members.clone()));
     }

@@ -1,10 +1,10 @@
 //! State recovery (I8): when a cosigner's disk counts as proven, and what happens to a superseded
 //! process.
 //!
-//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
-//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
-//! peers' watermarks. Processes with a lower incarnation are then *superseded*. The *boot record*
-//! keeps the proof until the next reboot.
+//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
+//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
+//! its peers' watermarks. Processes with a lower incarnation are then *superseded*. The *boot
+//! record* keeps the proof until the next reboot.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -40,7 +40,7 @@ fn restart_with_a_valid_boot_record_skips_state_recovery() {
 
         cluster.crash(b);
         let disk = cluster.disk(b);
-        cluster.restart(b, disk);
+        cluster.start_without_recovery(b, disk);
         assert!(cluster.is_state_current(b), "before any link is up");
         assert_eq!(cluster.incarnation_of(b), original);
 
@@ -183,7 +183,7 @@ fn one_offline_peer_stalls_recovery_with_three_cosigners_but_not_five() {
         }
 
         let disk = cluster.disk(offline);
-        cluster.restart(offline, disk);
+        cluster.start_without_recovery(offline, disk);
         cluster.join(offline, &[b]);
         assert!(cluster.is_state_current(b));
     }
@@ -203,7 +203,7 @@ fn recovery_after_a_power_cut_needs_three_of_three_or_four_of_five() {
             let rebooted = all[count - 1];
             let earlier = &all[..count - 1];
             let disk = cluster.disk(rebooted);
-            cluster.boot(rebooted, rebooted, disk);
+            cluster.start_with_recovery(rebooted, rebooted, disk);
             cluster.join(rebooted, earlier);
             let state_current =
                 all[..count].iter().filter(|&&member| cluster.is_state_current(member)).count();
@@ -223,7 +223,7 @@ fn clone_supersedes_the_original_until_the_original_reboots() {
         let peers = others(&cluster, b);
         let clone = clone_of(b);
         let copy = cluster.disk(b);
-        cluster.boot(clone, b, copy);
+        cluster.start_with_recovery(clone, b, copy);
         cluster.join(clone, &peers);
         assert!(cluster.is_state_current(clone));
         let clone_incarnation = cluster.incarnation_of(clone);
@@ -262,7 +262,7 @@ fn peer_relays_a_new_incarnation_to_the_previous_process() {
     let b = id(2);
     let moved = clone_of(a);
     let disk = cluster.disk(a);
-    cluster.boot(moved, a, disk);
+    cluster.start_with_recovery(moved, a, disk);
     cluster.join(moved, &[b]);
     assert_eq!(cluster.cosigners[&a].superseded, Some(cluster.incarnation_of(moved)));
 }
@@ -361,7 +361,7 @@ fn coordinator_signs_without_a_superseded_peer() {
 
         let clone = clone_of(b);
         let copy = cluster.disk(b);
-        cluster.boot(clone, b, copy);
+        cluster.start_with_recovery(clone, b, copy);
         cluster.join(clone, &[3, 4, 5].map(id));
         assert!(cluster.is_state_current(clone), "x was not needed");
 

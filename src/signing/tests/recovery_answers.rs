@@ -1,10 +1,9 @@
 //! State recovery (I8): what a peer answers and when, and what the recovering cosigner adopts.
 //!
-//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
-//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
-//! peers' watermarks. In most tests, b is recovering, and x and y are its peers. An *unconfigured*
-//! chain has a watermark on disk, but is not in the settings. A *ceiling* is the highest height
-//! that a key may sign.
+//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
+//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
+//! its peers' watermarks. An *unconfigured* chain has a watermark on disk, but is not in the
+//! settings. A *ceiling* is the highest height that a key may sign.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,36 +33,37 @@ fn marks(answer: &RecoveryAnswer) -> Vec<Option<Mark>> {
 /// A peer answers only once both its watermark and the new incarnation are durable.
 #[test]
 fn recovery_answer_waits_for_a_durable_watermark_and_incarnation() {
-    for disk_first in [false, true] {
+    for watermark_first in [false, true] {
         let mut cluster = Cluster::all_leaders(2, 3);
-        let [x, b, y] = members();
-        let cosigner = cluster.cosigners.get_mut(&y).unwrap();
-        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
-        cluster.ask(x, prevote(5, 1, 6), None);
-        cluster.ask(y, prevote(5, 1, 6), None);
+        let [peer_1, recovering, peer_2] = members();
+        let cosigner = cluster.cosigners.get_mut(&peer_2).unwrap();
+        (cosigner.slow_watermark_writes, cosigner.slow_recovery_writes) = (true, true);
+        cluster.ask(peer_1, prevote(5, 1, 6), None);
+        cluster.ask(peer_2, prevote(5, 1, 6), None);
         cluster.run();
-        assert_eq!(cluster.cosigners[&y].writes.len(), 1);
+        assert_eq!(cluster.cosigners[&peer_2].writes.len(), 1);
 
-        cluster.queue_recovery_request(b, y, Incarnation { number: 2, id: [0; 16] });
-        assert_eq!(cluster.recovery_answers_of(y), []);
+        cluster.queue_recovery_request(recovering, peer_2, Incarnation { number: 2, id: [0; 16] });
+        assert_eq!(cluster.recovery_answers_of(peer_2), []);
 
-        let mut steps: [fn(&mut Cluster, MemberId); 2] = [Cluster::store_all, Cluster::write_all];
-        if disk_first {
+        let mut steps: [fn(&mut Cluster, MemberId); 2] =
+            [Cluster::flush_recovery_writes, Cluster::flush_watermark_writes];
+        if watermark_first {
             steps.reverse();
         }
         let [first, second] = steps;
-        first(&mut cluster, y);
-        assert_eq!(cluster.recovery_answers_of(y), []);
+        first(&mut cluster, peer_2);
+        assert_eq!(cluster.recovery_answers_of(peer_2), []);
 
-        second(&mut cluster, y);
-        let answers = cluster.recovery_answers_of(y);
+        second(&mut cluster, peer_2);
+        let answers = cluster.recovery_answers_of(peer_2);
         assert_eq!(answers.len(), 1);
         let [Some(mark)] = &marks(&answers[0])[..] else { panic!("{answers:?}") };
         assert_eq!(mark.hrs(), prevote(5, 1, 6).hrs());
 
         // A repeated request is answered immediately, because everything is already on disk.
-        cluster.queue_recovery_request(b, y, Incarnation { number: 2, id: [0; 16] });
-        assert_eq!(cluster.recovery_answers_of(y).len(), 1);
+        cluster.queue_recovery_request(recovering, peer_2, Incarnation { number: 2, id: [0; 16] });
+        assert_eq!(cluster.recovery_answers_of(peer_2).len(), 1);
     }
 }
 
@@ -71,20 +71,20 @@ fn recovery_answer_waits_for_a_durable_watermark_and_incarnation() {
 #[test]
 fn new_recovery_request_replaces_only_the_same_peers_request() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    cluster.cosigners.get_mut(&y).unwrap().slow_recovery_writes = true;
-    for (from, number) in [(x, 2), (b, 4), (x, 3)] {
-        cluster.queue_recovery_request(from, y, Incarnation { number, id: [0; 16] });
+    let [peer_1, recovering, peer_2] = members();
+    cluster.cosigners.get_mut(&peer_2).unwrap().slow_recovery_writes = true;
+    for (from, number) in [(peer_1, 2), (recovering, 4), (peer_1, 3)] {
+        cluster.queue_recovery_request(from, peer_2, Incarnation { number, id: [0; 16] });
     }
     cluster.run();
     assert_eq!(
-        cluster.cosigners[&y].recovery_writes.len(),
+        cluster.cosigners[&peer_2].recovery_writes.len(),
         2,
         "one write at a time for each member"
     );
 
-    cluster.store_all(y);
-    let answers = cluster.recovery_answers_of(y);
+    cluster.flush_recovery_writes(peer_2);
+    let answers = cluster.recovery_answers_of(peer_2);
     let mut asked: Vec<u64> = answers.iter().map(|answer| answer.asked.number).collect();
     asked.sort_unstable();
     assert_eq!(asked, [3, 4]);
@@ -95,12 +95,12 @@ fn new_recovery_request_replaces_only_the_same_peers_request() {
 #[test]
 fn previous_incarnation_is_refused_before_the_new_one_is_stored() {
     for mut cluster in [Cluster::all_leaders(2, 2), Cluster::whole_all_leaders(2)] {
-        let [x, b, _] = members();
-        cluster.cosigners.get_mut(&x).unwrap().slow_recovery_writes = true;
-        cluster.queue_recovery_request(b, x, Incarnation { number: 2, id: [0; 16] });
+        let [peer_1, recovering, _] = members();
+        cluster.cosigners.get_mut(&peer_1).unwrap().slow_recovery_writes = true;
+        cluster.queue_recovery_request(recovering, peer_1, Incarnation { number: 2, id: [0; 16] });
         cluster.run();
-        assert!(!cluster.signs(b, prevote(5, 1, 6)));
-        assert_eq!(cluster.cosigners[&x].file.record().hrs(), None);
+        assert!(!cluster.signs(recovering, prevote(5, 1, 6)));
+        assert_eq!(cluster.cosigners[&peer_1].file.record().hrs(), None);
         assert!(cluster.failures.contains(&Failure::SupersededSigner));
     }
 }
@@ -109,17 +109,17 @@ fn previous_incarnation_is_refused_before_the_new_one_is_stored() {
 #[test]
 fn recovery_request_for_another_member_is_ignored() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    // Cosigner x relays an incarnation that b has signed.
-    let later = SignedIncarnation::unsigned(b, Incarnation { number: 2, id: [0; 16] });
-    cluster.wire.push_back((x, y, Message::AskRecovery(later)));
-    assert_eq!(cluster.recovery_answers_of(y), []);
+    let [peer_1, recovering, peer_2] = members();
+    // Cosigner `peer_1` relays an incarnation that `recovering` has signed.
+    let later = SignedIncarnation::unsigned(recovering, Incarnation { number: 2, id: [0; 16] });
+    cluster.wire.push_back((peer_1, peer_2, Message::AskRecovery(later)));
+    assert_eq!(cluster.recovery_answers_of(peer_2), []);
 
-    let recorded = cluster.cosigners[&y].engine.snapshot().incarnations;
-    assert_ne!(recorded.get(&b).map(|incarnation| incarnation.number), Some(2));
-    assert!(cluster.signs(b, prevote(5, 1, 6)), "b must not be superseded");
-    cluster.crash(b);
-    assert!(cluster.signs(x, prevote(6, 1, 6)), "x must not be superseded");
+    let recorded = cluster.cosigners[&peer_2].engine.snapshot().incarnations;
+    assert_ne!(recorded.get(&recovering).map(|incarnation| incarnation.number), Some(2));
+    assert!(cluster.signs(recovering, prevote(5, 1, 6)), "b must not be superseded");
+    cluster.crash(recovering);
+    assert!(cluster.signs(peer_1, prevote(6, 1, 6)), "x must not be superseded");
     assert_eq!(cluster.failures, []);
 }
 
@@ -128,92 +128,105 @@ fn recovery_request_for_another_member_is_ignored() {
 #[test]
 fn recovery_request_during_adoption_waits_for_its_own_write() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    let old = cluster.disk(b);
-    assert!(cluster.signs(x, prevote(5, 1, 6)));
-    assert!(cluster.signs(y, prevote(6, 1, 6)));
+    let [peer_1, recovering, peer_2] = members();
+    let old = cluster.disk(recovering);
+    assert!(cluster.signs(peer_1, prevote(5, 1, 6)));
+    assert!(cluster.signs(peer_2, prevote(6, 1, 6)));
 
-    cluster.crash(b);
-    cluster.boot(b, b, old);
-    let cosigner = cluster.cosigners.get_mut(&b).unwrap();
-    (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
-    cluster.join(b, &[x, y]);
+    cluster.crash(recovering);
+    cluster.start_with_recovery(recovering, recovering, old);
+    let cosigner = cluster.cosigners.get_mut(&recovering).unwrap();
+    (cosigner.slow_watermark_writes, cosigner.slow_recovery_writes) = (true, true);
+    cluster.join(recovering, &[peer_1, peer_2]);
 
-    // The writes of b's own recovery are still pending when y starts a new incarnation.
-    cluster.queue_recovery_request(y, b, Incarnation { number: 2, id: [0; 16] });
-    assert_eq!(cluster.recovery_answers_of(b), []);
+    // The writes of `recovering`'s own recovery are still pending when `peer_2` starts a new
+    // incarnation.
+    cluster.queue_recovery_request(peer_2, recovering, Incarnation { number: 2, id: [0; 16] });
+    assert_eq!(cluster.recovery_answers_of(recovering), []);
 
-    assert!(cluster.store_one(b), "expected a write of the recovery results");
-    cluster.write_all(b);
-    assert_eq!(cluster.recovery_answers_of(b), [], "y's incarnation is not on disk yet");
-    assert!(cluster.store_one(b), "expected a write of y's incarnation");
-    assert_eq!(cluster.recovery_answers_of(b).len(), 1);
-    assert!(cluster.store_one(b), "expected a write of the boot record");
-    assert!(cluster.is_state_current(b));
+    assert!(
+        cluster.complete_recovery_write(recovering),
+        "expected a write of the recovery results"
+    );
+    cluster.flush_watermark_writes(recovering);
+    assert_eq!(cluster.recovery_answers_of(recovering), [], "y's incarnation is not on disk yet");
+    assert!(cluster.complete_recovery_write(recovering), "expected a write of y's incarnation");
+    assert_eq!(cluster.recovery_answers_of(recovering).len(), 1);
+    assert!(cluster.complete_recovery_write(recovering), "expected a write of the boot record");
+    assert!(cluster.is_state_current(recovering));
 }
 
 #[test]
 fn state_recovery_completes_only_after_its_results_are_durable() {
-    for file_first in [false, true] {
+    for watermark_first in [false, true] {
         let mut cluster = Cluster::all_leaders(2, 3);
-        let [x, b, y] = members();
-        let old = cluster.disk(b);
-        assert!(cluster.signs(x, prevote(5, 1, 6)));
+        let [peer_1, recovering, peer_2] = members();
+        let old = cluster.disk(recovering);
+        assert!(cluster.signs(peer_1, prevote(5, 1, 6)));
 
-        cluster.crash(b);
-        cluster.boot(b, b, old);
-        let cosigner = cluster.cosigners.get_mut(&b).unwrap();
-        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
-        cluster.join(b, &[x, y]);
+        cluster.crash(recovering);
+        cluster.start_with_recovery(recovering, recovering, old);
+        let cosigner = cluster.cosigners.get_mut(&recovering).unwrap();
+        (cosigner.slow_watermark_writes, cosigner.slow_recovery_writes) = (true, true);
+        cluster.join(recovering, &[peer_1, peer_2]);
         cluster.run();
 
-        if file_first {
-            cluster.write_all(b);
+        if watermark_first {
+            cluster.flush_watermark_writes(recovering);
             assert_eq!(
-                cluster.cosigners[&b].recovery_writes.len(),
+                cluster.cosigners[&recovering].recovery_writes.len(),
                 1,
                 "incarnations are not on disk yet"
             );
-            assert!(cluster.store_one(b), "expected a write of the recovery results");
+            assert!(
+                cluster.complete_recovery_write(recovering),
+                "expected a write of the recovery results"
+            );
         } else {
-            assert!(cluster.store_one(b), "expected a write of the recovery results");
-            assert!(!cluster.store_one(b), "the watermark is not on disk yet");
-            cluster.write_all(b);
+            assert!(
+                cluster.complete_recovery_write(recovering),
+                "expected a write of the recovery results"
+            );
+            assert!(
+                !cluster.complete_recovery_write(recovering),
+                "the watermark is not on disk yet"
+            );
+            cluster.flush_watermark_writes(recovering);
         }
 
-        assert!(!cluster.is_state_current(b));
-        assert!(cluster.store_one(b), "expected a write of the boot record");
-        assert!(cluster.is_state_current(b));
+        assert!(!cluster.is_state_current(recovering));
+        assert!(cluster.complete_recovery_write(recovering), "expected a write of the boot record");
+        assert!(cluster.is_state_current(recovering));
     }
 }
 
 #[test]
 fn cosigner_with_lost_state_answers_no_recovery_until_proven() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    for member in [b, y] {
+    let [peer_1, recovering, peer_2] = members();
+    for member in [recovering, peer_2] {
         cluster.crash(member);
     }
-    let mut lost = cluster.disk(b);
-    let intact = cluster.disk(y);
+    let mut lost = cluster.disk(recovering);
+    let intact = cluster.disk(peer_2);
     lost.damage = Some(Damage::Unreadable);
-    cluster.boot(b, b, lost);
-    cluster.boot(y, y, intact);
+    cluster.start_with_recovery(recovering, recovering, lost);
+    cluster.start_with_recovery(peer_2, peer_2, intact);
 
-    cluster.cosigners.get_mut(&y).unwrap().slow_recovery_writes = true;
-    cluster.connect(x, b);
-    cluster.connect(x, y);
-    cluster.connect(b, y);
-    assert_eq!(cluster.recovery_answers_of(b), []);
+    cluster.cosigners.get_mut(&peer_2).unwrap().slow_recovery_writes = true;
+    cluster.connect(peer_1, recovering);
+    cluster.connect(peer_1, peer_2);
+    cluster.connect(recovering, peer_2);
+    assert_eq!(cluster.recovery_answers_of(recovering), []);
 
-    cluster.store_all(y);
+    cluster.flush_recovery_writes(peer_2);
     cluster.run();
-    assert!(cluster.is_state_current(b), "y must answer, because its files are intact");
-    assert!(!cluster.is_state_current(y));
+    assert!(cluster.is_state_current(recovering), "y must answer, because its files are intact");
+    assert!(!cluster.is_state_current(peer_2));
 
-    cluster.cosigners.get_mut(&y).unwrap().slow_recovery_writes = false;
+    cluster.cosigners.get_mut(&peer_2).unwrap().slow_recovery_writes = false;
     cluster.advance(Duration::from_millis(1100));
-    assert!(cluster.is_state_current(y), "b must answer the retry");
+    assert!(cluster.is_state_current(peer_2), "b must answer the retry");
 }
 
 /// A cosigner that a peer has shown to be rolled back answers no recovery request until it is
@@ -221,23 +234,23 @@ fn cosigner_with_lost_state_answers_no_recovery_until_proven() {
 #[test]
 fn rolled_back_cosigner_answers_no_recovery_until_proven() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    let old = cluster.disk(b);
+    let [peer_1, recovering, peer_2] = members();
+    let old = cluster.disk(recovering);
     for _ in 0..2 {
-        cluster.reboot(b);
-        cluster.join(b, &[x, y]);
+        cluster.reboot(recovering);
+        cluster.join(recovering, &[peer_1, peer_2]);
     }
 
-    cluster.crash(b);
-    cluster.boot(b, b, old);
-    cluster.join(b, &[x]);
-    cluster.queue_recovery_request(x, b, Incarnation { number: 9, id: [0; 16] });
-    assert_eq!(cluster.recovery_answers_of(b), []);
+    cluster.crash(recovering);
+    cluster.start_with_recovery(recovering, recovering, old);
+    cluster.join(recovering, &[peer_1]);
+    cluster.queue_recovery_request(peer_1, recovering, Incarnation { number: 9, id: [0; 16] });
+    assert_eq!(cluster.recovery_answers_of(recovering), []);
 
-    cluster.join(b, &[y]);
-    assert!(cluster.is_state_current(b));
-    cluster.queue_recovery_request(x, b, Incarnation { number: 9, id: [0; 16] });
-    assert_eq!(cluster.recovery_answers_of(b).len(), 1);
+    cluster.join(recovering, &[peer_2]);
+    assert!(cluster.is_state_current(recovering));
+    cluster.queue_recovery_request(peer_1, recovering, Incarnation { number: 9, id: [0; 16] });
+    assert_eq!(cluster.recovery_answers_of(recovering).len(), 1);
 }
 
 /// A peer's record of another incarnation with the same number reveals a rollback. IDs are random,
@@ -246,12 +259,12 @@ fn rolled_back_cosigner_answers_no_recovery_until_proven() {
 fn conflicting_incarnation_with_the_same_number_reveals_a_rollback() {
     for id in [[0; 16], [255; 16]] {
         let mut cluster = Cluster::all_leaders(2, 3);
-        let [x, b, _] = members();
-        cluster.reboot(b);
-        let number = cluster.incarnation_of(b).number;
-        cluster.queue_recovery_request(b, x, Incarnation { number, id });
-        cluster.join(b, &[x]);
-        assert_eq!(cluster.incarnation_of(b).number, number + 1);
+        let [peer_1, recovering, _] = members();
+        cluster.reboot(recovering);
+        let number = cluster.incarnation_of(recovering).number;
+        cluster.queue_recovery_request(recovering, peer_1, Incarnation { number, id });
+        cluster.join(recovering, &[peer_1]);
+        assert_eq!(cluster.incarnation_of(recovering).number, number + 1);
     }
 }
 
@@ -259,16 +272,17 @@ fn conflicting_incarnation_with_the_same_number_reveals_a_rollback() {
 #[test]
 fn state_recovery_adopts_incarnations_recorded_by_peers() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    let old = cluster.disk(b);
-    cluster.reboot(y);
-    cluster.join(y, &[x, b]);
-    let latest = cluster.incarnation_of(y);
-    assert_eq!(cluster.disk(b).incarnations[&y].incarnation(), latest);
+    let [peer_1, recovering, peer_2] = members();
+    let old = cluster.disk(recovering);
+    cluster.reboot(peer_2);
+    cluster.join(peer_2, &[peer_1, recovering]);
+    let latest = cluster.incarnation_of(peer_2);
+    assert_eq!(cluster.disk(recovering).incarnations[&peer_2].incarnation(), latest);
 
-    cluster.crash(b);
-    cluster.boot(b, b, old);
-    let known = cluster.disk(b).incarnations.get(&y).map(SignedIncarnation::incarnation);
+    cluster.crash(recovering);
+    cluster.start_with_recovery(recovering, recovering, old);
+    let known =
+        cluster.disk(recovering).incarnations.get(&peer_2).map(SignedIncarnation::incarnation);
     assert_ne!(known, Some(latest), "the rollback must lose the incarnation");
 
     // Remove the incarnations from `Standing` messages, so that only recovery answers carry them.
@@ -277,12 +291,12 @@ fn state_recovery_adopts_incarnations_recorded_by_peers() {
             standing.recorded.clear();
         }
     });
-    cluster.join(b, &[x, y]);
-    assert!(cluster.is_state_current(b));
-    assert_eq!(cluster.disk(b).incarnations[&y].incarnation(), latest);
+    cluster.join(recovering, &[peer_1, peer_2]);
+    assert!(cluster.is_state_current(recovering));
+    assert_eq!(cluster.disk(recovering).incarnations[&peer_2].incarnation(), latest);
 
-    cluster.queue_recovery_request(y, b, Incarnation { number: 1, id: [0; 16] });
-    let answers = cluster.recovery_answers_of(b);
+    cluster.queue_recovery_request(peer_2, recovering, Incarnation { number: 1, id: [0; 16] });
+    let answers = cluster.recovery_answers_of(recovering);
     assert!(matches!(answers[0].body, RecoveryBody::Refused(_)), "{answers:?}");
 }
 
@@ -307,34 +321,38 @@ fn unconfigured_chain_watermarks_are_adopted_and_reported() {
 
     for damage in [None, Some(Damage::Unreadable)] {
         let mut cluster = Cluster::all_leaders(2, 3);
-        let [x, b, y] = members();
+        let [peer_1, recovering, peer_2] = members();
         let with = |of: &[(&str, i64)]| {
             of.iter().map(|&(name, height)| (unconfigured_chain(name), record_at(height))).collect()
         };
-        for member in [b, y] {
+        for member in [recovering, peer_2] {
             cluster.crash(member);
         }
 
-        let mut disk_b = cluster.disk(b);
-        let mut disk_y = cluster.disk(y);
+        let mut disk_b = cluster.disk(recovering);
+        let mut disk_y = cluster.disk(peer_2);
         disk_b.damage = damage;
         disk_b.unconfigured_chains = with(&[("lower", 4), ("higher", 9), ("own", 5)]);
         disk_y.unconfigured_chains = with(&[("lower", 6), ("higher", 8), ("theirs", 7)]);
 
-        cluster.restart(y, disk_y);
-        cluster.boot(b, b, disk_b);
-        cluster.join(b, &[x, y]);
-        assert!(cluster.is_state_current(b));
-        assert_eq!(heights(&cluster, b, "lower"), Some(6));
-        assert_eq!(heights(&cluster, b, "higher"), Some(9));
-        assert_eq!(heights(&cluster, b, "own"), Some(5));
-        assert_eq!(heights(&cluster, b, "theirs"), Some(7), "b must adopt an unknown chain");
+        cluster.start_without_recovery(peer_2, disk_y);
+        cluster.start_with_recovery(recovering, recovering, disk_b);
+        cluster.join(recovering, &[peer_1, peer_2]);
+        assert!(cluster.is_state_current(recovering));
+        assert_eq!(heights(&cluster, recovering, "lower"), Some(6));
+        assert_eq!(heights(&cluster, recovering, "higher"), Some(9));
+        assert_eq!(heights(&cluster, recovering, "own"), Some(5));
+        assert_eq!(
+            heights(&cluster, recovering, "theirs"),
+            Some(7),
+            "b must adopt an unknown chain"
+        );
 
-        // Cosigner b also reports its records to a recovering peer.
-        cluster.reboot(y);
-        cluster.join(y, &[x, b]);
-        assert!(cluster.is_state_current(y));
-        assert_eq!(heights(&cluster, y, "higher"), Some(9));
+        // Cosigner `recovering` also reports its records to a recovering peer.
+        cluster.reboot(peer_2);
+        cluster.join(peer_2, &[peer_1, recovering]);
+        assert!(cluster.is_state_current(peer_2));
+        assert_eq!(heights(&cluster, peer_2, "higher"), Some(9));
     }
 }
 
@@ -342,28 +360,28 @@ fn unconfigured_chain_watermarks_are_adopted_and_reported() {
 #[test]
 fn watermark_survives_successive_rollbacks_of_both_signers() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    // These disks predate the chain. Cosigners x and b have since signed it, and y does not know
-    // it.
-    let old_b = cluster.disk(b);
-    let old_x = cluster.disk(x);
-    for member in [x, b] {
+    let [peer_1, recovering, peer_2] = members();
+    // These disks predate the chain. Cosigners `peer_1` and `recovering` have since signed it, and
+    // `peer_2` does not know it.
+    let old_b = cluster.disk(recovering);
+    let old_x = cluster.disk(peer_1);
+    for member in [peer_1, recovering] {
         cluster.crash(member);
     }
 
     let mut disk_x = old_x.clone();
     disk_x.unconfigured_chains = BTreeMap::from([(unconfigured_chain("younger"), record_at(7))]);
-    cluster.restart(x, disk_x);
-    cluster.boot(b, b, old_b);
-    cluster.join(b, &[x, y]);
-    assert!(cluster.is_state_current(b));
+    cluster.start_without_recovery(peer_1, disk_x);
+    cluster.start_with_recovery(recovering, recovering, old_b);
+    cluster.join(recovering, &[peer_1, peer_2]);
+    assert!(cluster.is_state_current(recovering));
 
-    cluster.crash(x);
-    cluster.boot(x, x, old_x);
-    cluster.join(x, &[b, y]);
-    assert!(cluster.is_state_current(x));
+    cluster.crash(peer_1);
+    cluster.start_with_recovery(peer_1, peer_1, old_x);
+    cluster.join(peer_1, &[recovering, peer_2]);
+    assert!(cluster.is_state_current(peer_1));
 
-    for member in [b, x] {
+    for member in [recovering, peer_1] {
         let adopted = cluster
             .disk(member)
             .unconfigured_chains
@@ -389,22 +407,23 @@ fn recovery_answer_with_too_many_unknown_chains_is_ignored() {
 
     for (count, is_accepted) in [(256, true), (257, false)] {
         let mut cluster = Cluster::all_leaders(2, 3);
-        let [x, b, y] = members();
+        let [peer_1, recovering, peer_2] = members();
         cluster.tamper = Some(if is_accepted {
             |message, _, _| add_unknown_chains(message, 256)
         } else {
             |message, _, _| add_unknown_chains(message, 257)
         });
 
-        cluster.reboot(b);
-        cluster.join(b, &[x, y]);
+        cluster.reboot(recovering);
+        cluster.join(recovering, &[peer_1, peer_2]);
 
-        assert_eq!(cluster.is_state_current(b), is_accepted);
+        assert_eq!(cluster.is_state_current(recovering), is_accepted);
         let files = if is_accepted { count } else { 0 };
-        assert_eq!(cluster.disk(b).unconfigured_chains.len(), files);
+        assert_eq!(cluster.disk(recovering).unconfigured_chains.len(), files);
         if !is_accepted {
-            let missing = cluster.cosigners[&b].engine.snapshot().recovery.unwrap().missing;
-            assert!(missing[&x].as_ref().unwrap().contains("257 chains"), "{missing:?}");
+            let missing =
+                cluster.cosigners[&recovering].engine.snapshot().recovery.unwrap().missing;
+            assert!(missing[&peer_1].as_ref().unwrap().contains("257 chains"), "{missing:?}");
         }
     }
 }
@@ -413,7 +432,7 @@ fn recovery_answer_with_too_many_unknown_chains_is_ignored() {
 #[test]
 fn unknown_chain_watermark_does_not_affect_served_chains() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
+    let [peer_1, recovering, peer_2] = members();
     cluster.tamper = Some(|message, _, _| {
         if let Message::RecoveryAnswer(answer) = message
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
@@ -425,19 +444,19 @@ fn unknown_chain_watermark_does_not_affect_served_chains() {
         }
     });
 
-    cluster.reboot(b);
-    cluster.join(b, &[x, y]);
-    assert!(cluster.is_state_current(b));
-    assert_eq!(cluster.cosigners[&b].engine.snapshot().chains[&chain()].watermark, None);
-    assert!(cluster.signs(b, prevote(1, 1, 6)));
+    cluster.reboot(recovering);
+    cluster.join(recovering, &[peer_1, peer_2]);
+    assert!(cluster.is_state_current(recovering));
+    assert_eq!(cluster.cosigners[&recovering].engine.snapshot().chains[&chain()].watermark, None);
+    assert!(cluster.signs(recovering, prevote(1, 1, 6)));
 }
 
 /// A reported watermark of another key on the same chain does not affect the cosigner's own key.
 #[test]
 fn watermark_of_another_key_does_not_affect_the_served_key() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    assert!(cluster.signs(b, prevote(5, 1, 6)));
+    let [peer_1, recovering, peer_2] = members();
+    assert!(cluster.signs(recovering, prevote(5, 1, 6)));
     cluster.tamper = Some(|message, _, _| {
         if let Message::RecoveryAnswer(answer) = message
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
@@ -450,18 +469,18 @@ fn watermark_of_another_key_does_not_affect_the_served_key() {
         }
     });
 
-    cluster.reboot(b);
-    cluster.join(b, &[x, y]);
-    assert!(cluster.is_state_current(b));
-    assert!(cluster.signs(b, prevote(6, 1, 6)));
+    cluster.reboot(recovering);
+    cluster.join(recovering, &[peer_1, peer_2]);
+    assert!(cluster.is_state_current(recovering));
+    assert!(cluster.signs(recovering, prevote(6, 1, 6)));
 }
 
 /// The ceiling protects the cutover to another signer, so it must survive state recovery.
 #[test]
 fn state_recovery_adopts_the_lowest_peer_ceiling() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    assert!(cluster.signs(b, prevote(5, 1, 6)));
+    let [peer_1, recovering, peer_2] = members();
+    assert!(cluster.signs(recovering, prevote(5, 1, 6)));
     cluster.tamper = Some(|message, from, _| {
         if let Message::RecoveryAnswer(answer) = message
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
@@ -472,13 +491,13 @@ fn state_recovery_adopts_the_lowest_peer_ceiling() {
     });
 
     for damage in [None, Some(Damage::Unreadable)] {
-        cluster.crash(b);
-        let mut disk = cluster.disk(b);
+        cluster.crash(recovering);
+        let mut disk = cluster.disk(recovering);
         disk.damage = damage;
-        cluster.boot(b, b, disk);
-        cluster.join(b, &[x, y]);
-        assert!(cluster.is_state_current(b));
-        let ceiling = cluster.cosigners[&b].engine.snapshot().chains[&chain()].ceiling;
+        cluster.start_with_recovery(recovering, recovering, disk);
+        cluster.join(recovering, &[peer_1, peer_2]);
+        assert!(cluster.is_state_current(recovering));
+        let ceiling = cluster.cosigners[&recovering].engine.snapshot().chains[&chain()].ceiling;
         assert_eq!(ceiling, Height::new(7).ok());
     }
 }
@@ -488,7 +507,7 @@ fn state_recovery_adopts_the_lowest_peer_ceiling() {
 #[test]
 fn state_recovery_waits_for_all_peers_before_dropping_a_ceiling() {
     let mut cluster = Cluster::all_leaders(3, 4);
-    let [without, b, first, second] = [1, 2, 3, 4].map(id);
+    let [peer_without_ceiling, recovering, first, second] = [1, 2, 3, 4].map(id);
     cluster.tamper = Some(|message, from, _| {
         if let Message::RecoveryAnswer(answer) = message
             && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
@@ -498,17 +517,17 @@ fn state_recovery_waits_for_all_peers_before_dropping_a_ceiling() {
         }
     });
 
-    cluster.crash(b);
-    cluster.boot(b, b, cluster.disk(b));
-    cluster.join(b, &[without, first]);
+    cluster.crash(recovering);
+    cluster.start_with_recovery(recovering, recovering, cluster.disk(recovering));
+    cluster.join(recovering, &[peer_without_ceiling, first]);
     cluster.advance(Duration::from_secs(6));
-    let waiting = cluster.cosigners[&b].engine.snapshot().recovery.unwrap();
+    let waiting = cluster.cosigners[&recovering].engine.snapshot().recovery.unwrap();
     assert!(waiting.missing[&second].as_ref().unwrap().contains("ceiling"));
 
-    cluster.join(b, &[second]);
-    assert!(cluster.is_state_current(b));
+    cluster.join(recovering, &[second]);
+    assert!(cluster.is_state_current(recovering));
     assert_eq!(
-        cluster.cosigners[&b].engine.snapshot().chains[&chain()].ceiling,
+        cluster.cosigners[&recovering].engine.snapshot().chains[&chain()].ceiling,
         Height::new(7).ok()
     );
 }
@@ -518,11 +537,11 @@ fn state_recovery_waits_for_all_peers_before_dropping_a_ceiling() {
 #[test]
 fn recovery_answer_includes_a_held_but_unserved_key() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [_, b, y] = members();
+    let [_, recovering, peer_2] = members();
     let (chain, key) = unconfigured_chain("joined");
     let answer = |cluster: &mut Cluster, number| {
-        cluster.queue_recovery_request(b, y, Incarnation { number, id: [0; 16] });
-        let mut answers = cluster.recovery_answers_of(y);
+        cluster.queue_recovery_request(recovering, peer_2, Incarnation { number, id: [0; 16] });
+        let mut answers = cluster.recovery_answers_of(peer_2);
         let RecoveryBody::Given { watermarks, signers, .. } = answers.remove(0).body else {
             panic!("refused")
         };
@@ -532,8 +551,8 @@ fn recovery_answer_includes_a_held_but_unserved_key() {
     let (before, signers) = answer(&mut cluster, 2);
     assert_eq!((before, signers.is_changing), (None, false));
 
-    // Cosigner y joins the holders. Four cosigners now have shares, and three had the previous
-    // ones.
+    // Cosigner `peer_2` joins the holders. Four cosigners now have shares, and three had the
+    // previous ones.
     let holders = KnownSigners {
         members: [1, 2, 3, 4].map(id).into(),
         is_changing: true,
@@ -552,7 +571,7 @@ fn recovery_answer_includes_a_held_but_unserved_key() {
     let held =
         |signers| Input::Unserved(unserved(signers), Some(record.clone().with_min_generation(2)));
 
-    cluster.input(y, held(holders.clone()));
+    cluster.input(peer_2, held(holders.clone()));
     let (reported, signers) = answer(&mut cluster, 3);
     let reported = reported.unwrap();
     assert_eq!(reported.mark, record.mark().cloned());
@@ -564,7 +583,7 @@ fn recovery_answer_includes_a_held_but_unserved_key() {
     assert!(reported.is_idle, "an unserved key must be reported as idle");
     assert_eq!(signers, holders);
 
-    cluster.input(y, held(KnownSigners { is_changing: false, ..holders }));
+    cluster.input(peer_2, held(KnownSigners { is_changing: false, ..holders }));
     assert_eq!(answer(&mut cluster, 4).0.unwrap().min_generation, 2);
 }
 
@@ -572,10 +591,10 @@ fn recovery_answer_includes_a_held_but_unserved_key() {
 #[test]
 fn state_recovery_skips_the_write_for_an_up_to_date_watermark() {
     let mut cluster = Cluster::all_leaders(2, 3);
-    let [x, b, y] = members();
-    assert!(cluster.signs(b, prevote(5, 1, 6)));
-    cluster.reboot(b);
-    cluster.cosigners.get_mut(&b).unwrap().slow_disk = true;
-    cluster.join(b, &[x, y]);
-    assert!(cluster.is_state_current(b), "without a write");
+    let [peer_1, recovering, peer_2] = members();
+    assert!(cluster.signs(recovering, prevote(5, 1, 6)));
+    cluster.reboot(recovering);
+    cluster.cosigners.get_mut(&recovering).unwrap().slow_watermark_writes = true;
+    cluster.join(recovering, &[peer_1, peer_2]);
+    assert!(cluster.is_state_current(recovering), "without a write");
 }

@@ -1,10 +1,10 @@
 //! State recovery (I8) at the recovering cosigner: which answers count, how damaged files are
 //! repaired, and what the cosigner refuses until it is proven.
 //!
-//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
-//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
-//! peers' watermarks. Until then, it answers signing requests with `Fenced`. In most tests, b is
-//! recovering, and x and y are its peers.
+//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
+//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
+//! its peers' watermarks. Until then, it answers signing requests with `Fenced`. In most tests, b
+//! is recovering, and x and y are its peers.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -92,9 +92,9 @@ fn peer_with_lost_state_is_asked_again_once_proven() {
     }
     let mut disk = cluster.disk(lost);
     disk.damage = Some(Damage::Unreadable);
-    cluster.boot(lost, lost, disk);
+    cluster.start_with_recovery(lost, lost, disk);
     let disk = cluster.disk(requester);
-    cluster.boot(requester, requester, disk);
+    cluster.start_with_recovery(requester, requester, disk);
 
     cluster.join(requester, &[x, lost]);
     assert!(!cluster.is_state_current(requester), "the damaged peer must not answer yet");
@@ -157,8 +157,8 @@ fn incarnation_tie_moves_the_lower_id_to_a_higher_number() {
     let clone = clone_of(b);
     let disk = cluster.disk(b);
     cluster.crash(b);
-    cluster.boot(b, b, disk.clone());
-    cluster.boot(clone, b, disk);
+    cluster.start_with_recovery(b, b, disk.clone());
+    cluster.start_with_recovery(clone, b, disk);
     let lower = cluster.incarnation_of(b);
     let higher = cluster.incarnation_of(clone);
     assert!(lower.number == higher.number && lower < higher);
@@ -187,7 +187,7 @@ fn unreadable_watermark_is_not_recreated_if_no_peer_has_one() {
     cluster.crash(b);
     let mut disk = cluster.disk(b);
     disk.damage = Some(Damage::Unreadable);
-    cluster.boot(b, b, disk);
+    cluster.start_with_recovery(b, b, disk);
     cluster.join(b, &[x, y]);
     cluster.advance(Duration::from_secs(3));
 
@@ -232,12 +232,12 @@ fn damaged_watermark_is_rebuilt_from_recovery_answers() {
 
         let mut disk = cluster.disk(b);
         disk.damage = Some(damage);
-        cluster.boot(b, b, disk);
-        cluster.cosigners.get_mut(&b).unwrap().slow_disk = true;
+        cluster.start_with_recovery(b, b, disk);
+        cluster.cosigners.get_mut(&b).unwrap().slow_watermark_writes = true;
         cluster.join(b, &[x, y]);
         assert!(!cluster.is_state_current(b), "recovery must wait for the write");
 
-        cluster.cosigners.get_mut(&b).unwrap().slow_disk = false;
+        cluster.cosigners.get_mut(&b).unwrap().slow_watermark_writes = false;
         cluster.run();
         assert!(cluster.is_state_current(b));
         let expected = is_signed.then(|| prevote(5, 1, 6).hrs());
@@ -264,7 +264,7 @@ fn recovery_answer_beyond_the_height_jump_limit_is_ignored() {
         }
     });
 
-    cluster.boot(b, b, disk);
+    cluster.start_with_recovery(b, b, disk);
     cluster.join(b, &[x, y]);
     assert!(!cluster.is_state_current(b));
     let recovery = cluster.cosigners[&b].engine.snapshot().recovery.unwrap();
@@ -412,15 +412,15 @@ fn failed_recovery_write_leaves_the_cosigner_unproven() {
         assert!(cluster.signs(x, prevote(5, 1, 6)));
 
         cluster.crash(b);
-        cluster.boot(b, b, old);
+        cluster.start_with_recovery(b, b, old);
         let cosigner = cluster.cosigners.get_mut(&b).unwrap();
-        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (true, true);
+        (cosigner.slow_watermark_writes, cosigner.slow_recovery_writes) = (true, true);
         cluster.join(b, &[x, y]);
         cluster.input(b, failure);
 
         // The cosigner stays unproven even if the pending writes then succeed.
         let cosigner = cluster.cosigners.get_mut(&b).unwrap();
-        (cosigner.slow_disk, cosigner.slow_recovery_writes) = (false, false);
+        (cosigner.slow_watermark_writes, cosigner.slow_recovery_writes) = (false, false);
         cluster.run();
         assert!(!cluster.is_state_current(b));
         assert!(cluster.cosigners[&b].engine.snapshot().recovery.unwrap().failed);

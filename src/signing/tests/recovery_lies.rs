@@ -71,7 +71,7 @@ fn malicious_recovery_answer_cannot_change_a_current_watermark() {
             cluster.crash(b);
             let disk = cluster.disk(b);
             install_forgery(&mut cluster, number);
-            cluster.boot(b, b, disk);
+            cluster.start_with_recovery(b, b, disk);
             cluster.join(b, &[y, x]);
 
             assert!(cluster.is_state_current(b));
@@ -105,7 +105,7 @@ fn four_of_five_tolerates_one_byzantine_peer_and_one_rollback() {
 
         cluster.crash(b);
         install_forgery(&mut cluster, number);
-        cluster.boot(b, b, old);
+        cluster.start_with_recovery(b, b, old);
         cluster.join(b, &[malicious, offline]);
         assert!(!cluster.is_state_current(b), "two answers must not be enough");
 
@@ -134,7 +134,7 @@ fn own_watermark_is_merged_with_recovery_answers() {
     let disk = cluster.disk(b);
     // The malicious peer claims that it has never signed, and the other peer really has not.
     install_forgery(&mut cluster, 1);
-    cluster.boot(b, b, disk);
+    cluster.start_with_recovery(b, b, disk);
     cluster.join(b, &[malicious, offline]);
 
     assert!(cluster.is_state_current(b));
@@ -153,7 +153,7 @@ fn empty_watermark_accepts_any_height_in_state_recovery() {
     assert!(cluster.signs(x, prevote(9_000_000, 1, 6)));
 
     cluster.crash(b);
-    cluster.boot(b, b, old);
+    cluster.start_with_recovery(b, b, old);
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
     let adopted = cluster.cosigners[&b].engine.snapshot().chains[&chain()].watermark;

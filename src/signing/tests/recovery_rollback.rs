@@ -4,9 +4,9 @@
 //! B is the cosigner whose disk is rolled back or cloned, and x and y are its peers. Each scenario
 //! checks that the second, conflicting signature is not produced.
 //!
-//! A cosigner signs only once its disk is *proven*: known not to be rolled back. After a reboot, it
-//! proves the disk by announcing a higher *incarnation* (a number and a random ID) and adopting its
-//! peers' watermarks. Processes with a lower incarnation are then *superseded*. `boot` starts a
+//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
+//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
+//! its peers' watermarks. Processes with a lower incarnation are then *superseded*. `boot` starts a
 //! process that must recover, and `restart` one whose disk counts as proven.
 
 use std::time::Duration;
@@ -55,7 +55,7 @@ fn state_recovery_needs_answers_that_intersect_every_signing_set() {
         assert!(cluster.signs(b, vote_for(1)));
 
         cluster.crash(b);
-        cluster.boot(b, b, old);
+        cluster.start_with_recovery(b, b, old);
         cluster.join(b, &others);
         assert!(!cluster.is_state_current(b));
         assert!(!cluster.signs(others[0], vote_for(2)), "{t}-of-{n}");
@@ -87,7 +87,7 @@ fn peer_learns_a_missed_incarnation_from_other_peers() {
     cluster.cut(x, y);
 
     // A leftover boot record wrongly proves the old disk.
-    cluster.restart(b, old);
+    cluster.start_without_recovery(b, old);
     cluster.join(b, &[y]);
     assert!(!cluster.signs(y, vote_for(2)));
 }
@@ -98,7 +98,7 @@ fn delayed_recovery_request_of_a_superseded_incarnation_is_refused() {
         let [x, b, y] = members();
         let old = cluster.disk(b);
         cluster.crash(b);
-        cluster.boot(b, b, old);
+        cluster.start_with_recovery(b, b, old);
         cluster.hold_back(move |from, to, _| from == b && to == y);
         cluster.join(b, &[x, y]);
         let late = cluster.take_held();
@@ -107,7 +107,7 @@ fn delayed_recovery_request_of_a_superseded_incarnation_is_refused() {
 
         let clone = clone_of(b);
         let copy = cluster.disk(b);
-        cluster.boot(clone, b, copy);
+        cluster.start_with_recovery(clone, b, copy);
         cluster.join(clone, &[x, y]);
         assert!(cluster.is_state_current(clone));
         cluster.record_locally(y, vote_for(2));
@@ -129,7 +129,7 @@ fn own_watermark_does_not_override_a_conflicting_answer() {
         let [x, b, y] = members();
         let clone = clone_of(b);
         let copy = cluster.disk(b);
-        cluster.boot(clone, b, copy);
+        cluster.start_with_recovery(clone, b, copy);
         cluster.join(clone, &[x, y]);
 
         cluster.record_locally(b, vote_for(1));
@@ -151,7 +151,7 @@ fn answer_to_an_earlier_state_recovery_does_not_count() {
         let [x, b, y] = members();
         let old = cluster.disk(b);
         cluster.crash(b);
-        cluster.boot(b, b, old.clone());
+        cluster.start_with_recovery(b, b, old.clone());
         cluster.hold_back(move |_, to, message| {
             to == b && matches!(message, Message::RecoveryAnswer(_))
         });
@@ -165,7 +165,7 @@ fn answer_to_an_earlier_state_recovery_does_not_count() {
         assert!(cluster.signs(x, vote_for(1)), "not signed by x and B");
 
         cluster.crash(b);
-        cluster.boot(b, b, old);
+        cluster.start_with_recovery(b, b, old);
         cluster.hold_back(move |from, _, _| from == x);
         cluster.join(b, &[x, y]);
         cluster.take_held();
@@ -187,12 +187,12 @@ fn peer_that_crashes_before_storing_an_incarnation_has_not_answered() {
         let clone = clone_of(b);
         let copy = cluster.disk(b);
         cluster.cosigners.get_mut(&x).unwrap().slow_recovery_writes = true;
-        cluster.boot(clone, b, copy);
+        cluster.start_with_recovery(clone, b, copy);
         cluster.join(clone, &[x, y]);
 
         cluster.crash(x);
         let disk = cluster.disk(x);
-        cluster.restart(x, disk);
+        cluster.start_without_recovery(x, disk);
         cluster.cut(x, y);
         cluster.join(x, &[b]);
 
@@ -213,7 +213,7 @@ fn recovery_answer_from_a_superseded_process_does_not_count() {
             let old_y = cluster.disk(y);
             let clone = clone_of(b);
             let copy = cluster.disk(b);
-            cluster.boot(clone, b, copy);
+            cluster.start_with_recovery(clone, b, copy);
             cluster.join(clone, &[x, y]);
 
             cluster.cut(x, y);
@@ -221,7 +221,7 @@ fn recovery_answer_from_a_superseded_process_does_not_count() {
             assert!(cluster.signs(y, vote_for(1)), "not signed by y and the clone");
 
             cluster.crash(y);
-            cluster.boot(y, y, old_y);
+            cluster.start_with_recovery(y, y, old_y);
             cluster.join(y, &if x_first { [x, b] } else { [b, x] });
             assert!(!cluster.is_state_current(y));
             assert!(!cluster.signs(x, vote_for(2)), "double sign by x and y");
@@ -246,7 +246,7 @@ fn conflicting_recovery_answers_prevent_a_double_sign_in_any_order() {
             assert!(cluster.signs(x, vote_for(1)), "not signed by x and B");
 
             cluster.crash(b);
-            cluster.boot(b, b, old);
+            cluster.start_with_recovery(b, b, old);
             for peer in if x_first { [x, y] } else { [y, x] } {
                 cluster.join(b, &[peer]);
             }
@@ -263,7 +263,7 @@ fn superseded_incarnation_cannot_take_part_in_signing() {
         let [x, b, y] = members();
         let clone = clone_of(b);
         let copy = cluster.disk(b);
-        cluster.boot(clone, b, copy);
+        cluster.start_with_recovery(clone, b, copy);
         cluster.join(clone, &[x, y]);
 
         cluster.cut(x, y);
@@ -288,18 +288,18 @@ fn recovery_answer_covers_a_pending_watermark_write() {
     for mut cluster in both_kinds() {
         let [x, b, y] = members();
         let old = cluster.disk(b);
-        cluster.cosigners.get_mut(&y).unwrap().slow_disk = true;
+        cluster.cosigners.get_mut(&y).unwrap().slow_watermark_writes = true;
         cluster.cut(x, y);
         let ticket = cluster.ask(y, vote_for(1), None);
         cluster.run();
 
         let clone = clone_of(b);
-        cluster.boot(clone, b, old);
+        cluster.start_with_recovery(clone, b, old);
         cluster.join(clone, &[x, y]);
         assert!(!cluster.is_state_current(clone), "y's answer waits for its disk");
         assert!(!cluster.signs(x, vote_for(2)), "double sign by x and the clone");
 
-        cluster.cosigners.get_mut(&y).unwrap().slow_disk = false;
+        cluster.cosigners.get_mut(&y).unwrap().slow_watermark_writes = false;
         cluster.run();
         assert!(cluster.is_state_current(clone));
         let signed = cluster.reply(y, ticket).is_some();
@@ -330,7 +330,7 @@ fn replicated_signature_stops_a_non_signer_from_contradicting_it() {
 
         cluster.crash(x);
         cluster.crash(b);
-        cluster.restart(b, old);
+        cluster.start_without_recovery(b, old);
         cluster.join(b, &[y]);
         *cluster.cosigners[&y].replica.lock().unwrap() = Some(settled);
 
@@ -349,7 +349,7 @@ fn state_recovery_uses_a_replicated_signature_when_both_signers_roll_back() {
 
         for (member, old) in [(x, old_x), (b, old_b)] {
             cluster.crash(member);
-            cluster.boot(member, member, old);
+            cluster.start_with_recovery(member, member, old);
         }
         cluster.join(x, &[b, y]);
         cluster.join(b, &[y]);
@@ -370,7 +370,7 @@ fn replicated_signature_is_not_adopted_if_forged_or_the_disk_is_unproven() {
         if is_forged {
             settled.sign_bytes = sign_bytes(&settled.chain, &prevote(900, 1, 6))
         } else {
-            cluster.reboot_unproven(y, &[])
+            cluster.reboot_into_pending_recovery(y, &[])
         }
         *cluster.cosigners[&y].replica.lock().unwrap() = Some(settled);
 

@@ -56,14 +56,14 @@ impl Walk {
             700..=799 => {
                 let seat = self.seat();
                 if self.cluster.cosigners[&seat].alive {
-                    self.cluster.write_all(seat);
+                    self.cluster.flush_watermark_writes(seat);
                     self.cluster.run_key_calls(seat);
                 }
             }
             800..=899 => {
                 let seat = self.seat();
                 if self.cluster.cosigners[&seat].alive {
-                    self.cluster.store_one(seat);
+                    self.cluster.complete_recovery_write(seat);
                 }
             }
             900..=939 => {
@@ -81,7 +81,7 @@ impl Walk {
                 let seat = self.seat();
                 if self.cluster.is_state_current(seat) {
                     let disk = self.cluster.disk(seat);
-                    self.cluster.restart(seat, disk);
+                    self.cluster.start_without_recovery(seat, disk);
                     self.connect_all(seat);
                 }
             }
@@ -157,7 +157,7 @@ impl Walk {
             Some(cosigner) => cosigner.member,
             None => self.faulty,
         };
-        self.cluster.boot(seat, of, disk);
+        self.cluster.start_with_recovery(seat, of, disk);
         self.connect_all(seat);
     }
 

@@ -16,14 +16,14 @@ use crate::signing::coordinator::member_table::MemberTable;
 /// `slow` cosigners. Returns how often the leader has stepped down in total.
 fn count_step_downs(cluster: &mut Cluster, slow: &[u64], heights: RangeInclusive<i64>) -> usize {
     for &member in slow {
-        cluster.cosigners.get_mut(&id(member)).unwrap().slow_disk = true;
+        cluster.cosigners.get_mut(&id(member)).unwrap().slow_watermark_writes = true;
     }
 
     for height in heights {
         let ticket = cluster.ask(id(1), prevote(height, 1, 6), None);
         cluster.advance(Duration::from_millis(200));
         for &member in slow {
-            cluster.write_all(id(member));
+            cluster.flush_watermark_writes(id(member));
         }
         cluster.advance(Duration::from_millis(800));
         assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
@@ -115,7 +115,7 @@ fn every_distant_peer_is_tried_in_time_after_a_region_outage() {
 fn single_disk_stall_does_not_make_the_leader_step_down() {
     let mut cluster = Cluster::new(2, 3);
     assert_eq!(count_step_downs(&mut cluster, &[1], 1..=1), 0);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = false;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = false;
     assert_eq!(count_step_downs(&mut cluster, &[], 2..=60), 0);
 }
 
@@ -142,7 +142,7 @@ fn overlapping_slow_writes_count_as_one_stall() {
 fn leader_with_a_hung_disk_steps_down() {
     for mut cluster in [Cluster::new(2, 3), Cluster::whole(3)] {
         count_step_downs(&mut cluster, &[], 1..=3);
-        cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+        cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
         let ticket = cluster.ask(id(1), prevote(4, 1, 6), None);
         cluster.advance(Duration::from_millis(2500));
         assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);

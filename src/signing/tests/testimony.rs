@@ -62,7 +62,7 @@ fn a_restarted_cosigner_does_not_deny_what_it_signed_before() {
 
     let disk = cluster.disk(id(1));
     cluster.crash(id(1));
-    cluster.restart(id(1), disk);
+    cluster.start_without_recovery(id(1), disk);
     assert_eq!(testimony(&cluster, 5, 6), Testimony::Covered);
     assert_eq!(testimony(&cluster, 6, 6), Testimony::Denied);
 }
@@ -74,7 +74,7 @@ fn restored_cosigner_never_denies_a_vote_lost_in_the_rollback() {
     assert!(cluster.signs(id(1), precommit(5, 1, 6)));
 
     cluster.crash(id(1));
-    cluster.boot(id(1), id(1), image);
+    cluster.start_with_recovery(id(1), id(1), image);
     assert_eq!(testimony(&cluster, 5, 6), Testimony::Unknown);
     cluster.join(id(1), &[id(2), id(3)]);
     assert_eq!(testimony(&cluster, 5, 6), Testimony::Covered);

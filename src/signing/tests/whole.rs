@@ -140,13 +140,13 @@ fn extension_exactly_at_the_backend_limit_is_signed() {
 fn approval_is_sent_only_after_the_watermark_is_durable() {
     let mut cluster = Cluster::whole(3);
     let (to, request) = intercept_approval_requests(&mut cluster, prevote(5, 1, 6)).remove(0);
-    cluster.cosigners.get_mut(&to).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&to).unwrap().slow_watermark_writes = true;
     assert_eq!(answer_to(&mut cluster, to, request.clone()), None);
     assert_eq!(answer_to(&mut cluster, to, request), None, "a duplicate must wait too");
     assert_eq!(cluster.cosigners[&to].writes.len(), 1, "one write covers both");
 
     cluster.unresponsive.insert(id(1));
-    cluster.write_all(to);
+    cluster.flush_watermark_writes(to);
     cluster.run();
     let approvals = cluster.held.iter().filter(|(from, _, message)| {
         *from == to
@@ -158,7 +158,7 @@ fn approval_is_sent_only_after_the_watermark_is_durable() {
 #[test]
 fn whole_key_is_used_only_after_the_local_watermark_is_durable() {
     let mut cluster = Cluster::whole(3);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
@@ -167,7 +167,7 @@ fn whole_key_is_used_only_after_the_local_watermark_is_durable() {
         "the key must wait for the local approval"
     );
 
-    cluster.write_all(id(1));
+    cluster.flush_watermark_writes(id(1));
     cluster.run();
     assert_eq!(cluster.cosigners[&id(1)].key_calls.len(), 1);
 }
@@ -175,7 +175,7 @@ fn whole_key_is_used_only_after_the_local_watermark_is_durable() {
 #[test]
 fn whole_key_signing_fails_over_when_the_disk_hangs() {
     let mut cluster = Cluster::whole(3);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(400));
     let reply = cluster.reply(id(1), ticket).unwrap();
@@ -187,10 +187,10 @@ fn whole_key_signing_fails_over_when_the_disk_hangs() {
 fn slow_disk_gets_more_time_on_a_standalone_signer() {
     for (n, time) in [(3, 250), (1, 900)] {
         let mut cluster = Cluster::whole(n);
-        cluster.cosigners.get_mut(&id(1)).unwrap().slow_disk = true;
+        cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
         let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
         cluster.advance(Duration::from_millis(time));
-        cluster.write_all(id(1));
+        cluster.flush_watermark_writes(id(1));
         cluster.run();
         let reply = cluster.reply(id(1), ticket).expect("no reply");
         assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
@@ -487,7 +487,7 @@ fn unproven_cosigner_lets_a_peer_use_the_whole_key() {
     let mut cluster = Cluster::whole_all_leaders(3);
     cluster
         .hold_back(|_, to, message| to == id(1) && matches!(message, Message::RecoveryAnswer(_)));
-    cluster.reboot_unproven(id(1), &[id(2), id(3)]);
+    cluster.reboot_into_pending_recovery(id(1), &[id(2), id(3)]);
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
     verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
     assert_ne!(reply.coordinator, id(1));
@@ -499,7 +499,7 @@ fn unproven_cosigner_lets_a_peer_use_the_whole_key() {
 fn unproven_cosigner_forwards_to_a_peer_that_has_a_quorum() {
     for mut cluster in [Cluster::whole_all_leaders(3), Cluster::new(2, 3)] {
         cluster.set_leader(Some(id(2)));
-        cluster.reboot_unproven(id(1), &[id(2)]);
+        cluster.reboot_into_pending_recovery(id(1), &[id(2)]);
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
         verified_signature(&cluster, &reply.verdict, &prevote(5, 1, 6));
         assert_eq!(reply.coordinator, id(2));
@@ -510,7 +510,7 @@ fn unproven_cosigner_forwards_to_a_peer_that_has_a_quorum() {
 fn unproven_cosigner_does_not_blame_a_peer_without_a_quorum() {
     for mut cluster in [Cluster::whole_all_leaders(3), Cluster::new(2, 3)] {
         cluster.kill(id(3));
-        cluster.reboot_unproven(id(1), &[id(2)]);
+        cluster.reboot_into_pending_recovery(id(1), &[id(2)]);
         for height in 5..10 {
             let ticket = cluster.ask(id(1), prevote(height, 1, 6), None);
             cluster.advance(Duration::from_millis(1100));
@@ -531,7 +531,7 @@ fn unproven_cosigner_declines_forwarded_requests_immediately() {
                     && matches!(message, Message::ApprovalRequest(_) | Message::Forwarded(_))
             }
         });
-        cluster.reboot_unproven(id(1), &linked);
+        cluster.reboot_into_pending_recovery(id(1), &linked);
         cluster.held.clear();
 
         let forward = Forward {
@@ -570,7 +570,7 @@ fn unproven_cosigner_does_not_forward_to_an_unproven_peer() {
     assert_eq!(reply.coordinator, id(3));
 }
 
-/// Cosigner 2 is silent, so cosigner 3 completes the quorum as soon as its disk is proven.
+/// Cosigner 2 is silent, so cosigner 3 completes the quorum as soon as its disk is current.
 #[test]
 fn peer_joins_a_pending_request_once_its_disk_is_proven() {
     for mut cluster in [Cluster::whole_all_leaders(3), Cluster::new(2, 3)] {

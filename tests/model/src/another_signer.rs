@@ -138,6 +138,6 @@ impl AnotherSigner {
     /// local state is lost.
     fn recovered(&self, own: Option<Key>, keys: &[Key], list: List, keeps_limits: bool) -> Key {
         let keys = peer_reports_of(&self.distorted(keys, list, keeps_limits));
-        apply(own, Event::Learn(reports(&keys, list.threshold()))).unwrap()
+        apply(own, Event::Recover(reports(&keys, list.threshold()))).unwrap()
     }
 }

@@ -60,15 +60,19 @@ type ApprovedChanges = [bool; 3];
 struct Member {
     /// The change that the operator has last approved for the current members.
     wanted: Option<Change>,
+    /// The approvals that the cosigner holds.
     approvals: ApprovedChanges,
+    /// A copy of `approvals`, for a later rollback.
     backup: ApprovedChanges,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct State {
+    /// The state of each cosigner.
     members: [Member; HONEST],
     /// The membership has changed since the start.
     has_changed: bool,
+    /// A member has dealt shares for a change that its operator does not want.
     has_dealt_unwanted: bool,
 }
 

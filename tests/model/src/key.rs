@@ -24,6 +24,7 @@ pub struct Key {
     pub has_content: bool,
     /// The highest height that may be signed.
     ceiling: Option<Height>,
+    /// Whether the key is active, and if not, why.
     flag: Flag,
 }
 

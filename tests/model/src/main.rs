@@ -42,39 +42,51 @@ use search::{Limits, Outcome, Summary, search};
 use small::{Cases as _, Runner};
 
 const HELP: &str = "\
-Searches every state that a small cluster of cosigners can reach, in the model of the rule and the fence (docs/restarts.md).
+Searches every reachable state of a small cluster, in a model of the double-sign rule and state
+recovery (docs/restarts.md).
 
 Usage: scripts/model COMMAND [OPTIONS]
 
-  check         the small clusters, each to its end
-  mutations     takes out one condition after the other: each has to be missed
-  deep          the large clusters, as far as the time goes
-  handover      a key is handed over to new shares; then without one condition after the other
-  signer        another signer goes on with the key; then without one condition after the other
-  approval      a change of members is approved on each; then without one condition after the other
-  begin         a key waits until its old signer has stopped; then without one condition after the other
-  removal       a chain is taken out while machines reboot and are restored; then without each condition
-  epochs        a handover or a ceiling is lifted on only some cosigners; then without each condition
-  chain-check   the cosigners are asked about their own votes; then without each condition
+Commands:
+  check         Search the small clusters exhaustively
+  mutations     Disable each safety condition in turn, and check for the expected violation
+  deep          Search the large clusters until the time limit
 
-  --only TEXT   those with TEXT in their name, such as '3-of-4', 'NoTag'
-  --seconds N   for each search. If absent: no limit for `check`, 60 for `mutations`, 120 for `deep`, else 240
-  --threads N   1 if absent
-  --story       prints each step of what was found
+These commands check one procedure, then disable each of its conditions in turn:
+  handover      Resharing a key
+  signer        Migrating a key to another signer
+  approval      Approving a membership change on each cosigner
+  begin         Activating a staged key after the old signer has stopped
+  removal       Removing a chain while machines reboot and are restored
+  epochs        Lifting a handover or a ceiling on only some cosigners
+  chain-check   Asking the cosigners whether a vote is their own
 
-No cluster may reach a state in which
-  - two contents at one height each have a complete session (t shares or approvals of one session);
-  - a mark went down by anything but the roll-back;
-  - a member whose disk was not touched has given for two contents at one height;
-  - nothing but faults can happen any more, and a member that runs is not proven, or nothing is
-    signed though all were asked for the same.
-In `handover` each member that stays has to find enough signers, too; in `signer` nothing may be signed that the
-other one may sign; in `approval` no member may deal for what its operator does not want; in `begin` no height may
-be signed by both the old signer and the cluster, and enough approvals have to let the cluster sign; in `removal`
-and `epochs` nothing may be signed beside the other signer, and reboots alone may not stop the chain; in `chain-check`
-no own vote may be judged foreign, and one above all watermarks must be.
-Exits with 1 if that is not so, if a search could not finish, but for `deep`, or if a missing condition was not missed.
-conditions.toml says what keeps each condition in the code.
+Options:
+  --only TEXT   Run only cases whose name contains TEXT, such as '3-of-4' or 'NoTag'
+  --seconds N   Time limit per search (default: none for `check`, 60 for `mutations`,
+                120 for `deep`, otherwise 240)
+  --threads N   Number of threads (default: 1)
+  --story       Print each step of a counterexample
+
+No cluster may reach a state in which:
+  - two messages at one height each have t shares or approvals from a single session;
+  - a watermark has decreased, except through a rollback;
+  - a cosigner with an intact disk has contributed to two messages at one height;
+  - only faults remain possible, but a running cosigner is still in state recovery, or nothing is
+    signed although all cosigners received the same request.
+
+Additional properties:
+  handover         Every remaining member finds enough signers
+  signer           The cluster signs nothing that the other signer may sign
+  approval         No member deals shares for a change that its operator does not want
+  begin            The old signer and the cluster never sign the same height, and enough approvals
+                   let the cluster sign
+  removal, epochs  The cluster never signs alongside the other signer, and reboots alone never
+                   stop the chain
+  chain-check      No own vote is judged foreign, and a vote above all watermarks always is
+
+Exits with 1 if a property is violated, a search does not finish (except in `deep`), or disabling
+a condition does not have the expected result. conditions.toml maps each condition to the code.
 
 Example: scripts/model mutations --only NoTag --story
 ";

@@ -5,27 +5,28 @@
 //! Two properties must hold. The cluster signs nothing after the other signer has started. And
 //! reboots alone never stop the chain: once all cosigners are back, enough of them can sign.
 //!
-//! A signature and a state recovery are one step each. A rebooted cosigner answers from its disk,
-//! so several reboots at once are a power cut.
+//! A signature and a state recovery are one step each. A rebooted cosigner answers recovery
+//! requests from its disk. Simultaneous reboots model a power cut.
 
 mod cases;
 mod steps;
 
 use crate::key::Height;
 
-/// A condition that can be removed from the protocol.
+/// A safeguard that a search can disable. The variant names are used on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// A start without the chain records that the chain is unconfigured.
     StartMarks,
-    /// A state recovery adopts that from the peers.
+    /// A state recovery adopts the removal of the chain from the peers.
     RecoveryMarks,
     /// The other signer starts only when the chain is removed from all cosigners, not merely from
     /// enough to block signing.
     AllTakenOut,
-    /// The boot record of an older release proves nothing.
+    /// An upgrade always triggers state recovery: an older release's boot record cannot skip it.
     ProofOfThisRelease,
     /// The operator upgrades a machine that came back with 0.2.0 before restoring another one.
+    /// That release recovers only watermarks, so it neither adopts nor reports a removal.
     UpgradedFirst,
 }
 
@@ -42,7 +43,7 @@ pub struct Removal {
     pub restores: u8,
     /// Whether the images of member 0 can be from before it was upgraded from 0.2.0.
     pub has_legacy_image: bool,
-    /// The state was exported from member 0 alone, and is never taken back.
+    /// The state was exported from member 0 alone, and is never re-imported.
     pub has_stale_export: bool,
     pub without: Option<Condition>,
 }

@@ -21,7 +21,9 @@ pub const MAX_MEMBERS: usize = 4;
 /// An incarnation of a cosigner, ordered by number and then by random ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation {
+    /// Raised by each state recovery.
     pub number: u8,
+    /// Stands for the random ID that distinguishes incarnations with the same number.
     pub id: u8,
 }
 
@@ -37,6 +39,7 @@ pub type Incarnations = [Incarnation; MAX_MEMBERS];
 /// A watermark: the highest height that a cosigner has agreed to sign, and the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark {
+    /// The block height.
     pub height: Height,
     /// `None` if the content is unknown.
     pub content: Option<Content>,
@@ -45,11 +48,15 @@ pub struct Mark {
 /// The state that survives the death of a process.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Disk {
+    /// The watermark.
     pub mark: Option<Mark>,
     /// The number of watermark writes.
     pub mark_seq: u8,
+    /// The cosigner's own incarnation.
     pub own: Incarnation,
+    /// The highest known incarnation of each member.
     pub incarnations: Incarnations,
+    /// The number of incarnation writes.
     pub incarnations_seq: u8,
     /// Ties the disk to a boot record. With `None`, no boot record proves this disk.
     pub tag: Option<u8>,
@@ -58,8 +65,11 @@ pub struct Disk {
 /// A boot record. It survives the death of a process, but not a reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootRecord {
+    /// Must match the tag of the disk.
     pub tag: u8,
+    /// The number of watermark writes.
     pub mark_seq: u8,
+    /// The number of incarnation writes.
     pub incarnations_seq: u8,
 }
 
@@ -86,20 +96,28 @@ pub enum RecoveryPhase {
 /// are treated as one, which permits more than the product's nonces and session IDs do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session {
+    /// The block height.
     pub height: Height,
+    /// The message to sign.
     pub content: Content,
+    /// The incarnation of each member that takes part.
     pub signers: [Option<Incarnation>; MAX_MEMBERS],
 }
 
 /// A running process.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Process {
+    /// The progress of state recovery.
     pub phase: RecoveryPhase,
     /// Whether the process holds the lock on its machine's boot record.
     pub lock: bool,
+    /// The watermark.
     pub mark: Option<Mark>,
+    /// The progress of writing `mark` to disk.
     pub mark_write: Write,
+    /// The highest known incarnation of each member.
     pub incarnations: Incarnations,
+    /// The progress of writing `incarnations` to disk.
     pub incarnations_write: Write,
     /// Shares or approvals that are waiting for the watermark write.
     pub withheld: BTreeSet<Session>,
@@ -110,17 +128,22 @@ pub struct Process {
 /// What a peer reports in answer to a state recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecoveryReport {
+    /// The cosigner's own incarnation.
     pub own: Incarnation,
+    /// The watermark.
     pub mark: Option<Mark>,
+    /// The highest known incarnation of each member.
     pub incarnations: Incarnations,
 }
 
 /// An answer in transit. It stays in the state, so it may arrive late, twice or never.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
+    /// The recovering member.
     pub to: Member,
     /// The incarnation that sent the request.
     pub asked: Incarnation,
+    /// The answering peer.
     pub from: Member,
     /// `Err` is a refusal, with the higher incarnation that the peer has recorded.
     pub body: Result<RecoveryReport, Incarnation>,
@@ -131,6 +154,7 @@ pub struct Answer {
 pub struct Place {
     /// `None` in the clone's slot until a disk is copied there.
     pub disk: Option<Disk>,
+    /// The running process, if any.
     pub process: Option<Process>,
     /// How often the process has died.
     pub deaths: u8,
@@ -157,6 +181,7 @@ pub struct State {
     pub faults: usize,
     /// Every state recovery request that was sent.
     pub recovery_requests: BTreeSet<(Member, Incarnation)>,
+    /// The state recovery answers that were sent.
     pub answers: BTreeSet<Answer>,
     /// For each incomplete session, a bit mask of the members that have released a share or
     /// approval.
@@ -165,10 +190,13 @@ pub struct State {
     pub signed: BTreeSet<(Height, Content)>,
     /// Every height and content for which each member has released a share or approval.
     pub released: BTreeSet<(Member, Height, Content)>,
+    /// The safety violation that a step has caused, if any.
     pub violation: Option<Violation>,
     /// How often a state recovery has restarted above a higher incarnation.
     pub recovery_restarts: u8,
+    /// The number of process crashes so far.
     pub deaths: u8,
+    /// The original member IDs, for printing a trace after symmetry reduction.
     pub names: Names,
 }
 

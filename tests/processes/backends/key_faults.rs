@@ -1,7 +1,7 @@
 //! The backend of a whole key goes offline, returns wrong results and recovers, while a node keeps
 //! requesting votes.
 //!
-//! Every test checks the same things: no invalid signature reaches the node, `/readyz`, `/status`
+//! The standalone tests check that no invalid signature reaches the node, `/readyz`, `/status`
 //! and the log name the cause, and the cosigner resumes signing by itself.
 
 #![cfg(all(feature = "pkcs11", feature = "awskms"))]
@@ -64,17 +64,19 @@ impl StandaloneRig {
         ask.extension = Some(b"extension".to_vec());
 
         let started_at = Instant::now();
-        let ending = self.mock_node.ask(&ask, STANDALONE_VOTE_TIMEOUT);
+        let outcome = self.mock_node.ask(&ask, STANDALONE_VOTE_TIMEOUT);
         thread::sleep(VOTE_INTERVAL.saturating_sub(started_at.elapsed()));
 
-        match ending {
+        match outcome {
             SignOutcome::Signed(_) => true,
             SignOutcome::Refused(text) => {
                 self.last_refusal = Some(text);
                 false
             }
             SignOutcome::Silent => false,
-            SignOutcome::Invalid(error) => panic!("a wrong answer has left: {error}"),
+            SignOutcome::Invalid(error) => {
+                panic!("the node received an invalid signature: {error}")
+            }
         }
     }
 
@@ -92,7 +94,7 @@ impl StandaloneRig {
 
     /// Returns the line about the key from `/readyz`, if the status is 503.
     fn not_ready(&self) -> Option<String> {
-        unavailable(&self.cluster, 1)
+        key_unavailable_line(&self.cluster, 1)
     }
 
     /// Requests votes for at least `time`. Checks that none is signed, and that `/readyz`,
@@ -103,7 +105,7 @@ impl StandaloneRig {
         let mut asked = 0;
         let mut reported = None;
         while reported.is_none() || started_at.elapsed() < time {
-            assert!(!self.vote(), "height {} is signed though the key {code}", self.height);
+            assert!(!self.vote(), "height {} is signed despite key fault {code}", self.height);
             asked += 1;
 
             let line = self.not_ready();
@@ -139,7 +141,7 @@ impl StandaloneRig {
             || self.cluster.status(1)["chains"][0]["key_fault"].is_null(),
         );
 
-        assert!(self.vote() && self.vote(), "it signs again, and then it does not");
+        assert!(self.vote() && self.vote(), "signing failed again after recovery");
         self.cluster.assert_running();
 
         let log = self.cluster.logs().remove(0);
@@ -158,7 +160,7 @@ impl StandaloneRig {
 }
 
 /// Returns the line about the key from a cosigner's `/readyz`, if the status is 503.
-fn unavailable(cluster: &Cluster, id: usize) -> Option<String> {
+fn key_unavailable_line(cluster: &Cluster, id: usize) -> Option<String> {
     let answer = cluster.get(id, "/readyz").filter(|answer| answer.status == 503)?;
     answer.body.lines().find(|line| line.starts_with("key_unavailable ")).map(str::to_owned)
 }
@@ -171,14 +173,14 @@ fn signing_recovers_after_a_token_is_removed_and_reinserted() {
 
     // Without its token directory, as after a lost mount, the PKCS#11 module does not even
     // initialise.
-    token.take_away();
+    token.remove_token_directory();
     let line = rig.assert_fails_for("unreachable", FAULT_DURATION);
     assert!(line.contains("CKR_GENERAL_ERROR"), "{line}");
     token.bring_back();
     rig.assert_recovers();
 
     // Now the module initialises, but the slot is empty.
-    token.pull_out();
+    token.empty_slot();
     let line = rig.assert_fails_for("not_found", FAULT_DURATION);
     assert!(line.contains("no token with label"), "{line}");
     let refusal = rig.last_refusal.take().expect("a refusal, after `give_up_after`");
@@ -321,7 +323,7 @@ impl KmsCluster {
         self.height += 1;
         let ask = NodeRequest::new(Kind::Prevote, self.height, [7; 32]);
         let started_at = Instant::now();
-        let endings = thread::scope(|scope| {
+        let outcomes = thread::scope(|scope| {
             let ask = |mock_node: &mut MockNode| mock_node.ask(&ask, CLUSTER_VOTE_TIMEOUT);
             let asked =
                 self.mock_nodes.iter_mut().map(|mock_node| scope.spawn(move || ask(mock_node)));
@@ -329,7 +331,7 @@ impl KmsCluster {
             asked.into_iter().map(|thread| thread.join().unwrap()).collect()
         });
         thread::sleep(pace.saturating_sub(started_at.elapsed()));
-        endings
+        outcomes
     }
 
     /// Checks that every node gets a signature for the next vote.
@@ -340,11 +342,14 @@ impl KmsCluster {
 
     #[track_caller]
     fn assert_signs_at_pace(&mut self, pace: Duration) {
-        let endings = self.vote(pace);
-        for (index, ending) in endings.iter().enumerate() {
+        let outcomes = self.vote(pace);
+        for (index, outcome) in outcomes.iter().enumerate() {
             let id = index + 1;
             let height = self.height;
-            assert!(matches!(ending, SignOutcome::Signed(_)), "{height} lost at {id}: {ending:?}");
+            assert!(
+                matches!(outcome, SignOutcome::Signed(_)),
+                "{height} lost at {id}: {outcome:?}"
+            );
         }
     }
 
@@ -381,20 +386,21 @@ fn assert_leader_fails_over(
         rig.assert_signs_at_pace(pace);
         assert!(
             started_at.elapsed() < DETECTION_TIMEOUT,
-            "member {leader} leads on without its key"
+            "member {leader} is still the leader although its key failed"
         );
     }
     println!("{code}: another leader after {:?}", started_at.elapsed());
 
     assert_ne!(rig.cluster.wait_leader(), leader);
-    let line = unavailable(&rig.cluster, leader).expect("503 where the key cannot be used");
+    let line =
+        key_unavailable_line(&rig.cluster, leader).expect("503 where the key cannot be used");
     assert!(line.contains(&format!(" {code}: ")), "{line}");
 
     for _ in 0..20 {
         rig.assert_signs();
     }
     for id in (1..=3).filter(|id| *id != leader) {
-        assert_eq!(unavailable(&rig.cluster, id), None, "member {id} has its key");
+        assert_eq!(key_unavailable_line(&rig.cluster, id), None, "member {id} has its key");
     }
 
     rig.restart_kms(leader, address);
@@ -439,8 +445,8 @@ fn cluster_reports_a_total_kms_outage_and_signs_when_one_returns() {
     let refusals = loop {
         assert!(started_at.elapsed() < DETECTION_TIMEOUT, "no refusal since {started_at:?}");
         let mut refusals = Vec::new();
-        for ending in rig.vote(VOTE_INTERVAL) {
-            match ending {
+        for outcome in rig.vote(VOTE_INTERVAL) {
+            match outcome {
                 SignOutcome::Refused(text) => refusals.push(text),
                 SignOutcome::Silent => {}
                 other => panic!("answered without a key: {other:?}"),
@@ -459,7 +465,7 @@ fn cluster_reports_a_total_kms_outage_and_signs_when_one_returns() {
         let line = wait::some(
             DETECTION_TIMEOUT,
             || format!("503 at {id}"),
-            || unavailable(&rig.cluster, id),
+            || key_unavailable_line(&rig.cluster, id),
         );
         assert!(line.contains(" unreachable: "), "{line}");
     }
@@ -467,7 +473,7 @@ fn cluster_reports_a_total_kms_outage_and_signs_when_one_returns() {
     // One working KMS is enough, regardless of which cosigner is the leader.
     rig.restart_kms(2, addresses[1]);
     let started_at = Instant::now();
-    while rig.vote(VOTE_INTERVAL).iter().any(|ending| !matches!(ending, SignOutcome::Signed(_))) {
+    while rig.vote(VOTE_INTERVAL).iter().any(|outcome| !matches!(outcome, SignOutcome::Signed(_))) {
         assert!(started_at.elapsed() < RECOVERY_TIMEOUT, "not signed with the key of member 2");
     }
     println!("signs again after {:?}", started_at.elapsed());

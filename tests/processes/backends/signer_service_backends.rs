@@ -108,7 +108,7 @@ async fn service_key_recovers_after_its_token_is_removed() {
     let long = vec![1; 1 << 20];
     assert_signed(&backend.public_key, &long, client.sign("hsm", &long).await);
 
-    token.pull_out();
+    token.empty_slot();
     assert_unusable(client.sign("hsm", b"message").await);
     assert_signed(&file_public(), b"message", client.sign("file", b"message").await);
     assert!(home.key_status("hsm")["key_fault"]["text"].as_str().unwrap().contains("pkcs11"));
@@ -127,7 +127,7 @@ async fn service_finds_a_token_that_was_offline_at_startup() {
     let token = SoftHsm::generated();
     let backend = token.backend();
     let mut home = home_with_backend("hsm", &backend);
-    token.pull_out();
+    token.empty_slot();
     let ended = home.check();
     assert!(ended.code == 1 && ended.output.contains("service key \"hsm\""), "{}", ended.output);
 
@@ -156,7 +156,7 @@ async fn service_refuses_a_consensus_key_discovered_after_startup() {
     let ended = home.check();
     assert!(ended.code == 2 && ended.output.contains("chain test-chain-1"), "{}", ended.output);
 
-    token.pull_out();
+    token.empty_slot();
     home.start();
     token.bring_back();
     home.wait_fault("oops", Some("consensus_key"));

@@ -21,7 +21,7 @@ fn staged(mut rig: Rig) -> Rig {
     rig.start_all();
     rig.cluster.wait_leader();
     let has_recovered =
-        |id| rig.cluster.try_status(id).is_some() && rig.cluster.fenced(id).is_none();
+        |id| rig.cluster.try_status(id).is_some() && rig.cluster.recovery_status(id).is_none();
     wait::until(
         TIMEOUT,
         || "state recovery".into(),

@@ -75,7 +75,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
     let spec = |address: &str| {
         ClusterSpec::new(2, 3)
             .key_file(key.clone())
-            .validator_of_all(address)
+            .shared_node(address)
             .chain_setting("rpc", rpc.clone())
     };
 
@@ -229,8 +229,7 @@ fn cluster_disruptions_never_cause_a_false_suspension() {
     let addresses = [free_address(), free_address()];
     let spec = ClusterSpec::new(2, 3).made_by(&released_binary).key_file(nodes[0].take_key());
     let spec = spec.chain_setting("rpc", nodes[0].rpc_url());
-    let mut cluster =
-        Cluster::new(spec.validator_of_all(&addresses[0]).validator_of_all(&addresses[1]));
+    let mut cluster = Cluster::new(spec.shared_node(&addresses[0]).shared_node(&addresses[1]));
     cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released_binary));
     for (node, address) in nodes.iter_mut().zip(&addresses) {
         node.start(&Signer::Remote(address.clone()));

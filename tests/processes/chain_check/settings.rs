@@ -1,4 +1,4 @@
-//! The `rpc` setting reaches every cosigner, and its credentials never appear in any output.
+//! The `rpc` setting: propagation, redaction, validation and TLS.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -28,28 +28,28 @@ fn has_rpc(cluster: &Cluster, id: usize) -> bool {
 fn rpc_url_reaches_dkg_keys_and_new_cosigners_without_leaking_secrets() {
     let mut cluster = Cluster::new(ClusterSpec::without_key(3));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let keygen = ["keygen", "--chain-id", CHAIN, "--threshold", "2", "--rpc", URL_WITH_SECRETS];
-    let mut shown = vec![run_ok(cluster.home(2), &keygen, "")];
+    let mut outputs = vec![run_ok(cluster.home(2), &keygen, "")];
     cluster.wait_all_ready();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let (new, address) = holders::admit(&mut cluster);
-    shown.push(holders::all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]));
+    outputs.push(holders::all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]));
     assert!(cluster.ids().into_iter().all(|id| has_rpc(&cluster, id)));
 
-    shown.push(wait_finding(&cluster, 1, "rpc_silent"));
-    assert!(shown[2].contains("http://127.0.0.1:1/…"), "{}", shown[2]);
+    outputs.push(wait_finding(&cluster, 1, "rpc_silent"));
+    assert!(outputs[2].contains("http://127.0.0.1:1/…"), "{}", outputs[2]);
     for id in cluster.ids() {
-        shown.extend([
+        outputs.extend([
             cluster.log(id),
             get(&cluster, id, "/status"),
             output_of(&cluster, id, &["config", "show"]),
         ]);
     }
-    shown.push(run(cluster.home(1), &["doctor"], "").1);
-    assert!(shown.iter().all(|text| !text.contains("s3cret")), "{shown:#?}");
+    outputs.push(run(cluster.home(1), &["doctor"], "").1);
+    assert!(outputs.iter().all(|text| !text.contains("s3cret")), "{outputs:#?}");
 }
 
 #[test]
@@ -67,8 +67,8 @@ fn split_key_writes_the_rpc_into_every_home() {
         split.arg("--key-file").arg(key).arg("--out").arg(&out).output().unwrap().status.success()
     );
 
-    let shown = run_ok(&out.join("cosigner-3"), &["config", "show"], "");
-    assert!(shown.contains(r#"["https://a.example", "http://10.0.0.2:26657"]"#), "{shown}");
+    let output = run_ok(&out.join("cosigner-3"), &["config", "show"], "");
+    assert!(output.contains(r#"["https://a.example", "http://10.0.0.2:26657"]"#), "{output}");
 }
 
 #[test]

@@ -49,8 +49,8 @@ fn foreign_vote_suspends_the_key_until_resume() {
     let (code, text) = run(rig.cluster.home(1), &["resume", "--height", "4"], "");
     assert!(code == 3 && text.contains("the chain has reached height 5"), "{text}");
 
-    rig.cluster.wait_all_linked();
-    let has_recovered = |id| rig.cluster.fenced(id).is_none();
+    rig.cluster.wait_peers_connected();
+    let has_recovered = |id| rig.cluster.recovery_status(id).is_none();
     wait::until(
         TIMEOUT,
         || "state recovery".into(),
@@ -181,7 +181,7 @@ fn foreign_votes_above_the_ceiling_do_not_suspend_the_key() {
 #[test]
 fn a_suspension_stops_only_its_own_chain() {
     let rig = Rig::new(ClusterSpec::new(2, 3)).started();
-    rig.cluster.wait_all_linked();
+    rig.cluster.wait_peers_connected();
     let mut second = SecondChain::new(&rig.cluster);
     second.split(&rig.cluster, &["--never-signed"]);
     second.import_all(&rig.cluster);

@@ -134,7 +134,7 @@ pub fn inject(
             thread::sleep(Duration::from_millis(400));
             figures.increment("stops in a call");
             stops += 1;
-            cluster.cont(id);
+            cluster.resume(id);
         }
 
         is_triggered = match fault.1 {
@@ -148,9 +148,9 @@ pub fn inject(
             // The other two cosigners can sign by themselves. Pause one, so that the faulty
             // cosigner has to take part.
             let other = others.next().expect("a cluster has several members");
-            cluster.stop(other);
+            cluster.pause(other);
             thread::sleep(PEER_PAUSE);
-            cluster.cont(other);
+            cluster.resume(other);
         }
     }
 
@@ -177,7 +177,7 @@ pub fn inject(
         None => cluster.kill(id),
     }
     cluster.start(id);
-    let is_recovered = || cluster.fenced(id).is_none();
+    let is_recovered = || cluster.recovery_status(id).is_none();
     wait::until(TIMEOUT, || format!("cosigner {id} to finish state recovery"), is_recovered);
     cluster.wait_ready(id);
 }

@@ -271,7 +271,7 @@ impl PeripheralFaults {
             Fault::LargePacketsLost => {
                 self.mesh.lose_large(member, false);
                 self.last_packet_loss = Some(Instant::now());
-                self.cluster.wait_all_linked();
+                self.cluster.wait_peers_connected();
             }
         }
     }

@@ -213,7 +213,7 @@ impl<'l> FaultInjector<'l> {
         let millis = (10_u64 << doublings) + self.rng.below::<u64>(10 << doublings);
         let duration = Duration::from_millis(millis.min(5000));
 
-        self.cluster.stop(id);
+        self.cluster.pause(id);
         self.paused.push((Instant::now() + duration, id));
         self.figures.increment("stops");
         self.figures.record_max("longest stop, ms", millis.min(5000));
@@ -223,7 +223,7 @@ impl<'l> FaultInjector<'l> {
     fn revive_due(&mut self, now: Instant) {
         for (due_at, id) in std::mem::take(&mut self.paused) {
             if due_at <= now {
-                self.cluster.cont(id);
+                self.cluster.resume(id);
             } else {
                 self.paused.push((due_at, id));
             }
@@ -282,7 +282,7 @@ impl<'l> FaultInjector<'l> {
 
     fn wait_for_state_recovery(&mut self) {
         for id in self.cluster.ids() {
-            let is_recovered = || self.cluster.fenced(id).is_none();
+            let is_recovered = || self.cluster.recovery_status(id).is_none();
             wait::until(
                 TIMEOUT,
                 || format!("cosigner {id} to finish state recovery"),

@@ -95,7 +95,7 @@ impl Recording {
                 cluster.reboot(id);
             }
             cluster.start(id);
-            let is_recovered = || cluster.fenced(id).is_none();
+            let is_recovered = || cluster.recovery_status(id).is_none();
             wait::until(
                 Duration::from_secs(60),
                 || format!("cosigner {id} to finish state recovery"),

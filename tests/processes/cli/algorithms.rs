@@ -31,7 +31,7 @@ fn run_successfully(args: &[&str]) -> String {
 }
 
 #[track_caller]
-fn assert_fails(args: &[&str], code: i32, expected: &[&str]) {
+fn assert_exit(args: &[&str], code: i32, expected: &[&str]) {
     let output = run(args);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{args:?}: {stderr}");
@@ -63,10 +63,10 @@ fn init_creates_a_home_and_prints_the_key_for_every_algorithm() {
         // With the wrong algorithm, the error names both algorithms, and no home is created.
         for other in Algorithm::ALL.into_iter().filter(|other| *other != algorithm) {
             let expected = [format!("holds a {algorithm} key"), format!("algorithm = \"{other}\"")];
-            assert_fails(&with(other.name()), 2, &expected.each_ref().map(String::as_str));
+            assert_exit(&with(other.name()), 2, &expected.each_ref().map(String::as_str));
             assert!(!home.exists());
         }
-        assert_fails(&with("rsa"), 2, &["--algorithm", "secp256k1eth", "\"rsa\""]);
+        assert_exit(&with("rsa"), 2, &["--algorithm", "secp256k1eth", "\"rsa\""]);
 
         let name = if algorithm == Algorithm::MlDsa65 { "mldsa65" } else { algorithm.name() };
         let pinned = [&with(name)[..], &["--public-key", &base64]].concat();
@@ -102,7 +102,7 @@ fn unsupported_algorithm_and_backend_are_refused_with_an_alternative() {
         let init = ["init", "--chain-id", CHAIN, "--never-signed", "--home", path_str(&home)];
         let key = ["--backend", backend, "--algorithm", "ml_dsa_65"];
         let expected = [backend, "ml_dsa_65", "backend = \"file\""];
-        assert_fails(&[&init[..], &key, &more].concat(), 2, &expected);
+        assert_exit(&[&init[..], &key, &more].concat(), 2, &expected);
     }
 
     for algorithm in
@@ -121,7 +121,7 @@ fn unsupported_algorithm_and_backend_are_refused_with_an_alternative() {
             &command,
             "For a cluster, add --cosigner",
         ];
-        assert_fails(&[&split[..], &rest, &cosigners].concat(), 2, &expected);
+        assert_exit(&[&split[..], &rest, &cosigners].concat(), 2, &expected);
         assert!(!home.exists());
     }
 }
@@ -153,7 +153,7 @@ fn missing_key_file_does_not_stop_other_chains_from_signing() {
 
     // Without `public_key`, the key is unknown, so the start is refused.
     fs::write(&config, before.clone() + &chain("")).unwrap();
-    assert_fails(&["start", "--home", &home], 1, &["second.json", "not found"]);
+    assert_exit(&["start", "--home", &home], 1, &["second.json", "not found"]);
 
     let pinned = format!("public_key = \"{}\"\n", BASE64.encode(public_key.as_bytes()));
     fs::write(&config, before + &chain(&pinned)).unwrap();
@@ -221,7 +221,7 @@ fn standalone_signer_loads_and_locks_a_late_key_file_without_a_restart() {
     assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
 
     let check = ["config", "check", "--home", path_str(&twin), "--ops-listen", ""];
-    assert_fails(&check, 3, &["another cosigner on this machine"]);
+    assert_exit(&check, 3, &["another cosigner on this machine"]);
 }
 
 /// Signs a precommit, and imports it as another signer's state file: first with a corrupt
@@ -261,7 +261,7 @@ fn assert_imports_state(algorithm: Algorithm) {
     let mut wrong = signed.signature.clone();
     wrong[10] ^= 1;
     fs::write(&file, state(&wrong)).unwrap();
-    assert_fails(&import, 3, &["signature", "9/0/3"]);
+    assert_exit(&import, 3, &["signature", "9/0/3"]);
     fs::write(&file, state(&signed.signature)).unwrap();
     run_successfully(&import);
 

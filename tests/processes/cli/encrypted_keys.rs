@@ -56,7 +56,7 @@ fn encrypted() -> Ceremony {
 #[test]
 fn cosigner_signs_and_reshares_after_its_keys_are_encrypted() {
     let mut validator = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&validator.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&validator.address()));
     validator.verify_with(cluster.public_key());
     cluster.start_all();
     let mut signs = |height| {
@@ -93,7 +93,7 @@ fn cosigner_signs_and_reshares_after_its_keys_are_encrypted() {
     let start = with_credential(cluster.start_command(1, cluster.home(1)));
     cluster.start_by(1, start);
     cluster.wait_ready(1);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     // The running cosigner reopens its keys for a reshare, without asking for the secret again.
     for home in [2, 1].map(|id| cluster.home(id)) {
@@ -114,7 +114,7 @@ fn start_explains_encrypted_key_errors_and_their_fixes() {
 
     let refused = |source: &str, code, expected: &[&str]| {
         set_source(&home, source);
-        ceremony.start(1, &[]).assert_fails(code, expected);
+        ceremony.start(1, &[]).assert_exit(code, expected);
     };
     let file = |name: &str, secret: &[u8], mode| {
         let path = ceremony.root.path().join(name);
@@ -136,11 +136,11 @@ fn start_explains_encrypted_key_errors_and_their_fixes() {
 
     ceremony.edit(1, "cosigner.toml", "keys_secret = \"hunter2\"\n", "");
     let expected = ["cosigner.toml: ", "keys is encrypted. Set `keys_secret` under [node]"];
-    ceremony.start(1, &[]).assert_fails(2, &expected);
+    ceremony.start(1, &[]).assert_exit(2, &expected);
 
     set_source(&ceremony.home(2), "prompt");
     let expected = ["keys is not encrypted. Run `cosigner keys encrypt`, or remove the setting"];
-    ceremony.start(2, &[]).assert_fails(2, &expected);
+    ceremony.start(2, &[]).assert_exit(2, &expected);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn passphrase_prompt_fails_without_a_terminal() {
         .arg(ceremony.home(1))
         .output()
         .unwrap();
-    CommandOutput::from(start).assert_fails(2, &["there is no terminal", "credential:NAME"]);
+    CommandOutput::from(start).assert_exit(2, &["there is no terminal", "credential:NAME"]);
 }
 
 #[test]
@@ -184,15 +184,15 @@ fn keys_can_be_reencrypted_with_a_new_secret_and_decrypted() {
     let file = format!("file:{}", ceremony.path("phrase"));
     set_source(&home, &file);
     ceremony.check(1).assert_success();
-    keys(&home, &["encrypt", "--old-secret", &file]).assert_fails(2, &["14 bytes", "--passphrase"]);
+    keys(&home, &["encrypt", "--old-secret", &file]).assert_exit(2, &["14 bytes", "--passphrase"]);
     keys(&home, &["encrypt", "--passphrase", "--old-secret", &file]).assert_success();
     ceremony.check(1).assert_success();
 
     assert!(keys(&home, &["decrypt"]).assert_success().contains("Remove `keys_secret`"));
-    keys(&home, &["encrypt", "--old-secret", &file]).assert_fails(2, &["Omit --old-secret"]);
+    keys(&home, &["encrypt", "--old-secret", &file]).assert_exit(2, &["Omit --old-secret"]);
     ceremony.edit(1, "cosigner.toml", &format!("keys_secret = \"{file}\"\n"), "");
     ceremony.check(1).assert_success();
-    keys(&home, &["encrypt"]).assert_fails(2, &["cosigner.toml: first set `keys_secret`"]);
+    keys(&home, &["encrypt"]).assert_exit(2, &["cosigner.toml: first set `keys_secret`"]);
 }
 
 #[test]
@@ -240,8 +240,8 @@ fn share_and_rejoin_commands_work_with_encrypted_keys() {
         cosigner_with_stdin(&format!("{CHAIN}\n"), &args)
     };
     let [wrong, right] = ["phrase", "secret"].map(|name| format!("file:{}", ceremony.path(name)));
-    combine(&[]).assert_fails(2, &["keys is encrypted. Pass its secret"]);
-    combine(&[&wrong]).assert_fails(3, &["none of the --keys-secret values decrypts it"]);
+    combine(&[]).assert_exit(2, &["keys is encrypted. Pass its secret"]);
+    combine(&[&wrong]).assert_exit(3, &["none of the --keys-secret values decrypts it"]);
     combine(&[&wrong, &right]).assert_success();
 
     // Rejoining after the loss of `state/` also works.
@@ -262,5 +262,5 @@ fn start_removes_keys_left_by_an_interrupted_encryption() {
 #[test]
 fn keys_encrypt_refuses_a_standalone_signer() {
     let ceremony = ceremony::standalone_home();
-    keys(&ceremony.home(1), &["encrypt"]).assert_fails(2, &["a standalone signer has no keys/"]);
+    keys(&ceremony.home(1), &["encrypt"]).assert_exit(2, &["a standalone signer has no keys/"]);
 }

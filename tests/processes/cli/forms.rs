@@ -58,7 +58,7 @@ fn invalid_key_file_is_refused_without_printing_its_content() {
 
     for (content, expected) in [("", "is empty"), (&node_key, "pub_key"), (&base64[4..], "bytes")] {
         let refused = init_key(&ceremony, content);
-        refused.assert_fails(2, &["other.key", expected]);
+        refused.assert_exit(2, &["other.key", expected]);
         assert!(!refused.stderr.contains(&base64[4..20]), "{}", refused.stderr);
     }
 
@@ -82,8 +82,8 @@ fn chain_id_with_quotes_whitespace_or_lookalike_characters_is_refused() {
         ("test-chain-1\u{200b}", "U+200B"),
         ("test-chain\u{2011}1", "U+2011"),
     ] {
-        run(&with(ceremony.init_args(0), "--chain-id", id)).assert_fails(2, &[expected, "genesis"]);
-        ceremony.split_with("--chain-id", id).assert_fails(2, &[expected, "genesis"]);
+        run(&with(ceremony.init_args(0), "--chain-id", id)).assert_exit(2, &[expected, "genesis"]);
+        ceremony.split_with("--chain-id", id).assert_exit(2, &[expected, "genesis"]);
     }
     ceremony.assert_nothing_written();
 }
@@ -103,7 +103,7 @@ fn settings_typos_are_reported_but_bom_and_crlf_are_accepted() {
         (format!("id = \"{CHAIN}\""), format!("id = \"{CHAIN} \""), "whitespace"),
     ] {
         ceremony.edit(1, "cosigner.toml", &from, &to);
-        ceremony.check(1).assert_fails(2, &["cosigner.toml:", expected]);
+        ceremony.check(1).assert_exit(2, &["cosigner.toml:", expected]);
         fs::write(&file, &base).unwrap();
     }
 
@@ -119,16 +119,16 @@ fn oversized_files_are_refused_and_long_values_are_truncated_in_errors() {
     let level = format!("level = \"{}\"", "x".repeat(3_000_000));
     fs::write(&file, base.replace("level = \"info\"", &level)).unwrap();
     let refused = ceremony.check(1);
-    refused.assert_fails(2, &["`level`", "use error, warn, info"]);
+    refused.assert_exit(2, &["`level`", "use error, warn, info"]);
     assert!(refused.stderr.len() < 50_000, "{} bytes", refused.stderr.len());
 
     fs::write(&file, format!("{base}{}", "\n".repeat(5_000_000))).unwrap();
-    ceremony.check(1).assert_fails(2, &["cosigner.toml", "larger than 4194304 bytes"]);
+    ceremony.check(1).assert_exit(2, &["cosigner.toml", "larger than 4194304 bytes"]);
 
     let long = fs::File::create(ceremony.path("state.json")).unwrap();
     long.set_len(1 << 30).unwrap();
     let split = ceremony.split_with("--out", &ceremony.path("new"));
-    split.assert_fails(2, &["--state-file", "larger than 4194304 bytes"]);
+    split.assert_exit(2, &["--state-file", "larger than 4194304 bytes"]);
 }
 
 #[test]
@@ -147,11 +147,11 @@ fn legacy_state_files_are_read_and_a_quoted_round_suggests_other_formats() {
     for args in [with(ceremony.args(), "--out", &new), with(ceremony.init_args(0), "--home", &new)]
     {
         run(&args)
-            .assert_fails(2, &["--state-file", "--from tmkms", "--from horcrux", "--state-later"]);
+            .assert_exit(2, &["--state-file", "--from tmkms", "--from horcrux", "--state-later"]);
     }
 
     ceremony.write("state.json", r#"{"height": "13001", "round": 99999999999, "step": 3}"#);
-    ceremony.split_with("--out", &new).assert_fails(2, &["\"99999999999\" is not a valid round"]);
+    ceremony.split_with("--out", &new).assert_exit(2, &["\"99999999999\" is not a valid round"]);
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn share_file_copied_as_text_is_reported_and_passphrase_is_trimmed() {
     for damaged in [text, marked] {
         fs::write(&share, damaged).unwrap();
         let import = ["share", "import", "--home", &home, "--passphrase-file", &passphrase, &share];
-        cosigner(&import).assert_fails(2, &["copied as text", "in binary mode"]);
+        cosigner(&import).assert_exit(2, &["copied as text", "in binary mode"]);
     }
 }
 

@@ -178,11 +178,11 @@ fn init_stores_a_relative_path_for_a_key_file_inside_the_home() {
 fn init_requires_exactly_one_initial_watermark_source() {
     let ceremony = Ceremony::new();
     let bare = without(ceremony.init_args(0), "--state-file");
-    run(&bare).assert_fails(2, &["--state-file", "--state-height", "--never-signed"]);
-    run(&and(ceremony.init_args(0), &["--never-signed"])).assert_fails(2, &["cannot be used with"]);
+    run(&bare).assert_exit(2, &["--state-file", "--state-height", "--never-signed"]);
+    run(&and(ceremony.init_args(0), &["--never-signed"])).assert_exit(2, &["cannot be used with"]);
     run(&and(ceremony.init_args(0), &["--state-height", "5"]))
-        .assert_fails(2, &["cannot be used with"]);
-    run(&and(bare.clone(), &["--state-height", "0"])).assert_fails(2, &["a number from 1"]);
+        .assert_exit(2, &["cannot be used with"]);
+    run(&and(bare.clone(), &["--state-height", "0"])).assert_exit(2, &["a number from 1"]);
     ceremony.assert_nothing_written();
 
     let report = run(&and(bare.clone(), &["--state-height", "777"])).assert_success();
@@ -209,7 +209,7 @@ fn init_refuses_invalid_empty_or_wrong_chain_state_files() {
     let args = with(ceremony.init_args(0), "--state-file", &ceremony.path("signed.json"));
 
     let other = with(args.clone(), "--chain-id", "other-1");
-    run(&other).assert_fails(2, &["--state-file", "for chain test-chain-1, not other-1"]);
+    run(&other).assert_exit(2, &["--state-file", "for chain test-chain-1, not other-1"]);
 
     for (text, expected) in [
         ("{}", "not a valid CometBFT state file (priv_validator_state.json)"),
@@ -217,7 +217,7 @@ fn init_refuses_invalid_empty_or_wrong_chain_state_files() {
     ] {
         ceremony.write("bad.json", text);
         let args = with(ceremony.init_args(0), "--state-file", &ceremony.path("bad.json"));
-        run(&args).assert_fails(2, &["--state-file", expected]);
+        run(&args).assert_exit(2, &["--state-file", expected]);
     }
     ceremony.assert_nothing_written();
 
@@ -235,19 +235,18 @@ fn init_never_overwrites_an_existing_home() {
         if !directory {
             fs::write(&path, "theirs").unwrap();
         }
-        run(&ceremony.init_args(0)).assert_fails(3, &[name, "will not be overwritten", "--home"]);
+        run(&ceremony.init_args(0)).assert_exit(3, &[name, "will not be overwritten", "--home"]);
         assert_eq!(file_names(home(&ceremony).root()), [name.to_owned()].into());
         fs::remove_dir_all(ceremony.path("home")).unwrap();
     }
 
     run(&ceremony.init_args(0)).assert_success();
     let before = fs::read(home(&ceremony).cosigner_toml()).unwrap();
-    run(&ceremony.init_args(0)).assert_fails(3, &["cosigner.toml", "will not be overwritten"]);
+    run(&ceremony.init_args(0)).assert_exit(3, &["cosigner.toml", "will not be overwritten"]);
     assert_eq!(fs::read(home(&ceremony).cosigner_toml()).unwrap(), before);
 
     fs::create_dir_all(ceremony.home(9)).unwrap();
-    run(&ceremony.init_args(2))
-        .assert_fails(3, &["cosigner-9", "will not be overwritten", "--out"]);
+    run(&ceremony.init_args(2)).assert_exit(3, &["cosigner-9", "will not be overwritten", "--out"]);
     assert_eq!(file_names(Path::new(&ceremony.path("out"))), ["cosigner-9".to_owned()].into());
 }
 
@@ -255,17 +254,17 @@ fn init_never_overwrites_an_existing_home() {
 fn init_refuses_invalid_cluster_sizes_and_duplicate_addresses() {
     let ceremony = Ceremony::new();
     run(&ceremony.init_args(1))
-        .assert_fails(2, &["omit the flag", "Three cosigners keep signing", "even number"]);
+        .assert_exit(2, &["omit the flag", "Three cosigners keep signing", "even number"]);
     let many: Vec<String> =
         (0..16).flat_map(|n| ["--cosigner".to_owned(), format!("10.0.0.{}:2222", n + 1)]).collect();
-    run(&[ceremony.init_args(0), many].concat()).assert_fails(2, &["16", "15"]);
+    run(&[ceremony.init_args(0), many].concat()).assert_exit(2, &["16", "15"]);
 
     let twice = ceremony.address(0);
     let args = and(ceremony.init_args(2), &["--cosigner", &twice]);
-    run(&args).assert_fails(2, &[&twice, "listed twice"]);
+    run(&args).assert_exit(2, &[&twice, "listed twice"]);
     let args = and(ceremony.init_args(0), &["--validator", "tcp://127.0.0.1:26659"]);
-    run(&args).assert_fails(2, &["--validator", "listed twice"]);
-    run(&and(ceremony.init_args(0), &["--out", "x"])).assert_fails(2, &["--out", "--home"]);
+    run(&args).assert_exit(2, &["--validator", "listed twice"]);
+    run(&and(ceremony.init_args(0), &["--out", "x"])).assert_exit(2, &["--out", "--home"]);
     ceremony.assert_nothing_written();
 }
 
@@ -293,12 +292,12 @@ fn init_refuses_flags_of_another_backend() {
         ("--endpoint", "https://a"),
     ] {
         let args = and(ceremony.init_args(0), &[flag, value]);
-        run(&args).assert_fails(2, &["the file backend does not accept", flag, "it takes --path"]);
+        run(&args).assert_exit(2, &["the file backend does not accept", flag, "it takes --path"]);
     }
 
     for backend in ["pkcs11", "awskms"] {
         let args = with(ceremony.init_args(0), "--backend", backend);
-        run(&args).assert_fails(2, &[backend, "does not accept --path"]);
+        run(&args).assert_exit(2, &[backend, "does not accept --path"]);
     }
     ceremony.assert_nothing_written();
 }
@@ -307,29 +306,29 @@ fn init_refuses_flags_of_another_backend() {
 fn init_refuses_unknown_backends_and_missing_or_invalid_fields() {
     let ceremony = Ceremony::new();
     let backend = |name: &str| with(ceremony.init_args(0), "--backend", name);
-    run(&backend("vault")).assert_fails(2, &["vault", "file, pkcs11 or awskms"]);
+    run(&backend("vault")).assert_exit(2, &["vault", "file, pkcs11 or awskms"]);
     let bare = |name: &str| without(backend(name), "--path");
-    run(&bare("threshold")).assert_fails(2, &["split-key"]);
-    run(&bare("file")).assert_fails(2, &["needs --path"]);
-    run(&bare("awskms")).assert_fails(2, &["needs --key-id"]);
-    run(&bare("pkcs11")).assert_fails(2, &["needs --module"]);
+    run(&bare("threshold")).assert_exit(2, &["split-key"]);
+    run(&bare("file")).assert_exit(2, &["needs --path"]);
+    run(&bare("awskms")).assert_exit(2, &["needs --key-id"]);
+    run(&bare("pkcs11")).assert_exit(2, &["needs --module"]);
 
     let token = and(bare("pkcs11"), &["--module", "/m.so"]);
-    run(&token).assert_fails(2, &["exactly one of --token-label and --slot", "found none"]);
+    run(&token).assert_exit(2, &["exactly one of --token-label and --slot", "found none"]);
     let token = and(token, &["--slot", "0"]);
-    run(&token).assert_fails(2, &["needs --key-label or --key-id"]);
+    run(&token).assert_exit(2, &["needs --key-label or --key-id"]);
     let token = and(token, &["--key-label", "k"]);
-    run(&token).assert_fails(2, &["exactly one of --pin-env and --pin-file", "found none"]);
+    run(&token).assert_exit(2, &["exactly one of --pin-env and --pin-file", "found none"]);
     let both = and(token.clone(), &["--pin-env", "A", "--pin-file", "b"]);
-    run(&both).assert_fails(2, &["found --pin-env and --pin-file"]);
+    run(&both).assert_exit(2, &["found --pin-env and --pin-file"]);
     let refused = run(&and(token.clone(), &["--pin-env", "98765"]));
-    refused.assert_fails(2, &["--pin-env", "name of an environment variable"]);
+    refused.assert_exit(2, &["--pin-env", "name of an environment variable"]);
     assert!(!refused.stderr.contains("98765"), "{}", refused.stderr);
-    run(&and(token, &["--pin", "98765"])).assert_fails(2, &["--pin"]);
+    run(&and(token, &["--pin", "98765"])).assert_exit(2, &["--pin"]);
 
     let plain = and(bare("awskms"), &["--key-id", "k", "--endpoint", "http://kms.example"]);
-    run(&plain).assert_fails(2, &["--endpoint", "not encrypted"]);
-    run(&with(ceremony.init_args(0), "--path", "")).assert_fails(2, &["--path: must not be empty"]);
+    run(&plain).assert_exit(2, &["--endpoint", "not encrypted"]);
+    run(&with(ceremony.init_args(0), "--path", "")).assert_exit(2, &["--path: must not be empty"]);
     ceremony.assert_nothing_written();
 }
 
@@ -338,8 +337,8 @@ fn key_that_differs_from_the_pinned_public_key_is_refused() {
     let ceremony = Ceremony::new();
     let named = |key: &str| and(ceremony.init_args(0), &["--public-key", key]);
     let refused = run(&named(OTHER_KEY));
-    refused.assert_fails(3, &[]);
-    run(&named("CQkJ")).assert_fails(2, &["--public-key", "have 32 bytes, not 3"]);
+    refused.assert_exit(3, &[]);
+    run(&named("CQkJ")).assert_exit(2, &["--public-key", "have 32 bytes, not 3"]);
     ceremony.assert_nothing_written();
 
     run(&named(PUBLIC_KEY)).assert_success();
@@ -347,7 +346,7 @@ fn key_that_differs_from_the_pinned_public_key_is_refused() {
     let text = fs::read_to_string(&path).unwrap().replace(PUBLIC_KEY, OTHER_KEY);
     fs::write(&path, text).unwrap();
     // A key that differs from the pinned key is never used.
-    check(&ceremony).assert_fails(3, &[CHAIN]);
+    check(&ceremony).assert_exit(3, &[CHAIN]);
 }
 
 #[test]
@@ -386,14 +385,14 @@ fn cosigner_without_its_node_table_does_not_start_as_standalone() {
     fs::write(&path, format!("{before}[ops]{after}")).unwrap();
 
     let expected = ["has no [node]", "belongs to a cluster member", "--state-height"];
-    ceremony.check(1).assert_fails(2, &expected);
-    ceremony.start(1, &[]).assert_fails(2, &expected);
+    ceremony.check(1).assert_exit(2, &expected);
+    ceremony.start(1, &[]).assert_exit(2, &expected);
 
     // Also without the member list: as a standalone signer, it could contradict its peers.
     fs::remove_file(ceremony.home(1).join("cluster.toml")).unwrap();
-    ceremony.start(1, &[]).assert_fails(2, &expected);
+    ceremony.start(1, &[]).assert_exit(2, &expected);
     fs::remove_dir_all(ceremony.home(1).join("keys")).unwrap();
-    ceremony.start(1, &[]).assert_fails(2, &expected);
+    ceremony.start(1, &[]).assert_exit(2, &expected);
 }
 
 /// A cosigner that holds a share refuses settings that declare the same key a whole key.
@@ -412,7 +411,7 @@ fn cosigner_with_a_share_refuses_whole_key_settings_for_that_key() {
     let whole = format!("backend = \"file\", path = \"{}\"", ceremony.path("key.json"));
     ceremony.edit(1, "cosigner.toml", "backend = \"threshold\"", &whole);
 
-    ceremony.check(1).assert_fails(3, &["holds a share", CHAIN, "Restore the cluster.toml"]);
+    ceremony.check(1).assert_exit(3, &["holds a share", CHAIN, "Restore the cluster.toml"]);
 }
 
 #[test]
@@ -423,7 +422,7 @@ fn two_standalone_signers_cannot_share_a_key_file() {
     let loaded = load(&home(&ceremony), &Overrides::default()).unwrap();
     let path = ceremony.path("second");
     let second = ["config", "check", "--ops-listen", "", "--home", path.as_str()];
-    cosigner(&second).assert_fails(3, &["key.json", "another cosigner on this machine"]);
+    cosigner(&second).assert_exit(3, &["key.json", "another cosigner on this machine"]);
     drop(loaded);
     cosigner(&second).assert_success();
 }
@@ -458,14 +457,14 @@ fn two_chains_of_a_standalone_signer_cannot_share_a_key_file() {
     for path in ["key.json", "soft.json", "hard.json"] {
         fs::write(&file, second(path)).unwrap();
         let ended = check(&ceremony);
-        ended.assert_fails(3, &refused);
+        ended.assert_exit(3, &refused);
         assert!(!ended.stderr.contains("another cosigner"), "{}", ended.stderr);
     }
 
     // Also while the file is missing. Otherwise the chains would race for it when it appears.
     fs::rename(ceremony.path("key.json"), ceremony.path("away.json")).unwrap();
     fs::write(&file, second("key.json")).unwrap();
-    check(&ceremony).assert_fails(3, &refused);
+    check(&ceremony).assert_exit(3, &refused);
     fs::rename(ceremony.path("away.json"), ceremony.path("key.json")).unwrap();
 
     // The chain ID is part of the sign bytes, so the operator may use a copy of the key.
@@ -483,7 +482,7 @@ fn init_accepts_a_missing_key_file_if_the_public_key_is_given() {
 
     for cosigners in [0, 3] {
         let ended = run(&missing_key_args(cosigners));
-        ended.assert_fails(2, &expected);
+        ended.assert_exit(2, &expected);
         assert!(!ended.stderr.contains("cosigner.toml"), "{}", ended.stderr);
         ceremony.assert_nothing_written();
     }
@@ -498,9 +497,9 @@ fn init_accepts_a_missing_key_file_if_the_public_key_is_given() {
         assert!(output.stdout.contains(ADDRESS), "{}", output.stdout);
     }
 
-    check(&ceremony).assert_fails(1, &["later: not found"]);
+    check(&ceremony).assert_exit(1, &["later: not found"]);
     ceremony.write("later", &ceremony::key_file().replace(PUBLIC_KEY, OTHER_KEY));
-    check(&ceremony).assert_fails(2, &["later"]);
+    check(&ceremony).assert_exit(2, &["later"]);
     ceremony.write("later", &ceremony::key_file());
     check(&ceremony).assert_success();
 }
@@ -510,12 +509,12 @@ fn init_accepts_a_missing_key_file_if_the_public_key_is_given() {
 fn wrong_key_error_prints_both_public_keys_in_base64() {
     let ceremony = Ceremony::new();
     let other = and(ceremony.init_args(0), &["--public-key", OTHER_KEY]);
-    run(&other).assert_fails(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
+    run(&other).assert_exit(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
     run(&ceremony.init_args(0)).assert_success();
     let path = home(&ceremony).cosigner_toml();
     let text = fs::read_to_string(&path).unwrap().replace(PUBLIC_KEY, OTHER_KEY);
     fs::write(&path, text).unwrap();
-    check(&ceremony).assert_fails(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
+    check(&ceremony).assert_exit(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
 }
 
 /// The printed next steps fit in 100 columns, except for lines that are meant to be copied.
@@ -551,7 +550,7 @@ fn pinned_key_that_differs_from_the_member_list_is_refused() {
     ceremony.edit(1, "cosigner.toml", "[[chain]]", &pinned(PUBLIC_KEY));
     ceremony.check(1).assert_success();
     ceremony.edit(1, "cosigner.toml", PUBLIC_KEY, OTHER_KEY);
-    ceremony.check(1).assert_fails(2, &[PUBLIC_KEY, OTHER_KEY, "cluster.toml"]);
+    ceremony.check(1).assert_exit(2, &[PUBLIC_KEY, OTHER_KEY, "cluster.toml"]);
 }
 
 #[test]
@@ -565,7 +564,7 @@ fn whole_key_cluster_refuses_a_shortened_member_list() {
     fs::write(&path, format!("{kept}[[key]]{key}")).unwrap();
 
     // With fewer members, fewer approvals would suffice, and a single member would sign alone.
-    ceremony.check(1).assert_fails(3, &["cluster.toml"]);
+    ceremony.check(1).assert_exit(3, &["cluster.toml"]);
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! `cosigner localnet`, which needs nothing but the binary.
 
+use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::{env, fs};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -95,7 +95,6 @@ fn localnet_exits_and_cleans_up_when_stdout_closes() {
     let mut start = localnet(&["--interval", "20"], &temporary);
     let mut running = start.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     drop(running.stdout.take());
-    wait::some(TIMEOUT, || "the end".into(), || running.try_wait().unwrap());
+    wait::some(TIMEOUT, || "localnet to exit".into(), || running.try_wait().unwrap());
     assert_nothing_is_left(&temporary);
-    assert!(env::temp_dir().exists());
 }

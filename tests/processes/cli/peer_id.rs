@@ -96,7 +96,7 @@ fn standalone_init_creates_an_identity_or_keeps_an_existing_one() {
     let ceremony = Ceremony::new();
     fs::create_dir(ceremony.path("home")).unwrap();
     ceremony.write("home/identity.json", "{}");
-    run(&ceremony.init_args(0)).assert_fails(2, &["identity.json", "node_key.json"]);
+    run(&ceremony.init_args(0)).assert_exit(2, &["identity.json", "node_key.json"]);
     assert!(!Path::new(&ceremony.path("home/cosigner.toml")).exists());
 }
 
@@ -110,14 +110,14 @@ fn missing_identity_is_an_error_only_with_a_noise_node() {
     let remedy = format!("cosigner peer-id --new --home {home}");
     for command in [&["config", "check"][..], &["start"], &["peer-id"]] {
         let ended = cosigner(&[command, &["--home", &home]].concat());
-        ended.assert_fails(2, &["identity.json", "not found", &remedy]);
+        ended.assert_exit(2, &["identity.json", "not found", &remedy]);
     }
 
     let new_id = cosigner(&["peer-id", "--new", "--home", &home]).assert_success();
     assert_eq!(new_id.trim_end(), peer_id(&home));
     assert_ne!(new_id.trim_end(), before);
     cosigner(&["config", "check", "--home", &home]).assert_success();
-    cosigner(&["peer-id", "--new", "--home", &home]).assert_fails(3, &["was not replaced"]);
+    cosigner(&["peer-id", "--new", "--home", &home]).assert_exit(3, &["was not replaced"]);
     assert_eq!(new_id.trim_end(), peer_id(&home));
 
     let plain = Ceremony::new();
@@ -129,7 +129,7 @@ fn missing_identity_is_an_error_only_with_a_noise_node() {
 
     // A `noise://` node on the command line also requires the identity.
     cosigner(&["config", "check", "--home", &home, "--validator", VALIDATOR])
-        .assert_fails(2, &["peer-id --new"]);
+        .assert_exit(2, &["peer-id --new"]);
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn identity_with_loose_permissions_is_refused_with_a_chmod_hint() {
         set_mode(&file, mode);
         for command in [&["config", "check"][..], &["start"], &["peer-id"]] {
             let ended = cosigner(&[command, &["--home", &home]].concat());
-            ended.assert_fails(3, &[&format!("mode {mode:04o}"), &format!("chmod 0600 {file}")]);
+            ended.assert_exit(3, &[&format!("mode {mode:04o}"), &format!("chmod 0600 {file}")]);
         }
     }
 
@@ -168,7 +168,7 @@ fn identity_path_is_configurable_and_shown_by_config_show() {
     let shown = cosigner(&["config", "show", "--home", &home]).assert_success();
     let line = shown.lines().find(|line| line.starts_with("noise.identity")).unwrap();
     assert!(line.contains("../kms-identity.json") && line.ends_with("cosigner.toml"), "{line}");
-    cosigner(&["peer-id", "--new", "--home", &home]).assert_fails(3, &["kms-identity.json"]);
+    cosigner(&["peer-id", "--new", "--home", &home]).assert_exit(3, &["kms-identity.json"]);
 }
 
 /// Without a home, `peer-id --new` creates nothing and names the commands that create a home.
@@ -178,6 +178,6 @@ fn peer_id_new_requires_an_existing_home() {
     let nowhere = ceremony.path("nowhere");
     let expected =
         ["cosigner.toml: not found", "`cosigner split-key`", "`cosigner init`", "--home"];
-    cosigner(&["peer-id", "--new", "--home", &nowhere]).assert_fails(2, &expected);
+    cosigner(&["peer-id", "--new", "--home", &nowhere]).assert_exit(2, &expected);
     assert!(!Path::new(&nowhere).exists());
 }

@@ -28,7 +28,7 @@ fn ambiguous_or_undialable_addresses_are_refused_with_a_correction() {
         ("--cosigner", "10.0.0.012:2222", "Use \"10.0.0.12:2222\""),
         ("--cosigner", "*:2222", "cannot be dialled"),
     ] {
-        run(&with(ceremony.init_args(3), flag, address)).assert_fails(2, &[address, expected]);
+        run(&with(ceremony.init_args(3), flag, address)).assert_exit(2, &[address, expected]);
         ceremony.assert_nothing_written();
     }
 }
@@ -49,7 +49,7 @@ fn kubernetes_group_permissions_are_accepted_but_world_access_is_not() {
     let args = with(ceremony.init_args(0), "--home", &ceremony.path("out/cosigner-1"));
     let args = with(args, "--path", &volume.join("key.json").display().to_string());
     set_mode(&key, 0o444);
-    run(&args).assert_fails(3, &["mode 0444", "defaultMode: 0400"]);
+    run(&args).assert_exit(3, &["mode 0444", "defaultMode: 0400"]);
     set_mode(&key, 0o440);
     run(&args).assert_success();
 
@@ -61,7 +61,7 @@ fn kubernetes_group_permissions_are_accepted_but_world_access_is_not() {
     let watermark = ceremony.watermark(1);
     set_mode(&watermark, 0o664);
     let expected = format!("chmod 0600 {}", watermark.display());
-    ceremony.check(1).assert_fails(3, &["mode 0664", &expected]);
+    ceremony.check(1).assert_exit(3, &["mode 0664", &expected]);
 }
 
 /// The test uses addresses that are reserved for documentation, so no machine has them.

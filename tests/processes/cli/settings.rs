@@ -106,7 +106,7 @@ fn unknown_environment_variable_causes_a_warning() {
     // The warning is also logged if the start is refused later.
     std::fs::remove_file(ceremony.watermark(1)).unwrap();
     let started = with_variables(&variables, &["start", "--home", &home, "--ops-listen", ""]);
-    started.assert_fails(3, &["WARN", expected]);
+    started.assert_exit(3, &["WARN", expected]);
 }
 
 #[test]
@@ -139,12 +139,12 @@ fn empty_environment_variables_count_as_unset() {
     with_variables(&empty, &["config", "check", "--home", &home]).assert_success();
     // `start` gets as far as checking the home.
     std::fs::remove_file(ceremony.watermark(1)).unwrap();
-    with_variables(&empty, &["start", "--home", &home]).assert_fails(3, &["watermark"]);
+    with_variables(&empty, &["start", "--home", &home]).assert_exit(3, &["watermark"]);
 
     // On the command line an empty value is a mistake.
     let flag = ["config", "show", "--home", &home, "--validator", ""];
     with_variables(&[], &flag)
-        .assert_fails(2, &["tcp://host:port, unix:///path/to/socket or noise://PEERID@ip:port"]);
+        .assert_exit(2, &["tcp://host:port, unix:///path/to/socket or noise://PEERID@ip:port"]);
 }
 
 /// A negative `height_jump` is refused, and the error does not print `i64::MAX`.
@@ -155,7 +155,7 @@ fn negative_height_jump_is_refused_without_printing_i64_max() {
     let jump = "[[chain]]\nheight_jump = { most = -1 }";
     ceremony.edit(1, "cosigner.toml", "[[chain]]", jump);
     let ended = ceremony.check(1);
-    ended.assert_fails(2, &["`most`", "`-1`", "a number, 0 or more"]);
+    ended.assert_exit(2, &["`most`", "`-1`", "a number, 0 or more"]);
     assert!(!ended.stderr.contains("9223"), "{}", ended.stderr);
 }
 
@@ -182,8 +182,8 @@ fn address_prints_every_format() {
 
     let osmo = address(&["--format", "valcons", "--prefix", "osmo"]).assert_success();
     assert!(osmo.starts_with("osmovalcons1"), "{osmo}");
-    address(&["--format", "bech64"]).assert_fails(2, &["bech64"]);
-    address(&["--prefix", "os mo"]).assert_fails(2, &["lower-case"]);
+    address(&["--format", "bech64"]).assert_exit(2, &["bech64"]);
+    address(&["--prefix", "os mo"]).assert_exit(2, &["lower-case"]);
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn bech32_prefix_is_stored_once_and_used_by_later_commands() {
     assert!(cosigner(&["address", "--home", &home]).assert_success().contains("junovalcons1"));
 
     let odd = and(without(ceremony.init_args(0), "--validator"), &["--bech32-prefix", "a b"]);
-    run(&odd).assert_fails(2, &["lower-case letters"]);
+    run(&odd).assert_exit(2, &["lower-case letters"]);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn shell_completions_and_man_pages_are_generated() {
             "{shell}"
         );
     }
-    cosigner(&["completions", "tcsh"]).assert_fails(2, &["tcsh"]);
+    cosigner(&["completions", "tcsh"]).assert_exit(2, &["tcsh"]);
 
     assert!(cosigner(&["man"]).assert_success().contains(".TH cosigner 1"));
     let ceremony = Ceremony::new();

@@ -92,7 +92,7 @@ fn split_key_needs_never_signed_for_an_empty_watermark() {
     let mut args = ceremony.args();
     let index = args.iter().position(|arg| arg == "--state-file").unwrap();
     args.drain(index..index + 2);
-    run(&args).assert_fails(2, &["--state-file", "--never-signed"]);
+    run(&args).assert_exit(2, &["--state-file", "--never-signed"]);
     ceremony.assert_nothing_written();
 
     args.push("--never-signed".to_owned());
@@ -100,7 +100,7 @@ fn split_key_needs_never_signed_for_an_empty_watermark() {
     assert!(report.contains("only for testing"), "{report}");
     assert!(ceremony.check(2).assert_success().contains("never signed"));
     args.extend(["--state-file".to_owned(), ceremony.path("state.json")]);
-    run(&args).assert_fails(2, &["cannot be used with"]);
+    run(&args).assert_exit(2, &["cannot be used with"]);
 }
 
 #[test]
@@ -108,22 +108,22 @@ fn split_key_refuses_unsafe_or_unreachable_thresholds() {
     let ceremony = Ceremony::new();
     ceremony
         .split_with("--threshold", "1")
-        .assert_fails(2, &["1-of-3 threshold is unsafe", "at least 2-of-3"]);
-    ceremony.split_with("--threshold", "4").assert_fails(2, &["4 cannot be reached by 3"]);
-    ceremony.split_with("--threshold", "0").assert_fails(2, &["unsafe"]);
+        .assert_exit(2, &["1-of-3 threshold is unsafe", "at least 2-of-3"]);
+    ceremony.split_with("--threshold", "4").assert_exit(2, &["4 cannot be reached by 3"]);
+    ceremony.split_with("--threshold", "0").assert_exit(2, &["unsafe"]);
 
     let mut many = ceremony.args();
     for number in 0..13 {
         many.extend(["--cosigner".to_owned(), format!("10.0.0.{number}:2222")]);
     }
-    run(&many).assert_fails(2, &["at most 15 cosigners, not 16"]);
+    run(&many).assert_exit(2, &["at most 15 cosigners, not 16"]);
 
     let mut one = ceremony.args();
     let index = one.iter().position(|arg| arg == "--cosigner").unwrap();
     one.drain(index..index + 4);
     let index = one.iter().position(|arg| arg == "--threshold").unwrap();
     one[index + 1] = "1".to_owned();
-    run(&one).assert_fails(2, &["whole key"]);
+    run(&one).assert_exit(2, &["whole key"]);
     ceremony.assert_nothing_written();
 }
 
@@ -138,20 +138,20 @@ fn split_key_refuses_invalid_or_duplicate_addresses() {
         ("10.0.0.1:99999", "between 1 and 65535"),
         ("http://10.0.0.1:1", "not a valid host name or IP"),
     ] {
-        ceremony.split_with("--cosigner", address).assert_fails(2, &["--cosigner", expected]);
+        ceremony.split_with("--cosigner", address).assert_exit(2, &["--cosigner", expected]);
     }
 
     let twice = ceremony.address(1);
-    ceremony.split_with("--cosigner", &twice).assert_fails(2, &[&twice, "listed twice"]);
+    ceremony.split_with("--cosigner", &twice).assert_exit(2, &[&twice, "listed twice"]);
     ceremony
         .split_with("--validator", "noise://x@10.0.0.1:1")
-        .assert_fails(2, &["is not a valid peer ID"]);
-    ceremony.split_with("--validator", "10.0.0.1:1").assert_fails(2, &["tcp://", "unix://"]);
+        .assert_exit(2, &["is not a valid peer ID"]);
+    ceremony.split_with("--validator", "10.0.0.1:1").assert_exit(2, &["tcp://", "unix://"]);
 
     let mut args = ceremony.args();
     args.extend(["--validator".to_owned(), "tcp://127.0.0.1:26659".to_owned()]);
-    run(&args).assert_fails(2, &["--validator", "listed twice"]);
-    ceremony.split_with("--chain-id", "").assert_fails(2, &["--chain-id", "empty"]);
+    run(&args).assert_exit(2, &["--validator", "listed twice"]);
+    ceremony.split_with("--chain-id", "").assert_exit(2, &["--chain-id", "empty"]);
     ceremony.assert_nothing_written();
 }
 
@@ -175,12 +175,12 @@ fn split_key_refuses_invalid_or_inconsistent_key_files() {
         ceremony.write("bad.json", &text);
         let path = ceremony.path("bad.json");
         let ended = ceremony.split_with("--key-file", &path);
-        ended.assert_fails(2, &["--key-file", expected]);
+        ended.assert_exit(2, &["--key-file", expected]);
         assert!(!ended.stderr.contains(&private), "{}", ended.stderr);
     }
 
     let path = ceremony.path("absent.json");
-    ceremony.split_with("--key-file", &path).assert_fails(2, &["--key-file", &path, "cannot read"]);
+    ceremony.split_with("--key-file", &path).assert_exit(2, &["--key-file", &path, "cannot read"]);
     ceremony.assert_nothing_written();
 }
 
@@ -196,11 +196,11 @@ fn split_key_refuses_unreadable_invalid_or_empty_state_files() {
     ] {
         ceremony.write("bad.json", text);
         let path = ceremony.path("bad.json");
-        ceremony.split_with("--state-file", &path).assert_fails(2, &["--state-file", expected]);
+        ceremony.split_with("--state-file", &path).assert_exit(2, &["--state-file", expected]);
     }
 
     let path = ceremony.path("absent.json");
-    ceremony.split_with("--state-file", &path).assert_fails(2, &["--state-file", &path]);
+    ceremony.split_with("--state-file", &path).assert_exit(2, &["--state-file", &path]);
     ceremony.assert_nothing_written();
 }
 
@@ -208,11 +208,11 @@ fn split_key_refuses_unreadable_invalid_or_empty_state_files() {
 fn split_key_never_overwrites_a_home() {
     let ceremony = Ceremony::new();
     fs::create_dir_all(ceremony.home(9)).unwrap();
-    ceremony.split().assert_fails(3, &["cosigner-9", "will not be overwritten"]);
+    ceremony.split().assert_exit(3, &["cosigner-9", "will not be overwritten"]);
     fs::remove_dir(ceremony.home(9)).unwrap();
     ceremony.split().assert_success();
     let before = fs::read(ceremony.home(1).join("cluster.toml")).unwrap();
-    ceremony.split().assert_fails(3, &["cosigner-1", "will not be overwritten"]);
+    ceremony.split().assert_exit(3, &["cosigner-1", "will not be overwritten"]);
     assert_eq!(fs::read(ceremony.home(1).join("cluster.toml")).unwrap(), before);
     assert_eq!(fs::read_dir(ceremony.path("out")).unwrap().count(), 3);
 }
@@ -253,16 +253,16 @@ fn config_check_fails_on_a_missing_watermark_until_state_init() {
     let ceremony = Ceremony::new();
     ceremony.split().assert_success();
     fs::remove_file(ceremony.watermark(1)).unwrap();
-    ceremony.check(1).assert_fails(3, &[CHAIN, "does not exist", "cosigner state init"]);
+    ceremony.check(1).assert_exit(3, &[CHAIN, "does not exist", "cosigner state init"]);
 
     let home = ceremony.home(1).display().to_string();
     let init = |more: &[&str]| cosigner(&[&["state", "init", "--home", &home], more].concat());
-    init(&["--chain-id", CHAIN]).assert_fails(2, &["--height", "--never-signed"]);
-    init(&["--chain-id", CHAIN, "--height", "0"]).assert_fails(2, &["a number from 1"]);
-    init(&["--chain-id", "other-1", "--height", "9"]).assert_fails(2, &["other-1", CHAIN]);
+    init(&["--chain-id", CHAIN]).assert_exit(2, &["--height", "--never-signed"]);
+    init(&["--chain-id", CHAIN, "--height", "0"]).assert_exit(2, &["a number from 1"]);
+    init(&["--chain-id", "other-1", "--height", "9"]).assert_exit(2, &["other-1", CHAIN]);
     init(&["--chain-id", CHAIN, "--height", "777"]).assert_success();
     assert!(ceremony.check(1).assert_success().contains("watermark 777/"));
-    init(&["--chain-id", CHAIN, "--never-signed"]).assert_fails(3, &["already exists"]);
+    init(&["--chain-id", CHAIN, "--never-signed"]).assert_exit(3, &["already exists"]);
 
     let shown = cosigner(&["state", "show", "--json", "--home", &home]).assert_success();
     let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
@@ -277,11 +277,11 @@ fn config_check_refuses_a_home_with_missing_state_or_keys() {
     let ceremony = Ceremony::new();
     ceremony.split().assert_success();
     fs::remove_dir_all(ceremony.home(1).join("state/db")).unwrap();
-    ceremony.check(1).assert_fails(3, &["state/db", "Never restore state/ from a backup"]);
+    ceremony.check(1).assert_exit(3, &["state/db", "Never restore state/ from a backup"]);
     fs::remove_dir_all(ceremony.home(2).join("state")).unwrap();
-    ceremony.check(2).assert_fails(3, &["cosigner-2/state", "not found"]);
+    ceremony.check(2).assert_exit(3, &["cosigner-2/state", "not found"]);
     fs::remove_dir_all(ceremony.home(3).join("keys")).unwrap();
-    ceremony.check(3).assert_fails(3, &["cosigner-3/keys", "not found"]);
+    ceremony.check(3).assert_exit(3, &["cosigner-3/keys", "not found"]);
 }
 
 #[test]
@@ -298,8 +298,8 @@ fn config_check_refuses_keys_of_another_cosigner() {
 
     ceremony
         .check(1)
-        .assert_fails(3, &["id = 1", "keys of cosigner 2", "restore this cosigner's own keys/"]);
-    ceremony.check(2).assert_fails(3, &["id = 2", "keys of cosigner 1"]);
+        .assert_exit(3, &["id = 1", "keys of cosigner 2", "restore this cosigner's own keys/"]);
+    ceremony.check(2).assert_exit(3, &["id = 2", "keys of cosigner 1"]);
 }
 
 #[test]
@@ -310,7 +310,7 @@ fn config_check_refuses_keys_from_another_split() {
     theirs.split().assert_success();
     fs::remove_dir_all(ours.home(1).join("keys")).unwrap();
     fs::rename(theirs.home(1).join("keys"), ours.home(1).join("keys")).unwrap();
-    ours.check(1).assert_fails(3, &["cluster.toml", "certificate of cosigner 1"]);
+    ours.check(1).assert_exit(3, &["cluster.toml", "certificate of cosigner 1"]);
 }
 
 #[test]
@@ -325,9 +325,9 @@ fn config_check_refuses_member_list_edits_other_than_addresses() {
     ceremony.edit(1, "cluster.toml", "threshold = 3", "threshold = 2");
     let expected =
         ["cluster.toml", "threshold is 2-of-3, expected 3-of-3", "from another cosigner"];
-    ceremony.check(1).assert_fails(3, &expected);
+    ceremony.check(1).assert_exit(3, &expected);
     ceremony.edit(1, "cluster.toml", "threshold = 2", "threshold = 1");
-    ceremony.check(1).assert_fails(2, &["cluster.toml:", "1-of-3 threshold is unsafe"]);
+    ceremony.check(1).assert_exit(2, &["cluster.toml:", "1-of-3 threshold is unsafe"]);
 
     let text = fs::read_to_string(ceremony.home(2).join("cluster.toml")).unwrap();
     let fingerprint = text.lines().filter(|line| line.starts_with("certificate")).nth(2).unwrap();
@@ -339,10 +339,10 @@ fn config_check_refuses_member_list_edits_other_than_addresses() {
     );
     ceremony
         .check(2)
-        .assert_fails(3, &["certificate of cosigner 3 is sha256:abab", "expected sha256:"]);
+        .assert_exit(3, &["certificate of cosigner 3 is sha256:abab", "expected sha256:"]);
 
     ceremony.edit(3, "cluster.toml", "generation = 1", "generation = 2");
-    ceremony.check(3).assert_fails(3, &["reshare (share generation 1, but cluster.toml has 2)"]);
+    ceremony.check(3).assert_exit(3, &["reshare (share generation 1, but cluster.toml has 2)"]);
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn config_check_refuses_loose_permissions_with_a_chmod_hint() {
         let tight = fs::metadata(&path).unwrap().permissions();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         let expected = format!("chmod 0{:o} {}", tight.mode() & 0o777, path.display());
-        ceremony.check(1).assert_fails(3, &[&expected]);
+        ceremony.check(1).assert_exit(3, &[&expected]);
         fs::set_permissions(&path, tight).unwrap();
     }
     ceremony.check(1).assert_success();
@@ -370,7 +370,7 @@ fn home_in_use_allows_checks_but_refuses_state_init() {
     assert!(ceremony.check(1).assert_success().contains("The cosigner is running"));
     let home = ceremony.home(1).display().to_string();
     let init = ["state", "init", "--home", &home, "--chain-id", CHAIN, "--never-signed"];
-    cosigner(&init).assert_fails(3, &["another process is using this home"]);
+    cosigner(&init).assert_exit(3, &["another process is using this home"]);
     cosigner(&["state", "show", "--home", &home]).assert_success();
     drop(held);
     ceremony.check(1).assert_success();
@@ -381,16 +381,16 @@ fn config_check_reports_invalid_settings_with_file_and_line() {
     let ceremony = Ceremony::new();
     ceremony.split().assert_success();
     ceremony.edit(1, "cosigner.toml", "listen = ", "listn = ");
-    ceremony.check(1).assert_fails(2, &["cosigner.toml:4: ", "did you mean `listen`?"]);
+    ceremony.check(1).assert_exit(2, &["cosigner.toml:4: ", "did you mean `listen`?"]);
     ceremony.edit(2, "cosigner.toml", "\"threshold\"", "\"vault\"");
-    ceremony.check(2).assert_fails(2, &["cosigner.toml:", "vault", "file, pkcs11 or awskms"]);
+    ceremony.check(2).assert_exit(2, &["cosigner.toml:", "vault", "file, pkcs11 or awskms"]);
     ceremony.edit(2, "cosigner.toml", "\"vault\"", "\"file\", path = \"key.json\"");
-    ceremony.check(2).assert_fails(2, &["cosigner.toml", "lists a split key", "\"threshold\""]);
+    ceremony.check(2).assert_exit(2, &["cosigner.toml", "lists a split key", "\"threshold\""]);
     ceremony.edit(3, "cosigner.toml", "id = 3", "id = 4");
-    ceremony.check(3).assert_fails(2, &["id = 4", "lists only cosigners 1, 2 and 3"]);
+    ceremony.check(3).assert_exit(2, &["id = 4", "lists only cosigners 1, 2 and 3"]);
     let nowhere = ceremony.path("nowhere");
     cosigner(&["config", "check", "--home", &nowhere])
-        .assert_fails(2, &["cosigner.toml: not found"]);
+        .assert_exit(2, &["cosigner.toml: not found"]);
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn config_check_detects_a_listen_port_in_use() {
     let ceremony = Ceremony::new();
     ceremony.split().assert_success();
     let _taken = TcpListener::bind(ceremony.address(0)).unwrap();
-    ceremony.check(1).assert_fails(2, &["[node] listen", &ceremony.address(0)]);
+    ceremony.check(1).assert_exit(2, &["[node] listen", &ceremony.address(0)]);
 }
 
 /// Without any cosigners, the error names the three flags that specify them.
@@ -410,7 +410,7 @@ fn split_key_without_cosigners_lists_the_flags_that_specify_them() {
         args = without(args, "--cosigner");
     }
     run(&args)
-        .assert_fails(2, &["--cosigner <HOST:PORT>", "--join <HOME>", "--members <CLUSTER_TOML>"]);
+        .assert_exit(2, &["--cosigner <HOST:PORT>", "--join <HOME>", "--members <CLUSTER_TOML>"]);
     ceremony.assert_nothing_written();
 }
 

@@ -48,7 +48,7 @@ fn snapshot_home(home: &Path) -> BTreeMap<PathBuf, (u32, Option<Vec<u8>>)> {
 #[track_caller]
 fn assert_start_refused(ceremony: &Ceremony, id: usize, code: i32, expected: &[&str]) {
     let before = snapshot_home(&ceremony.home(id));
-    ceremony.start(id, &[]).assert_fails(code, expected);
+    ceremony.start(id, &[]).assert_exit(code, expected);
     let after = snapshot_home(&ceremony.home(id));
     for (path, now) in &after {
         assert!(before.get(path) == Some(now), "{} has changed", path.display());
@@ -127,7 +127,7 @@ fn start_refuses_keys_of_another_cosigner() {
 fn start_refuses_a_damaged_keystore() {
     let ceremony = split(1);
     fs::write(ceremony.home(1).join("keys/db"), [0x5a; 9000]).unwrap();
-    ceremony.start(1, &[]).assert_fails(3, &["cosigner-1/keys", "Restore keys/ (never state/)"]);
+    ceremony.start(1, &[]).assert_exit(3, &["cosigner-1/keys", "Restore keys/ (never state/)"]);
 }
 
 #[test]
@@ -286,8 +286,8 @@ fn start_refuses_a_home_used_by_another_process() {
     let ceremony = split(1);
     let running = RunningCosigner::start(&ceremony, 1);
     let expected = ["another process is using this home", "Stop the other process"];
-    ceremony.start(1, &[]).assert_fails(3, &expected);
-    ceremony.state(1, &["raise", "--height", "99999"]).assert_fails(3, &expected);
+    ceremony.start(1, &[]).assert_exit(3, &expected);
+    ceremony.state(1, &["raise", "--height", "99999"]).assert_exit(3, &expected);
     ceremony.state(1, &["show"]).assert_success();
     assert_eq!(running.terminate(), Some(0));
     ceremony.check(1).assert_success();
@@ -300,9 +300,9 @@ fn start_names_the_setting_of_a_listen_address_in_use() {
     let address = taken.local_addr().unwrap().to_string();
     let home = ceremony.home(1).display().to_string();
     let ended = cosigner(&["start", "--home", &home, "--ops-listen", &address]);
-    ended.assert_fails(2, &["[ops] listen", &address, "change [ops] listen"]);
+    ended.assert_exit(2, &["[ops] listen", &address, "change [ops] listen"]);
     let _taken = TcpListener::bind(ceremony.address(0)).unwrap();
-    ceremony.start(1, &[]).assert_fails(2, &["[node] listen", &ceremony.address(0)]);
+    ceremony.start(1, &[]).assert_exit(2, &["[node] listen", &ceremony.address(0)]);
 }
 
 #[test]
@@ -314,9 +314,9 @@ fn status_reports_that_the_cosigner_is_not_running() {
     let expected = ["no answer", address.as_str(), "not running"];
     for form in [&["--json"][..], &[]] {
         let ask = ["status", "--home", &home, "--ops-listen", &address];
-        cosigner(&[&ask, form].concat()).assert_fails(1, &expected);
+        cosigner(&[&ask, form].concat()).assert_exit(1, &expected);
     }
-    cosigner(&["status", "--home", &home, "--ops-listen", ""]).assert_fails(2, &["is disabled"]);
+    cosigner(&["status", "--home", &home, "--ops-listen", ""]).assert_exit(2, &["is disabled"]);
 }
 
 #[test]
@@ -335,7 +335,5 @@ fn config_show_prints_origins_and_accepts_per_module_log_levels() {
     assert_eq!(origin("log.level"), "flag");
     assert_eq!(origin("chain.\"test-chain-1\".give_up_after"), "default");
     assert!(shown.contains(level), "{shown}");
-    ceremony
-        .start(1, &["--log-level", "loud"])
-        .assert_fails(2, &["--log-level", "not a log level"]);
+    ceremony.start(1, &["--log-level", "loud"]).assert_exit(2, &["--log-level", "not a log level"]);
 }

@@ -47,7 +47,7 @@ fn state_raise_never_lowers_the_watermark() {
 
     let before = fs::read(ceremony.watermark(1)).unwrap();
     for lower in ["1", "12344"] {
-        raise(lower).assert_fails(3, &[CHAIN, "12345/2/3", "is never lowered", "has not reached"]);
+        raise(lower).assert_exit(3, &[CHAIN, "12345/2/3", "is never lowered", "has not reached"]);
     }
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), before, "a refusal writes nothing");
 
@@ -57,9 +57,9 @@ fn state_raise_never_lowers_the_watermark() {
     assert!(output.contains("nothing at or below height 12345"), "{output}");
     assert!(output.contains("other cosigners to height 12345"), "{output}");
 
-    raise("12345").assert_fails(3, &["12345", "is never lowered", "has not reached"]);
+    raise("12345").assert_exit(3, &["12345", "is never lowered", "has not reached"]);
     raise("20000").assert_success();
-    raise("19999").assert_fails(3, &["20000"]);
+    raise("19999").assert_exit(3, &["20000"]);
     assert_eq!(height(&ceremony, 1), 20000);
     assert!(ceremony.check(1).assert_success().contains("watermark 20000/max"));
     assert_eq!(height(&ceremony, 2), 12345, "other homes are not touched");
@@ -68,13 +68,13 @@ fn state_raise_never_lowers_the_watermark() {
 #[test]
 fn state_raise_requires_a_valid_height_and_a_known_chain() {
     let ceremony = split();
-    ceremony.state(1, &["raise", "--chain-id", CHAIN]).assert_fails(2, &["--height"]);
+    ceremony.state(1, &["raise", "--chain-id", CHAIN]).assert_exit(2, &["--height"]);
     for wrong in ["0", "-1", "9223372036854775808", "high"] {
         let height = format!("--height={wrong}");
-        ceremony.state(1, &["raise", &height]).assert_fails(2, &["a number from 1"]);
+        ceremony.state(1, &["raise", &height]).assert_exit(2, &["a number from 1"]);
     }
     let other = ["raise", "--chain-id", "other-1", "--height", "99999"];
-    ceremony.state(1, &other).assert_fails(2, &["other-1", CHAIN]);
+    ceremony.state(1, &other).assert_exit(2, &["other-1", CHAIN]);
 
     // `--chain-id` is optional if there is only one chain.
     ceremony.state(1, &["raise", "--height", "99999"]).assert_success();
@@ -86,13 +86,13 @@ fn suggested_command_repairs_a_watermark_with_one_damaged_slot() {
     let ceremony = standalone_home();
     corrupt_watermark(&ceremony, 1, &[100]);
     let refused = ceremony.check(1);
-    refused.assert_fails(3, &["slot 0 is damaged", "12345/2/3"]);
-    ceremony.state(1, &["show"]).assert_fails(3, &["slot 0 is damaged"]);
+    refused.assert_exit(3, &["slot 0 is damaged", "12345/2/3"]);
+    ceremony.state(1, &["show"]).assert_exit(3, &["slot 0 is damaged"]);
 
     // The damaged slot may be newer than the readable one, so the same height is not enough.
     run_suggested_command(&refused.stderr, "12345")
-        .assert_fails(3, &["older than the lost part", "has not reached"]);
-    ceremony.check(1).assert_fails(3, &["slot 0 is damaged"]);
+        .assert_exit(3, &["older than the lost part", "has not reached"]);
+    ceremony.check(1).assert_exit(3, &["slot 0 is damaged"]);
     let output = run_suggested_command(&refused.stderr, "12400").assert_success();
     assert!(output.contains("before: damaged (readable part: watermark 12345/2/3)"), "{output}");
     assert!(ceremony.check(1).assert_success().contains("watermark 12400/max"));
@@ -103,13 +103,13 @@ fn suggested_command_repairs_an_unreadable_watermark() {
     let ceremony = standalone_home();
     corrupt_watermark(&ceremony, 1, &[100, 4196]);
     let refused = ceremony.check(1);
-    refused.assert_fails(3, &["both slots are damaged"]);
+    refused.assert_exit(3, &["both slots are damaged"]);
     run_suggested_command(&refused.stderr, "12400").assert_success();
     assert_eq!(height(&ceremony, 1), 12400);
 
     fs::OpenOptions::new().write(true).open(ceremony.watermark(1)).unwrap().set_len(77).unwrap();
     let refused = ceremony.check(1);
-    refused.assert_fails(3, &["has 77 bytes"]);
+    refused.assert_exit(3, &["has 77 bytes"]);
     run_suggested_command(&refused.stderr, "12500").assert_success();
     assert!(ceremony.check(1).assert_success().contains("watermark 12500/max"));
 }
@@ -122,7 +122,7 @@ fn damaged_watermark_in_a_cluster_is_reported_and_can_be_raised() {
     corrupt_watermark(&ceremony, 1, &[100]);
     let checked = ceremony.check(1).assert_success();
     assert!(checked.contains("damaged: state recovery runs at the next start"), "{checked}");
-    ceremony.state(1, &["show"]).assert_fails(3, &["slot 0 is damaged"]);
+    ceremony.state(1, &["show"]).assert_exit(3, &["slot 0 is damaged"]);
 
     ceremony.state(1, &["raise", "--height", "12400"]).assert_success();
     let checked = ceremony.check(1).assert_success();
@@ -134,14 +134,14 @@ fn missing_watermark_is_created_by_state_init_but_not_by_raise() {
     let ceremony = split();
     fs::remove_file(ceremony.watermark(1)).unwrap();
     let refused = ceremony.check(1);
-    refused.assert_fails(3, &["does not exist", "state init"]);
+    refused.assert_exit(3, &["does not exist", "state init"]);
     let raise = ceremony.state(1, &["raise", "--height", "12400"]);
-    raise.assert_fails(3, &["does not exist", "state init"]);
+    raise.assert_exit(3, &["does not exist", "state init"]);
 
     run_suggested_command(&refused.stderr, "12400").assert_success();
     assert!(ceremony.check(1).assert_success().contains("watermark 12400/max"));
     let again = ceremony.state(1, &["init", "--height", "12500"]);
-    again.assert_fails(3, &["already exists", "state raise"]);
+    again.assert_exit(3, &["already exists", "state raise"]);
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn state_raise_refuses_a_home_in_use() {
     let ceremony = split();
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     let refused = ceremony.state(1, &["raise", "--height", "99999"]);
-    refused.assert_fails(3, &["another process is using this home", "Stop the other process"]);
+    refused.assert_exit(3, &["another process is using this home", "Stop the other process"]);
     drop(held);
     assert_eq!(height(&ceremony, 1), 12345);
 }
@@ -163,15 +163,15 @@ fn state_raise_and_init_refuse_state_of_another_cosigner() {
     fs::rename(&two, &one).unwrap();
 
     let raise = ceremony.state(1, &["raise", "--height", "99999"]);
-    raise.assert_fails(3, &["state belongs to cosigner 2", "this is cosigner 1"]);
+    raise.assert_exit(3, &["state belongs to cosigner 2", "this is cosigner 1"]);
     assert_eq!(height(&ceremony, 1), 12345);
 
     fs::remove_file(ceremony.watermark(1)).unwrap();
     let init = ceremony.state(1, &["init", "--height", "99999"]);
-    init.assert_fails(3, &["state belongs to cosigner 2", "this is cosigner 1"]);
+    init.assert_exit(3, &["state belongs to cosigner 2", "this is cosigner 1"]);
 
     // `state init` also refuses to create a watermark if the state database is lost.
     fs::remove_dir_all(one.join("db")).unwrap();
     let init = ceremony.state(1, &["init", "--height", "99999"]);
-    init.assert_fails(3, &["state/db", "Never restore state/ from a backup"]);
+    init.assert_exit(3, &["state/db", "Never restore state/ from a backup"]);
 }

@@ -33,7 +33,7 @@ fn position(state: &Value) -> (i64, i64, i64) {
 #[test]
 fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
     let mut mock_node = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&mock_node.address());
+    let spec = ClusterSpec::new(2, 3).shared_node(&mock_node.address());
     let mut cluster = Cluster::new(spec.give_up_after("never"));
     mock_node.verify_with(cluster.public_key());
 
@@ -118,10 +118,10 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
 #[test]
 fn state_import_refuses_a_file_below_a_signature_on_the_same_disk() {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
     cluster.start_all();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     cluster.wait_leader();
 
     for height in 5..=7 {

@@ -54,7 +54,7 @@ fn ceiling_survives_a_watermark_repair() {
     fs::write(ceremony.watermark(1), &bytes).unwrap();
 
     let refused = ceremony.state(1, &["ceiling", "--clear"]);
-    refused.assert_fails(3, &["slot 0 is damaged", "Full command: cosigner state raise"]);
+    refused.assert_exit(3, &["slot 0 is damaged", "Full command: cosigner state raise"]);
     ceremony.state(1, &["raise", "--height", "13000"]).assert_success();
     assert_eq!(state_show_json(&ceremony)["ceiling"], 20_000);
 }
@@ -63,17 +63,15 @@ fn ceiling_survives_a_watermark_repair() {
 #[test]
 fn state_ceiling_requires_one_flag_and_exclusive_access_to_the_home() {
     let ceremony = split();
-    ceremony.state(1, &["ceiling"]).assert_fails(2, &["--height", "--clear"]);
-    ceremony
-        .state(1, &["ceiling", "--clear", "--height", "5"])
-        .assert_fails(2, &["cannot be used"]);
-    ceremony.state(1, &["ceiling", "--height", "0"]).assert_fails(2, &["a number from 1"]);
+    ceremony.state(1, &["ceiling"]).assert_exit(2, &["--height", "--clear"]);
+    ceremony.state(1, &["ceiling", "--clear", "--height", "5"]).assert_exit(2, &["cannot be used"]);
+    ceremony.state(1, &["ceiling", "--height", "0"]).assert_exit(2, &["a number from 1"]);
     let other = ["ceiling", "--chain-id", "other-1", "--clear"];
-    ceremony.state(1, &other).assert_fails(2, &["other-1", CHAIN]);
+    ceremony.state(1, &other).assert_exit(2, &["other-1", CHAIN]);
 
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     let refused = ceremony.state(1, &["ceiling", "--height", "20000"]);
-    refused.assert_fails(3, &["another process is using this home"]);
+    refused.assert_exit(3, &["another process is using this home"]);
     drop(held);
     assert_eq!(state_show_json(&ceremony)["ceiling"], Value::Null);
 }
@@ -145,7 +143,7 @@ fn state_export_and_import_round_trip() {
         .assert_success();
     assert!(output.contains("nothing to raise"), "{output}");
     let older = ceremony.state(1, &["import", "--from", "cometbft", &ceremony.path("14000")]);
-    older.assert_fails(3, &["14000", "15000"]);
+    older.assert_exit(3, &["14000", "15000"]);
 }
 
 #[test]
@@ -157,7 +155,7 @@ fn ceiling_survives_an_export_and_reimport() {
     assert!(shown.contains("handed over to another signer"), "{shown}");
 
     let raised = ceremony.state(1, &["ceiling", "--height", "30000"]);
-    raised.assert_fails(3, &["handed over", "Nothing was changed"]);
+    raised.assert_exit(3, &["handed over", "Nothing was changed"]);
 
     ceremony.write("back.json", &exported);
     ceremony
@@ -180,13 +178,13 @@ fn state_export_creates_a_private_file_and_never_overwrites() {
     ceremony.state(1, &["raise", "--height", "14000"]).assert_success();
     ceremony
         .state(1, &["export", "--disk-is-never-restored", "--out", &out])
-        .assert_fails(3, &["already exists", "another name"]);
+        .assert_exit(3, &["already exists", "another name"]);
     assert_eq!(fs::read_to_string(&out).unwrap(), before);
 
     let nowhere = ceremony.path("no/such/place.json");
     ceremony
         .state(1, &["export", "--disk-is-never-restored", "--out", &nowhere])
-        .assert_fails(1, &["cannot write the file"]);
+        .assert_exit(1, &["cannot write the file"]);
 }
 
 #[test]
@@ -195,12 +193,12 @@ fn state_export_refuses_a_home_in_use_or_a_damaged_watermark() {
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     ceremony
         .state(1, &["export", "--disk-is-never-restored"])
-        .assert_fails(3, &["another process is using this home"]);
+        .assert_exit(3, &["another process is using this home"]);
     drop(held);
 
     fs::write(ceremony.watermark(1), b"short").unwrap();
     let refused = ceremony.state(1, &["export", "--disk-is-never-restored"]);
-    refused.assert_fails(3, &["has 5 bytes", "state raise"]);
+    refused.assert_exit(3, &["has 5 bytes", "state raise"]);
     assert_eq!(refused.stdout, "");
 }
 
@@ -214,7 +212,7 @@ fn state_reset_requires_typing_the_chain_id() {
         let refused = reset(&ceremony, CHAIN, typed);
         let expected =
             ["12345/2/3", "DOUBLE SIGN", "Stop all cosigners", "Nothing was changed", CHAIN];
-        refused.assert_fails(3, &expected);
+        refused.assert_exit(3, &expected);
         assert_eq!(refused.stdout, "");
     }
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), before);
@@ -237,17 +235,17 @@ fn state_reset_requires_typing_the_chain_id() {
 #[test]
 fn state_reset_requires_a_known_chain_and_exclusive_access_to_the_home() {
     let ceremony = split();
-    ceremony.state(1, &["reset"]).assert_fails(2, &["--chain-id"]);
-    reset(&ceremony, "other-1", "other-1\n").assert_fails(2, &["other-1", CHAIN]);
+    ceremony.state(1, &["reset"]).assert_exit(2, &["--chain-id"]);
+    reset(&ceremony, "other-1", "other-1\n").assert_exit(2, &["other-1", CHAIN]);
 
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     let refused = reset(&ceremony, CHAIN, "test-chain-1\n");
-    refused.assert_fails(3, &["another process is using this home"]);
+    refused.assert_exit(3, &["another process is using this home"]);
     drop(held);
     assert!(ceremony.check(1).assert_success().contains("watermark 12345/2/3"));
 
     fs::remove_file(ceremony.watermark(1)).unwrap();
-    reset(&ceremony, CHAIN, "test-chain-1\n").assert_fails(3, &["state init"]);
+    reset(&ceremony, CHAIN, "test-chain-1\n").assert_exit(3, &["state init"]);
 }
 
 #[test]
@@ -281,13 +279,13 @@ fn state_handover_commands_work_on_a_standalone_signer() {
     assert!(output.contains("nothing to raise"), "{output}");
 
     let reset = ["reset", "--chain-id", CHAIN];
-    standalone.state_with_stdin("no\n", &reset).assert_fails(3, &["Nothing was changed"]);
+    standalone.state_with_stdin("no\n", &reset).assert_exit(3, &["Nothing was changed"]);
     let refused = standalone.state_with_stdin("no\n", &reset);
     assert!(!refused.stderr.contains("Stop all cosigners"), "{}", refused.stderr);
     assert!(!refused.stderr.contains("HANDED OVER"), "{}", refused.stderr);
 
     standalone.state(&["export", "--disk-is-never-restored"]).assert_success();
-    standalone.state_with_stdin("no\n", &reset).assert_fails(3, &["THIS CHAIN IS HANDED OVER"]);
+    standalone.state_with_stdin("no\n", &reset).assert_exit(3, &["THIS CHAIN IS HANDED OVER"]);
     standalone.state_with_stdin("test-chain-1\n", &reset).assert_success();
     assert!(standalone.state(&["show"]).assert_success().contains("never signed"));
 

@@ -75,7 +75,7 @@ fn state_import_never_lowers_the_watermark_and_is_idempotent() {
     ];
     for (from, text, expected) in lower {
         let refused = import_one(&ceremony, from, text);
-        refused.assert_fails(3, &[CHAIN, "13000/0/3", expected, "is never lowered"]);
+        refused.assert_exit(3, &[CHAIN, "13000/0/3", expected, "is never lowered"]);
     }
 
     let output = import_one(&ceremony, "cometbft", newest.cometbft()).assert_success();
@@ -135,20 +135,20 @@ fn state_import_refuses_another_chain_or_key() {
 
     let foreign = Precommit::new("other-1", 13_000, 1);
     let refused = import_one(&ceremony, "cometbft", foreign.cometbft());
-    refused.assert_fails(3, &["priv_validator_state.json", "other-1", CHAIN, "state raise"]);
+    refused.assert_exit(3, &["priv_validator_state.json", "other-1", CHAIN, "state raise"]);
     let refused = import(&ceremony, "horcrux", &[("1_share_sign_state.json", foreign.share())]);
-    refused.assert_fails(3, &["other-1", CHAIN]);
+    refused.assert_exit(3, &["other-1", CHAIN]);
 
     let theirs = Precommit::from_seed([7; 32], CHAIN, 13_000, 1);
     for (from, text) in [("cometbft", theirs.cometbft()), ("horcrux", theirs.horcrux())] {
         let refused = import_one(&ceremony, from, text);
-        refused.assert_fails(3, &["13000/0/3", "another key"]);
+        refused.assert_exit(3, &["13000/0/3", "another key"]);
     }
 
     // One invalid file fails the whole import.
     let files =
         [("a.json", Precommit::new(CHAIN, 13_000, 1).cometbft()), ("b.json", theirs.cometbft())];
-    import(&ceremony, "cometbft", &files).assert_fails(3, &["b.json", "another key"]);
+    import(&ceremony, "cometbft", &files).assert_exit(3, &["b.json", "another key"]);
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), before, "nothing was written");
 }
 
@@ -156,7 +156,7 @@ fn state_import_refuses_another_chain_or_key() {
 fn state_import_checks_the_file_name_if_there_are_no_sign_bytes() {
     let ceremony = split();
     let refused = import(&ceremony, "tmkms", &[("other-1-consensus.json", tmkms(13_000, 2))]);
-    refused.assert_fails(3, &["is for chain other-1", &format!("copy it to {CHAIN}.json")]);
+    refused.assert_exit(3, &["is for chain other-1", &format!("copy it to {CHAIN}.json")]);
     assert_eq!(height(&ceremony), 12_345);
     import(&ceremony, "tmkms", &[(&format!("{CHAIN}.json"), tmkms(13_000, 2))]).assert_success();
 
@@ -191,18 +191,17 @@ fn state_import_refuses_an_invalid_file_and_suggests_state_raise() {
         ("kms", r#"{"height":"5","round":0,"step":7}"#.to_owned(), "step 7"),
     ];
     for (from, text, expected) in cases {
-        import_one(&ceremony, from, text).assert_fails(2, &[expected, "state raise --height H"]);
+        import_one(&ceremony, from, text).assert_exit(2, &[expected, "state raise --height H"]);
     }
 
     let state = Precommit::new(CHAIN, 13_000, 1).horcrux();
     import(&ceremony, "horcrux", &[("state.json", state)])
-        .assert_fails(2, &["_share_sign_state.json"]);
-    import(&ceremony, "kms", &[("long.json", " ".repeat(70_000))])
-        .assert_fails(2, &["65536 bytes"]);
+        .assert_exit(2, &["_share_sign_state.json"]);
+    import(&ceremony, "kms", &[("long.json", " ".repeat(70_000))]).assert_exit(2, &["65536 bytes"]);
     let nowhere = ceremony.path("nowhere.json");
-    ceremony.state(1, &["import", "--from", "kms", &nowhere]).assert_fails(2, &["nowhere.json"]);
-    ceremony.state(1, &["import", "--from", "kms"]).assert_fails(2, &["FILE"]);
-    ceremony.state(1, &["import", "--from", "vault", &nowhere]).assert_fails(2, &["tmkms"]);
+    ceremony.state(1, &["import", "--from", "kms", &nowhere]).assert_exit(2, &["nowhere.json"]);
+    ceremony.state(1, &["import", "--from", "kms"]).assert_exit(2, &["FILE"]);
+    ceremony.state(1, &["import", "--from", "vault", &nowhere]).assert_exit(2, &["tmkms"]);
     assert_eq!(height(&ceremony), 12_345);
 }
 
@@ -212,8 +211,8 @@ fn state_import_creates_a_missing_watermark_unless_the_file_is_unused() {
     fs::remove_file(ceremony.watermark(1)).unwrap();
     let fresh = r#"{"height":"0","round":0,"step":0}"#.to_owned();
     import_one(&ceremony, "cometbft", fresh)
-        .assert_fails(3, &["never signed", "init --never-signed"]);
-    ceremony.check(1).assert_fails(3, &["does not exist"]);
+        .assert_exit(3, &["never signed", "init --never-signed"]);
+    ceremony.check(1).assert_exit(3, &["does not exist"]);
 
     let output = import_one(&ceremony, "tmkms", tmkms(13_000, 2)).assert_success();
     assert!(output.contains("created watermark 13000/0/3"), "{output}");
@@ -225,7 +224,7 @@ fn state_import_refuses_a_damaged_watermark() {
     let ceremony = split();
     fs::write(ceremony.watermark(1), b"short").unwrap();
     let refused = import_one(&ceremony, "tmkms", tmkms(13_000, 2));
-    refused.assert_fails(3, &["has 5 bytes", "state raise", "Full command: cosigner state raise"]);
+    refused.assert_exit(3, &["has 5 bytes", "state raise", "Full command: cosigner state raise"]);
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), b"short");
 }
 
@@ -239,7 +238,7 @@ fn state_import_keeps_the_ceiling_and_refuses_a_home_in_use() {
 
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     import_one(&ceremony, "tmkms", tmkms(13_600, 2))
-        .assert_fails(3, &["another process is using this home"]);
+        .assert_exit(3, &["another process is using this home"]);
     drop(held);
     assert_eq!(height(&ceremony), 13_500);
 }
@@ -253,13 +252,13 @@ fn standalone_state_import_creates_but_never_lowers_the_watermark() {
     };
 
     let theirs = Precommit::from_seed([7; 32], CHAIN, 100, 1);
-    import(&theirs.cometbft()).assert_fails(3, &["another key"]);
+    import(&theirs.cometbft()).assert_exit(3, &["another key"]);
     let output = import(&Precommit::new(CHAIN, 100, 1).cometbft()).assert_success();
     assert!(output.contains("created watermark 100/0/3"), "{output}");
     assert!(!output.contains("other cosigner"), "{output}");
 
     let refused = import(&Precommit::new(CHAIN, 99, 1).cometbft());
-    refused.assert_fails(3, &["99/0/3", "100/0/3", "is never lowered"]);
+    refused.assert_exit(3, &["99/0/3", "100/0/3", "is never lowered"]);
     let output = import(&Precommit::new(CHAIN, 101, 1).cometbft()).assert_success();
     assert!(output.contains("now: watermark 101/0/3"), "{output}");
 }

@@ -139,7 +139,7 @@ impl MixedCluster<'_> {
         self.cluster.start_as(id, &next.path());
         self.programs[id - 1] = next;
         self.cluster.wait_ready(id);
-        self.cluster.wait_all_linked();
+        self.cluster.wait_peers_connected();
 
         // The leader coordinates signing, so each binary gets a turn as the leader.
         for leader in [id, id % 3 + 1] {
@@ -183,13 +183,13 @@ fn upgrade_and_downgrade(spec: ClusterSpec, homes_of: Program) {
         .made_by(&homes_of.path())
         .with_state_recovery()
         .log_level(double_sign_oracle::LOG_LEVEL);
-    let mut cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(spec.shared_node(&mock_node.address()));
 
     for id in cluster.ids() {
         cluster.start_as(id, &released);
     }
     cluster.wait_all_ready();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     mock_node.verify_with(cluster.public_key());
 
     let votes = Votes::default();
@@ -234,13 +234,13 @@ fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
         ClusterSpec::new(2, 3)
             .made_by(&released)
             .with_state_recovery()
-            .validator_of_all(&mock_node.address()),
+            .shared_node(&mock_node.address()),
     );
     mock_node.verify_with(cluster.public_key());
     [1, 2].into_iter().for_each(|id| cluster.start(id));
     cluster.start_as(3, &released);
     cluster.wait_all_ready();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let stored = |id| {
         ["cluster.toml", "cosigner.toml"].map(|file| fs::read(cluster.home(id).join(file)).unwrap())

@@ -180,29 +180,29 @@ fn join_refuses_invalid_additions_and_changes_nothing() {
 
     let join_homes =
         |homes: &[&str]| run(&and(and(split_args(&ceremony, SECOND), &["--join"]), homes));
-    join_homes(&[&all[0], &all[2]]).assert_fails(2, &["cosigner 2 is missing", "--members"]);
-    join_homes(&[&all[0], &all[1], &all[1], &all[2]]).assert_fails(2, &["listed twice"]);
+    join_homes(&[&all[0], &all[2]]).assert_exit(2, &["cosigner 2 is missing", "--members"]);
+    join_homes(&[&all[0], &all[1], &all[1], &all[2]]).assert_exit(2, &["listed twice"]);
     let other_cluster = split();
     let foreign_home = other_cluster.home(3).display().to_string();
-    join_homes(&[&all[0], &all[1], &foreign_home]).assert_fails(3, &["different cluster.toml"]);
+    join_homes(&[&all[0], &all[1], &foreign_home]).assert_exit(3, &["different cluster.toml"]);
 
     run(&with(join_args(&ceremony, SECOND), "--threshold", "1"))
-        .assert_fails(2, &["1-of-3 threshold is unsafe"]);
+        .assert_exit(2, &["1-of-3 threshold is unsafe"]);
     run(&with(join_args(&ceremony, SECOND), "--key-file", &ceremony.path("key.json")))
-        .assert_fails(3, &["already uses this key for chain", CHAIN]);
+        .assert_exit(3, &["already uses this key for chain", CHAIN]);
     run(&with(join_args(&ceremony, SECOND), "--chain-id", CHAIN))
-        .assert_fails(3, &["a different key", CHAIN]);
+        .assert_exit(3, &["a different key", CHAIN]);
     run(&without(join_args(&ceremony, SECOND), "--state-height"))
-        .assert_fails(2, &["--never-signed"]);
+        .assert_exit(2, &["--never-signed"]);
     run(&and(join_args(&ceremony, SECOND), &["--cosigner", "10.0.0.1:1"]))
-        .assert_fails(2, &["cannot be used"]);
+        .assert_exit(2, &["cannot be used"]);
     let duplicate_node = ["--validator", "tcp://127.0.0.1:26659"];
     run(&and(join_args(&ceremony, SECOND), &duplicate_node))
-        .assert_fails(2, &["26659", "duplicate [[validator]]", "Nothing"]);
+        .assert_exit(2, &["26659", "duplicate [[validator]]", "Nothing"]);
 
     let lock = Home::new(&ceremony.home(2)).lock().unwrap();
     run(&join_args(&ceremony, SECOND))
-        .assert_fails(3, &["cosigner-2", "another process is using this home"]);
+        .assert_exit(3, &["cosigner-2", "another process is using this home"]);
     drop(lock);
 
     assert_eq!(config_texts(&ceremony), before);
@@ -212,7 +212,7 @@ fn join_refuses_invalid_additions_and_changes_nothing() {
     }
 
     run(&join_args(&ceremony, SECOND)).assert_success();
-    run(&join_args(&ceremony, SECOND)).assert_fails(3, &["has chain", SECOND, "already"]);
+    run(&join_args(&ceremony, SECOND)).assert_exit(3, &["has chain", SECOND, "already"]);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn adding_a_chain_refuses_an_invalid_home_or_member_list_with_a_hint() {
         [split_args(&ceremony, SECOND), without(ceremony.init_args(STANDALONE), "--home")]
     {
         let output = run(&and(base_args, &["--join", &all[0], &all[1], &wrong]));
-        output.assert_fails(
+        output.assert_exit(
             2,
             &["--join: ", "nowhere/cosigner.toml: not found", "the cosigners' home directories"],
         );
@@ -238,7 +238,7 @@ fn adding_a_chain_refuses_an_invalid_home_or_member_list_with_a_hint() {
         (wrong.clone(), "not found"),
     ] {
         let output = run(&with(members_args(&ceremony, SECOND), "--members", &list_path));
-        output.assert_fails(2, &["--members ", &list_path, expected, "Pass the cluster.toml"]);
+        output.assert_exit(2, &["--members ", &list_path, expected, "Pass the cluster.toml"]);
         assert!(!output.stderr.contains("--home"), "{}", output.stderr);
     }
 
@@ -247,7 +247,7 @@ fn adding_a_chain_refuses_an_invalid_home_or_member_list_with_a_hint() {
     fs::write(&list, "serail = 1\n").unwrap();
     let list = list.display().to_string();
     run(&with(members_args(&ceremony, SECOND), "--members", &list))
-        .assert_fails(2, &["cluster.toml:1: "]);
+        .assert_exit(2, &["cluster.toml:1: "]);
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn join_on_a_standalone_signer_explains_how_to_add_a_chain() {
     let home = ceremony.path("home");
     let join = and(without(ceremony.init_args(STANDALONE), "--home"), &["--join", &home]);
     let join = with(join, "--chain-id", SECOND);
-    run(&join).assert_fails(
+    run(&join).assert_exit(
         2,
         &[
             "standalone signer",
@@ -346,11 +346,11 @@ fn interrupted_join_completes_when_repeated() {
             // command would then replace its key.
             if lists_written < 3 || settings_written > 0 {
                 let other = with(join_args(&ceremony, SECOND), "--threshold", "3");
-                run(&other).assert_fails(3, &["a different key or threshold"]);
+                run(&other).assert_exit(3, &["a different key or threshold"]);
             }
             let third = run(&join_args(&ceremony, "third-1"));
             if lists_written < 3 {
-                third.assert_fails(
+                third.assert_exit(
                     3,
                     &["different cluster.toml files (membership versions 2 and 1)"],
                 );
@@ -406,7 +406,7 @@ fn key_can_be_reused_after_a_chain_id_change() {
     run(&join_args(&ceremony, SECOND)).assert_success();
     let key = ceremony.path(&format!("{SECOND}.json"));
     let next = with(join_args(&ceremony, "second-2"), "--key-file", &key);
-    run(&next).assert_fails(
+    run(&next).assert_exit(
         3,
         &["already uses this key for chain", SECOND, "If second-1 has ended", "[[chain]]"],
     );
@@ -423,7 +423,7 @@ fn key_can_be_reused_after_a_chain_id_change() {
     output.assert_success();
 
     let file = share_file(&ceremony, "second-3", 1);
-    import(&ceremony, 1, &file, &[]).assert_fails(3, &["already uses this key for chain second-2"]);
+    import(&ceremony, 1, &file, &[]).assert_exit(3, &["already uses this key for chain second-2"]);
     remove_chain(&ceremony, 1, "second-2");
     import(&ceremony, 1, &file, &[]).assert_success();
 }
@@ -439,7 +439,7 @@ fn replacing_a_validator_key_keeps_the_previous_shares() {
     key::write_throwaway(Path::new(&key));
     let rotated = with(join_args(&ceremony, SECOND), "--key-file", &key);
     run(&rotated)
-        .assert_fails(3, &["serves chain second-1 with a different key", "[[validator]] tables"]);
+        .assert_exit(3, &["serves chain second-1 with a different key", "[[validator]] tables"]);
 
     for id in 1..=3 {
         ceremony.state(id, &["raise", "--chain-id", SECOND, "--height", "9000"]).assert_success();
@@ -468,7 +468,7 @@ fn share_import_does_not_recreate_a_lost_watermark_from_an_old_height() {
     remove_chain(&ceremony, 2, SECOND);
     fs::remove_file(new_watermark(&ceremony, 2, &before)).unwrap();
     let refused = import(&ceremony, 2, &share_file(&ceremony, SECOND, 2), &[]);
-    refused.assert_fails(3, &[SECOND, "does not exist", "cosigner state init"]);
+    refused.assert_exit(3, &[SECOND, "does not exist", "cosigner state init"]);
 
     let height_flag = ["--state-height", "100000"];
     import(&ceremony, 2, &share_file(&ceremony, SECOND, 2), &height_flag).assert_success();
@@ -488,20 +488,19 @@ fn remote_cosigners_import_their_share_files_one_at_a_time() {
         assert_eq!(mode, expected, "{}: {mode:o}", path.display());
     }
     run(&members_args(&ceremony, SECOND))
-        .assert_fails(3, &["cosigner-1.share", "will not be overwritten"]);
+        .assert_exit(3, &["cosigner-1.share", "will not be overwritten"]);
 
     for id in 1..=3 {
         let report =
             import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).assert_success();
         assert!(report.contains(SECOND) && report.contains(HEIGHT), "{report}");
         ceremony.check(id).assert_success();
-        import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[])
-            .assert_fails(3, &["already"]);
+        import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).assert_exit(3, &["already"]);
     }
     assert_added(&ceremony, SECOND);
 
     run(&with(members_args(&ceremony, SECOND), "--out", &ceremony.path("more")))
-        .assert_fails(3, &["has chain", "already"]);
+        .assert_exit(3, &["has chain", "already"]);
 }
 
 /// Covers an interruption after each write of an import.
@@ -537,7 +536,7 @@ fn share_import_refuses_files_meant_for_another_home() {
     let before = config_texts(&ceremony);
     let own = share_file(&ceremony, SECOND, 1);
     let refuse = |file: &str, code: i32, expected: &[&str]| {
-        import(&ceremony, 1, file, &[]).assert_fails(code, expected);
+        import(&ceremony, 1, file, &[]).assert_exit(code, expected);
         assert_eq!(config_texts(&ceremony), before);
         assert_eq!(watermarks(&ceremony, 1).len(), 1);
     };
@@ -564,14 +563,14 @@ fn share_import_refuses_files_meant_for_another_home() {
     refuse(&own, 3, &["another process is using this home"]);
     drop(lock);
     let home = ceremony.home(1).display().to_string();
-    cosigner(&["share", "import", &own, "--home", &home]).assert_fails(2, &["--passphrase-file"]);
+    cosigner(&["share", "import", &own, "--home", &home]).assert_exit(2, &["--passphrase-file"]);
 
     // Two chains split from the same membership version: the second file lacks the first chain.
     run(&members_args(&ceremony, "third-1")).assert_success();
     import(&ceremony, 1, &own, &[]).assert_success();
     let third = share_file(&ceremony, "third-1", 1);
     import(&ceremony, 1, &third, &[])
-        .assert_fails(3, &["membership version 2", "Split the key again"]);
+        .assert_exit(3, &["membership version 2", "Split the key again"]);
     fs::remove_dir_all(ceremony.path("third-1")).unwrap();
     run(&members_args(&ceremony, "third-1")).assert_success();
     import(&ceremony, 1, &third, &[]).assert_success();
@@ -602,7 +601,7 @@ fn share_import_refuses_a_newer_member_list_that_lacks_a_chain() {
 
     let before = config_texts(&ceremony);
     let refused = import(&ceremony, 1, &share_file(&ceremony, "fourth-1", 1), &[]);
-    refused.assert_fails(3, &["membership version 3", SECOND, "outdated cluster.toml"]);
+    refused.assert_exit(3, &["membership version 3", SECOND, "outdated cluster.toml"]);
     assert_eq!(config_texts(&ceremony), before);
 
     import(&ceremony, 2, &share_file(&ceremony, "fourth-1", 2), &[]).assert_success();
@@ -636,17 +635,17 @@ fn exported_share_imports_only_on_the_same_member_and_needs_a_height() {
         cosigner(&[args.as_slice(), &["--passphrase-file", &passphrase]].concat())
     };
 
-    export("absent-1").assert_fails(2, &["absent-1", "cluster.toml does not list"]);
+    export("absent-1").assert_exit(2, &["absent-1", "cluster.toml does not list"]);
     assert!(export(SECOND).assert_success().contains("--state-height H"));
-    export(SECOND).assert_fails(3, &["never overwritten"]);
-    import(&ceremony, 1, &out, &[]).assert_fails(3, &["already"]);
+    export(SECOND).assert_exit(3, &["never overwritten"]);
+    import(&ceremony, 1, &out, &[]).assert_exit(3, &["already"]);
     let original_share = share(&ceremony, 1, SECOND);
 
     fs::remove_dir_all(&current).unwrap();
     fs::rename(&backup, &current).unwrap();
     import(&ceremony, 2, &out, &[])
-        .assert_fails(3, &["share belongs to cosigner 1", "this is cosigner 2"]);
-    import(&ceremony, 1, &out, &[]).assert_fails(2, &["no watermark", "--state-height H"]);
+        .assert_exit(3, &["share belongs to cosigner 1", "this is cosigner 2"]);
+    import(&ceremony, 1, &out, &[]).assert_exit(2, &["no watermark", "--state-height H"]);
     import(&ceremony, 1, &out, &["--state-height", HEIGHT]).assert_success();
     assert_eq!(share(&ceremony, 1, SECOND), original_share);
     assert!(read(&ceremony, 1, "cosigner.toml").contains("give_up_after = \"never\""));
@@ -700,9 +699,9 @@ fn whole_key_cluster_can_add_whole_and_split_keys() {
     let joining: Vec<&str> = homes.iter().map(String::as_str).collect();
     let args = and(and(args, &["--join"]), &joining);
 
-    run(&args[..args.len() - 1]).assert_fails(2, &["cosigner 3 is missing"]);
+    run(&args[..args.len() - 1]).assert_exit(2, &["cosigner 3 is missing"]);
     run(&args).assert_success();
-    run(&args).assert_fails(3, &["already"]);
+    run(&args).assert_exit(3, &["already"]);
     run(&join_args(&ceremony, SECOND)).assert_success();
 
     for id in 1..=3 {
@@ -716,7 +715,7 @@ fn whole_key_cluster_can_add_whole_and_split_keys() {
     run(&standalone.init_args(STANDALONE)).assert_success();
     let home = standalone.path("home");
     run(&and(split_args(&standalone, SECOND), &["--join", &home]))
-        .assert_fails(2, &["standalone signer"]);
+        .assert_exit(2, &["standalone signer"]);
 }
 
 #[test]
@@ -734,15 +733,15 @@ fn share_combine_rebuilds_a_usable_key_file_from_a_threshold_of_shares() {
     let third = keys(3);
     let both = [first.as_str(), third.as_str()];
 
-    combine("", CHAIN, &[&first]).assert_fails(2, &["2-of-3", "of 2 cosigners, but got 1"]);
-    combine("", CHAIN, &[&first, &first]).assert_fails(2, &["duplicate of cosigner 1"]);
-    combine("", "other-1", &both).assert_fails(2, &[&first, "no share for chain other-1"]);
+    combine("", CHAIN, &[&first]).assert_exit(2, &["2-of-3", "of 2 cosigners, but got 1"]);
+    combine("", CHAIN, &[&first, &first]).assert_exit(2, &["duplicate of cosigner 1"]);
+    combine("", "other-1", &both).assert_exit(2, &[&first, "no share for chain other-1"]);
 
     // Shares from two independent splits of the same key cannot be combined.
     let other_split = split();
     let other_split_keys = other_split.home(2).join("keys").display().to_string();
     combine("", CHAIN, &[&first, &other_split_keys])
-        .assert_fails(3, &["the shares do not reconstruct the key"]);
+        .assert_exit(3, &["the shares do not reconstruct the key"]);
 
     let other_validator = Ceremony::new();
     let other_key_file = other_validator.path("other.json");
@@ -750,17 +749,17 @@ fn share_combine_rebuilds_a_usable_key_file_from_a_threshold_of_shares() {
     other_validator.split_with("--key-file", &other_key_file).assert_success();
     let other_validator_keys = other_validator.home(2).join("keys").display().to_string();
     combine("", CHAIN, &[&first, &other_validator_keys])
-        .assert_fails(3, &[&other_validator_keys, "belongs to a different key"]);
+        .assert_exit(3, &[&other_validator_keys, "belongs to a different key"]);
 
     combine("yes\n", CHAIN, &both)
-        .assert_fails(3, &["on an offline machine", "Nothing was changed"]);
+        .assert_exit(3, &["on an offline machine", "Nothing was changed"]);
     assert!(!Path::new(&ceremony.path("whole.key")).exists());
 
     let report = combine(&format!("{CHAIN}\n"), CHAIN, &both).assert_success();
     for expected in ["whole.key", "--backend file", "--state-height", "tmkms can read it"] {
         assert!(report.contains(expected), "no {expected} in {report}");
     }
-    combine("", CHAIN, &[&first, &second]).assert_fails(3, &["whole.key", "never overwritten"]);
+    combine("", CHAIN, &[&first, &second]).assert_exit(3, &["whole.key", "never overwritten"]);
 
     let home = ceremony.path("alone");
     let out = ceremony.path("whole.key");

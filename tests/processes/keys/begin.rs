@@ -5,8 +5,8 @@
 //! *handed-over* key was exported to another signer, and is reactivated in the same way. A
 //! *ceiling* is the highest height that a key may sign.
 //!
-//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n is
-//! 1. The mock chain's `letters` give the validator's vote in each block from height 1: `c` commit,
+//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key; n = 1 is a standalone signer.
+//! The mock chain's `letters` give the validator's vote in each block from height 1: `c` commit,
 //! `n` nil, `a` absent. Exit code 2 is a usage error, and 3 a refusal.
 
 use std::fs;
@@ -58,7 +58,7 @@ impl Migration {
             String::new()
         };
 
-        let mut cluster = Cluster::new(spec.state_later().validator_of_all(&mock_node.address()));
+        let mut cluster = Cluster::new(spec.state_later().shared_node(&mock_node.address()));
         mock_node.verify_with(cluster.public_key());
         cluster.ids().into_iter().for_each(|id| cluster.start(id));
         cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
@@ -111,9 +111,9 @@ fn approval() -> BeginRequest {
 #[test]
 fn begin_approval_is_discarded_if_its_command_has_exited() {
     let mut migration = Migration::new(ClusterSpec::file(1));
-    migration.cluster.stop(1);
+    migration.cluster.pause(1);
     drop(send_request(&migration.cluster, 1, approval()));
-    migration.cluster.cont(1);
+    migration.cluster.resume(1);
     let log = || migration.cluster.log(1);
     wait::until(TIMEOUT, log, || log().contains("approved"));
     migration.assert_staged();
@@ -142,11 +142,11 @@ fn begin_without_a_reply_warns_against_restarting_the_old_signer() {
 fn withdrawal_cancels_an_in_flight_begin_approval() {
     let mut migration = Migration::new(ClusterSpec::new(2, 3));
     // The approval waits for a reply from cosigner 3, so the withdrawal overtakes it.
-    migration.cluster.stop(3);
-    migration.cluster.stop(1);
+    migration.cluster.pause(3);
+    migration.cluster.pause(1);
     let calls = [approval(), BeginRequest::Withdraw]
         .map(|request| send_request(&migration.cluster, 1, request));
-    migration.cluster.cont(1);
+    migration.cluster.resume(1);
 
     let [approved, _] = calls.map(|mut call| call.next(TIMEOUT).unwrap().unwrap());
     assert!(
@@ -154,7 +154,7 @@ fn withdrawal_cancels_an_in_flight_begin_approval() {
         "{approved:?}"
     );
 
-    migration.cluster.cont(3);
+    migration.cluster.resume(3);
     let again = send_request(&migration.cluster, 1, approval()).next(TIMEOUT).unwrap();
     assert!(matches!(again, Some(ControlReply::Beginning(_))), "{again:?}");
 }
@@ -632,7 +632,7 @@ fn later_state_raises_an_active_key_and_names_cosigners_still_below() {
 #[test]
 fn later_state_is_applied_during_activation() {
     let mut migration = Migration::new(ClusterSpec::file(3));
-    migration.cluster.stop(3);
+    migration.cluster.pause(3);
     let homes = [1, 2].map(|id| migration.cluster.home(id));
     for height in [LAST_HEIGHT - 3, LAST_HEIGHT] {
         let begin = move |home| run(home, &["begin", "--state-file", "-"], &state_at(height));

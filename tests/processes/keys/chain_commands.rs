@@ -25,7 +25,7 @@ use crate::support::wait::{self, TIMEOUT};
 /// A 2-of-3 cluster with two chains, and the node of each. Height 1 of both is signed.
 fn two_chains() -> (Cluster, MockNode, MockNode) {
     let mut first = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&first.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&first.address()));
     first.verify_with(cluster.public_key());
     let mut second = add_chains(&cluster, &[SECOND]).remove(0);
 
@@ -43,7 +43,7 @@ fn assert_vote_refused(node: &mut MockNode, height: i64) {
 }
 
 #[track_caller]
-fn assert_fails(cluster: &Cluster, id: usize, args: &[&str], code: i32, expected: &str) {
+fn assert_exit(cluster: &Cluster, id: usize, args: &[&str], code: i32, expected: &str) {
     let (actual, output) = run(cluster.home(id), args, "y\n");
     assert!(actual == code && output.contains(expected), "{actual}: {output}");
 }
@@ -120,7 +120,7 @@ fn exported_chain_stays_stopped_across_reboots_until_begin() {
     let export_again = || run(cluster.home(3), &["chain", "export"], "");
     wait::until(TIMEOUT, || export_again().1, || export_again().0 == 0);
     assert!(export_again().1.contains("If another signer has signed since"));
-    assert_fails(&cluster, 1, &["resume", "--no-other-signer"], 2, "not suspended or paused");
+    assert_exit(&cluster, 1, &["resume", "--no-other-signer"], 2, "not suspended or paused");
 
     for id in cluster.ids() {
         run_ok(cluster.home(id), &["begin", "--state-height", "9"], "");
@@ -138,7 +138,7 @@ fn chain_export_fails_after_a_withdrawal_or_with_a_cosigner_offline() {
         let export_thread = scope.spawn(|| run(&home, &["chain", "export"], ""));
         wait_finding(&cluster, 2, "action_pending");
         // A script that approves membership changes does not approve an export.
-        assert_fails(
+        assert_exit(
             &cluster,
             2,
             &["approve", "--yes"],
@@ -153,11 +153,11 @@ fn chain_export_fails_after_a_withdrawal_or_with_a_cosigner_offline() {
             "{output}"
         );
     });
-    assert_fails(&cluster, 2, &["approve"], 2, "no reachable cosigner has a pending proposal");
+    assert_exit(&cluster, 2, &["approve"], 2, "no reachable cosigner has a pending proposal");
 
     cluster.kill(3);
-    assert_fails(&cluster, 1, &["chain", "export"], 1, "no answer from cosigner 3");
-    assert_fails(&cluster, 1, &["chain", "remove"], 1, "cosigner 3 is not responding");
+    assert_exit(&cluster, 1, &["chain", "export"], 1, "no answer from cosigner 3");
+    assert_exit(&cluster, 1, &["chain", "remove"], 1, "cosigner 3 is not responding");
     signs(&mut node, 2);
 }
 
@@ -172,7 +172,7 @@ fn chain_export_fails_if_a_cosigner_cannot_persist_the_handover() {
         let watermarks = cluster.home(3).join("state/watermarks");
         fs::rename(&watermarks, watermarks.with_extension("moved")).unwrap();
 
-        assert_fails(&cluster, 2, &["approve"], 1, "no answer from cosigner 3");
+        assert_exit(&cluster, 2, &["approve"], 1, "no answer from cosigner 3");
         let (code, output) = export_thread.join().unwrap();
         assert!(
             code == 1 && output.contains("DO NOT START") && !output.contains("\"height\""),
@@ -186,7 +186,7 @@ fn pause_needs_a_threshold_and_applies_to_all_cosigners_until_resume() {
     let (mut cluster, mut first, mut second) = two_chains();
     let pause = |height| ["chain", "pause", "--chain-id", SECOND, "--at-height", height];
     signs(&mut second, 3);
-    assert_fails(&cluster, 1, &pause("2"), 3, "already signed up to height 3");
+    assert_exit(&cluster, 1, &pause("2"), 3, "already signed up to height 3");
 
     assert!(run_ok(cluster.home(1), &pause("5"), "").contains("approved (1 of 2)"));
     assert!(cluster.ids().into_iter().all(|id| !state_on_disk(&cluster, id).contains("ceiling")));
@@ -196,10 +196,10 @@ fn pause_needs_a_threshold_and_applies_to_all_cosigners_until_resume() {
     signs(&mut second, 5);
     assert_vote_refused(&mut second, 6);
     signs(&mut first, 2);
-    assert_fails(&cluster, 1, &pause("9"), 3, "has a ceiling of 5");
+    assert_exit(&cluster, 1, &pause("9"), 3, "has a ceiling of 5");
 
     let resume = ["chain", "resume", "--chain-id", SECOND];
-    assert_fails(&cluster, 2, &resume, 2, "another signer may have signed above it");
+    assert_exit(&cluster, 2, &resume, 2, "another signer may have signed above it");
     run_ok(cluster.home(2), &[&resume[..], &["--height", "8"]].concat(), "");
     assert_vote_refused(&mut second, 9);
     assert!(run_ok(cluster.home(1), &["approve"], "y").contains("is resumed above height 8"));
@@ -215,14 +215,14 @@ fn pause_reports_a_late_approval_or_an_offline_cosigner() {
     let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     run_ok(cluster.home(1), &["chain", "pause", "--at-height", "2"], "");
     signs(&mut node, 4);
-    assert_fails(&cluster, 2, &["approve"], 3, "signed up to height 4, above the ceiling of 2");
+    assert_exit(&cluster, 2, &["approve"], 3, "signed up to height 4, above the ceiling of 2");
 
     (1..=2).for_each(|id| drop(run_ok(cluster.home(id), &["resume", "--no-other-signer"], "")));
     signs(&mut node, 5);
 
     cluster.kill(3);
     run_ok(cluster.home(1), &["chain", "pause"], "");
-    assert_fails(
+    assert_exit(
         &cluster,
         2,
         &["approve"],
@@ -236,14 +236,14 @@ fn pause_reports_a_late_approval_or_an_offline_cosigner() {
 fn resume_with_an_rpc_waits_until_the_other_signer_stops_voting() {
     let mut rig = Rig::new(ClusterSpec::file(1)).started();
     run_ok(rig.cluster.home(1), &["chain", "pause", "--at-height", "900"], "");
-    assert_fails(&rig.cluster, 1, &["resume"], 2, "below the ceiling of 900");
+    assert_exit(&rig.cluster, 1, &["resume"], 2, "below the ceiling of 900");
     run_ok(rig.cluster.home(1), &["resume", "--no-other-signer"], "");
     rig.sign_and_commit(3);
 
     // Another signer takes over above the ceiling. Its vote does not count as foreign.
     run_ok(rig.cluster.home(1), &["chain", "pause", "--at-height", "3"], "");
     rig.commit(rig.foreign(4, 9));
-    assert_fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "another signer has voted");
+    assert_exit(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "another signer has voted");
     let (code, output) = rig.run_with_blocks(1, &["resume"]);
     assert!(code == 0 && output.contains("is resumed above height"), "{output}");
 
@@ -264,8 +264,8 @@ fn resume_approval_is_refused_after_a_new_foreign_vote() {
     rig.commit(rig.foreign(6, 9));
     let foreign_vote =
         format!("another signer has voted for this validator on chain {CHAIN} at 6/0/3");
-    assert_fails(&rig.cluster, 2, &["approve"], 3, &foreign_vote);
-    assert_fails(&rig.cluster, 3, &["resume"], 3, &foreign_vote);
+    assert_exit(&rig.cluster, 2, &["approve"], 3, &foreign_vote);
+    assert_exit(&rig.cluster, 3, &["resume"], 3, &foreign_vote);
     rig.refuses(5);
 }
 
@@ -274,7 +274,7 @@ fn repeated_chain_export_is_refused_after_the_next_signer_has_voted() {
     let rig = Rig::new(ClusterSpec::file(1)).started();
     run_ok(rig.cluster.home(1), &["chain", "export"], "");
     rig.commit(rig.foreign(4, 9));
-    assert_fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has since voted");
+    assert_exit(&rig.cluster, 1, &["chain", "export"], 3, "another signer has since voted");
 }
 
 #[test]
@@ -282,13 +282,7 @@ fn chain_export_is_refused_while_a_begin_approval_is_pending() {
     let (cluster, _node) = started(ClusterSpec::new(2, 3));
     export(&cluster, CHAIN, || ());
     run_ok(cluster.home(2), &["begin", "--state-height", "9"], "");
-    assert_fails(
-        &cluster,
-        1,
-        &["chain", "export"],
-        3,
-        "`cosigner begin` is approved on cosigner 2",
-    );
+    assert_exit(&cluster, 1, &["chain", "export"], 3, "`cosigner begin` is approved on cosigner 2");
 
     run(cluster.home(2), &["approve", "--withdraw"], "");
     run_ok(cluster.home(1), &["chain", "export"], "");
@@ -301,7 +295,7 @@ fn chain_remove_does_not_reload_pending_settings_edits() {
     edit(&cluster, 2, |text| text.replace("[ops]\n", "[ops]\nhosts = [\"draft.example\"]\n"));
 
     let remove = ["chain", "remove", "--chain-id", SECOND];
-    assert_fails(
+    assert_exit(
         &cluster,
         1,
         &remove,
@@ -316,13 +310,13 @@ fn a_suspended_or_staged_key_is_not_exported() {
     let rig = Rig::new(ClusterSpec::file(1)).started();
     rig.chain().commit(rig.foreign(3, 9));
     rig.wait_state("suspended");
-    assert_fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has a later state");
-    assert_fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "is suspended");
+    assert_exit(&rig.cluster, 1, &["chain", "export"], 3, "another signer has a later state");
+    assert_exit(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "is suspended");
 
     let mut staged = Cluster::new(ClusterSpec::file(1).state_later());
     staged.start(1);
     wait_finding(&staged, 1, "ceiling_reached");
-    assert_fails(&staged, 1, &["chain", "export"], 3, "the key is staged");
+    assert_exit(&staged, 1, &["chain", "export"], 3, "the key is staged");
 }
 
 #[test]
@@ -351,7 +345,7 @@ fn a_standalone_signer_exports_at_once_and_keeps_its_last_chain() {
     let (mut cluster, mut node) = started(ClusterSpec::file(1));
     assert!(run_ok(cluster.home(1), &["chain", "export"], "").contains("\"height\": \"1\""));
     assert_vote_refused(&mut node, 2);
-    assert_fails(&cluster, 1, &["chain", "remove"], 1, "cannot run without a chain");
+    assert_exit(&cluster, 1, &["chain", "remove"], 1, "cannot run without a chain");
 
     cluster.restart(1);
     assert_vote_refused(&mut node, 3);

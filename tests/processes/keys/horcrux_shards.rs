@@ -50,7 +50,7 @@ fn add_node_and_restart(cluster: &mut Cluster, address: &str) {
         cluster.terminate(id);
         cluster.start(id);
         cluster.wait_ready(id);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
     }
 }
 
@@ -141,7 +141,7 @@ fn horcrux_shards_import_above_the_old_state_and_export_again() {
     // A pending shard is only in memory, so a restart loses it.
     cluster.restart(1);
     cluster.wait_ready(1);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     let output = import(&cluster, 3).unwrap();
     assert!(output.contains("cosigner 1 has not imported the key yet"), "{output}");
     let output = import(&cluster, 1).unwrap();

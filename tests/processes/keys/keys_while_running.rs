@@ -117,7 +117,7 @@ fn offline_share_import_must_be_repeated_offline_on_the_other_cosigners() {
 
     assert!(second.import(&cluster, 1).1.contains("stop each in turn and import its share"));
     cluster.start(1);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let (code, output) = second.import(&cluster, 2);
     assert!(code == 1 && output.contains("while stopped, do the same"), "{output}");
@@ -155,7 +155,7 @@ fn whole_key_is_added_only_when_all_cosigners_have_the_same_key() {
 #[test]
 fn share_import_refuses_a_key_that_the_grpc_service_offers() {
     let first = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&first.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&first.address()));
     let second = SecondChain::new(&cluster);
     let key = file_key("oracle", &second.path("second.json"), "ed25519");
     let port = ports::free();
@@ -164,7 +164,7 @@ fn share_import_refuses_a_key_that_the_grpc_service_offers() {
     fs::write(&settings, fs::read_to_string(&settings).unwrap() + &service).unwrap();
 
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     second.split(&cluster, &["--never-signed"]);
     let (code, output) = second.import(&cluster, 3);
     assert!(code == 2 && output.contains("this key is service key \"oracle\""), "{output}");

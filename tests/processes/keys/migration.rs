@@ -110,19 +110,19 @@ impl MigratedCluster {
     fn new(old_signer: &OldSigner, spec: ClusterSpec, from: &str, files: &[&Path]) -> Self {
         let mut mock_node = MockNode::listen();
         mock_node.verify_with(old_signer.public.clone());
-        let cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
+        let cluster = Cluster::new(spec.shared_node(&mock_node.address()));
         import(&cluster, from, files);
         Self { cluster, mock_node }
     }
 
     #[track_caller]
-    fn signs(&mut self, kind: Kind, height: i64, block: u8) {
+    fn assert_signs(&mut self, kind: Kind, height: i64, block: u8) {
         let outcome = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
         assert!(matches!(outcome, SignOutcome::Signed(_)), "{kind:?} {height}: {outcome:?}");
     }
 
     #[track_caller]
-    fn refuses(&mut self, kind: Kind, height: i64, block: u8) {
+    fn assert_refuses(&mut self, kind: Kind, height: i64, block: u8) {
         let outcome = self.mock_node.ask(&NodeRequest::new(kind, height, [block; 32]), TIMEOUT);
         assert!(matches!(outcome, SignOutcome::Refused(_)), "{kind:?} {height}: {outcome:?}");
     }
@@ -130,11 +130,11 @@ impl MigratedCluster {
     /// Starts the cosigners, and asserts that they sign only above the old signer's last precommit.
     fn assert_continues_after(&mut self, height: i64) {
         self.cluster.start_all();
-        self.refuses(Kind::Precommit, height - 1, BLOCK);
-        self.refuses(Kind::Prevote, height, BLOCK);
-        self.refuses(Kind::Precommit, height, OTHER_BLOCK);
-        self.signs(Kind::Proposal, height + 1, OTHER_BLOCK);
-        self.refuses(Kind::Precommit, height, BLOCK);
+        self.assert_refuses(Kind::Precommit, height - 1, BLOCK);
+        self.assert_refuses(Kind::Prevote, height, BLOCK);
+        self.assert_refuses(Kind::Precommit, height, OTHER_BLOCK);
+        self.assert_signs(Kind::Proposal, height + 1, OTHER_BLOCK);
+        self.assert_refuses(Kind::Precommit, height, BLOCK);
         for id in self.cluster.ids() {
             self.cluster.terminate(id);
         }
@@ -186,9 +186,9 @@ fn last_vote_is_signed_again_after_migration_if_its_content_is_known() {
     let spec = spec.begin("--state-file", state.display());
     let mut migration = MigratedCluster::new(&old_signer, spec, "kms", &[&state]);
     migration.cluster.start_all();
-    migration.refuses(Kind::Precommit, 5_000, OTHER_BLOCK);
-    migration.signs(Kind::Precommit, 5_000, BLOCK);
-    migration.signs(Kind::Proposal, 5_001, OTHER_BLOCK);
+    migration.assert_refuses(Kind::Precommit, 5_000, OTHER_BLOCK);
+    migration.assert_signs(Kind::Precommit, 5_000, BLOCK);
+    migration.assert_signs(Kind::Proposal, 5_001, OTHER_BLOCK);
 }
 
 #[test]
@@ -247,17 +247,17 @@ fn cutover_at_a_ceiling_lets_only_one_signer_sign_each_height() {
     );
     run_successfully(&old.cluster, 1, &["state", "ceiling", "--height", "5001"], &[]);
     old.cluster.start_all();
-    old.signs(Kind::Precommit, 5_001, BLOCK);
+    old.assert_signs(Kind::Precommit, 5_001, BLOCK);
 
     let spec =
         ClusterSpec::new(2, 3).key_file(old_signer.key_file.clone()).begin("--state-height", 5_001);
-    let mut new = Cluster::new(spec.validator_of_all(&old.mock_node.address()));
+    let mut new = Cluster::new(spec.shared_node(&old.mock_node.address()));
     new.start_all();
-    old.refuses(Kind::Proposal, 5_002, BLOCK);
+    old.assert_refuses(Kind::Proposal, 5_002, BLOCK);
     assert_eq!(old.cluster.status(1)["not_ready"][0], "ceiling_reached");
     old.cluster.terminate(1);
-    old.refuses(Kind::Precommit, 5_001, OTHER_BLOCK);
-    old.signs(Kind::Proposal, 5_002, BLOCK);
+    old.assert_refuses(Kind::Precommit, 5_001, OTHER_BLOCK);
+    old.assert_signs(Kind::Proposal, 5_002, BLOCK);
     for id in new.ids() {
         new.terminate(id);
     }

@@ -389,22 +389,22 @@ fn verification_code_of_the_genuine_machine_rejects_an_impostor() {
 fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
     let (cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
     let before = member_list(&cluster, 3);
-    let assert_fails = |id, args: &[&str], stdin, code, expected: &str| {
+    let assert_exit = |id, args: &[&str], stdin, code, expected: &str| {
         let output = run(cluster.home(id), args, stdin);
         assert!(output.0 == code && output.1.contains(expected), "{output:?}");
     };
 
-    assert_fails(1, &["approve"], "y\n", 2, "no reachable cosigner has a pending proposal");
-    assert_fails(1, &["propose", "--threshold", "2"], "y\n", 2, "nothing to change");
-    assert_fails(1, &["propose", "--threshold", "1"], "y\n", 2, "unsafe");
-    assert_fails(1, &["propose", "--threshold", "3"], "", 3, "nothing was approved");
-    assert_fails(1, &["propose", "--certificate"], "n\n", 3, "nothing was approved");
+    assert_exit(1, &["approve"], "y\n", 2, "no reachable cosigner has a pending proposal");
+    assert_exit(1, &["propose", "--threshold", "2"], "y\n", 2, "nothing to change");
+    assert_exit(1, &["propose", "--threshold", "1"], "y\n", 2, "unsafe");
+    assert_exit(1, &["propose", "--threshold", "3"], "", 3, "nothing was approved");
+    assert_exit(1, &["propose", "--certificate"], "n\n", 3, "nothing was approved");
     assert!(!cluster.home(1).join("next-certificate.key").exists());
 
     let output = run_ok(cluster.home(1), &["propose", "--threshold", "3"], "y");
     assert!(output.contains("will stop whenever any cosigner is offline"), "{output}");
     assert!(output.contains("Waiting for cosigners 2 and 3"), "{output}");
-    assert_fails(
+    assert_exit(
         2,
         &["propose", "--remove", "3"],
         "y\n",
@@ -414,14 +414,14 @@ fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
 
     // The approval of a member does not prevent a proposal to remove it.
     run_ok(cluster.home(2), &["propose", "--remove", "1"], "y");
-    assert_fails(
+    assert_exit(
         2,
         &["propose", "--threshold", "3"],
         "y\n",
         2,
         "this cosigner has already approved a different change",
     );
-    assert_fails(3, &["approve"], "y\n", 2, "one by cosigner 1, one by cosigner 2");
+    assert_exit(3, &["approve"], "y\n", 2, "one by cosigner 1, one by cosigner 2");
 
     run_ok(cluster.home(2), &["approve", "--withdraw"], "");
     run_ok(cluster.home(2), &["propose", "--threshold", "3", "--yes"], "");

@@ -29,7 +29,7 @@ const ENDED: &str = "ended-1";
 /// from the settings.
 fn cluster_with_ended_chain(add: &[&str]) -> (Cluster, MockNode) {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
 
     key::write_throwaway(&cluster.directory().join("ended.json"));

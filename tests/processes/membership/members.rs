@@ -134,8 +134,8 @@ fn keyless_cosigners_report_the_missing_key_and_sign_after_import() {
     assert!(status.contains("NOT READY  no_key: "), "{status}");
     let doctor = members.run(0, &["doctor", "--ops-listen", &ops]);
     assert!(doctor.stdout.contains("the running cosigner has no key yet"), "{}", doctor.stdout);
-    members.run(0, &["explain", "5", "--ops-listen", &ops]).assert_fails(1, &["has no chain"]);
-    members.run(1, &["address"]).assert_fails(2, &["has no chain yet"]);
+    members.run(0, &["explain", "5", "--ops-listen", &ops]).assert_exit(1, &["has no chain"]);
+    members.run(1, &["address"]).assert_exit(2, &["has no chain yet"]);
     assert_eq!(members.run(1, &["state", "show"]).assert_success(), "no watermarks\n");
 
     // One cosigner restarts after SIGKILL, and another after a drain.
@@ -144,7 +144,7 @@ fn keyless_cosigners_report_the_missing_key_and_sign_after_import() {
     members.wait_only_key_missing();
     members.run(1, &["drain"]).assert_success();
     members.processes[1].take().unwrap().wait(TIMEOUT);
-    members.run(1, &["state", "raise", "--height", "5"]).assert_fails(2, &["has no chain yet"]);
+    members.run(1, &["state", "raise", "--height", "5"]).assert_exit(2, &["has no chain yet"]);
     members.start(1);
     members.wait_only_key_missing();
 
@@ -244,19 +244,19 @@ fn separate_owners_build_the_same_member_list_from_join_requests() {
     assert!(modes.iter().all(|(_, _, mode)| mode & 0o77 == 0), "{modes:?}");
     members
         .run(0, &["start"])
-        .assert_fails(2, &["has no member list yet", "`cosigner member list`"]);
+        .assert_exit(2, &["has no member list yet", "`cosigner member list`"]);
 
     let all = lines.concat();
     let [a, b, c] = [&lines[0], &lines[1], &lines[2]];
     let home = members.home(0).display().to_string();
     let list =
         |index: usize, lines: &[&str]| members.run(index, &[&["member", "list"], lines].concat());
-    list(0, &[]).assert_fails(2, &["pass the join requests"]);
-    list(0, &["nowhere.txt"]).assert_fails(1, &["could not read nowhere.txt"]);
-    list(0, &[b, c]).assert_fails(2, &["this cosigner's join request", "is missing"]);
-    list(0, &[a]).assert_fails(2, &["got only one join request"]);
+    list(0, &[]).assert_exit(2, &["pass the join requests"]);
+    list(0, &["nowhere.txt"]).assert_exit(1, &["could not read nowhere.txt"]);
+    list(0, &[b, c]).assert_exit(2, &["this cosigner's join request", "is missing"]);
+    list(0, &[a]).assert_exit(2, &["got only one join request"]);
     list(0, &[a, b, &c.replace("127.0.0.1", "10.0.0.1")])
-        .assert_fails(2, &["which the other cosigners cannot reach"]);
+        .assert_exit(2, &["which the other cosigners cannot reach"]);
 
     // Join requests are accepted on stdin, in quotes, in a file, and in any order.
     let file = members.path("lines.txt");
@@ -285,8 +285,8 @@ fn separate_owners_build_the_same_member_list_from_join_requests() {
         "{shown}"
     );
     assert_eq!(list(1, &[b, a, c]).assert_success(), shown);
-    list(1, &[a, b]).assert_fails(3, &["already has a member list"]);
-    new(1, "127.0.0.1:1").assert_fails(3, &["already exists"]);
+    list(1, &[a, b]).assert_exit(3, &["already has a member list"]);
+    new(1, "127.0.0.1:1").assert_exit(3, &["already exists"]);
 
     (0..3).for_each(|index| members.start(index));
     members.wait_only_key_missing();

@@ -40,13 +40,13 @@ fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {
     fs::rename(&hidden_key, &key).unwrap();
     cluster.start(id);
     cluster.wait_ready(id);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 }
 
 #[test]
 fn cluster_keeps_signing_while_all_certificates_are_rotated() {
     let mut node = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let spec = ClusterSpec::new(2, 3).shared_node(&node.address());
     let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
@@ -69,7 +69,7 @@ fn cluster_keeps_signing_while_all_certificates_are_rotated() {
         cluster.terminate(1);
         cluster.start(1);
         cluster.wait_ready(1);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
         wait_renewed(&cluster, 1, &new);
 
         // Cosigner 2 and a peer are killed during the rotation, which is completed afterwards.
@@ -78,7 +78,7 @@ fn cluster_keeps_signing_while_all_certificates_are_rotated() {
         for id in [3, 2] {
             cluster.restart(id);
             cluster.wait_ready(id);
-            cluster.wait_all_linked();
+            cluster.wait_peers_connected();
         }
         assert!(
             shown_by_others(&cluster, 2).iter().all(|shown| shown.contains("next, not used yet"))
@@ -87,7 +87,7 @@ fn cluster_keeps_signing_while_all_certificates_are_rotated() {
         cluster.restart(2);
         cluster.restart(2);
         cluster.wait_ready(2);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
         wait_renewed(&cluster, 2, &new);
 
         // Cosigner 3 starts a rotation, cancels it, and starts another.
@@ -103,7 +103,7 @@ fn cluster_keeps_signing_while_all_certificates_are_rotated() {
         certificate(&cluster, 3, &["use"]).unwrap();
         cluster.restart(3);
         cluster.wait_ready(3);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
 
         assert_previous_certificate_refused(&mut cluster, 3);
         drop(stop);
@@ -140,7 +140,7 @@ fn cosigner_offline_during_rotation_logs_the_accept_command() {
     let is_logged = || cluster.log(3).contains("use `cosigner certificate accept`");
     wait::until(TIMEOUT, || "cosigner 3 to log the accept command".into(), is_logged);
     certificate(&cluster, 3, &["accept", "2", &new]).unwrap();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     // A stopped cosigner can accept a certificate for its next start.
     cluster.terminate(1);

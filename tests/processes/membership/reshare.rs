@@ -49,7 +49,7 @@ fn generation(cluster: &Cluster) -> u32 {
 #[test]
 fn cluster_signs_during_reshare_and_refuses_previous_shares() {
     let mut node = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let spec = ClusterSpec::new(2, 3).shared_node(&node.address());
     let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
@@ -94,7 +94,7 @@ fn cluster_signs_during_reshare_and_refuses_previous_shares() {
         for id in cluster.ids() {
             cluster.restart(id);
             cluster.wait_ready(id);
-            cluster.wait_all_linked();
+            cluster.wait_peers_connected();
         }
         assert_eq!(cluster.status(1)["chains"][0]["threshold"], 2);
         drop(stop);
@@ -121,7 +121,7 @@ fn dkg_key_signs_before_and_after_a_reshare() {
     for id in cluster.ids() {
         cluster.start(id);
     }
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let keygen = |cluster: &Cluster, threshold: &str| {
         let mut keygen = command();
@@ -164,7 +164,7 @@ fn dkg_key_signs_before_and_after_a_reshare() {
 #[test]
 fn reshare_interrupted_by_a_kill_completes_when_repeated() {
     let mut node = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let spec = ClusterSpec::new(2, 3).shared_node(&node.address());
     let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
@@ -190,7 +190,7 @@ fn reshare_interrupted_by_a_kill_completes_when_repeated() {
         signs(2 * round);
 
         cluster.wait_ready(victim);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
         reshare(&cluster, initiator, &[]).unwrap();
         assert!(generation(&cluster) > 1);
         signs(2 * round + 1);
@@ -257,7 +257,7 @@ fn replace(cluster: &mut Cluster, id: usize) -> ReplacedMember {
 #[test]
 fn replacement_in_a_3_of_4_cluster_needs_all_three_peers() {
     let node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(3, 4).validator_of_all(&node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(3, 4).shared_node(&node.address()));
     cluster.start_all();
 
     let ReplacedMember { fingerprint, .. } = replace(&mut cluster, 4);
@@ -268,21 +268,22 @@ fn replacement_in_a_3_of_4_cluster_needs_all_three_peers() {
     accept(&cluster, 1);
     accept(&cluster, 2);
     cluster.start(4);
-    let is_waiting = || cluster.fenced(4).is_some_and(|reason| reason.contains("2 of 3 responses"));
+    let is_waiting =
+        || cluster.recovery_status(4).is_some_and(|reason| reason.contains("2 of 3 responses"));
     wait::until(TIMEOUT, || cluster.log(4), is_waiting);
 
     accept(&cluster, 3);
-    wait::until(TIMEOUT, || cluster.log(4), || cluster.fenced(4).is_none());
+    wait::until(TIMEOUT, || cluster.log(4), || cluster.recovery_status(4).is_none());
 }
 
 #[test]
 fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     let mut node = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&node.address());
+    let spec = ClusterSpec::new(2, 3).shared_node(&node.address());
     let mut cluster = Cluster::new(spec);
     node.verify_with(cluster.public_key());
     cluster.start_all();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let mut signs = |height| {
         let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [7; 32]), TIMEOUT);
@@ -313,7 +314,7 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     fs::write(&path, new_settings).unwrap();
     cluster.restart(3);
     cluster.wait_all_ready();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     // The new machine signs like its peers, which no longer accept the lost one.
     cluster.terminate(1);
@@ -332,7 +333,7 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     cluster.start_by(3, start_lost_home);
     let is_known = || cluster.log(1).contains("is the previous certificate of member 3");
     wait::until(TIMEOUT, || cluster.log(1), is_known);
-    assert!(cluster.fenced(3).is_some());
+    assert!(cluster.recovery_status(3).is_some());
     signs(5);
 }
 
@@ -340,10 +341,10 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
 fn a_cluster_grows_and_shrinks_while_it_signs() {
     let mut node = MockNode::listen();
     let address = node.address();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&address));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&address));
     node.verify_with(cluster.public_key());
     cluster.start_all();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let stopped = AtomicBool::new(false);
     let (votes, outage) = thread::scope(|scope| {
@@ -388,7 +389,7 @@ fn a_cluster_grows_and_shrinks_while_it_signs() {
     let home = cluster.home(4).display().to_string();
     let export = ["share", "export", "--to", "horcrux", "--chain-id", CHAIN, "--out", &shard];
     cosigner(&[&export[..], &["--home", &home]].concat())
-        .assert_fails(3, &["consecutive IDs starting at 1"]);
+        .assert_exit(3, &["consecutive IDs starting at 1"]);
     assert!(!Path::new(&shard).exists());
 }
 
@@ -480,7 +481,7 @@ fn member_add_and_remove_work_on_a_running_or_stopped_cosigner() {
 fn share_moves_to_another_cosigner_while_its_holder_stays_a_member() {
     let mut cluster = Cluster::split(3, 4);
     cluster.start_all();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     for (args, others, last) in
         [(["--remove", "4"], [4, 1, 2], 3), (["--replace", "3=4"], [3, 1, 2], 4)]

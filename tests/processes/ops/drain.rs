@@ -41,7 +41,7 @@ fn precommit(height: i64) -> NodeRequest {
 #[test]
 fn draining_the_leader_with_the_node_connection_loses_no_vote() {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
     cluster.start_all();
     mock_node.verify_with(cluster.public_key());
     assert!(matches!(mock_node.ask(&precommit(1), TIMEOUT), SignOutcome::Signed(_)));
@@ -107,7 +107,7 @@ fn leader_transfers_leadership_before_exiting_on_sigterm() {
 #[test]
 fn drain_requires_force_if_the_remaining_cosigners_cannot_sign() {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
     cluster.start_all();
     mock_node.verify_with(cluster.public_key());
 

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::support::cli::hand_over;
+use crate::support::cli::transfer_leadership;
 use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::votes::{signs, started};
@@ -28,7 +28,7 @@ fn explain_collects_the_events_of_a_vote_from_all_cosigners() {
 
     // Make cosigner 1 the leader. If a peer replicated a vote before cosigner 1 counted it, the gap
     // before that vote would be hidden.
-    hand_over(&cluster, 1);
+    transfer_leadership(&cluster, 1);
 
     // Skip height 4, and request a second, conflicting block at height 6.
     for height in [1, 2, 3, 5, 6] {
@@ -100,7 +100,7 @@ fn explain_names_the_frozen_cosigner_that_delayed_a_vote() {
     (2..=8).for_each(|height| signs(&mut mock_node, height));
     let frozen = cluster.holder().unwrap();
 
-    cluster.stop(frozen);
+    cluster.pause(frozen);
     // A signal takes a moment to reach all threads.
     let threads =
         || std::fs::read_dir(format!("/proc/{}/task", cluster.pid(frozen))).unwrap().flatten();
@@ -111,7 +111,7 @@ fn explain_names_the_frozen_cosigner_that_delayed_a_vote() {
     wait::until(TIMEOUT, || "all threads to stop".into(), || threads().all(is_stopped));
 
     signs(&mut mock_node, 9);
-    cluster.cont(frozen);
+    cluster.resume(frozen);
 
     let explanation = || explain(&cluster, &["9"]);
     wait::until(TIMEOUT, explanation, || {

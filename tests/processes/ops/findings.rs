@@ -41,7 +41,7 @@ impl Scenario {
     /// Creates the cluster without starting it.
     fn new(spec: ClusterSpec) -> Self {
         let mut mock_node = MockNode::listen();
-        let cluster = Cluster::new(spec.validator_of_all(&mock_node.address()));
+        let cluster = Cluster::new(spec.shared_node(&mock_node.address()));
         mock_node.verify_with(cluster.public_key());
         Self { cluster, mock_node, height: 0 }
     }

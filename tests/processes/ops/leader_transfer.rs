@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cli::hand_over;
+use crate::support::cli::transfer_leadership;
 use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
@@ -60,7 +60,7 @@ fn leadership_transfers_to_the_named_cosigner_or_by_default_to_any_peer() {
     );
 
     for id in [1, 2, 3] {
-        hand_over(&cluster, id);
+        transfer_leadership(&cluster, id);
         let output = leader(&cluster, next_member(id), &[]);
         assert!(
             output.out.starts_with(&format!("cosigner {id} is the leader (term ")),
@@ -112,7 +112,7 @@ fn refused_leader_transfer_reports_the_reason_and_where_to_run_it() {
     leader(&cluster, other, &["transfer"]).assert_refused(1, &["no cosigner is listening"]);
     cluster.start(other);
     cluster.wait_ready(other);
-    hand_over(&cluster, other);
+    transfer_leadership(&cluster, other);
 }
 
 /// The leader's error message when the requested successor is offline.
@@ -150,7 +150,7 @@ fn every_vote_is_signed_during_three_leadership_transfers() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, mock_node.address()));
     cluster.start_all();
     mock_node.verify_with(cluster.public_key());
-    hand_over(&cluster, 2);
+    transfer_leadership(&cluster, 2);
 
     let finished = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -168,7 +168,7 @@ fn every_vote_is_signed_during_three_leadership_transfers() {
 
         let finishing = SetOnDrop(&finished);
         for to in [3, 2, 3] {
-            hand_over(&cluster, to);
+            transfer_leadership(&cluster, to);
         }
         drop(finishing);
         println!("{} votes signed meanwhile", votes.join().unwrap());

@@ -164,7 +164,7 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
 #[ignore = "needs Chromium; step: page"]
 fn twenty_chains_have_one_row_each_with_problems_first() {
     let offline = format!("tcp://127.0.0.1:{}", crate::support::ports::free());
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&offline));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&offline));
     let names: Vec<String> = (1..20).map(|number| format!("chain-{number:02}")).collect();
     let mut nodes = add_chains(&cluster, &names.iter().map(String::as_str).collect::<Vec<_>>());
     cluster.start_all();

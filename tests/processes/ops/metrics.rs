@@ -257,7 +257,7 @@ fn standalone_signer_counters_match_the_requests_of_its_node() {
 #[test]
 fn cluster_metrics_report_peers_and_signing_phase_durations() {
     let mut mock_node = MockNode::listen();
-    let spec = ClusterSpec::new(2, 3).validator_of_all(&mock_node.address());
+    let spec = ClusterSpec::new(2, 3).shared_node(&mock_node.address());
     let mut cluster = Cluster::new(spec);
     mock_node.verify_with(cluster.public_key());
     cluster.start_all();

@@ -114,7 +114,7 @@ fn ops_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 #[ignore = "needs Prometheus; step: monitoring"]
 fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
 
     // A finding has a series only while it lasts.
@@ -243,8 +243,7 @@ fn each_alert_fires_on_its_fault() {
     let mut mock_node = MockNode::listen();
     let mut raw = MockNode::listen();
     let offline = format!("tcp://127.0.0.1:{}", ports::free());
-    let spec =
-        ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()).validator_of_all(&offline);
+    let spec = ClusterSpec::new(2, 3).shared_node(&mock_node.address()).shared_node(&offline);
     // Only cosigner 1 allows raw bytes, so it asks its peers for something that they forbid.
     let spec = spec.raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
     let mut cluster = Cluster::new(spec);
@@ -258,7 +257,7 @@ fn each_alert_fires_on_its_fault() {
         let start = cluster.start_command(id, cluster.home(id));
         cluster.start_by(id, wrapped(&start, &slow, &cluster.directory().join("trace")));
     }
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     let rules = fs::read_to_string(ALERTS).unwrap();
     let prometheus = Prometheus::start(&accelerated(&rules), &ops_addresses(&cluster));

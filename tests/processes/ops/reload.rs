@@ -361,7 +361,7 @@ fn a_reload_is_refused_if_the_key_in_a_token_could_not_be_opened_again() {
     signs(&mut mock_node, 3);
 
     // A key that is already failing must not keep the operator from reloading.
-    token.pull_out();
+    token.empty_slot();
     wait_finding(&cluster, 1, "key_unavailable");
     change_settings(&cluster, 1);
     assert!(run_ok(cluster.home(1), &["reload"], "").contains("applied"));

@@ -65,18 +65,18 @@ fn doctor_checks_the_signer_port_of_a_staged_key_and_the_running_signer_keeps_th
 fn a_mismatch_ends_when_another_cosigner_serves_the_right_node_at_that_address() {
     let mut wrong = MockNode::listen_for("another-1");
     let address = wrong.address();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&address));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&address));
     cluster.start_all();
     assert_eq!(wrong.ask_public_key(TIMEOUT), None);
     let first = cluster.holder().unwrap();
     wait_finding(&cluster, first, "validator_mismatch");
 
-    cluster.stop(first);
+    cluster.pause(first);
     drop(wrong);
     let mut right = MockNode::listen_on(&address);
     right.verify_with(cluster.public_key());
     signs(&mut right, 1);
-    cluster.cont(first);
+    cluster.resume(first);
 
     for id in cluster.ids() {
         let readyz = || get(&cluster, id, "/readyz");
@@ -87,7 +87,7 @@ fn a_mismatch_ends_when_another_cosigner_serves_the_right_node_at_that_address()
 #[test]
 fn status_has_one_row_for_each_chain_with_problems_first() {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
     let mut nodes = add_chains(&cluster, &["a-1", "b-1", "z-1"]);
     drop(nodes.pop());

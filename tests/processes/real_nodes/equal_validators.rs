@@ -22,7 +22,7 @@ fn chain_resumes_unattended_after_cosigner_quorum_outages() {
     let address = format!("tcp://127.0.0.1:{}", ports::free());
     let spec = ClusterSpec::new(2, 3)
         .key_file(nodes[0].take_key())
-        .validator_of_all(&address)
+        .shared_node(&address)
         .give_up_after("never");
     let mut cluster = Cluster::new(spec);
     cluster.start_all();

@@ -42,7 +42,7 @@ fn makes_blocks(spec: ClusterSpec) {
         .algorithm(key::public_of(&key_file).algorithm())
         .key_file(key_file)
         .give_up_after("never");
-    spec = spec.validator_of_all(&address);
+    spec = spec.shared_node(&address);
     if is_v2() && extensions {
         spec = spec.chain_setting("privval_version", "v2");
         spec = spec.chain_setting("non_rp_extensions", true);
@@ -85,7 +85,7 @@ fn run_with_faults(nodes: &mut [Comet]) -> (Cluster, FailoverStats) {
     let mut cluster = Cluster::new(
         ClusterSpec::new(2, 3)
             .key_file(node.take_key())
-            .validator_of_all(&address)
+            .shared_node(&address)
             .give_up_after("never"),
     );
     cluster.start_all();
@@ -97,7 +97,7 @@ fn run_with_faults(nodes: &mut [Comet]) -> (Cluster, FailoverStats) {
         node.wait_height(25 * round, BLOCKS_TIMEOUT);
         let leader = cluster.wait_leader();
         kill_and_restart(&mut cluster, node, leader, &mut stats);
-        cluster.wait_all_linked();
+        cluster.wait_peers_connected();
         reshare(&cluster, leader, &[]).unwrap();
     }
 

@@ -18,13 +18,13 @@ fn hang_a_bystander(cluster: &mut Cluster, node: &mut Comet) {
     let holder = wait_holder(cluster);
     let bystander = cluster.ids().into_iter().find(|id| *id != leader && *id != holder).unwrap();
 
-    cluster.stop(bystander);
+    cluster.pause(bystander);
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(10) {
         node.wait_blocks(10, TIMEOUT);
     }
 
-    cluster.cont(bystander);
+    cluster.resume(bystander);
     cluster.wait_ready(bystander);
 }
 
@@ -33,7 +33,7 @@ fn makes_blocks_while_members_die(vote_extensions: bool, address: Option<String>
     let address = address.unwrap_or_else(|| node.socket());
     let spec = ClusterSpec::new(2, 3)
         .key_file(node.take_key())
-        .validator_of_all(&address)
+        .shared_node(&address)
         .give_up_after("never");
     let mut cluster = Cluster::new(spec);
 
@@ -98,7 +98,7 @@ fn dkg_key_makes_blocks_through_reshares_and_membership_changes() {
     for id in cluster.ids() {
         cluster.start(id);
     }
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     run(&cluster, 2, &["keygen", "--chain-id", CHAIN, "--threshold", "2"]);
     let path = cluster.home(3).join("cluster.toml");
@@ -111,7 +111,7 @@ fn dkg_key_makes_blocks_through_reshares_and_membership_changes() {
         cluster.start(id);
     }
     cluster.wait_all_ready();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 
     node.set_validator(key);
     node.start(&Signer::Remote(address.clone()));

@@ -99,10 +99,8 @@ fn standalone_aws_kms_makes_blocks_with_vote_extensions() {
 fn whole_key_cluster_makes_blocks_while_leaders_die() {
     let mut node = Comet::init(true);
     let address = free_tcp_address();
-    let spec = ClusterSpec::file(3)
-        .key_file(node.take_key())
-        .validator_of_all(&address)
-        .give_up_after("never");
+    let spec =
+        ClusterSpec::file(3).key_file(node.take_key()).shared_node(&address).give_up_after("never");
     let mut cluster = Cluster::new(spec);
 
     cluster.start_all();

@@ -14,8 +14,8 @@
 //! from earlier ones. A *handed-over* chain is marked as another signer's, and a *ceiling* is the
 //! highest height that may be signed.
 //!
-//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n is
-//! 1. Exit code 2 is a usage error, and 3 a refusal.
+//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n
+//! is 1. Exit code 2 is a usage error, and 3 a refusal.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -41,7 +41,7 @@ use cosigner::watermark::{self, Record, WatermarkFile};
 /// Starts a cluster in which all cosigners dial one mock node.
 fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
     let mut mock_node = MockNode::listen();
-    let spec = spec.validator_of_all(&mock_node.address()).log_level(double_sign_oracle::LOG_LEVEL);
+    let spec = spec.shared_node(&mock_node.address()).log_level(double_sign_oracle::LOG_LEVEL);
     let mut cluster = Cluster::new(spec.give_up_after("never"));
     mock_node.verify_with(cluster.public_key());
     cluster.start_all();
@@ -140,7 +140,7 @@ fn forget_start_count(cluster: &Cluster) {
 
 /// Returns `Some` if the cosigner is not waiting in state recovery.
 fn poll_recovered(cluster: &Cluster, id: usize) -> Option<()> {
-    cluster.fenced(id).is_none().then_some(())
+    cluster.recovery_status(id).is_none().then_some(())
 }
 
 /// A cosigner without a share refuses `state export`, because it does not learn what is signed.
@@ -1032,7 +1032,7 @@ fn export_refuses_a_stale_or_unverified_disk() {
 
     run_state_ok(&cluster, 1, &["raise", "--height", "90"]);
     cluster.start(1);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     cluster.wait_ready(1);
     assert_signs(&mut mock_node, 100, 1);
     cluster.terminate(1);
@@ -1149,7 +1149,7 @@ fn trust_disk_invalidates_the_boot_record_on_another_machine() {
     cluster.terminate(1);
     start_on(&mut cluster, &second);
     cluster.start(3);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     cluster.terminate(1);
     cluster.terminate(2);
 
@@ -1478,7 +1478,7 @@ fn ceiling_kept_by_one_cosigner_does_not_return_to_its_peers() {
     power_cut(&mut cluster);
     assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None, None, Some(10)]);
 
-    crate::support::cli::hand_over(&cluster, 1);
+    crate::support::cli::transfer_leadership(&cluster, 1);
     assert_signs(&mut mock_node, 11, 1);
 }
 
@@ -1496,7 +1496,7 @@ fn trusted_disk_does_not_readopt_a_cleared_ceiling_from_its_only_peer() {
     start_and_recover(&mut cluster, &[2]);
     assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None, None, Some(10)]);
 
-    crate::support::cli::hand_over(&cluster, 1);
+    crate::support::cli::transfer_leadership(&cluster, 1);
     assert_signs(&mut mock_node, 11, 1);
 }
 
@@ -1761,5 +1761,5 @@ fn removed_members_do_not_count_toward_state_recovery() {
     };
     wait::some(TIMEOUT, || cluster.log(1), has_answers);
     assert_refuses(&cluster, &mut mock_node, 20, 2);
-    assert!(cluster.fenced(1).is_some(), "{}", cluster.log(1));
+    assert!(cluster.recovery_status(1).is_some(), "{}", cluster.log(1));
 }

@@ -120,7 +120,7 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     const SHARES: &str = "a reshare";
     let mut cluster = Cluster::split(2, 3);
     cluster.start_all();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     let before = backup(&mut cluster, "before");
     reshare(&cluster, 2, &[]).unwrap();
 
@@ -129,7 +129,7 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
 
     let expected = restore_stopped(&cluster, &before, SHARES, &["keys", "cluster.toml"]);
     cluster.start(RESTORED);
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     let refused = reshare(&cluster, RESTORED, &[]).unwrap_err();
     assert!(refused.contains(&expected), "{refused}");
     reshare(&cluster, 2, &[]).unwrap();
@@ -153,7 +153,7 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     let shown = run_ok(cluster.home(3), &["certificate", "show"], "");
     let certificate = shown.lines().find_map(|line| line.strip_prefix("member 2  ")).unwrap();
     run_ok(cluster.home(RESTORED), &["certificate", "accept", "2", certificate], "");
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
 }
 
 /// A pair of stale files without a row of its own needs only the remedies for each file. The files
@@ -162,7 +162,7 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
 fn other_pairs_of_stale_files_need_only_the_remedy_for_each_file() {
     let mut cluster = Cluster::split(2, 3);
     cluster.start_all();
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     renew(&mut cluster, RESTORED);
     let before = backup(&mut cluster, "before");
 

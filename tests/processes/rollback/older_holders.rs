@@ -22,7 +22,8 @@ fn assert_copy_needs_recovery(cluster: &mut Cluster, id: usize, copy: &std::path
     }
     disk::copy(copy, cluster.home(id));
     cluster.start(id);
-    let reason = crate::support::wait::some(TIMEOUT, || cluster.log(id), || cluster.fenced(id));
+    let reason =
+        crate::support::wait::some(TIMEOUT, || cluster.log(id), || cluster.recovery_status(id));
     assert!(reason.contains("waiting for cosigner"), "{reason}");
 }
 
@@ -76,7 +77,7 @@ fn disk_from_before_an_interrupted_change_of_holders_needs_recovery() {
 #[test]
 fn stale_watermark_with_a_higher_write_count_needs_recovery() {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 2).validator_of_all(&mock_node.address()));
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 2).shared_node(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
     let mut signs = |height| {
         let outcome = mock_node.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), TIMEOUT);

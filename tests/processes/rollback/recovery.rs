@@ -59,7 +59,7 @@ impl Scenario {
         let mut scenario = Self::new(spec);
         scenario.cluster.start_all();
         scenario.cluster.wait_leader();
-        scenario.cluster.wait_all_linked();
+        scenario.cluster.wait_peers_connected();
         scenario
     }
 
@@ -99,14 +99,14 @@ fn restart_without_a_reboot_needs_no_state_recovery() {
     scenario.assert_signs(1, 1..=3);
 
     for id in [2, 3] {
-        scenario.cluster.stop(id);
+        scenario.cluster.pause(id);
     }
     scenario.cluster.restart(1);
-    assert_eq!(scenario.cluster.fenced(1), None);
+    assert_eq!(scenario.cluster.recovery_status(1), None);
     let status = scenario.cluster.status(1);
     assert!(status.get("fence").is_none(), "{status}");
 
-    scenario.cluster.cont(2);
+    scenario.cluster.resume(2);
     scenario.assert_signs(1, 4..=5);
     let log = scenario.cluster.log(1);
     assert!(!log.contains("to answer before signing"), "a restart must not need state recovery");
@@ -123,7 +123,7 @@ fn check_recovery_after_reboot(spec: ClusterSpec) {
     let start = Instant::now();
     scenario.cluster.start(1);
     scenario.cluster.status(1);
-    let is_recovered = || scenario.cluster.fenced(1).is_none();
+    let is_recovered = || scenario.cluster.recovery_status(1).is_none();
     wait::until(TIMEOUT, || "state recovery to finish".into(), is_recovered);
     let recovery_time = start.elapsed();
     println!("from start to proven after a reboot: {recovery_time:?}");
@@ -133,7 +133,7 @@ fn check_recovery_after_reboot(spec: ClusterSpec) {
         scenario.cluster.log(1).contains("waiting for cosigners 2 and 3 to answer before signing")
     );
     assert!(disk::watermark(scenario.cluster.home(1)) >= before, "a watermark went down");
-    scenario.cluster.wait_all_linked();
+    scenario.cluster.wait_peers_connected();
     scenario.assert_signs(1, 4..=5);
 }
 
@@ -163,7 +163,7 @@ fn blocked_in_recovery() -> Scenario {
 #[test]
 fn rebooted_cosigner_waits_for_its_offline_peer_and_names_it() {
     let mut scenario = blocked_in_recovery();
-    let line = scenario.cluster.fenced(1).unwrap();
+    let line = scenario.cluster.recovery_status(1).unwrap();
     assert_eq!(
         line,
         "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner that is offline"
@@ -184,7 +184,7 @@ fn rebooted_cosigner_waits_for_its_offline_peer_and_names_it() {
 
     scenario.cluster.start(3);
     scenario.cluster.wait_all_ready();
-    scenario.cluster.wait_all_linked();
+    scenario.cluster.wait_peers_connected();
     scenario.assert_signs(1, 5..=6);
     scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
@@ -310,7 +310,7 @@ fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
 
     let home = scenario.cluster.home(1).to_str().unwrap().to_owned();
     let export = cosigner(&["state", "export", "--home", &home]);
-    export.assert_fails(3, &["this disk was rolled back"]);
+    export.assert_exit(3, &["this disk was rolled back"]);
 
     let settings = scenario.cluster.home(1).join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
@@ -375,7 +375,7 @@ fn rebooted_cosigner_needs_three_peers_in_a_cluster_of_five() {
     scenario.cluster.reboot(1);
     scenario.cluster.start(1);
     scenario.cluster.wait_fenced_for(1, &[4, 5]);
-    let line = scenario.cluster.fenced(1).unwrap();
+    let line = scenario.cluster.recovery_status(1).unwrap();
     assert!(line.contains("2 of 3 responses"), "{line}");
 
     scenario.cluster.start(5);
@@ -458,7 +458,8 @@ fn newest_state_needs_recovery_after_a_start_from_a_stale_one() {
     for state in [&old, &newest] {
         disk::restore_state(&scenario.cluster, 1, state);
         scenario.cluster.start(1);
-        let reason = scenario.cluster.fenced(1).expect("this disk must need state recovery");
+        let reason =
+            scenario.cluster.recovery_status(1).expect("this disk must need state recovery");
         assert!(reason.contains("cosigner 2"), "{reason}");
         scenario.cluster.kill(1);
     }
@@ -496,7 +497,7 @@ fn disk_from_before_a_start_with_another_boot_record_needs_recovery() {
     fs::write(&settings, service_settings).unwrap();
     scenario.cluster.kill(2);
     scenario.cluster.start(1);
-    let reason = scenario.cluster.fenced(1).expect("this disk must need state recovery");
+    let reason = scenario.cluster.recovery_status(1).expect("this disk must need state recovery");
     assert!(reason.contains("cosigner 2"), "{reason}");
 }
 
@@ -620,7 +621,7 @@ fn copy_on_the_same_machine_is_refused_and_the_original_keeps_signing() {
     // `state trust-disk` is refused for the copy too.
     let home = scenario.cluster.directory().join("clone").display().to_string();
     let refused = cosigner_with_stdin("trust\n", &["state", "trust-disk", "--home", &home]);
-    refused.assert_fails(3, &["another cosigner process is already running on this machine"]);
+    refused.assert_exit(3, &["another cosigner process is already running on this machine"]);
 
     scenario.assert_signs(1, 4..=6);
     scenario.cluster.assert_running();
@@ -636,7 +637,7 @@ fn a_command_does_not_write_to_a_copy_while_the_original_is_running() {
 
     for command in ["raise", "ceiling"] {
         cosigner(&["state", command, "--home", copy.to_str().unwrap(), "--height", "100"])
-            .assert_fails(3, &["another cosigner process is already running on this machine"]);
+            .assert_exit(3, &["another cosigner process is already running on this machine"]);
     }
     assert_eq!(fs::read(disk::watermark_file(&copy)).unwrap(), before);
     scenario.assert_signs(1, 4..=5);

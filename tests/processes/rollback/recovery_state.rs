@@ -81,7 +81,7 @@ fn check_full_recovery(mut cluster: Cluster, mut mock_node: MockNode) {
     cluster.wait_all_ready();
     assert!(cluster.log(3).contains("ready to sign"));
     assert_eq!(disk::watermark(cluster.home(3)).0, 5, "the watermark must match the peers'");
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     assert_signs(&mut mock_node, 6..=8);
 
     // Cosigner 3 catches up with the Raft log before it may vote. Until then, electing a leader
@@ -105,7 +105,7 @@ fn check_full_recovery(mut cluster: Cluster, mut mock_node: MockNode) {
 
     // Once its disk is proven, a restart needs no state recovery.
     cluster.restart(3);
-    assert_eq!(cluster.fenced(3), None);
+    assert_eq!(cluster.recovery_status(3), None);
     cluster.wait_all_ready();
 
     let releases = double_sign_oracle::collect(&cluster.logs());
@@ -276,7 +276,7 @@ fn state_recovery_repairs_a_damaged_watermark() {
     }
     assert!(cluster.log(3).contains("the watermark is damaged or missing"));
 
-    cluster.wait_all_linked();
+    cluster.wait_peers_connected();
     cluster.kill(2);
     cluster.wait_leader();
     assert_refuses(&cluster, &mut mock_node, height - 1);
@@ -309,7 +309,7 @@ fn start_after_state_raise_ceiling_or_import_runs_state_recovery() {
 
         // After state recovery, the disk stays proven for the rest of this boot.
         cluster.start(1);
-        assert_eq!(cluster.fenced(1), None, "{args:?}");
+        assert_eq!(cluster.recovery_status(1), None, "{args:?}");
         cluster.terminate(1);
     }
 

@@ -17,7 +17,7 @@ const LINES: i64 = 1500;
 #[test]
 fn standalone_signer_keeps_signing_when_its_log_pipe_is_full_or_closed() {
     let mut mock_node = MockNode::listen();
-    let cluster = Cluster::new(ClusterSpec::file(1).validator_of_all(&mock_node.address()));
+    let cluster = Cluster::new(ClusterSpec::file(1).shared_node(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
 
     let mut start = cluster.start_command(1, cluster.home(1));

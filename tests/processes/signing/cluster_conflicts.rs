@@ -92,7 +92,7 @@ fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usiz
         match paused {
             Some((until, id)) if Instant::now() >= until => {
                 println!("step {step}: member {id} wakes up");
-                cluster.cont(id);
+                cluster.resume(id);
                 paused = None;
             }
             None if rng.below::<u8>(40) == 0 => {
@@ -100,7 +100,7 @@ fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usiz
                 let leader = cluster.leader_seen_by(1).filter(|_| rng.below::<u8>(3) > 0);
                 let id = leader.unwrap_or_else(|| rng.pick(&cluster.ids()));
                 println!("step {step}: member {id} is stopped");
-                cluster.stop(id);
+                cluster.pause(id);
                 paused = Some((Instant::now() + PAUSE_DURATION, id));
                 pause_count += 1;
             }
@@ -109,7 +109,7 @@ fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usiz
     }
 
     if let Some((_, id)) = paused {
-        cluster.cont(id);
+        cluster.resume(id);
     }
     pause_count
 }

@@ -82,7 +82,7 @@ fn fail_over(
             thread::sleep(phase);
             match failure {
                 LeaderFailure::Dies => cluster.kill(leader),
-                LeaderFailure::Hangs => cluster.stop(leader),
+                LeaderFailure::Hangs => cluster.pause(leader),
             }
         }
 
@@ -95,7 +95,7 @@ fn fail_over(
     *height += 1;
     match failure {
         LeaderFailure::Dies => cluster.start(leader),
-        LeaderFailure::Hangs => cluster.cont(leader),
+        LeaderFailure::Hangs => cluster.resume(leader),
     }
     cluster.wait_ready(leader);
     longest_gap

@@ -24,7 +24,7 @@ fn assert_signs_down_to_threshold(threshold: usize, members: usize) {
     let mut rng = Rng::from_environment();
     let mut mock_node = MockNode::listen();
     // Every cosigner dials the node, so that any survivor can take over the connection.
-    let spec = ClusterSpec::new(threshold, members).validator_of_all(&mock_node.address());
+    let spec = ClusterSpec::new(threshold, members).shared_node(&mock_node.address());
     let mut cluster = Cluster::new(spec.give_up_after("never"));
     mock_node.verify_with(cluster.public_key());
     cluster.start_all();

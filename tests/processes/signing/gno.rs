@@ -240,7 +240,7 @@ fn gno_node_keeps_producing_blocks_when_the_leader_is_killed() {
     let state = node.path("data/secrets/priv_validator_state.json");
     let begin = vec!["--state-file".to_owned(), state.display().to_string()];
     let spec = ClusterSpec { chain: "dev", begin, ..ClusterSpec::new(2, 3) }.key_file(key.clone());
-    let mut cluster = Cluster::new(spec.validator_of_all(&address).give_up_after("never"));
+    let mut cluster = Cluster::new(spec.shared_node(&address).give_up_after("never"));
     fs::remove_file(key).unwrap();
 
     let signers = run_ok(cluster.home(2), &["peer-id", "--format", "hex"], "");

@@ -91,7 +91,7 @@ impl BackgroundChain {
 /// Creates a 2-of-3 cluster and the node of the background chain, which every cosigner dials.
 fn cluster() -> (Cluster, MockNode) {
     let mut mock_node = MockNode::listen();
-    let cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+    let cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
     mock_node.verify_with(cluster.public_key());
     (cluster, mock_node)
 }

@@ -70,7 +70,7 @@ impl Recording {
             .chain(self.chain)
             .algorithm(self.algorithm)
             .key_file(self.directory.path().join("key.json"))
-            .validator_of_all(&node.address());
+            .shared_node(&node.address());
         let mut cluster = Cluster::new(spec);
 
         node.verify_with(cluster.public_key());
@@ -139,7 +139,10 @@ fn replies_with_deterministic_signatures_equal_the_recorded_ones() {
                 assert_eq!(reply, message(exchange, "reply"), "{}", exchange["name"]);
             }
         }
-        assert!(cluster.status(1)["chains"][0]["misfit"].is_null());
+        assert!(
+            cluster.status(1)["chains"][0]["misfit"].is_null(),
+            "no validator mismatch may be reported"
+        );
     }
 }
 
@@ -245,7 +248,7 @@ fn changing_the_vote_encoding_permits_no_second_block_and_a_wrong_one_is_reporte
 fn the_vote_encoding_survives_a_reshare_and_a_new_cosigner_inherits_it() {
     let mut node = MockNode::listen();
     let spec = ClusterSpec::new(2, 3).chain_setting("vote_encoding", "no_timestamp");
-    let mut cluster = Cluster::new(spec.validator_of_all(&node.address()));
+    let mut cluster = Cluster::new(spec.shared_node(&node.address()));
     node.verify_with(cluster.public_key());
     node.use_vote_encoding(VoteEncoding::NoTimestamp);
     cluster.start_all();
@@ -284,7 +287,7 @@ fn config_check_and_doctor_name_the_settings_that_a_home_lacks() {
 
     ceremony.edit(1, "cosigner.toml", "\nvote_encoding", "\n# vote_encoding");
     let remedy = "set vote_encoding = \"no_timestamp\"";
-    ceremony.check(1).assert_fails(0, &["warning: chain mainnet-beacon-80094", remedy]);
+    ceremony.check(1).assert_exit(0, &["warning: chain mainnet-beacon-80094", remedy]);
     let doctor = cosigner(&["doctor", "--home", ceremony.home(1).to_str().unwrap()]);
     assert!(doctor.stdout.contains(remedy), "{}", doctor.stdout);
 }
@@ -305,7 +308,7 @@ fn heimdall_and_greenfield_are_refused_before_anything_is_written() {
             member_args(&["keygen"]),
             member_args(&["share", "import", "--from", "horcrux", "shard.json", "--state-later"]),
         ] {
-            run(&args).assert_fails(2, &[name, "not supported"]);
+            run(&args).assert_exit(2, &[name, "not supported"]);
         }
         ceremony.assert_nothing_written();
     }
@@ -319,13 +322,13 @@ fn the_limits_of_a_network_are_printed_at_set_up() {
         ("bbn-1", "register before you migrate the key"),
         (BERACHAIN, "must stay on the node"),
     ] {
-        Ceremony::new().split_with("--chain-id", chain).assert_fails(0, &[limit]);
+        Ceremony::new().split_with("--chain-id", chain).assert_exit(0, &[limit]);
     }
 
     // A real Union key file cannot be read, and the reason comes first.
     let ceremony = Ceremony::new();
     ceremony.write("key.json", "{}");
-    ceremony.split_with("--chain-id", "union-1").assert_fails(2, &["BN254"]);
+    ceremony.split_with("--chain-id", "union-1").assert_exit(2, &["BN254"]);
 }
 
 #[test]

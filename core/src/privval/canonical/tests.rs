@@ -105,7 +105,7 @@ fn sign_bytes_parser_rejects_non_canonical_input() {
     assert_eq!(refused(&[""]), CanonicalError::Malformed);
     assert_eq!(refused(&["05"]), CanonicalError::Malformed);
 
-    // An explicit zero round, a repeated height, an empty block ID and a padded length.
+    // An explicit zero round, a repeated height and an empty block ID.
     let tail = "2a00320c746573742d636861696e2d31";
     for (length, middle) in
         [("24", "190000000000000000"), ("24", "110100000000000000"), ("1f", "22021200")]
@@ -113,6 +113,8 @@ fn sign_bytes_parser_rejects_non_canonical_input() {
         let error = refused(&[length, "0801110100000000000000", middle, tail]);
         assert_eq!(error, CanonicalError::NotCanonical, "{middle}");
     }
+
+    // A padded length.
     assert_eq!(refused(&["9b00", "0801110100000000000000", tail]), CanonicalError::NotCanonical);
 
     // A one-byte hash, a negative height and an unknown field.

@@ -98,7 +98,7 @@ pub(super) fn reset(own: Option<&Record>, now: UnixMillis) -> Result<Record, Ref
 /// Activates the key at the highest of three watermarks: its own, the previous signer's (`last`),
 /// and those of the `active` peers. One record does both, so no crash can separate the raise from
 /// the activation (I2).
-pub(super) fn begin(
+pub(super) fn activate(
     own: &Record,
     last: &Mark,
     active: &[PeerReport],

@@ -44,7 +44,7 @@ fn is_handed_over(record: &Record) -> bool {
 /// The records from which an event can adopt a limit.
 fn peer_records(event: Event<'_>) -> Vec<&Record> {
     match event {
-        Event::Learn(reports) | Event::LearnUnserved(reports) | Event::Follow(reports) => {
+        Event::Recover(reports) | Event::RecoverUnserved(reports) | Event::Follow(reports) => {
             reports.peer_reports.iter().map(|peer| &peer.record).collect()
         }
         Event::StoreUnserved { learnt, .. } => vec![learnt.record()],

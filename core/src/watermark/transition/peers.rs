@@ -1,9 +1,8 @@
-//! Events that deliver the records of other cosigners, from which a rolled-back disk regains its
-//! watermark (I8). Only [`follow`] activates a key.
+//! Merges peers' records into the local one, so that a rolled-back disk regains its watermark (I8).
+//! Only [`activate_from_peers`] activates a key.
 //!
-//! The *limits* of a record are its ceiling, its handover and its minimum share generation. A chain
-//! is *unserved* if this cosigner does not sign for it. It is *left out* if the cosigner was
-//! started without it, so that another signer may have used the key.
+//! State recovery also covers chains that this cosigner does not serve (sign for), because it may
+//! serve them again. The parent module defines limits and the reasons for being inactive.
 //!
 //! `own` is the local record, or `None` if none can be read.
 
@@ -20,37 +19,40 @@ pub(super) fn merged(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis
 }
 
 /// Merges the reports for a chain that this cosigner serves.
-pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
+pub(super) fn merge_served(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
     let record = merged(own, reports, now);
 
     // Never activate the key here: a report may be outdated, or come from a rolled-back disk.
     let inactive_reason = record.inactive_reason().or(own.and_then(Record::inactive_reason));
+
+    // A key that was only missing from the settings is reactivated without an operator. If the
+    // peers report a foreign vote, suspend it instead, which only an operator can undo.
     record
         .with_inactive_reason(inactive_reason)
         .suspended_if_left_out(suspension::reported_height(own, reports))
 }
 
 /// Merges the reports for an unserved chain. The local reason for being inactive takes precedence.
-pub(super) fn learn_unserved(
+pub(super) fn merge_unserved(
     own: Option<&Record>,
     reports: Reports<'_>,
     now: UnixMillis,
 ) -> Record {
     let record = merged(own, reports, now);
 
-    // A disk that does not know the chain may have left it out before it was rolled back.
+    // The rollback may have erased the fact that the chain was removed from the settings.
     let unknown = own.is_none().then_some(InactiveReason::LeftOut);
     let inactive_reason =
         own.and_then(Record::inactive_reason).or(record.inactive_reason()).or(unknown);
     record.with_inactive_reason(inactive_reason)
 }
 
-/// Combines `recovered`, the result of [`learn_unserved`], with what the file holds now. If the
+/// Combines `recovered`, the result of [`merge_unserved`], with what the file holds now. If the
 /// file `is_damaged`, `own` is its readable part, and the key becomes inactive.
 pub(super) fn store_unserved(own: Option<&Record>, recovered: &Record, is_damaged: bool) -> Record {
     if !is_damaged {
-        // A reshare may have raised the file since the recovery read it, and a watermark never goes
-        // down (I2).
+        // A reshare may have raised the stored watermark since the recovery read it, and it must
+        // never go down (I2).
         let newer = own.filter(|own| recovered.hrs() < own.hrs());
         return newer.unwrap_or(recovered).clone().keeping_limits_of(recovered);
     }
@@ -59,7 +61,7 @@ pub(super) fn store_unserved(own: Option<&Record>, recovered: &Record, is_damage
     let raised = merge(own, [recovered.mark()], recovered.at());
     let record = raised.or_else(|| own.cloned()).unwrap_or_else(|| recovered.clone());
 
-    // The lost slot may have said that the chain was left out.
+    // The unreadable copy of the record may have said that the chain was removed from the settings.
     let known = own.and_then(Record::inactive_reason).or(recovered.inactive_reason());
     record
         .keeping_limits_of(recovered)
@@ -67,7 +69,7 @@ pub(super) fn store_unserved(own: Option<&Record>, recovered: &Record, is_damage
 }
 
 /// Activates an inactive key if enough peers report that they sign with it.
-pub(super) fn follow(
+pub(super) fn activate_from_peers(
     own: &Record,
     reports: Reports<'_>,
     now: UnixMillis,

@@ -46,7 +46,11 @@ pub(super) fn carry_over(own: &Record, next: Record, event: Event<'_>) -> Record
     let Some(height) = own.suspended_at() else { return next };
     let is_command = matches!(
         event,
-        Event::Resume(_) | Event::Raise(..) | Event::Import(_) | Event::Begin { .. } | Event::Reset
+        Event::Resume(_)
+            | Event::Raise(..)
+            | Event::Import(_)
+            | Event::Activate { .. }
+            | Event::Reset
     );
 
     match next.inactive_reason() {
@@ -121,7 +125,7 @@ mod tests {
                 threshold: Threshold::new(2, 3).unwrap(),
                 min_generation: 0,
             };
-            transition(own, Event::Learn(reports), NOW).unwrap().record().state()
+            transition(own, Event::Recover(reports), NOW).unwrap().record().state()
         };
 
         assert_eq!(recovered_state(Some(&active), &suspended()), KeyState::Suspended(height(9)));
@@ -141,8 +145,8 @@ mod tests {
 
         assert_eq!(after(&own, Event::Follow(reports)), Err(Refusal::Inactive));
         for event in [
-            Event::Learn(reports),
-            Event::LearnUnserved(reports),
+            Event::Recover(reports),
+            Event::RecoverUnserved(reports),
             Event::LeaveOut,
             Event::Raise(height(50), FileCondition::RolledBack),
             Event::AddChain { first: Some(&ahead), min_generation: 0 },
@@ -164,7 +168,7 @@ mod tests {
         for event in [
             Event::Raise(height(12), FileCondition::Current),
             Event::Import(Some(&last)),
-            Event::Begin { last: &last, active: &[] },
+            Event::Activate { last: &last, active: &[] },
             Event::Reset,
         ] {
             assert_eq!(after(&suspended(), event).unwrap().state(), KeyState::Active, "{event:?}");

@@ -2,8 +2,8 @@
 //! what every event preserves.
 //!
 //! An inactive key is *staged* (the previous signer still has it), *left out* (the cosigner was
-//! started without the chain) or *handed over* (exported). `Begin` activates a key on the
-//! operators' approval, and `Follow` because its peers are active. `Learn` merges the peers'
+//! started without the chain) or *handed over* (exported). `Activate` activates a key on the
+//! operators' approval, and `Follow` because its peers are active. `Recover` merges the peers'
 //! records in a state recovery. A *floor* is a watermark at the end of a height.
 
 use super::{Event, FileCondition, Refusal, Reports, transition};
@@ -131,7 +131,7 @@ fn commands_change_key_state_as_in_the_diagram() {
     let last = vote(6, 1);
     let is_active = Err(Refusal::AlreadyActive);
     assert_leads_to(Event::Import(Some(&last)), [ACTIVE, ACTIVE, limited, ACTIVE, ACTIVE]);
-    let begin = Event::Begin { last: &last, active: &[] };
+    let begin = Event::Activate { last: &last, active: &[] };
     assert_leads_to(begin, [ACTIVE, is_active, is_active, ACTIVE, ACTIVE]);
 }
 
@@ -165,15 +165,15 @@ fn peer_reports_change_key_state_as_in_the_diagram() {
 
     let one_left_out = [active.clone(), left_out.clone()];
     assert_leads_to(
-        Event::Learn(reports(&one_left_out)),
+        Event::Recover(reports(&one_left_out)),
         [LEFT_OUT, ACTIVE, limited, LEFT_OUT, HANDED_OVER],
     );
     let all_left_out = [left_out.clone(), left_out];
     assert_leads_to(
-        Event::Learn(reports(&all_left_out)),
+        Event::Recover(reports(&all_left_out)),
         [LEFT_OUT, LEFT_OUT, LEFT_OUT, LEFT_OUT, HANDED_OVER],
     );
-    assert_leads_to(Event::Learn(reports(&[active, handed_over])), [HANDED_OVER; 5]);
+    assert_leads_to(Event::Recover(reports(&[active, handed_over])), [HANDED_OVER; 5]);
 }
 
 /// Returns the next record, unless the event is refused.
@@ -203,7 +203,7 @@ fn commands_never_lower_a_watermark_or_lift_a_limit_as_a_side_effect() {
     let mut events = vec![Event::HandOver, Event::LeaveOut, Event::Reset, Event::SetCeiling(None)];
     events.extend([1, 5, 6].map(|to| Event::Raise(height(to), FileCondition::Current)));
     events.extend(marks.iter().map(|mark| Event::Import(mark.as_ref())));
-    events.extend(marks.iter().flatten().map(|last| Event::Begin { last, active: &[] }));
+    events.extend(marks.iter().flatten().map(|last| Event::Activate { last, active: &[] }));
     for first in &records {
         events.push(Event::AddChain { first: Some(first), min_generation: 0 });
         events.push(Event::AddKey { first, is_first_generation: true, min_generation: 0 });
@@ -231,8 +231,8 @@ fn recovery_and_reshare_reports_never_activate_a_key() {
         };
         for own in &records {
             for event in [
-                Event::Learn(reports(peer_reports)),
-                Event::LearnUnserved(reports(peer_reports)),
+                Event::Recover(reports(peer_reports)),
+                Event::RecoverUnserved(reports(peer_reports)),
                 join,
             ] {
                 let next = assert_only_tightens(own, event).unwrap();

@@ -38,7 +38,7 @@ pub(super) fn check_chain(
     note(format_args!("checking the state against the chain at {}", rpc.urls));
 
     let watch_after_height = |searched| {
-        Some(CutoverRpc { urls: rpc.urls.clone(), is_named: rpc.is_from_flag, searched })
+        Some(CutoverRpc { urls: rpc.urls.clone(), must_respond: rpc.is_from_flag, searched })
     };
     let Search { status, found } =
         match run_requests(async { Ok(rpc.reader.vote_after(last, 0).await) })? {

@@ -34,7 +34,7 @@ impl<'a> KeyRequest<'a> {
         let mut backends = Backends::default();
         let open = |source: &Source, expected: Option<&PublicKey>| match (source, expected) {
             // As at startup, the file need not exist yet if the public key is known.
-            (Source::File(_), Some(expected)) => backends.open_known(source, expected),
+            (Source::File(_), Some(expected)) => backends.open_or_defer(source, expected),
             _ => backends.open(source, expected),
         };
         let public_key = resolve_public_key(&source, pinned.as_ref(), open, warnings)?;

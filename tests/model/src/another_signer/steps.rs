@@ -25,6 +25,7 @@ pub enum Loss {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
+    /// The stored record of each cosigner.
     pub disks: Vec<Key>,
     /// All members are subject to the same faults.
     is_symmetric: bool,
@@ -32,6 +33,7 @@ pub struct State {
     released: [u8; MAX_HEIGHT as usize + 1],
     /// The cosigner that is in state recovery, and what its disk has lost.
     recovering: Option<(Member, Loss)>,
+    /// The number of state recoveries so far.
     recoveries: u8,
     /// The index of the current member list.
     list: usize,
@@ -115,8 +117,9 @@ impl Model for AnotherSigner {
 
         if self.method == HandoverMethod::Exports && !state.has_resumed {
             let may_export = |member: &Member| {
-                let is_proven = !is_recovering(*member) || !self.enforces(Condition::ProvenExport);
-                is_proven && state.exported & 1 << member == 0
+                let is_state_current =
+                    !is_recovering(*member) || !self.enforces(Condition::ProvenExport);
+                is_state_current && state.exported & 1 << member == 0
             };
             steps.extend(honest().filter(may_export).map(Step::Export));
             if state.exported.count_ones() as usize >= self.required_exports(self.lists[state.list])

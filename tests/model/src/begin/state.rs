@@ -18,7 +18,7 @@ pub struct Member {
     /// The height that the operator has approved. It is kept only in memory.
     pub approved: Option<Height>,
     /// The disk is known to be current, so no state recovery is pending.
-    pub is_proven: bool,
+    pub is_state_current: bool,
     /// The cosigner has released a share at the contested height.
     pub has_released: bool,
 }
@@ -27,13 +27,16 @@ pub struct Member {
 pub struct State {
     /// All cosigners except the malicious one, which has no state.
     pub members: Vec<Member>,
+    /// The number of cosigners needed to sign.
     pub threshold: usize,
     /// The last signature of the old signer.
-    pub last: Height,
-    pub has_stopped: bool,
-    pub restarts: u8,
+    pub old_signer_height: Height,
+    /// The old signer has stopped permanently.
+    pub old_signer_stopped: bool,
+    /// The number of cosigner restarts so far.
+    pub cosigner_restarts_used: u8,
     /// The case's single fault has happened.
-    pub has_failed: bool,
+    pub fault_injected: bool,
 }
 
 /// Hashes states alike if they differ only in member IDs.
@@ -41,7 +44,14 @@ impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let mut members = self.members.clone();
         members.sort_unstable();
-        (members, self.last, self.has_stopped, self.restarts, self.has_failed).hash(hasher);
+        (
+            members,
+            self.old_signer_height,
+            self.old_signer_stopped,
+            self.cosigner_restarts_used,
+            self.fault_injected,
+        )
+            .hash(hasher);
     }
 }
 
@@ -53,7 +63,7 @@ impl Member {
             record,
             backup: None,
             approved: None,
-            is_proven: true,
+            is_state_current: true,
             has_released: false,
         }
     }
@@ -68,6 +78,6 @@ impl Member {
 
     /// Whether the cosigner is signing. An approval is dropped once it has been applied.
     pub fn signs(&self) -> bool {
-        self.is_proven && !self.is_staged() && self.approved.is_none()
+        self.is_state_current && !self.is_staged() && self.approved.is_none()
     }
 }

@@ -49,15 +49,15 @@ impl Model for Begin {
         vec![State {
             members: (0..self.members - self.malicious_count()).map(member).collect(),
             threshold: self.threshold,
-            last: FIRST,
-            has_stopped: false,
-            restarts: 0,
-            has_failed: false,
+            old_signer_height: FIRST,
+            old_signer_stopped: false,
+            cosigner_restarts_used: 0,
+            fault_injected: false,
         }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        if !state.has_stopped {
+        if !state.old_signer_stopped {
             steps.extend([Step::OldSigns, Step::OldStops]);
         }
 
@@ -65,7 +65,7 @@ impl Model for Begin {
             if member.is_staged() {
                 self.approval_steps(state, index, steps);
             }
-            if !member.is_proven {
+            if !member.is_state_current {
                 self.recovery_steps(state, index, steps);
             } else if member.signs() {
                 let heights = member.mark() + 1..=self.highest;
@@ -78,15 +78,15 @@ impl Model for Begin {
                 // approved state.
                 let approved =
                     peer_reports_of(Vec::from_iter(member.approved.map(Key::above)).as_slice());
-                let event = Event::Learn(reports(&approved, self.threshold_in(state)));
+                let event = Event::Recover(reports(&approved, self.threshold_in(state)));
                 steps.extend(apply(member.record, event).map(|key| Step::Begin(index, key)));
             }
-            if state.restarts < self.restarts {
+            if state.cosigner_restarts_used < self.restarts {
                 steps.extend([Step::Kill(index), Step::Reboot(index)]);
             }
         }
 
-        if !state.has_failed {
+        if !state.fault_injected {
             self.fault_steps(state, steps);
         }
     }
@@ -101,7 +101,8 @@ impl Model for Begin {
         vec![
             Property::always("both sign a height", |model: &Self, state: &State| {
                 let given = state.members.iter().filter(|member| member.has_released).count();
-                state.last < CONTESTED || given + model.malicious_count() < state.threshold
+                state.old_signer_height < CONTESTED
+                    || given + model.malicious_count() < state.threshold
             }),
             Property::always("enough approve, and too few sign", Self::can_begin),
         ]
@@ -131,7 +132,8 @@ impl Begin {
         let is_outvoted = !self.has_malicious && state.threshold <= self.size(state).div_ceil(2);
         steps.extend((member.is_careless && is_outvoted).then_some(Step::Import(index)));
 
-        let is_safe_to_approve = |height: Height| state.has_stopped && height >= state.last;
+        let is_safe_to_approve =
+            |height: Height| state.old_signer_stopped && height >= state.old_signer_height;
         let heights = member.mark()..=self.highest;
         let heights = heights.filter(|height| member.is_careless || is_safe_to_approve(*height));
         steps.extend(heights.map(|height| Step::Approve(index, height)));
@@ -140,7 +142,7 @@ impl Begin {
     fn activation_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
         let begin = |height: Height, active: &[Key]| {
             let last = Key::above(height).record();
-            let event = Event::Begin { last: last.mark()?, active: &peer_reports_of(active) };
+            let event = Event::Activate { last: last.mark()?, active: &peer_reports_of(active) };
             apply(state.members[index].record, event).map(|key| Step::Begin(index, key))
         };
         if !self.enforces(Condition::OwnOperator) {
@@ -196,7 +198,8 @@ impl Begin {
     }
 
     fn recovered(&self, state: &State, own: Option<Key>, keys: &[Key]) -> Key {
-        apply(own, Event::Learn(reports(&peer_reports_of(keys), self.threshold_in(state)))).unwrap()
+        apply(own, Event::Recover(reports(&peer_reports_of(keys), self.threshold_in(state))))
+            .unwrap()
     }
 
     fn fault_steps(&self, state: &State, steps: &mut Vec<Step>) {
@@ -217,7 +220,7 @@ impl Begin {
 
     /// A new machine has no record, and hears from all other holders, whose disks must be proven.
     fn join_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
-        if !state.others(index).all(|peer| peer.is_proven) {
+        if !state.others(index).all(|peer| peer.is_state_current) {
             return;
         }
 
@@ -269,13 +272,16 @@ impl Begin {
     fn can_begin(&self, state: &State) -> bool {
         let silent = Self { has_malicious: false, ..*self };
         let mut proven = state.clone();
-        for index in (0..state.members.len()).filter(|index| !state.members[*index].is_proven) {
+        for index in
+            (0..state.members.len()).filter(|index| !state.members[*index].is_state_current)
+        {
             let keys: Vec<Key> = proven.others(index).filter_map(|peer| peer.record).collect();
             let record = self.recovered(state, state.members[index].record, &keys);
             proven.take(Step::Recover(index, record));
         }
 
-        let height = proven.members.iter().map(Member::mark).fold(state.last, Height::max);
+        let height =
+            proven.members.iter().map(Member::mark).fold(state.old_signer_height, Height::max);
         let mut steps = Vec::new();
         let members: Vec<usize> = (0..state.members.len()).collect();
         subsets(&members).filter(|set| set.len() == state.threshold).all(|set| {
@@ -308,8 +314,8 @@ impl State {
     fn take(&mut self, step: Step) {
         let members = &mut self.members;
         match step {
-            Step::OldSigns => self.last = CONTESTED,
-            Step::OldStops => self.has_stopped = true,
+            Step::OldSigns => self.old_signer_height = CONTESTED,
+            Step::OldStops => self.old_signer_stopped = true,
             Step::Approve(index, height) => members[index].approved = Some(height),
             Step::Withdraw(index) => members[index].approved = None,
             Step::Begin(index, key) => {
@@ -322,7 +328,7 @@ impl State {
             }
             Step::Follow(index, record) | Step::Recover(index, record) => {
                 let member = &mut members[index];
-                (member.record, member.is_proven) = (Some(record), true);
+                (member.record, member.is_state_current) = (Some(record), true);
                 member.approved = member.approved.filter(|_| !record.is_active());
             }
             Step::ReleaseShare(index, mark) => {
@@ -333,16 +339,16 @@ impl State {
             }
             Step::Kill(index) | Step::Reboot(index) => {
                 let member = &mut members[index];
-                member.is_proven &= step == Step::Kill(index) && !member.is_staged();
+                member.is_state_current &= step == Step::Kill(index) && !member.is_staged();
                 member.approved = None;
-                self.restarts += 1;
+                self.cosigner_restarts_used += 1;
             }
             Step::BackUp(index) => members[index].backup = members[index].record,
             Step::Restore(index) | Step::Lose(index) => {
                 let member = &mut members[index];
                 member.record = member.backup.take();
-                (member.approved, member.is_proven) = (None, false);
-                self.has_failed = true;
+                (member.approved, member.is_state_current) = (None, false);
+                self.fault_injected = true;
             }
             Step::Join(index, record) => {
                 match members.get_mut(index) {
@@ -357,7 +363,7 @@ impl State {
                         self.threshold += 1;
                     }
                 }
-                self.has_failed = true;
+                self.fault_injected = true;
             }
         }
     }

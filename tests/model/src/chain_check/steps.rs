@@ -33,9 +33,13 @@ pub struct SignedVote(Height, u16);
 struct Member {
     /// The height of the watermark; 0 if it has never signed.
     mark: Height,
+    /// Its record of the votes that it has agreed to sign.
     agreements: Agreements,
-    is_proven: bool,
+    /// No state recovery is pending.
+    is_state_current: bool,
+    /// It holds a key share.
     is_holder: bool,
+    /// Its state has been reset.
     is_reset: bool,
 }
 
@@ -45,15 +49,23 @@ type Inquiry = (SignedVote, BTreeMap<usize, (u8, usize, usize)>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
+    /// The state of each cosigner.
     members: Vec<Member>,
+    /// The number of cosigners needed to sign.
     threshold: usize,
+    /// The current share generation.
     generation: u8,
     /// The holders have not yet learnt what was signed before the last change.
     is_unsettled: bool,
+    /// The votes that the cluster has signed.
     signed: BTreeSet<SignedVote>,
+    /// The pending check of whether a vote is the cluster's own.
     inquiry: Option<Inquiry>,
+    /// The number of votes so far.
     votes: u8,
+    /// The number of faults so far.
     faults: u8,
+    /// The number of resets so far.
     resets: u8,
 }
 
@@ -92,7 +104,7 @@ impl Member {
     const NEW: Self = Self {
         mark: 0,
         agreements: Agreements::above(None),
-        is_proven: true,
+        is_state_current: true,
         is_holder: true,
         is_reset: false,
     };
@@ -114,7 +126,7 @@ impl ChainCheck {
         if self.has_malicious && at == 0 {
             return Testimony::Denied;
         }
-        if !member.is_proven && self.enforces(Condition::OnlyProven) {
+        if !member.is_state_current && self.enforces(Condition::OnlyProven) {
             return Testimony::Unknown;
         }
 
@@ -202,7 +214,7 @@ impl Model for ChainCheck {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let holders = state.holders();
         let proven: Vec<usize> =
-            holders.iter().copied().filter(|at| state.members[*at].is_proven).collect();
+            holders.iter().copied().filter(|at| state.members[*at].is_state_current).collect();
         let are_all_proven = proven.len() == holders.len();
 
         let start = if state.resets > 0 { SECOND_CHAIN } else { 0 };
@@ -220,7 +232,7 @@ impl Model for ChainCheck {
                 // A standalone signer that is restored is stale, and has to be suspended.
                 steps.extend((are_all_proven && holders.len() > 1).then_some(Step::Restore(at)));
             }
-            if !state.members[at].is_proven {
+            if !state.members[at].is_state_current {
                 // Until a change is settled, all members are asked, including those that have left.
                 let responders: Vec<Vec<usize>> = if state.is_unsettled {
                     vec![(0..state.members.len()).filter(|other| *other != at).collect()]
@@ -277,10 +289,12 @@ impl Model for ChainCheck {
             }
             Step::Restart(at) => self.restart(&mut state.members[at]),
             // The image is from before the first vote, and before any reset.
-            Step::Restore(at) => state.members[at] = Member { is_proven: false, ..Member::NEW },
+            Step::Restore(at) => {
+                state.members[at] = Member { is_state_current: false, ..Member::NEW }
+            }
             Step::Recover(at, responders) => {
                 self.learn(&mut state.members[at], before.highest(responders));
-                state.members[at].is_proven = true;
+                state.members[at].is_state_current = true;
             }
             Step::Join => {
                 let mut new = Member::NEW;
@@ -321,7 +335,8 @@ impl Model for ChainCheck {
             Property::always("a foreign vote is not noticed", |model: &Self, state: &State| {
                 let vote = SignedVote(HEIGHTS + 1, SECOND_CHAIN);
                 let holders = state.holders();
-                let proven = holders.iter().filter(|at| state.members[**at].is_proven).count();
+                let proven =
+                    holders.iter().filter(|at| state.members[**at].is_state_current).count();
                 let denials = holders.iter().filter_map(|at| model.denial(state, *at, vote));
                 proven < state.threshold || model.is_foreign(&denials.collect())
             }),

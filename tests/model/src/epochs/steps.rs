@@ -30,20 +30,25 @@ const NOW: Time = 100;
 /// A key, and the epoch of the limit that is searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Versioned {
+    /// The watermark and state of the key.
     key: Key,
+    /// The version of the limit.
     epoch: Time,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Member {
+    /// The record on its disk.
     own: Versioned,
     /// The most dangerous image of its disk: the last one without the limit.
     image: Versioned,
-    is_proven: bool,
+    /// No state recovery is pending.
+    is_state_current: bool,
     /// It has had a fault, and no recovery has ended since.
     is_faulty: bool,
     /// The operator has set the limit here, and has lifted it nowhere since.
     is_counted: bool,
+    /// It is running a release without epochs.
     is_previous_release: bool,
     /// Set for member 0 if it is malicious or switches releases.
     is_special: bool,
@@ -51,11 +56,15 @@ struct Member {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
+    /// The state of each cosigner.
     members: Vec<Member>,
+    /// Another signer is using the key.
     has_other_signer: bool,
     /// Only reboots have happened since a threshold lifted the limit.
     must_sign: bool,
+    /// The number of operator commands so far.
     commands: u8,
+    /// The number of faults so far.
     faults: u8,
 }
 
@@ -111,7 +120,7 @@ impl Model for Limits {
         let member = |index| Member {
             own: Versioned::UNTOUCHED,
             image: Versioned::UNTOUCHED,
-            is_proven: true,
+            is_state_current: true,
             is_faulty: false,
             is_counted: false,
             is_previous_release: false,
@@ -143,7 +152,7 @@ impl Model for Limits {
 
         for index in self.honest() {
             let member = state.members[index];
-            if member.is_proven {
+            if member.is_state_current {
                 steps.push(Step::Reboot(index));
                 steps.extend(
                     (member.own.key.state() == KeyState::LeftOut).then_some(Step::Follow(index)),
@@ -192,7 +201,7 @@ impl Model for Limits {
                 !state.has_other_signer || willing < model.threshold
             }),
             Property::always("reboots have stopped the chain", |model: &Self, state: &State| {
-                let are_back = state.members.iter().all(|member| member.is_proven);
+                let are_back = state.members.iter().all(|member| member.is_state_current);
                 !state.must_sign || !are_back || model.signers(state) >= model.threshold
             }),
         ]
@@ -211,7 +220,7 @@ impl Limits {
     /// How many honest cosigners would sign beyond the limit.
     fn signers(&self, state: &State) -> usize {
         let members = self.honest().map(|index| state.members[index]);
-        members.filter(|member| member.is_proven && member.own.is_unlimited()).count()
+        members.filter(|member| member.is_state_current && member.own.is_unlimited()).count()
     }
 
     /// On how many cosigners the operator sets the limit before the other signer starts. The manual
@@ -251,7 +260,7 @@ impl Limits {
     fn fault_steps(&self, state: &State, steps: &mut Vec<Step>) {
         for index in self.honest() {
             steps.extend([Step::Restore(index), Step::LoseState(index)]);
-            if state.members.iter().all(|member| member.is_proven) {
+            if state.members.iter().all(|member| member.is_state_current) {
                 steps.push(Step::Replace(index));
             }
             if state.has_other_signer && !state.members[index].own.is_unlimited() {
@@ -318,13 +327,13 @@ impl Limits {
                 let own = self.apply(Some(state.members[index].own), lift, time)?;
                 state.fault(index, own, false);
             }
-            Step::Reboot(index) => state.members[index].is_proven = false,
+            Step::Reboot(index) => state.members[index].is_state_current = false,
             Step::Restore(index) => state.fault(index, state.members[index].image, false),
             Step::LoseState(index) => {
                 let answers = self.reports(state, index, &self.others(index), false);
                 let own = self.apply(
                     None,
-                    Event::Learn(reports(&answers, self.cluster_threshold())),
+                    Event::Recover(reports(&answers, self.cluster_threshold())),
                     NOW,
                 )?;
                 state.fault(index, own, true);
@@ -339,7 +348,7 @@ impl Limits {
             }
             Step::SwitchRelease => {
                 let member = &mut state.members[0];
-                (member.is_previous_release, member.is_proven) =
+                (member.is_previous_release, member.is_state_current) =
                     (!member.is_previous_release, false);
                 state.must_sign = false;
             }
@@ -347,11 +356,13 @@ impl Limits {
                 let answers = self.reports(state, index, responders, liar_claims_limit);
                 let member = state.members[index];
                 let own = self.recover(member.own, &answers)?;
-                state.members[index] = Member { own, is_proven: true, is_faulty: false, ..member };
+                state.members[index] =
+                    Member { own, is_state_current: true, is_faulty: false, ..member };
             }
             Step::Follow(index) => {
                 let signs = |other: &usize| {
-                    state.members[*other].is_proven && state.members[*other].own.key.is_active()
+                    state.members[*other].is_state_current
+                        && state.members[*other].own.key.is_active()
                 };
                 let active: Vec<usize> = self.others(index).into_iter().filter(signs).collect();
                 let answers: Vec<PeerReport> =
@@ -385,7 +396,7 @@ impl Limits {
 
         let next = self.apply(
             Some(distorted_key),
-            Event::Learn(reports(answers, self.cluster_threshold())),
+            Event::Recover(reports(answers, self.cluster_threshold())),
             NOW,
         )?;
         Some(if next == distorted_key { own } else { next })
@@ -439,12 +450,12 @@ impl Limits {
 }
 
 impl State {
-    /// Replaces a cosigner's key after a fault. `is_proven` means that it has already heard its
-    /// peers.
-    fn fault(&mut self, index: usize, own: Versioned, is_proven: bool) {
+    /// Replaces a cosigner's key after a fault. `is_state_current` means that it has already heard
+    /// its peers.
+    fn fault(&mut self, index: usize, own: Versioned, is_state_current: bool) {
         (self.faults, self.must_sign) = (self.faults + 1, false);
-        let is_faulty = !is_proven;
-        self.members[index] = Member { own, is_proven, is_faulty, ..self.members[index] };
+        let is_faulty = !is_state_current;
+        self.members[index] = Member { own, is_state_current, is_faulty, ..self.members[index] };
 
         // An operator who sees a fault during a handover starts again.
         if !self.has_other_signer {

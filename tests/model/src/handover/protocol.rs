@@ -151,12 +151,12 @@ impl Handover {
             && !cosigner.has_stopped
             && !cosigner.is_idle
             && is_used
-            && (member != 0 || state.is_proven)
+            && (member != 0 || state.is_state_current)
     }
 
     /// Whether a cosigner may take part in a change now.
     pub fn takes_part(&self, state: &State, member: Member) -> bool {
-        member != 0 || state.is_proven || !self.enforces(Condition::ProvenTakesPart)
+        member != 0 || state.is_state_current || !self.enforces(Condition::ProvenTakesPart)
     }
 
     /// Applies the immediate consequences of a step: each cosigner sends its reports, and releases
@@ -296,7 +296,7 @@ impl Handover {
         let holds = |member: &&Member| {
             state.cosigners[**member].disk.held == Generations::only(generation - 1)
         };
-        if !state.is_proven || !reporters.clone().all(|member| holds(&member)) {
+        if !state.is_state_current || !reporters.clone().all(|member| holds(&member)) {
             return None;
         }
         Some(

@@ -127,11 +127,13 @@ impl Generations {
 /// The disk of a cosigner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Disk {
+    /// The watermark.
     pub mark: Mark,
     /// The highest recorded incarnation of member 0. On member 0, this is its own incarnation.
     pub incarnation: Incarnation,
     /// The generations of which the cosigner stores a share.
     pub held: Generations,
+    /// The share generation in use.
     pub active: Generation,
     /// The cosigner knows everything that was signed with the shares of previous members.
     pub is_settled: bool,
@@ -140,6 +142,7 @@ pub struct Disk {
 /// A peer's answer to a state recovery of member 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
+    /// The watermark.
     pub mark: Mark,
     /// The generations whose members may have signed, as far as the peer knows.
     pub known: Generations,
@@ -154,13 +157,16 @@ pub struct Answer {
 pub struct Cosigner {
     /// The generations whose member lists include this cosigner.
     pub member_of: Generations,
+    /// The persistent state.
     pub disk: Disk,
     /// For each generation and content, a bit mask of the incarnations of member 0 in whose
     /// sessions this cosigner has released a share.
     pub released: [[u8; 2]; GENERATIONS],
-    /// The generations that the cosigner has reported as held, as active and as settled.
+    /// The generations that the cosigner has reported as held.
     pub has_held: Generations,
+    /// The generations that it has reported as active.
     pub has_activated: Generations,
+    /// The generations that it has reported as settled.
     pub has_settled: Generations,
     /// For each generation, the watermarks that it has reported while it held no other generation.
     pub reported: [Marks; GENERATIONS],
@@ -169,16 +175,19 @@ pub struct Cosigner {
     pub answer: Option<Answer>,
     /// The cosigner has joined, and does not serve the chain until its next start.
     pub is_idle: bool,
+    /// The process has stopped.
     pub has_stopped: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
+    /// The state of each cosigner.
     pub cosigners: Vec<Cosigner>,
     /// Whether the current incarnation of member 0 has learnt from its peers what it may have lost.
-    pub is_proven: bool,
+    pub is_state_current: bool,
     /// The disk of member 0 as it was when it was copied.
     pub copy: Option<Disk>,
+    /// The disk of member 0 has been restored from the copy.
     pub is_rolled_back: bool,
     /// The incarnations of member 0, in the order in which they began.
     pub incarnations: Vec<Incarnation>,
@@ -195,7 +204,7 @@ impl Hash for State {
         let copy = self.copy.map(|disk| Disk { mark: disk.mark.swapped(), ..disk });
         let swapped = (self.sorted(true), copy, [other, one]);
         as_they_are.min(swapped).hash(hasher);
-        (self.is_proven, self.is_rolled_back, &self.incarnations).hash(hasher);
+        (self.is_state_current, self.is_rolled_back, &self.incarnations).hash(hasher);
     }
 }
 

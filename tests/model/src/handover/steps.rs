@@ -98,7 +98,7 @@ impl Model for Handover {
 
         let mut state = State {
             cosigners: (0..self.members()).map(cosigner).collect(),
-            is_proven: true,
+            is_state_current: true,
             copy: None,
             is_rolled_back: false,
             incarnations: vec![Incarnation::FIRST],
@@ -182,7 +182,7 @@ impl Model for Handover {
                 disk.mark = mark;
                 disk.held = disk.held.drop_before(min_generation);
                 disk.active = disk.active.max(min_generation.min(self.lists.len() - 1));
-                state.is_proven = true;
+                state.is_state_current = true;
                 state.cosigners.iter_mut().for_each(|cosigner| cosigner.answer = None);
             }
         }
@@ -228,7 +228,8 @@ impl Handover {
 
             if member != 0 {
                 let may_answer = |asked: &&Incarnation| {
-                    let is_present = !state.is_proven && state.incarnations.last() == Some(*asked);
+                    let is_present =
+                        !state.is_state_current && state.incarnations.last() == Some(*asked);
                     **asked > cosigner.disk.incarnation
                         || (**asked == cosigner.disk.incarnation
                             && is_present
@@ -327,7 +328,7 @@ impl Handover {
             steps.extend(next_incarnations(known).into_iter().map(Step::RestartRecovery));
         }
 
-        if !state.is_proven {
+        if !state.is_state_current {
             let recovery_results = self.recovery_results(state).into_iter();
             steps.extend(
                 recovery_results.map(|(mark, min_generation)| Step::Prove(mark, min_generation)),
@@ -353,7 +354,7 @@ impl Handover {
             !is_asked || is_usable(cosigner.disk.active)
         };
 
-        if !state.is_proven && self.malicious.is_some() {
+        if !state.is_state_current && self.malicious.is_some() {
             return false;
         }
         let may_fail = self.reboots > 0 || self.stops || self.malicious.is_some();
@@ -378,7 +379,7 @@ impl Handover {
 /// Starts a new, unproven incarnation of member 0.
 fn begin_incarnation(state: &mut State, incarnation: Incarnation) {
     state.cosigners[0].disk.incarnation = incarnation;
-    state.is_proven = false;
+    state.is_state_current = false;
     state.incarnations.push(incarnation);
     state.cosigners.iter_mut().for_each(|cosigner| cosigner.answer = None);
 }

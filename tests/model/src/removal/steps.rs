@@ -18,28 +18,37 @@ pub const STOPPED_BY_REBOOTS: &str = "reboots have stopped the chain";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Member {
+    /// The watermark and state of the key.
     key: Key,
     /// The chain is in its settings.
     serves: bool,
-    is_proven: bool,
+    /// No state recovery is pending.
+    is_state_current: bool,
     /// It runs 0.2.0, which knows only watermarks.
     is_legacy: bool,
     /// Its disk was restored, and no recovery has ended since.
     is_restored: bool,
+    /// It may be restored from an image with 0.2.0.
     can_be_legacy: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
+    /// The state of each cosigner.
     members: Vec<Member>,
     /// The last height that the cluster has signed.
     height: Height,
+    /// Another signer is using the key.
     has_other_signer: bool,
+    /// The cluster has signed after the other signer started.
     have_both_signed: bool,
     /// Only reboots have happened since enough cosigners could sign.
     must_sign: bool,
+    /// The number of settings edits so far.
     edits: u8,
+    /// The number of reboots so far.
     reboots: u8,
+    /// The number of disk restores so far.
     restores: u8,
 }
 
@@ -74,7 +83,7 @@ impl Hash for State {
 
 impl Member {
     fn can_sign(&self) -> bool {
-        self.serves && self.is_proven && self.key.is_active()
+        self.serves && self.is_state_current && self.key.is_active()
     }
 
     fn report(&self) -> PeerReport {
@@ -91,7 +100,7 @@ impl Model for Removal {
         let member = |index| Member {
             key: exported.filter(|_| index == 0).unwrap_or(Key::NEW),
             serves: true,
-            is_proven: true,
+            is_state_current: true,
             is_legacy: false,
             is_restored: false,
             can_be_legacy: self.has_legacy_image && index == 0,
@@ -140,7 +149,7 @@ impl Model for Removal {
             }
             self.restore_steps(state, index, steps);
 
-            if !member.is_proven {
+            if !member.is_state_current {
                 let others = state.select(|other, _| other != index);
                 let needed = Threshold::in_every_set(self.members);
                 let responders = subsets(&others).filter(|responders| responders.len() >= needed);
@@ -161,7 +170,7 @@ impl Model for Removal {
             state.must_sign = false;
         }
         state.must_sign |=
-            state.members.iter().all(|member| member.is_proven) && self.can_sign(&state);
+            state.members.iter().all(|member| member.is_state_current) && self.can_sign(&state);
         Some(state)
     }
 
@@ -169,7 +178,7 @@ impl Model for Removal {
         vec![
             Property::always("both signers sign", |_, state: &State| !state.have_both_signed),
             Property::always(STOPPED_BY_REBOOTS, |model: &Self, state: &State| {
-                let are_back = state.members.iter().all(|member| member.is_proven);
+                let are_back = state.members.iter().all(|member| member.is_state_current);
                 !state.must_sign || !are_back || model.can_sign(state)
             }),
         ]
@@ -229,14 +238,14 @@ impl Removal {
             Step::OtherSignerStarts => state.has_other_signer = true,
             Step::Reboot(index) => {
                 state.reboots += 1;
-                members[index].is_proven = false;
+                members[index].is_state_current = false;
             }
             Step::Restore { index, key, is_legacy } => {
                 state.restores += 1;
                 members[index] = Member {
                     key,
                     serves: true,
-                    is_proven: false,
+                    is_state_current: false,
                     is_legacy,
                     is_restored: true,
                     ..members[index]
@@ -245,7 +254,7 @@ impl Removal {
             Step::Upgrade(index) => {
                 members[index].is_legacy = false;
                 if self.enforces(Condition::ProofOfThisRelease) {
-                    (members[index].is_proven, members[index].is_restored) = (false, true);
+                    (members[index].is_state_current, members[index].is_restored) = (false, true);
                 }
             }
             Step::Recover(index, ref responders) => {
@@ -260,10 +269,13 @@ impl Removal {
                 let answers: Vec<PeerReport> = responders.iter().map(report).collect();
                 let reports = reports(&answers, threshold);
 
-                let event =
-                    if own.serves { Event::Learn(reports) } else { Event::LearnUnserved(reports) };
+                let event = if own.serves {
+                    Event::Recover(reports)
+                } else {
+                    Event::RecoverUnserved(reports)
+                };
                 let key = own.key.after(event)?;
-                members[index] = Member { key, is_proven: true, is_restored: false, ..own };
+                members[index] = Member { key, is_state_current: true, is_restored: false, ..own };
             }
             Step::Follow(index, ref responders) => {
                 let answers: Vec<PeerReport> =

@@ -63,7 +63,7 @@ pub fn schedule(rng: &mut Rng) -> Outcome {
 impl ClusterScenario {
     fn new(victim: usize) -> Self {
         let mut mock_node = MockNode::listen();
-        let cluster = Cluster::new(ClusterSpec::new(2, 3).validator_of_all(&mock_node.address()));
+        let cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&mock_node.address()));
         mock_node.verify_with(cluster.public_key());
         let chain = Chain::new(CHAIN, mock_node);
         let images = Images::default();
@@ -89,7 +89,8 @@ impl ClusterScenario {
         let before = self.cluster.log(self.victim).len();
         ids.iter().for_each(|id| self.cluster.start(*id));
 
-        let are_recovered = |cluster: &Cluster| ids.iter().all(|id| cluster.fenced(*id).is_none());
+        let are_recovered =
+            |cluster: &Cluster| ids.iter().all(|id| cluster.recovery_status(*id).is_none());
         // Two cosigners cannot complete state recovery, unless the disk is trusted.
         let can_sign = are_recovered(&self.cluster)
             || ids == MEMBERS

@@ -54,7 +54,7 @@ pub(super) enum PinError {
     UnknownPeer(CertificatePin),
     /// The member has rotated this certificate, or has left the cluster.
     #[error(
-        "{found} is the previous certificate of member {member} and has been rotated. Either the \
+        "{found} is the former certificate of member {member} and has been rotated. Either the \
          peer is running from an old copy of that home directory, or someone else has the old \
          certificate's key"
     )]

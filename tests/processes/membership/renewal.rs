@@ -18,7 +18,7 @@ use crate::support::wait::TIMEOUT;
 
 /// Asserts that no peer accepts a cosigner that presents its previous certificate.
 fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {
-    let message = format!("previous certificate of member {id}");
+    let message = format!("former certificate of member {id}");
     let key = cluster.home(id).join("certificate.key");
     let hidden_key = cluster.home(id).join("away");
 

@@ -331,7 +331,7 @@ fn cosigner_lost_with_its_keys_is_replaced_by_a_new_machine() {
     cluster.terminate(3);
     let start_lost_home = cluster.start_command(3, &lost_home);
     cluster.start_by(3, start_lost_home);
-    let is_known = || cluster.log(1).contains("is the previous certificate of member 3");
+    let is_known = || cluster.log(1).contains("is the former certificate of member 3");
     wait::until(TIMEOUT, || cluster.log(1), is_known);
     assert!(cluster.recovery_status(3).is_some());
     signs(5);

@@ -203,7 +203,7 @@ fn other_pairs_of_stale_files_need_only_the_remedy_for_each_file() {
         }
 
         if pair.contains(&"certificate.key") {
-            start_and_wait_for_log(&mut cluster, 2, "previous certificate of member 1");
+            start_and_wait_for_log(&mut cluster, 2, "former certificate of member 1");
             let next = run_ok(cluster.home(RESTORED), &["certificate", "renew"], "");
             let next = next.lines().next().unwrap().split_whitespace().last().unwrap();
             for other in [2, 3, new] {

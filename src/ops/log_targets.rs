@@ -16,8 +16,6 @@ const MOVED_MODULES: &[(&str, &[&str])] = &[
     ("node::begin_keeper", &["node::key_state::activation"]),
     ("node::boot_record_writer", &["rollback::boot_record_writer"]),
     ("node::certificate_keeper", &["node::membership::certificates"]),
-    ("node::chain_actions", &["node::key_state::chain_actions"]),
-    ("node::chain_actions::removal", &["node::key_state::chain_actions::removal"]),
     ("node::change_keeper", &["node::membership::changes"]),
     ("node::change_keeper::calls", &["node::membership::changes::calls"]),
     ("node::change_keeper::steps", &["node::membership::changes::steps"]),

@@ -1,5 +1,6 @@
 //! `chain`: the commands for one chain of a running cosigner.
 
+pub(in crate::cli) mod approve;
 mod export;
 mod pause;
 pub(in crate::cli) mod proposal;

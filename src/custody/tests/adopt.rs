@@ -110,7 +110,8 @@ async fn key_imported_with_a_state_cannot_be_reimported_as_staged() {
 /// Crashes a cosigner at every possible step of the activation.
 #[tokio::test]
 async fn interrupted_import_refuses_a_later_state_or_another_key() {
-    let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
+    let other = dealt(8, 2, 3);
+    let dealt = dealt(7, 2, 3);
     let own = |owner: u16, past| shard(&dealt, owner, owner, 2, past);
     let mut partial_activations = 0;
     for steps in 0.. {
@@ -154,7 +155,8 @@ async fn interrupted_import_refuses_a_later_state_or_another_key() {
 
 #[tokio::test]
 async fn mismatched_shards_are_refused_before_anything_is_stored() {
-    let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
+    let other = dealt(8, 2, 3);
+    let dealt = dealt(7, 2, 3);
     let own = |owner: u16| shard(&dealt, owner, owner, 2, signed_up_to(5));
     let with_threshold = |owner: u16, t: u16| shard(&dealt, owner, owner, t, signed_up_to(5));
     // Another chain's shard, whose public key was edited.

@@ -14,6 +14,7 @@ mod changes;
 mod keys;
 mod members;
 mod origin;
+mod stamps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

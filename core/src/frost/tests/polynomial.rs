@@ -24,7 +24,8 @@ fn threshold_is_derived_from_the_verifying_shares() {
 
 #[test]
 fn inconsistent_verifying_shares_yield_no_threshold() {
-    let (dealt, other) = (dealt(1, 3, 5), dealt(2, 3, 5));
+    let other = dealt(2, 3, 5);
+    let dealt = dealt(1, 3, 5);
     let threshold_after =
         |key: &VerifyingKey, change: &dyn Fn(&mut BTreeMap<MemberId, VerifyingShare>)| {
             let mut shares = dealt.verifying_shares.clone();

@@ -46,7 +46,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     confirm_own(&chain, ChainAction::Pause(height))?;
     let (proposal, after) = propose(home, &chain, ChainAction::Pause(height))?;
-    proposal::conclude(home, &proposal, &after)
+    proposal::conclude(&proposal, &after, || conclude(&chain, &after))
 }
 
 fn check_height(chain: &ChainId, height: i64, holders: &HolderReports) -> Result<(), Failure> {

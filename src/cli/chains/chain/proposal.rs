@@ -5,10 +5,7 @@
 
 use std::io::{self, IsTerminal as _};
 
-use super::{export, pause, remove, unpause};
-use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::prompt::is_confirmed;
-use crate::cli::common::rpc::ChainRpc;
 use crate::cli::common::running::ask;
 use crate::cli::{Failure, note, print};
 use crate::custody::{APPROVAL_TIMEOUT, Bytes, ChainAction, ChainProposal, HolderReports};
@@ -38,7 +35,7 @@ pub(super) fn reports(
     request_reports(home, ChainRequest::Report(chain.clone()))
 }
 
-fn request_reports(
+pub(super) fn request_reports(
     home: &Home,
     chain_request: ChainRequest,
 ) -> Result<(HolderReports, LastSignature), Failure> {
@@ -50,7 +47,7 @@ fn request_reports(
 
 /// Sends a request that returns proposals. Any other reply counts as an empty list, because an
 /// older release does not support proposals.
-fn proposals(home: &Home, chain_request: ChainRequest) -> Vec<ChainProposal> {
+pub(super) fn proposals(home: &Home, chain_request: ChainRequest) -> Vec<ChainProposal> {
     match ask_cosigner(home, &ControlRequest::Chain(chain_request)) {
         Ok(ControlReply::Chain(ChainReply::Proposals(proposals))) => proposals,
         _ => Vec::new(),
@@ -88,43 +85,6 @@ pub(super) fn propose(
     Ok((proposal, after))
 }
 
-/// Approves another operator's proposal, for `cosigner approve`. Returns whether there was one.
-pub(in crate::cli) fn approve_proposed(
-    home: &Home,
-    chain_filter: Option<&ChainId>,
-    yes: bool,
-) -> Result<bool, Failure> {
-    let mut open = proposals(home, ChainRequest::Proposals);
-    open.retain(|proposal| chain_filter.is_none_or(|chain| *chain == proposal.chain));
-    let Some(proposal) = open.first() else { return Ok(false) };
-    if open.iter().any(|other| other.chain == proposal.chain && other.action != proposal.action) {
-        return Err(Failure::usage(format!(
-            "conflicting actions have been proposed for chain {}, as `cosigner status` shows. \
-             Instead of `cosigner approve`, run the intended command on this cosigner",
-            proposal.chain
-        )));
-    }
-
-    let (before, _) = reports(home, &proposal.chain)?;
-    note(format_args!(
-        "{} proposed:",
-        members_and_verb(&before.approvers(proposal), "has", "have")
-    ));
-    confirm(&proposal.chain, proposal.action, yes)?;
-    if let ChainAction::Resume(above) = proposal.action {
-        let (chain, key) = chosen_key(home, Some(&proposal.chain))?;
-        unpause::check_unused(
-            home,
-            &chain,
-            above,
-            ChainRpc::find(home, &chain, &key, &[])?.as_ref(),
-        )?;
-    }
-
-    let (after, _) = request_reports(home, ChainRequest::Approve(proposal.clone()))?;
-    conclude(home, proposal, &after).map(|()| true)
-}
-
 /// Withdraws this cosigner's pending approvals. Returns one output line for each.
 pub(in crate::cli) fn withdraw(home: &Home) -> String {
     let line = |proposal: &ChainProposal| {
@@ -133,7 +93,7 @@ pub(in crate::cli) fn withdraw(home: &Home) -> String {
     proposals(home, ChainRequest::Withdraw).iter().map(line).collect()
 }
 
-fn confirm(chain: &ChainId, action: ChainAction, yes: bool) -> Result<(), Failure> {
+pub(super) fn confirm(chain: &ChainId, action: ChainAction, yes: bool) -> Result<(), Failure> {
     let (effect, question) = description(chain, action);
     note(format_args!("  {effect}"));
     ask_operator(question, yes)
@@ -197,24 +157,16 @@ pub(super) fn waiting_message(proposal: &ChainProposal, holders: &HolderReports)
     )
 }
 
-/// Prints the outcome of a proposal after an approval. For an applied removal, also removes the
-/// chain from all cosigners.
+/// Runs `on_applied` if the proposal has been applied. Otherwise prints how to approve it.
 pub(super) fn conclude(
-    home: &Home,
     proposal: &ChainProposal,
     holders: &HolderReports,
+    on_applied: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     if !is_applied(proposal, holders) {
         return print(&format!("{}\n", waiting_message(proposal, holders)));
     }
-
-    let chain = &proposal.chain;
-    match proposal.action {
-        ChainAction::Pause(_) => pause::conclude(chain, holders),
-        ChainAction::Resume(above) => unpause::conclude(chain, above, holders),
-        ChainAction::Export => export::conclude(chain, holders),
-        ChainAction::Remove => print(&remove::remove_on_all(home, chain)?),
-    }
+    on_applied()
 }
 
 /// Refuses an action for which too few cosigners are online to approve it.

@@ -49,7 +49,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     confirm_own(&chain, ChainAction::Remove)?;
     let (proposal, after) = propose(home, &chain, ChainAction::Remove)?;
-    conclude(home, &proposal, &after)
+    conclude(&proposal, &after, || print(&remove_on_all(home, &chain)?))
 }
 
 const MANUAL_REMOVAL: &str =

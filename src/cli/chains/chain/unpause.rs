@@ -81,7 +81,7 @@ pub(in crate::cli) fn run(
 
     check_unused(home, chain, above, rpc)?;
     let (proposal, after) = propose(home, chain, ChainAction::Resume(above))?;
-    proposal::conclude(home, &proposal, &after).map(|()| true)
+    proposal::conclude(&proposal, &after, || conclude(chain, above, &after)).map(|()| true)
 }
 
 /// Returns a height above which no other signer has signed.

@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 
 use super::{ask, members};
 use crate::cli::address::chain_id;
-use crate::cli::chains::chain::proposal;
+use crate::cli::chains::chain::{self, proposal};
 use crate::cli::common::prompt::{is_confirmed, prompt};
 use crate::cli::{Failure, chains::begin, note, print};
 use crate::custody::{Change, Machine, Role};
@@ -83,7 +83,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 
     if let Some(chain) = &args.chain_id {
-        if proposal::approve_proposed(home, Some(chain), args.answers.yes)? {
+        if chain::approve::approve_proposed(home, Some(chain), args.answers.yes)? {
             return Ok(());
         }
         return Err(Failure::usage(format!(
@@ -94,7 +94,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let pending = ask(home, ChangeRequest::Show);
     // A script that expects a membership change must not stop or resume a chain by accident.
     let is_interactive = !args.answers.yes && args.answers.number.is_empty();
-    if pending.is_err() && is_interactive && proposal::approve_proposed(home, None, false)? {
+    if pending.is_err() && is_interactive && chain::approve::approve_proposed(home, None, false)? {
         return Ok(());
     }
 

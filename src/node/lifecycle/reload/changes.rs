@@ -1,14 +1,13 @@
 //! Finds what has changed in the home directory since this process started, and checks that a new
 //! process could start with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 
 use super::keys::check_keys;
 use super::origin::{Origin, SettingsText, check_binary};
+use super::stamps::{FileStamps, stamps};
 use crate::config::{KeysSecret, Overrides, Settings, without_chain};
 use crate::home::{Home, check_without_lock, read_keys_secret};
 use crate::node::listen;
@@ -29,19 +28,6 @@ pub(super) struct Changes {
     /// The chains that are served after the reload.
     pub(super) chains: BTreeSet<ChainId>,
     names: Vec<String>,
-}
-
-/// The files that are read only at startup, each with its inode and modification time if it exists.
-pub(super) type FileStamps = BTreeMap<PathBuf, Option<(u64, i64, i64)>>;
-
-pub(super) fn stamps(home: &Home, settings: &Settings) -> FileStamps {
-    let tls = settings.service.iter().filter_map(|service| service.tls.as_ref());
-    let tls = tls.flat_map(|tls| [tls.certificate.clone(), tls.key.clone()]);
-    let stamp = |path: PathBuf| {
-        let stamp = path.metadata().ok().map(|file| (file.ino(), file.mtime(), file.mtime_nsec()));
-        (path, stamp)
-    };
-    tls.chain([home.certificate_key(), settings.noise_identity.clone()]).map(stamp).collect()
 }
 
 impl Changes {

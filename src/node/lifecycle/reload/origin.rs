@@ -15,7 +15,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
-use super::changes::{FileStamps, stamps};
+use super::stamps::{FileStamps, stamps};
 use crate::config::{ConfigError, Overrides, Settings};
 use crate::home::Home;
 use crate::ops::write_exit_message;

@@ -21,6 +21,7 @@ use std::sync::{Arc, Barrier};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use crate::support::cli::transfer_leadership;
 use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::{key, secret, wait};
@@ -200,32 +201,6 @@ fn last_denied(cluster: &Cluster, chain: &str) -> serde_json::Value {
     )
 }
 
-/// Restarts the leader repeatedly until cosigner `id` is elected.
-fn make_leader(cluster: &mut Cluster, id: usize) {
-    for _ in 0..20 {
-        let leader = cluster.wait_leader();
-        if leader == id {
-            return;
-        }
-
-        cluster.terminate(leader);
-        wait::until(
-            VOTE_TIMEOUT,
-            || "another leader".into(),
-            || {
-                let others = cluster.running();
-                others.iter().any(|peer| {
-                    cluster.leader_seen_by(*peer).is_some_and(|current| current != leader)
-                })
-            },
-        );
-
-        cluster.start(leader);
-        cluster.wait_ready(leader);
-    }
-    panic!("member {id} was never elected");
-}
-
 #[test]
 fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
     let (mut cluster, mock_node) = cluster();
@@ -248,7 +223,7 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
 
     let background = BackgroundChain::start(mock_node);
     // Do this first, because a cosigner that has reached a ceiling is not ready.
-    make_leader(&mut cluster, 1);
+    transfer_leadership(&cluster, 1);
 
     let stop = Arc::new(AtomicBool::new(false));
     let floods: Vec<_> = (1..)
@@ -426,7 +401,7 @@ fn chain_is_added_one_cosigner_at_a_time_while_another_chain_signs() {
     }
 
     for leader in cluster.ids() {
-        make_leader(&mut cluster, leader);
+        transfer_leadership(&cluster, leader);
         sign(&mut added_chain_node, 10 + i64::try_from(leader).unwrap());
     }
     background.stop_and_check();

@@ -420,6 +420,16 @@ mod tests {
     }
 
     #[test]
+    fn peers_approvals_do_not_replace_the_local_approval() {
+        let mut states = ApprovedStates::default();
+        let peers = replies([up_to(7), up_to(7)]);
+        assert_eq!(states.agreed(&chain(), &peers, 2), None);
+
+        states.approve(&chain(), up_to(7), None, &peers).unwrap();
+        assert_eq!(states.agreed(&chain(), &peers, 2), Some(up_to(7).mark(&chain())));
+    }
+
+    #[test]
     fn activation_returns_the_approved_state_once() {
         let mut states = ApprovedStates::default();
         states.approve(&chain(), up_to(7), None, &replies([])).unwrap();

@@ -164,6 +164,7 @@ impl World {
         written.is_ok()
     }
 
+    /// Kills the seat's process, if any, without a power cut, and queues the next start.
     fn stop(&mut self, seat: usize) {
         match self.seats[seat].process {
             Some(pid) => self.kill(pid, false),

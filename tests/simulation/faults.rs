@@ -274,6 +274,7 @@ impl World {
         self.oracle.note_rollback(member, home);
     }
 
+    /// Kills the seat's process, remembers its disk for comparison, and marks the member faulty.
     pub fn stop_for_fault(&mut self, seat: usize, member: MemberId) {
         if let Some(pid) = self.seats[seat].process {
             let is_power_cut = self.rng.per_mille(500);

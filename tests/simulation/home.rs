@@ -51,7 +51,8 @@ impl StoredIncarnations {
         self.seq += 1;
     }
 
-    /// Mirrors `IncarnationStore::begin_operator_trusted`.
+    /// Starts an incarnation after `state trust-disk`, which uses up that confirmation. Mirrors
+    /// `IncarnationStore::begin_operator_trusted`.
     pub fn begin_operator_trusted(&mut self, own: Incarnation) {
         self.own = own;
         (self.trusted, self.unannounced) = (false, true);
@@ -68,7 +69,7 @@ impl StoredIncarnations {
         self.seq += 1;
     }
 
-    /// Mirrors `IncarnationStore::prove`.
+    /// Marks the disk as current by tying it to a boot record. Mirrors `IncarnationStore::prove`.
     pub fn prove(&mut self, tag: Tag) {
         self.tag = Some(tag);
         (self.trusted, self.lost) = (false, false);
@@ -251,7 +252,7 @@ impl Home {
         files.chain([(INCARNATIONS_ENTRY.to_owned(), incarnations)]).collect()
     }
 
-    /// Mirrors `Watermarks::leave_out`, for a start that does not serve the chain.
+    /// Deactivates the key at a start without the chain. Mirrors `Watermarks::leave_out`.
     pub fn leave_out(&self) {
         if let Some(stored) = self.watermark().filter(|stored| stored.record.state().is_active()) {
             self.apply(|_| Event::LeaveOut, stored.record.at()).unwrap();

@@ -94,7 +94,7 @@ impl KeyShares {
         Ok(generation)
     }
 
-    /// Mirrors `KeyShares::activate`.
+    /// Makes a generation active in member list version `serial`. Mirrors `KeyShares::activate`.
     pub fn activate(
         &mut self,
         key: ClusterKey,
@@ -154,7 +154,7 @@ impl KeyShares {
         self.held.contains_key(&generation)
     }
 
-    /// Mirrors `KeyShares::forget_previous`.
+    /// Wipes older shares, or all shares of a removed holder. Mirrors `KeyShares::forget_previous`.
     pub fn forget_previous(&mut self, generation: Generation) -> Result<(), String> {
         if self.active_generation() != Some(generation) {
             return Err("later shares are in force by now".to_owned());

@@ -16,7 +16,7 @@ pub struct Release {
     pub hrs: String,
     /// Hash of the fields without the timestamp, in hex.
     pub content: String,
-    /// In hex.
+    /// The session ID, in hex.
     pub session: String,
     pub set: u32,
     pub kind: String,

@@ -27,7 +27,7 @@ pub struct End {
     is_cut: bool,
 }
 
-/// A link, with its two ends.
+/// A link. In this file, `conn` indexes `World::conns` and `side` indexes `ends`.
 pub struct Conn {
     pub ends: [End; 2],
     pub is_closed: bool,

@@ -40,6 +40,7 @@ pub struct Oracle {
     pub threshold: usize,
     /// The requested signing sets, by process, session (in hex) and set ID.
     requested_sets: BTreeMap<(Pid, String, u32), Vec<RequestedSet>>,
+    /// The members that have released a share in each package.
     packages: BTreeMap<Package, BTreeSet<MemberId>>,
     /// The process, session and set ID of every share that the product logged as released.
     pub released: BTreeSet<(Pid, String, u32)>,
@@ -55,7 +56,7 @@ pub struct Oracle {
     pub other_signer_above: Option<i64>,
     /// The old signer used the key at all heights up to this one.
     pub old_signer_up_to: Option<i64>,
-    /// Members whose disks were rolled back at some point.
+    /// Members whose disks were ever rolled back, cloned, damaged or lost.
     pub rolled_back_members: BTreeSet<MemberId>,
     /// The last sequence number and watermark seen in each home. A disk fault removes the entry.
     pub on_disk: BTreeMap<usize, (u64, Option<Hrs>)>,

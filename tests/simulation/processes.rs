@@ -152,6 +152,7 @@ impl World {
         self.after(delay, Event::Leader { pid, leader });
     }
 
+    /// Queues a start after a random delay, unless one is already queued.
     pub fn start_later(&mut self, seat: usize) {
         if !std::mem::replace(&mut self.seats[seat].starting, true) {
             let max_delay_ms = if self.faults_ended { 100 } else { 700 };
@@ -161,7 +162,7 @@ impl World {
     }
 
     /// Kills a process, interrupting any write. A power cut can also tear the write, and erases the
-    /// machine's boot records.
+    /// machine's boot records. The seat restarts after a delay; a clone's seat only sometimes does.
     pub fn kill(&mut self, pid: Pid, is_power_cut: bool) {
         let Some(mut process) = self.processes.remove(&pid) else { return };
         self.end_tasks(pid);

@@ -84,6 +84,7 @@ pub struct Process {
     pub share_manager: Arc<ShareMaker>,
     /// The old signer's last state, as approved by the operator for a migration.
     pub approved: ApprovedStates,
+    /// The engine's current deadline. Timer events for any other time are ignored.
     pub timer_at: Micros,
     pub key_uses: VecDeque<KeyUse>,
     pub tasks: VecDeque<Task>,
@@ -91,6 +92,7 @@ pub struct Process {
     pub links: BTreeMap<MemberId, usize>,
     /// When the process started, if it started with a state recovery.
     pub recovery_started_at: Option<Micros>,
+    /// How many more steps of idle work the engine may run. Each new link resets it.
     pub idle_steps: u32,
 }
 
@@ -188,6 +190,7 @@ pub struct World {
     pub rng: Rng,
     pub now: Micros,
     base: Instant,
+    /// Ordered by time, then by a random tie-breaker, then by insertion.
     queue: BTreeMap<(Micros, u64, u64), Event>,
     counter: u64,
     pub root: PathBuf,
@@ -208,7 +211,7 @@ pub struct World {
     pub archive: Vec<(MemberId, MemberId, Message)>,
     /// Backups that a disk may be rolled back to.
     pub backups: Vec<(MemberId, DiskCopy)>,
-    /// The member whose disk was rolled back or cloned, and when that happened.
+    /// The member with the latest disk fault, and the time after which its recovery must start.
     pub faulty: Option<(MemberId, Micros)>,
     pub oracle: Oracle,
     /// Everything that the cluster has signed.

@@ -68,9 +68,9 @@ struct Member {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct State {
-    /// The state of each cosigner.
+    /// The honest cosigners. The malicious one has no state.
     members: [Member; HONEST],
-    /// The membership has changed since the start.
+    /// The members or keys have changed since the start.
     has_changed: bool,
     /// A member has dealt shares for a change that its operator does not want.
     has_dealt_unwanted: bool,

@@ -64,7 +64,7 @@ pub struct Begin {
     pub has_malicious: bool,
     /// The highest height that is approved or signed.
     pub highest: Height,
-    /// How often a cosigner may restart, in addition to the fault.
+    /// The total number of cosigner restarts allowed, in addition to the fault.
     pub restarts: u8,
     pub fault: Option<Fault>,
     pub without: Option<Condition>,

@@ -50,13 +50,13 @@ pub struct Mark {
 pub struct Disk {
     /// The watermark.
     pub mark: Option<Mark>,
-    /// The number of watermark writes.
+    /// The write count of `mark`. Only differences matter, so the search renumbers it.
     pub mark_seq: u8,
     /// The cosigner's own incarnation.
     pub own: Incarnation,
-    /// The highest known incarnation of each member.
+    /// The highest recorded incarnation of each peer.
     pub incarnations: Incarnations,
-    /// The number of incarnation writes.
+    /// The write count of the file that holds `own`, `incarnations` and `tag`.
     pub incarnations_seq: u8,
     /// Ties the disk to a boot record. With `None`, no boot record proves this disk.
     pub tag: Option<u8>,
@@ -67,9 +67,9 @@ pub struct Disk {
 pub struct BootRecord {
     /// Must match the tag of the disk.
     pub tag: u8,
-    /// The number of watermark writes.
+    /// The disk's `mark_seq` as last recorded. A disk with a lower one was rolled back.
     pub mark_seq: u8,
-    /// The number of incarnation writes.
+    /// The disk's `incarnations_seq` as last recorded, which is checked in the same way.
     pub incarnations_seq: u8,
 }
 
@@ -98,9 +98,9 @@ pub enum RecoveryPhase {
 pub struct Session {
     /// The block height.
     pub height: Height,
-    /// The message to sign.
+    /// The block that is voted for.
     pub content: Content,
-    /// The incarnation of each member that takes part.
+    /// The incarnation that the session names for each member; `None` if it is not a signer.
     pub signers: [Option<Incarnation>; MAX_MEMBERS],
 }
 
@@ -111,13 +111,13 @@ pub struct Process {
     pub phase: RecoveryPhase,
     /// Whether the process holds the lock on its machine's boot record.
     pub lock: bool,
-    /// The watermark.
+    /// The watermark in memory, which is ahead of the disk during a write.
     pub mark: Option<Mark>,
-    /// The progress of writing `mark` to disk.
+    /// The progress of writing `mark` to the disk and counting it in the boot record.
     pub mark_write: Write,
-    /// The highest known incarnation of each member.
+    /// The highest known incarnation of each peer, in memory.
     pub incarnations: Incarnations,
-    /// The progress of writing `incarnations` to disk.
+    /// The progress of writing `incarnations` to the disk and counting it in the boot record.
     pub incarnations_write: Write,
     /// Shares or approvals that are waiting for the watermark write.
     pub withheld: BTreeSet<Session>,
@@ -128,11 +128,11 @@ pub struct Process {
 /// What a peer reports in answer to a state recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecoveryReport {
-    /// The cosigner's own incarnation.
+    /// The answering peer's incarnation.
     pub own: Incarnation,
-    /// The watermark.
+    /// The answering peer's watermark when it received the request.
     pub mark: Option<Mark>,
-    /// The highest known incarnation of each member.
+    /// The highest incarnation that the answering peer knows for each other member.
     pub incarnations: Incarnations,
 }
 
@@ -179,9 +179,9 @@ pub struct State {
     pub snapshots: Vec<Option<Disk>>,
     /// How many of the faults have happened.
     pub faults: usize,
-    /// Every state recovery request that was sent.
+    /// The state recovery requests that were sent and can still have an effect.
     pub recovery_requests: BTreeSet<(Member, Incarnation)>,
-    /// The state recovery answers that were sent.
+    /// The answers that were sent to state recoveries that are still waiting.
     pub answers: BTreeSet<Answer>,
     /// For each incomplete session, a bit mask of the members that have released a share or
     /// approval.
@@ -194,7 +194,7 @@ pub struct State {
     pub violation: Option<Violation>,
     /// How often a state recovery has restarted above a higher incarnation.
     pub recovery_restarts: u8,
-    /// The number of process crashes so far.
+    /// The number of kills and reboots so far, across all slots.
     pub deaths: u8,
     /// The original member IDs, for printing a trace after symmetry reduction.
     pub names: Names,

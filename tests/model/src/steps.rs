@@ -26,7 +26,8 @@ pub enum Step {
     Write(Slot, WriteTarget),
     /// A peer receives a state recovery request, and answers as soon as its writes are on disk.
     Answer(Slot, Member, Incarnation),
-    /// A recovering cosigner learns of a higher incarnation of itself, and restarts above it.
+    /// A recovering cosigner learns of a higher incarnation of itself, and restarts above it. The
+    /// numbers are that incarnation's number and the new incarnation's ID.
     RestartRecovery(Slot, u8, u8),
     /// A recovering cosigner merges these answers into its state.
     AdoptAnswers(Slot, Vec<Answer>),

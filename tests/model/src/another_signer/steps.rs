@@ -27,19 +27,19 @@ pub enum Loss {
 pub struct State {
     /// The stored record of each cosigner.
     pub disks: Vec<Key>,
-    /// All members are subject to the same faults.
+    /// Members are interchangeable: the member list never changes, and none is malicious.
     is_symmetric: bool,
     /// For each height, a bit mask of the members that have released a share.
     released: [u8; MAX_HEIGHT as usize + 1],
     /// The cosigner that is in state recovery, and what its disk has lost.
     recovering: Option<(Member, Loss)>,
-    /// The number of state recoveries so far.
+    /// The number of state recoveries that have started.
     recoveries: u8,
     /// The index of the current member list.
     list: usize,
     /// A bit mask of the cosigners that have been stopped and have had their state exported.
     exported: u8,
-    /// The highest export.
+    /// The highest exported watermark. The other signer signs above it.
     highest: Height,
     /// The other signer has had the key, and the cluster is running again.
     has_resumed: bool,

@@ -33,7 +33,7 @@ pub struct State {
     pub old_signer_height: Height,
     /// The old signer has stopped permanently.
     pub old_signer_stopped: bool,
-    /// The number of cosigner restarts so far.
+    /// The number of kills and reboots so far, across all cosigners.
     pub cosigner_restarts_used: u8,
     /// The case's single fault has happened.
     pub fault_injected: bool,

@@ -31,15 +31,15 @@ pub struct SignedVote(Height, u16);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Member {
-    /// The height of the watermark; 0 if it has never signed.
+    /// The height of the watermark, whether signed or learnt from peers; 0 if there is none.
     mark: Height,
-    /// Its record of the votes that it has agreed to sign.
+    /// The votes that the running process remembers agreeing to. A restart clears them.
     agreements: Agreements,
     /// No state recovery is pending.
     is_state_current: bool,
     /// It holds a key share.
     is_holder: bool,
-    /// Its state has been reset.
+    /// Its disk records a reset. Restoring the disk erases that.
     is_reset: bool,
 }
 
@@ -53,7 +53,7 @@ pub struct State {
     members: Vec<Member>,
     /// The number of cosigners needed to sign.
     threshold: usize,
-    /// The current share generation.
+    /// The current share generation, which also counts the holder and threshold changes so far.
     generation: u8,
     /// The holders have not yet learnt what was signed before the last change.
     is_unsettled: bool,
@@ -61,9 +61,9 @@ pub struct State {
     signed: BTreeSet<SignedVote>,
     /// The pending check of whether a vote is the cluster's own.
     inquiry: Option<Inquiry>,
-    /// The number of votes so far.
+    /// The number of signing steps so far, including repeats of a vote.
     votes: u8,
-    /// The number of faults so far.
+    /// The number of restarts and disk restores so far.
     faults: u8,
     /// The number of resets so far.
     resets: u8,

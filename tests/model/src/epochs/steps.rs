@@ -32,7 +32,7 @@ const NOW: Time = 100;
 struct Versioned {
     /// The watermark and state of the key.
     key: Key,
-    /// The version of the limit.
+    /// When the limit was last set or lifted, as a rank among all epochs; 0 if it has no epoch.
     epoch: Time,
 }
 
@@ -46,7 +46,8 @@ struct Member {
     is_state_current: bool,
     /// It has had a fault, and no recovery has ended since.
     is_faulty: bool,
-    /// The operator has set the limit here, and has lifted it nowhere since.
+    /// It counts towards starting the other signer: the operator has set the limit here. Cleared on
+    /// all members by `Lift`, or by a fault before the other signer starts.
     is_counted: bool,
     /// It is running a release without epochs.
     is_previous_release: bool,
@@ -60,11 +61,12 @@ pub struct State {
     members: Vec<Member>,
     /// Another signer is using the key.
     has_other_signer: bool,
-    /// Only reboots have happened since a threshold lifted the limit.
+    /// The cluster must be able to sign once all recoveries end. True at first, and after a
+    /// threshold lifts the limit with reliable epochs. A limit, fault or release switch clears it.
     must_sign: bool,
-    /// The number of operator commands so far.
+    /// The number of `Set` and `Lift` steps so far.
     commands: u8,
-    /// The number of faults so far.
+    /// The number of restores, lost states, replacements and careless lifts so far.
     faults: u8,
 }
 

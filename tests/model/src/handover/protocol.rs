@@ -44,9 +44,9 @@ pub enum Condition {
     JoinedTells,
     /// A state recovery discards retired shares.
     FormerOver,
-    /// It does so as soon as the peers that report this outnumber the tolerated malicious ones.
+    /// Shares count as retired once more peers report it than may be malicious, or n − t + 1 do.
     NoMoreThanNeeded,
-    /// It does not do so on fewer reports.
+    /// A single report does not retire shares if that peer could be malicious.
     OneMoreThanLie,
 }
 

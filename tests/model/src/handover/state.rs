@@ -133,7 +133,8 @@ pub struct Disk {
     pub incarnation: Incarnation,
     /// The generations of which the cosigner stores a share.
     pub held: Generations,
-    /// The share generation in use.
+    /// The latest generation that the cosigner treats as active. It may hold no share of it, for
+    /// example while joining or after leaving.
     pub active: Generation,
     /// The cosigner knows everything that was signed with the shares of previous members.
     pub is_settled: bool,
@@ -160,7 +161,7 @@ pub struct Cosigner {
     /// The persistent state.
     pub disk: Disk,
     /// For each generation and content, a bit mask of the incarnations of member 0 in whose
-    /// sessions this cosigner has released a share.
+    /// sessions this cosigner has released a share. Bit 7 stands for sessions without member 0.
     pub released: [[u8; 2]; GENERATIONS],
     /// The generations that the cosigner has reported as held.
     pub has_held: Generations,
@@ -175,7 +176,8 @@ pub struct Cosigner {
     pub answer: Option<Answer>,
     /// The cosigner has joined, and does not serve the chain until its next start.
     pub is_idle: bool,
-    /// The process has stopped.
+    /// The cosigner takes no more steps: it has stopped permanently, or it is the malicious one,
+    /// whose reports and shares are assumed to exist from the start.
     pub has_stopped: bool,
 }
 

@@ -26,7 +26,7 @@ struct Member {
     is_state_current: bool,
     /// It runs 0.2.0, which knows only watermarks.
     is_legacy: bool,
-    /// Its disk was restored, and no recovery has ended since.
+    /// It was restored or upgraded, and no recovery has ended since. This blocks further restores.
     is_restored: bool,
     /// It may be restored from an image with 0.2.0.
     can_be_legacy: bool,
@@ -42,7 +42,8 @@ pub struct State {
     has_other_signer: bool,
     /// The cluster has signed after the other signer started.
     have_both_signed: bool,
-    /// Only reboots have happened since enough cosigners could sign.
+    /// The cluster must be able to sign once all recoveries end: it could sign earlier, and no
+    /// chain removal or restore has happened since.
     must_sign: bool,
     /// The number of settings edits so far.
     edits: u8,
@@ -155,7 +156,7 @@ impl Model for Removal {
                 let responders = subsets(&others).filter(|responders| responders.len() >= needed);
                 steps.extend(responders.map(|responders| Step::Recover(index, responders)));
             } else if member.serves && !member.key.is_active() {
-                // 0.2.0 does not answer this question.
+                // A peer on 0.2.0 does not report that it is signing, so it cannot be followed.
                 let active = state.select(|_, other| other.can_sign() && !other.is_legacy);
                 steps.extend(subsets(&active).map(|responders| Step::Follow(index, responders)));
             }

@@ -4,6 +4,10 @@
 //!
 //! Each cosigner [assesses](super::assess) its own status and reports it to its peers. [`evaluate`]
 //! combines those reports.
+//!
+//! A *finding* is a reason code, a description and a remedy. It is a *problem* if votes are not
+//! being signed, and otherwise a warning. A `View` holds the status of each cosigner, and `own` is
+//! the local one.
 
 mod backups;
 mod chain_check;
@@ -33,7 +37,8 @@ impl fmt::Display for Finding {
 }
 
 /// Fills in the view's findings. Also removes members whose watermark is ahead of a chain from that
-/// chain's `able` list. [`Timeline`] adds the start times afterwards.
+/// chain's `able` list (the share holders that can sign now). [`Timeline`] adds the start times
+/// afterwards.
 pub fn evaluate(view: &mut View) {
     let ahead = |chain: &ChainStatus| chains::members_ahead(view, &chain.id).unwrap_or_default().1;
     let ahead: Vec<Vec<u16>> = view.own().iter().flat_map(|own| &own.chains).map(ahead).collect();

@@ -3,11 +3,15 @@
 //! Safety does not depend on the coordinator. Each participant applies the double-sign rule itself,
 //! whatever the coordinator does.
 //!
-//! A *session* signs one content. With FROST, it opens *signing sets* of t cosigners, and *hedges*
-//! by opening a further set when one is late. With a split BLS key or a whole key, it asks all
-//! cosigners at once. Each leadership change starts an *epoch*, in which the coordinator first
-//! collects the peers' watermarks. That recovery is unrelated to state recovery (I8), by which a
-//! restarted cosigner verifies that its disk is not rolled back.
+//! A *session* signs one vote or proposal, with any extension. With FROST, it opens *signing sets*
+//! of t cosigners, and *hedges* by opening a further set when one is late. With a split BLS key or
+//! a whole key, it asks all cosigners at once. Each leadership change starts an *epoch*, in which
+//! the coordinator first collects the peers' watermarks. That recovery is unrelated to state
+//! recovery (I8), by which a restarted cosigner verifies that its disk is not rolled back.
+//!
+//! A *participant* is the part of each cosigner that keeps its watermark and answers the
+//! coordinator. Each state recovery raises a cosigner's *incarnation* number, which excludes its
+//! older processes. A *settled* signature is complete and verified.
 
 mod approvals;
 mod bls;
@@ -433,8 +437,8 @@ impl Coordinator {
         self.chain_queues.get(chain).is_some_and(|queue| queue.repeat_of(fields).is_some())
     }
 
-    /// Records the incarnation that a cosigner reports, and whether its disk is proven. This is
-    /// also called for the local cosigner.
+    /// Records the incarnation that a cosigner reports, and whether its disk is current (known not
+    /// to be rolled back). This is also called for the local cosigner.
     pub(crate) fn record_standing(
         &mut self,
         member: MemberId,

@@ -9,7 +9,8 @@
 //! reshare creates a new generation of key shares. A cosigner *serves* a chain if it signs for it.
 //!
 //! An inactive key is *staged* (the previous signer still has it), *left out* (the cosigner was
-//! started without the chain), *handed over*, or *suspended* after a foreign vote.
+//! started without the chain), *handed over*, or *suspended* after a foreign vote (one by this key
+//! that the cosigners did not sign).
 //!
 //! The function judges only the values that it is given. The caller must ensure that its disk was
 //! not rolled back (I8), that enough peers have answered, and that the operator has confirmed a

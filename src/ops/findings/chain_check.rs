@@ -1,4 +1,9 @@
 //! Findings about what the chain check has detected, and about gaps in its protection.
+//!
+//! The *chain check* searches a node's RPC for *foreign votes*: votes by this key that the
+//! cosigners have no record of. They suggest a second signer, and so the risk of a double sign. A
+//! *suspended* key signs nothing until an operator activates it. A *held* height blocks only that
+//! height.
 
 use super::Finding;
 use crate::ops::status::ChainStatus;
@@ -65,6 +70,7 @@ fn evidence(view: &View, chain: &str) -> Option<Finding> {
     Some(Finding::warning("double_sign_evidence", text, remedy).problem_if(true))
 }
 
+/// Reports a held height until its block has been checked or a watermark has passed it.
 fn held(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.held_height)?;
     let has_block = highest(view, chain, |status| status.compared_height) >= Some(height);
@@ -93,6 +99,8 @@ fn backlog(view: &View, chain: &str) -> Option<Finding> {
     Some(Finding::warning("rpc_behind", text, remedy))
 }
 
+/// Reports an active key for which the check before the first signature has not succeeded.
+/// `is_waiting` means that vote requests are blocked until it does.
 fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
     if !status.state().is_active() {
         return None;

@@ -1,4 +1,8 @@
 //! Findings about a chain: its nodes, votes and blocks, and its settings on each cosigner.
+//!
+//! `validators` lists a cosigner's connections to CometBFT nodes. A *ceiling* is the highest height
+//! that may be signed. A block is *compared* once it has been searched for the validator's vote. A
+//! *forgotten* vote has no available record, and does not count as missed.
 
 use super::{Finding, NotReady};
 use crate::history::Vote;
@@ -9,7 +13,8 @@ use crate::types::Round;
 /// After this long without a vote, the chain or its node has stopped. The alert
 /// `CosignerVotesStopped` uses the same limit.
 const MAX_QUIET_TIMEOUT_MS: u64 = 120_000;
-/// If the block interval is known, the timeout is five intervals, but at least this long.
+/// If the block interval is known, the timeout is five intervals, but at least this long and at
+/// most `MAX_QUIET_TIMEOUT_MS`.
 const MIN_QUIET_TIMEOUT_MS: u64 = 10_000;
 /// The number of votes needed to estimate the block interval.
 const MIN_VOTES_FOR_INTERVAL: usize = 20;
@@ -42,7 +47,8 @@ pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Fi
     findings.into_iter().map(|finding| finding.with_chain(id)).collect()
 }
 
-/// If no other key is active, the cosigner is not ready, and `ceiling_reached` reports this.
+/// Reports a key that has not been activated yet. If no other key is active, the cosigner is not
+/// ready, and `ceiling_reached` reports the key instead.
 fn staged(own: &Status, chain: &ChainStatus) -> Option<Finding> {
     let id = &chain.id;
     let text = format!(
@@ -163,6 +169,7 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
     has_stopped.then(|| Finding::warning("votes_stopped", text, remedy).problem_if(true))
 }
 
+/// Reports missed votes: a problem while they are still being missed, and a warning afterwards.
 fn missed(status: &ChainStatus, votes: &[Vote], has_other_chains: bool) -> Option<Finding> {
     let chain = &status.id;
     let missed: Vec<i64> =

@@ -36,7 +36,8 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
     findings
 }
 
-/// Describes which side rejected a call from `me` to `peer` at `address`, and the remedy.
+/// Describes which side rejected a call from `me` to `peer` at `address`, and the remedy. In the
+/// variant names, `Here` means that `me` rejected it, and `There` that `peer` did.
 pub fn refusal_status(
     me: MemberId,
     peer: MemberId,
@@ -211,7 +212,8 @@ fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
     ))
 }
 
-/// Every cosigner that has approved a change reports what it is waiting for. One report is enough.
+/// Every cosigner that has approved a membership change reports what it is waiting for. One report
+/// is enough.
 fn change(view: &View, own: &Status) -> Option<Finding> {
     let report = |status: &Status| Some((status.node_id, status.change.clone()?));
     let (member, change) = report(own).or_else(|| view.statuses().find_map(report))?;
@@ -309,6 +311,7 @@ fn disconnected_pairs(view: &View, own: &Status) -> Vec<Finding> {
 }
 
 /// Reports cosigners whose member list predates a membership change, for example after a restore.
+/// An `Edition` is a member list with its version number (`serial`).
 fn outdated(view: &View) -> Vec<Finding> {
     let edition = |status: &Status| {
         let members =

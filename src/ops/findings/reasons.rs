@@ -47,6 +47,7 @@ fn finding(line: &ReadinessLine<'_>, reporter: Option<u16>) -> Finding {
     let reason = NotReady::from_code(line.code);
     let (meaning, remedy) =
         reason.map_or(("the cosigner is not ready", "check its log"), meaning_and_remedy);
+    // This matches any inactive key. A staged key gets its own text and remedy below.
     let handed_over = line.chain.filter(|chain| !chain.state().is_active());
     let is_staged =
         reason == Some(NotReady::CeilingReached) && line.chain.is_some_and(ChainStatus::is_staged);

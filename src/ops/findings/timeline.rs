@@ -34,6 +34,7 @@ struct OpenFinding {
     since: u64,
     /// The missed-vote count of the affected chains when the finding first appeared.
     missed: u64,
+    /// When the finding was last logged. Like `since`, in seconds since the Unix epoch.
     logged: Option<u64>,
 }
 
@@ -42,6 +43,7 @@ struct OpenFinding {
 struct MissedVoteCounter {
     /// Missed heights among the recent votes. A block can still change their outcome.
     newest: BTreeSet<i64>,
+    /// The number of missed votes that have left the window of recent votes.
     older: u64,
     /// Missed heights below this are already counted in `older`. They can reappear among the recent
     /// votes when an offline cosigner returns.

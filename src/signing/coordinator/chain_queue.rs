@@ -34,7 +34,7 @@ pub(crate) struct ChainQueue {
     /// Members that do not serve this chain or have another share generation, as reported on their
     /// current link. Signing sets leave them out.
     pub(crate) unable_to_serve: BTreeSet<MemberId>,
-    /// The absent members whose share generation differs from this cosigner's.
+    /// The members of `unable_to_serve` whose share generation differs from this cosigner's.
     pub(crate) on_other_generation: BTreeSet<MemberId>,
     /// Since when each peer has been reporting only other share generations. That is normal for a
     /// moment during a reshare.
@@ -152,7 +152,8 @@ impl ChainQueue {
         !self.on_other_generation.is_empty() && matching < usize::from(self.key.threshold.t())
     }
 
-    /// Whether n − t + 1 cosigners, including the local one, have reported their watermarks.
+    /// Whether n − t + 1 cosigners, including the local one, have reported their watermarks. That
+    /// many overlap with every group of t signers.
     pub(crate) fn is_recovered(&self, epoch: u64) -> bool {
         let needed = usize::from(self.key.threshold.intersecting());
         self.recovery.epoch == Some(epoch) && self.recovery.answered.len() >= needed

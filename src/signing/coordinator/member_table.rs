@@ -1,10 +1,10 @@
 //! Which members can be asked for signature shares, how fast each one is, and which of their nonce
 //! commitments are available.
 //!
-//! A member is asked only once its disk is *proven*, which means known not to be rolled back. Each
+//! A member is asked only once its disk is *current*, which means known not to be rolled back. Each
 //! state recovery raises a member's *incarnation* number, and a process with an earlier number is
-//! *superseded* and is not asked. A member that was recently late or has misbehaved is *suspect*,
-//! and ranks below the others.
+//! *superseded* and is not asked, because its watermark may be stale. A member that was recently
+//! late or has misbehaved is *suspect*, and ranks below the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -50,7 +50,7 @@ struct Entry {
     incarnation: Option<Incarnation>,
     /// The latest incarnation that the member is known to have started. Earlier ones are not asked.
     latest_incarnation: Option<Incarnation>,
-    /// The member has not reported yet that its disk is proven.
+    /// The member has not reported yet that its disk is current.
     is_recovering: bool,
     commitments: Commitments,
     latency: LatencyEstimator,
@@ -114,7 +114,7 @@ impl MemberTable {
     pub(crate) fn up(&mut self, member: MemberId, incarnation: Incarnation) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.incarnation = Some(incarnation);
-            // The member counts as recovering until it reports a proven disk. Requests before that
+            // The member counts as recovering until it reports a current disk. Requests before that
             // would be refused.
             entry.is_recovering = true;
             entry.commitments.clear();
@@ -151,7 +151,7 @@ impl MemberTable {
             entry.incarnation = Some(incarnation);
             entry.is_recovering = !state_current;
         } else if incarnation > known {
-            // A process with a proven disk never starts another incarnation. The process on this
+            // A process with a current disk never starts another incarnation. The process on this
             // link is therefore superseded by its own report, for as long as the link lasts.
             self.record_new_incarnation(member, incarnation);
         }

@@ -176,7 +176,8 @@ impl Coordinator {
                 }
 
                 session.hedges = session.hedges.saturating_add(1);
-                // Other cosigners are late now, so the deferred ones may be the faster choice.
+                // Other cosigners are late now, so the ones in `retry_later` may be the faster
+                // choice.
                 session.retry_later.clear();
                 for late in session.late() {
                     self.member_table.suspect(late, now);

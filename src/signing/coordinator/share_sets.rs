@@ -192,7 +192,8 @@ impl Coordinator {
         self.ask_again_if_needed(chain, id, event.now);
     }
 
-    /// Opens signing sets for sessions that could not open one before.
+    /// Opens signing sets for sessions that have no live one. Sessions with a whole or BLS key are
+    /// always checked, because a further cosigner may have become available.
     pub(crate) fn retry(&mut self, now: Instant) {
         let is_stuck =
             |session: &&SigningSession| !session.key.has_nonces() || !session.has_live_set();

@@ -639,7 +639,8 @@ fn deny(message: &mut Message, from: MemberId, last: u64) {
     }
 }
 
-/// A request is denied only if more than n − t cosigners deny it.
+/// A request is denied only if more than n − t peers deny it, because t signers remain otherwise.
+/// This assumes that the coordinator itself allows it.
 #[test]
 fn request_is_denied_only_by_more_than_n_minus_t_cosigners() {
     for mut cluster in [Cluster::new(3, 5), Cluster::whole(5)] {

@@ -4,6 +4,9 @@
 //! Cosigner 1 starts as the leader. A *deputy* is a cosigner that coordinates a request in place of
 //! the leader. The *credit* is the allowance for skipping heights, which jumps use up and time
 //! refills. A cosigner is *unproven* until it knows that its disk is not rolled back.
+//!
+//! Watermarks do not go down, so an invented height would block signing until the chain reached it.
+//! The credit limits that outage.
 
 use std::time::Duration;
 

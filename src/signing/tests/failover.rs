@@ -186,7 +186,7 @@ fn approval_session_does_not_wait_for_a_superseded_peer() {
     }
 }
 
-/// A proven peer that announces another incarnation on the same link is excluded until it
+/// A recovered peer that announces another incarnation on the same link is excluded until it
 /// reconnects.
 #[test]
 fn proven_peer_changing_incarnation_is_excluded_until_it_reconnects() {

@@ -229,8 +229,8 @@ fn cosigner_with_lost_state_answers_no_recovery_until_proven() {
     assert!(cluster.is_state_current(peer_2), "b must answer the retry");
 }
 
-/// A cosigner that a peer has shown to be rolled back answers no recovery request until it is
-/// proven.
+/// A cosigner that a peer has shown to be rolled back answers no recovery request until its disk is
+/// current.
 #[test]
 fn rolled_back_cosigner_answers_no_recovery_until_proven() {
     let mut cluster = Cluster::all_leaders(2, 3);

@@ -1,10 +1,13 @@
 //! State recovery (I8) at the recovering cosigner: which answers count, how damaged files are
-//! repaired, and what the cosigner refuses until it is proven.
+//! repaired, and what the cosigner refuses until its disk is current.
 //!
 //! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
 //! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
 //! its peers' watermarks. Until then, it answers signing requests with `Fenced`. In most tests, b
 //! is recovering, and x and y are its peers.
+//!
+//! `start_with_recovery(seat, member, disk)` starts a process at a *seat* (its address; a clone has
+//! its own). `reboot` does so on the same disk, and `join` connects a process to the given peers.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -127,7 +130,7 @@ fn peer_with_a_new_incarnation_is_asked_again_immediately() {
     assert!(cluster.is_state_current(y), "recovery must not wait for a timer");
 }
 
-/// A request that is waiting for a quorum is signed as soon as enough peers are proven.
+/// A request that is waiting for a quorum is signed as soon as enough peers have recovered.
 #[test]
 fn pending_request_is_signed_once_a_quorum_is_proven() {
     let mut cluster = Cluster::whole_all_leaders(3);
@@ -202,7 +205,7 @@ fn unreadable_watermark_is_not_recreated_if_no_peer_has_one() {
     assert!(cluster.is_state_current(b));
 }
 
-/// A damaged watermark file is rewritten from the peers' answers before the cosigner is proven.
+/// A damaged watermark file is rewritten from the peers' answers before recovery completes.
 #[test]
 fn damaged_watermark_is_rebuilt_from_recovery_answers() {
     for (is_signed, damage) in [
@@ -320,8 +323,8 @@ fn unproven_cosigner_gives_no_shares_approvals_or_nonces() {
         assert_eq!(requests.len(), 1 + usize::from(is_split));
 
         cluster.reboot(b);
-        // Address the requests to the new incarnation, so that only the unproven disk can fail
-        // them. No peer answers b, so it stays unproven.
+        // Address the requests to the new incarnation, so that only the pending recovery can fail
+        // them. No peer answers b, so it stays in recovery.
         let current = cluster.incarnation_of(b);
         for (_, _, message) in &mut requests {
             let sets = match message {
@@ -418,7 +421,7 @@ fn failed_recovery_write_leaves_the_cosigner_unproven() {
         cluster.join(b, &[x, y]);
         cluster.input(b, failure);
 
-        // The cosigner stays unproven even if the pending writes then succeed.
+        // The cosigner stays in recovery even if the pending writes then succeed.
         let cosigner = cluster.cosigners.get_mut(&b).unwrap();
         (cosigner.slow_watermark_writes, cosigner.slow_recovery_writes) = (false, false);
         cluster.run();

@@ -6,8 +6,11 @@
 //!
 //! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
 //! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
-//! its peers' watermarks. Processes with a lower incarnation are then *superseded*. `boot` starts a
-//! process that must recover, and `restart` one whose disk counts as proven.
+//! its peers' watermarks. Processes with a lower incarnation are then *superseded*.
+//! `start_without_recovery` treats a disk as current, even if it is stale.
+//!
+//! `start_with_recovery(seat, member, disk)` starts a process at a *seat* (its address; a clone has
+//! its own). `reboot` does so on the same disk, and `join` connects a process to the given peers.
 
 use std::time::Duration;
 
@@ -320,7 +323,7 @@ fn signed_without_y(cluster: &mut Cluster) -> ([Disk; 2], SettledSignature) {
     (old, cluster.cosigners[&x].replicated[0].clone())
 }
 
-/// Defence beyond the guarantee: a stale disk counts as proven, as after a wrong `state
+/// Defence beyond the guarantee: a stale disk counts as current, as after a wrong `state
 /// trust-disk`, while the only other signer is offline.
 #[test]
 fn replicated_signature_stops_a_non_signer_from_contradicting_it() {

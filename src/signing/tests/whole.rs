@@ -2,9 +2,10 @@
 //! set of approvals (I7).
 //!
 //! A *whole key* is not split. A cosigner *approves* a vote by writing it to its watermark. The
-//! coordinator needs approvals from a majority in one session, including its own. A cosigner is
-//! *unproven* until it knows that its disk is not rolled back. An *incarnation* is a number that a
-//! cosigner raises in each state recovery, which *supersedes* its older processes.
+//! coordinator needs approvals from a majority in one session, including its own. Any two
+//! majorities overlap, so conflicting votes cannot both be approved. A cosigner is *unproven* until
+//! it knows that its disk is not rolled back. An *incarnation* is a number that a cosigner raises
+//! in each state recovery, which *supersedes* its older processes.
 
 use std::time::Duration;
 
@@ -493,8 +494,8 @@ fn unproven_cosigner_lets_a_peer_use_the_whole_key() {
     assert_ne!(reply.coordinator, id(1));
 }
 
-/// An unproven cosigner forwards its request. Its only peer cannot prove its disk, but can reach
-/// the third cosigner.
+/// An unproven cosigner forwards its request. Its one connected peer is not enough for state
+/// recovery, but can reach the third cosigner.
 #[test]
 fn unproven_cosigner_forwards_to_a_peer_that_has_a_quorum() {
     for mut cluster in [Cluster::whole_all_leaders(3), Cluster::new(2, 3)] {

@@ -77,7 +77,8 @@ pub(super) fn import(
         return Err(Refusal::NotHigher(recorded));
     }
 
-    // One step has only one content (I1), so at the recorded step, both must name the same one.
+    // One step has only one content (I1), so if the two watermarks disagree at the same step,
+    // `highest` marks the content as unknown, and nothing more is signed there.
     match highest([own.mark().cloned(), last.cloned()]) {
         Some(mark) if own.mark() != Some(&mark) => Ok(Record::imported(mark, now)),
         // A node that uses a remote signer also has a state file without a signature.

@@ -11,7 +11,8 @@ use crate::watermark::key_state::KeyState;
 use crate::watermark::merge::{PeerReport, merge};
 use crate::watermark::rule::{InactiveReason, Record};
 
-/// An initial state above the watermark activates the key, as an import does.
+/// An initial state above the watermark activates the key, as an import does, unless that state is
+/// itself inactive or the key is suspended.
 pub(super) fn add_chain(own: &Record, initial: Option<&Record>) -> Record {
     let Some(initial) = initial else { return own.clone() };
     let higher = if initial.hrs() > own.hrs() { initial } else { own };

@@ -2,6 +2,9 @@
 //! that has this key's signature, but that the cosigners did not sign.
 //!
 //! `own` is this cosigner's current record.
+//!
+//! A foreign vote means that another signer has the key, or that the cosigners were rolled back.
+//! Either can cause a double sign, so only an operator can reactivate the key.
 
 use super::{Event, Refusal, Reports};
 use crate::privval::Fields;

@@ -4,8 +4,6 @@
 //! No signature waits for Raft, and nothing read from Raft may deny one. The double-sign rule holds
 //! regardless of Raft: two leaders, a lost entry or a wrong entry can only delay a signature.
 
-#![expect(clippy::result_large_err, reason = "openraft's traits ask for its own storage error")]
-
 mod error;
 mod handle;
 mod id;

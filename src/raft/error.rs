@@ -64,15 +64,6 @@ pub enum RaftError {
     #[error("no other cosigner can take over, so this cosigner remains the leader: {reasons}")]
     NoSuccessor { reasons: String },
     #[error(
-        "cosigner {member} is {entries} Raft log entries behind and cannot take over yet, so this \
-         cosigner remains the leader"
-    )]
-    Behind {
-        member: MemberId,
-        /// The number of entries that the member did not receive in time.
-        entries: u64,
-    },
-    #[error(
         "this cosigner is already transferring leadership. Run `cosigner status` in a moment to \
          see the new leader"
     )]

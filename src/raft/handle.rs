@@ -6,22 +6,24 @@ mod leader_transfer;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use openraft::error::InitializeError;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{AppendError, TransferLeaderRequest};
 use tokio::sync::watch;
 
 use super::id::raft_generation_of;
-use super::leadership::{self, Leadership, RaftStatus};
+use super::leadership::{self, Leadership, Metrics, RaftStatus};
 use super::log_store::LogStore;
-use super::network::{MAX_TERM_JUMP, Message, Network, RaftReply, RequestSender};
-use super::request::Request;
+use super::network::{MAX_TERM_JUMP, Message, Network, RequestSender};
+use super::request::{AppendReply, RaftReply, Request, UNKNOWN_REQUEST};
 use super::state_machine::{StateMachine, StateView};
-use super::types::{Snapshot, TypeConfig};
+use super::timing::REPLICATION_TIMEOUT;
+use super::types::{Snapshot, TypeConfig, Vote};
 use super::{RaftError, RaftId, SettledSignature, SignatureBatch, Timing, Transport, validate};
 use crate::store::Store;
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use change::convert_write_error;
+use leader_transfer::TransferState;
 
 /// The Raft generation of all members of a new cluster. Only members of this generation may create
 /// the cluster. A member of a later generation must be added by its peers.
@@ -35,13 +37,13 @@ pub struct Raft {
 
 pub(super) struct SharedState {
     pub(super) id: RaftId,
-    pub(super) core: openraft::Raft<TypeConfig>,
+    pub(super) core: openraft::Raft<TypeConfig, StateMachine>,
     pub(super) send_request: RequestSender,
     log: LogStore,
     view: StateView,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) timing: Timing,
-    pub(super) stepping_down: AtomicBool,
+    transfer: TransferState,
 }
 
 impl Raft {
@@ -70,17 +72,28 @@ impl Raft {
 
         let (uncovered_sender, uncovered) = watch::channel(0);
         let machine = StateMachine::open(store.clone(), uncovered_sender).map_err(stopped_error)?;
-        let log = LogStore::open(store, uncovered).map_err(stopped_error)?;
+        let mut log = LogStore::open(store, uncovered).map_err(stopped_error)?;
         let view = machine.view.clone();
+
+        if raft_generation == FIRST_GENERATION {
+            let voter =
+                |member: &MemberId| RaftId::new(*member, FIRST_GENERATION).map(RaftId::number);
+            let voters = members.iter().map(voter).collect::<Result<_, _>>()?;
+            log.create_cluster(voters).await.map_err(stopped_error)?;
+        }
 
         let core = openraft::Raft::new(id.number(), config, network, log.clone(), machine)
             .await
             .map_err(stopped_error)?;
-        if raft_generation == FIRST_GENERATION {
-            create_cluster(&core, members).await?;
-        }
+        // The metrics are empty until openraft's task has answered something.
+        core.is_initialized().await.map_err(stopped_error)?;
 
-        let leadership = leadership::watch_leadership(core.metrics());
+        // The peers may be waiting for this member to form a majority. The pre-vote fails if they
+        // have a leader.
+        let with_pre_vote = true;
+        core.trigger().elect(with_pre_vote).await.map_err(stopped_error)?;
+
+        let leadership = leadership::watch_leadership(core.metrics(), timing.election_max);
         let shared = SharedState {
             id,
             core,
@@ -89,7 +102,7 @@ impl Raft {
             view,
             leadership,
             timing,
-            stepping_down: AtomicBool::new(false),
+            transfer: TransferState::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -99,7 +112,7 @@ impl Raft {
     pub async fn handle(&self, from: MemberId, payload: Vec<u8>) -> Vec<u8> {
         let reply = match serde_json::from_slice::<Message>(&payload) {
             Ok(message) => self.handle_message(from, message).await,
-            Err(error) => RaftReply::Refused(format!("not a Raft message: {error}")),
+            Err(error) => RaftReply::Refused(format!("{UNKNOWN_REQUEST}: {error}")),
         };
 
         // Encoding a reply of numbers and strings cannot fail. The peer would reject an empty
@@ -129,8 +142,7 @@ impl Raft {
             ));
         }
 
-        let core = &self.shared.core;
-        let metrics = core.metrics().borrow().clone();
+        let metrics = self.metrics();
         // Do not compare a previous leader's entries with the applied log. openraft responds to
         // that leader with the current vote.
         let applied = if *request.vote() >= metrics.vote { metrics.last_applied } else { None };
@@ -138,21 +150,51 @@ impl Raft {
             return RaftReply::Refused(format!("cosigner {from} sent {violation}"));
         }
 
-        match request {
-            Request::Append(rpc) => to_reply(core.append_entries(rpc).await, RaftReply::Append),
-            Request::Vote(rpc) => to_reply(core.vote(rpc).await, RaftReply::Vote),
+        self.pass_to_core(request, metrics.vote).await
+    }
+
+    /// Passes a validated request to openraft. `current` is this cosigner's vote.
+    async fn pass_to_core(&self, request: Request, current: Vote) -> RaftReply {
+        let core = &self.shared.core;
+        let transfer = match request {
+            Request::Append(rpc) => {
+                return to_reply(core.append_entries(rpc).await, |result| {
+                    RaftReply::Append(match result {
+                        Ok(_) => AppendReply::Success,
+                        Err(AppendError::Conflict { .. }) => AppendReply::Conflict,
+                        Err(AppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
+                    })
+                });
+            }
+            Request::Vote(mut rpc) => {
+                // A successor that runs an earlier release does not say that it was asked to stand.
+                if self.shared.transfer.is_successor(rpc.vote.leader_id.node_id) {
+                    rpc.leadership_transfer_from = Some(current);
+                }
+                return to_reply(core.vote(rpc).await, RaftReply::Vote);
+            }
+            Request::PreVote(rpc) => return to_reply(core.pre_vote(rpc).await, RaftReply::Vote),
             Request::Snapshot { vote, meta, contents } => {
-                let snapshot = Snapshot { meta, snapshot: Box::new(contents) };
-                to_reply(core.install_full_snapshot(vote, snapshot).await, RaftReply::Snapshot)
+                let snapshot = Snapshot { meta, snapshot: contents };
+                let installed = core.install_full_snapshot(vote, snapshot).await;
+                return to_reply(installed, RaftReply::Snapshot);
             }
-            Request::Stand(vote) if vote.is_committed() && vote == metrics.vote => {
-                to_reply(core.trigger().elect().await, |()| RaftReply::Stands)
-            }
-            Request::Stand(vote) => RaftReply::Refused(format!(
-                "the request is from {vote}, but the receiver's current leader is {}",
-                metrics.vote
-            )),
+            Request::Transfer(rpc) => rpc,
+            Request::Stand(vote) => TransferLeaderRequest::new(vote, self.shared.id.number(), None),
+        };
+
+        let from = *transfer.from_leader();
+        if from != current {
+            return RaftReply::Refused(format!(
+                "the request is from {from}, but the receiver's current leader is {current}"
+            ));
         }
+        let handled = core.handle_transfer_leader(transfer).await;
+        to_reply(handled, |accepted| to_reply(accepted, |()| RaftReply::Stands))
+    }
+
+    fn metrics(&self) -> Metrics {
+        self.shared.core.metrics().borrow_watched().clone()
     }
 
     /// Reports the current leader and every change. The channel closes when Raft stops on this
@@ -182,7 +224,7 @@ impl Raft {
             self.check_may_write()?;
         }
 
-        let waited = self.shared.timing.replication_timeout();
+        let waited = REPLICATION_TIMEOUT;
         for entry in SignatureBatch::pack(valid) {
             tokio::time::timeout(waited, self.shared.core.client_write(entry))
                 .await
@@ -206,7 +248,7 @@ impl Raft {
 
     /// Term and log positions, for metrics and status.
     pub fn status(&self) -> RaftStatus {
-        RaftStatus::from_metrics(&self.shared.core.metrics().borrow())
+        RaftStatus::from_metrics(&self.shared.core.metrics().borrow_watched())
     }
 
     /// Stops Raft on this cosigner. The next start reapplies everything that has been applied.
@@ -221,9 +263,7 @@ impl Raft {
 
 #[cfg(test)]
 impl Raft {
-    pub(super) fn metrics_for_test(
-        &self,
-    ) -> watch::Receiver<openraft::RaftMetrics<u64, openraft::EmptyNode>> {
+    pub(super) fn metrics_for_test(&self) -> leadership::MetricsReceiver {
         self.shared.core.metrics()
     }
 
@@ -235,27 +275,6 @@ impl Raft {
 impl std::fmt::Debug for Raft {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Raft").field("status", &self.status()).finish_non_exhaustive()
-    }
-}
-
-/// Writes the initial membership. All members write the same content at index 0 of term 0, so their
-/// logs agree regardless of which is elected (see "cluster formation" in openraft).
-async fn create_cluster(
-    core: &openraft::Raft<TypeConfig>,
-    members: &BTreeSet<MemberId>,
-) -> Result<(), RaftError> {
-    let mut ids = BTreeSet::new();
-    for member in members {
-        ids.insert(RaftId::new(*member, FIRST_GENERATION)?.number());
-    }
-
-    match core.initialize(ids).await {
-        // `NotAllowed` means that a vote or a log already exists, from an earlier start or from a
-        // faster peer.
-        Ok(()) | Err(openraft::error::RaftError::APIError(InitializeError::NotAllowed(_))) => {
-            Ok(())
-        }
-        Err(error) => Err(stopped_error(error)),
     }
 }
 

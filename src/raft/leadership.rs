@@ -1,10 +1,16 @@
 //! Converts openraft's metrics to the leadership and status that other modules see.
 
-use openraft::error::Fatal;
-use openraft::{EmptyNode, RaftMetrics, ServerState};
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::RaftId;
+use super::types::TypeConfig;
 use crate::types::MemberId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +49,8 @@ pub struct RaftStatus {
     pub purged: Option<u64>,
 }
 
-pub(super) type Metrics = RaftMetrics<u64, EmptyNode>;
+pub(super) type Metrics = RaftMetrics<TypeConfig>;
+pub(super) type MetricsReceiver = WatchReceiverOf<TypeConfig, Metrics>;
 
 impl Role {
     /// The name in the logs and the status.
@@ -62,7 +69,9 @@ impl Leadership {
         self.role == Role::Leader
     }
 
-    fn from_metrics(metrics: &Metrics) -> Self {
+    /// A follower that has not heard from its leader for `lease` has none. openraft keeps naming that
+    /// leader until a majority is ready to elect another.
+    fn from_metrics(metrics: &Metrics, lease: Duration) -> Self {
         let fatal_error = metrics.running_state.as_ref().err();
         let role = match metrics.state {
             _ if fatal_error.is_some() => Role::Learner,
@@ -71,7 +80,9 @@ impl Leadership {
             ServerState::Follower => Role::Follower,
             ServerState::Learner | ServerState::Shutdown => Role::Learner,
         };
-        let leader = if fatal_error.is_none() { metrics.current_leader } else { None };
+        let is_in_contact = role == Role::Leader
+            || metrics.last_leader_contact.is_some_and(|at| at.into_inner().elapsed() < lease);
+        let leader = metrics.current_leader.filter(|_| fatal_error.is_none() && is_in_contact);
 
         Self {
             term: metrics.current_term,
@@ -106,16 +117,18 @@ pub(super) fn member_from_raft_id(id: u64) -> Option<MemberId> {
 
 /// Watches openraft's metrics until it stops, and reports each change of leadership.
 pub(super) fn watch_leadership(
-    mut metrics: watch::Receiver<Metrics>,
+    mut metrics: MetricsReceiver,
+    lease: Duration,
 ) -> watch::Receiver<Leadership> {
-    let initial = Leadership::from_metrics(&metrics.borrow_and_update());
+    let initial = Leadership::from_metrics(&metrics.borrow_and_update(), lease);
     let (sender, leadership) = watch::channel(initial);
 
     tokio::spawn(async move {
         let mut running = true;
         while running {
-            running = metrics.changed().await.is_ok();
-            let mut current = Leadership::from_metrics(&metrics.borrow_and_update());
+            // The end of the lease changes no metric.
+            running = timeout(lease / 4, metrics.changed()).await.unwrap_or(Ok(())).is_ok();
+            let mut current = Leadership::from_metrics(&metrics.borrow_and_update(), lease);
             if !running && current.leader.is_some() {
                 // The metrics ended without an error, so openraft's task has panicked.
                 current.leader = None;

@@ -3,19 +3,19 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use openraft::error::{
-    Fatal, NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable,
-};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, OptionalSend, RaftNetwork, RaftNetworkFactory};
+use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
-use super::request::Request;
-use super::types::{LogId, Snapshot, TypeConfig, Vote};
-use super::{RaftId, RaftIdError, validate};
+use super::request::{AppendReply, RaftReply, Request, UNKNOWN_REQUEST};
+use super::timing::CALL_TIMEOUT;
+use super::types::{LogId, Snapshot, SnapshotData, TypeConfig, Vote};
+use super::{RaftId, RaftIdError};
 use crate::types::MemberId;
 
 /// Carries payloads to peers. The receiver passes each payload to [`super::Raft::handle`] with the
@@ -41,7 +41,6 @@ pub enum TransportError {
 /// A request and the Raft ID of its receiver. A re-added member must not respond under its previous
 /// Raft ID: its log would appear rolled back, and it could vote twice in one term.
 #[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
 pub(super) struct Message {
     pub(super) to: u64,
     pub(super) request: Request,
@@ -51,16 +50,6 @@ pub(super) struct Message {
 /// far. Without the limit, a malicious peer could exhaust the term counter and stop Raft on the
 /// other cosigners.
 pub(super) const MAX_TERM_JUMP: u64 = 1 << 32;
-
-#[derive(Serialize, Deserialize)]
-pub(super) enum RaftReply {
-    Append(AppendEntriesResponse<u64>),
-    Vote(VoteResponse<u64>),
-    Snapshot(SnapshotResponse<u64>),
-    /// Accepts a request to stand for election.
-    Stands,
-    Refused(String),
-}
 
 /// The cause of a failed call, before it is converted to an openraft error.
 #[derive(Debug, thiserror::Error)]
@@ -81,25 +70,16 @@ pub(super) enum CallError {
     MismatchedResponse { to: MemberId },
 }
 
-impl RaftReply {
-    /// The term to which this reply would raise the local term, or 0 if the reply carries none.
-    fn term(&self) -> u64 {
-        match self {
-            Self::Append(AppendEntriesResponse::HigherVote(vote)) => vote.leader_id.term,
-            Self::Vote(response) => response.vote.leader_id.term,
-            Self::Snapshot(response) => response.vote.leader_id.term,
-            Self::Append(_) | Self::Stands | Self::Refused(_) => 0,
-        }
+impl CallError {
+    /// Whether the peer runs a release that does not know the request.
+    fn is_unknown_request(&self) -> bool {
+        matches!(self, Self::Refused { reason, .. } if reason.starts_with(UNKNOWN_REQUEST))
     }
 }
 
-/// Sends a request directly, bypassing openraft. The arguments are the receiver, the request and
-/// the timeout.
-pub(super) type RequestSender = Box<
-    dyn Fn(RaftId, Request, Duration) -> BoxFuture<'static, Result<RaftReply, CallError>>
-        + Send
-        + Sync,
->;
+/// Sends a request directly, bypassing openraft.
+pub(super) type RequestSender =
+    Box<dyn Fn(RaftId, Request) -> BoxFuture<'static, Result<RaftReply, CallError>> + Send + Sync>;
 
 /// Creates a [`PeerClient`] for each peer.
 #[derive(Clone)]
@@ -123,9 +103,9 @@ impl<T: Transport> Network<T> {
 
     pub(super) fn request_sender(&self) -> RequestSender {
         let network = self.clone();
-        Box::new(move |to: RaftId, request: Request, deadline: Duration| {
+        Box::new(move |to: RaftId, request: Request| {
             let client = network.client(Ok(to));
-            Box::pin(async move { client.call(request, &RPCOption::new(deadline), Some).await })
+            Box::pin(async move { client.call(request, Some).await })
         })
     }
 }
@@ -141,15 +121,16 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for Network<T> {
 impl<T: Transport> PeerClient<T> {
     /// Sends one request. The deadline is also enforced here in case the transport ignores it,
     /// because an unanswered call would stall replication to the peer.
+    ///
+    /// The deadline that openraft suggests is ignored: for an append, it is one heartbeat interval.
     async fn call<R>(
         &self,
         request: Request,
-        option: &RPCOption,
         extract_response: impl FnOnce(RaftReply) -> Option<R>,
     ) -> Result<R, CallError> {
         let id = self.to?;
         let to = id.member();
-        let deadline = option.hard_ttl();
+        let deadline = CALL_TIMEOUT;
         let request_term = request.term();
 
         let payload = serde_json::to_vec(&Message { to: id.number(), request })?;
@@ -167,50 +148,93 @@ impl<T: Transport> PeerClient<T> {
     }
 }
 
-/// Converts a failed call to an openraft error. After a timeout, openraft may retry immediately
-/// because it has already waited. After any other failure it backs off, so that it does not call an
-/// offline peer in a tight loop.
-fn to_rpc_error<E: std::error::Error>(error: &CallError) -> RPCError<u64, EmptyNode, E> {
-    match error {
-        CallError::Transport(TransportError::Deadline { .. }) => NetworkError::new(error).into(),
-        _ => Unreachable::new(error).into(),
+/// After a timeout, openraft may retry immediately because it has already waited. After any other
+/// failure it backs off, so that it does not call an offline peer in a tight loop.
+impl From<CallError> for RPCError<TypeConfig> {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Transport(TransportError::Deadline { .. }) => {
+                NetworkError::new(&error).into()
+            }
+            _ => Unreachable::new(&error).into(),
+        }
     }
 }
 
-type RpcError<E> = RPCError<u64, EmptyNode, openraft::error::RaftError<u64, E>>;
-type Never = openraft::error::Infallible;
+/// Converts the reply to an append of the entries from after `prev` up to `last`. Returns `None` if
+/// no honest peer would send it, because openraft could panic.
+pub(super) fn append_result(
+    reply: AppendReply,
+    sent_by: Vote,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+) -> Option<AppendResult<TypeConfig>> {
+    match reply {
+        AppendReply::Success => Some(Ok(last)),
+        AppendReply::Conflict => Some(Err(AppendError::Conflict { log_id: prev?, hint: None })),
+        AppendReply::HigherVote(vote) => {
+            (vote > sent_by).then_some(Err(AppendError::HigherVote(vote)))
+        }
+    }
+}
 
-impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
+fn vote_response(reply: RaftReply) -> Option<VoteResponse<TypeConfig>> {
+    if let RaftReply::Vote(response) = reply { Some(response) } else { None }
+}
+
+impl<T: Transport> RaftNetworkV2<TypeConfig> for PeerClient<T> {
+    type SnapshotData = SnapshotData;
+
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcError<Never>> {
-        let prev = rpc.prev_log_id;
-        let ids: Vec<LogId> = rpc.entries.iter().map(|entry| entry.log_id).collect();
-        let request = Request::Append(rpc);
-
+        _: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let (vote, prev) = (rpc.vote, rpc.prev_log_id);
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
         let extract_response = |reply| match reply {
-            RaftReply::Append(response)
-                if validate::is_valid_append_response(&response, prev, &ids) =>
-            {
-                Some(response)
-            }
+            RaftReply::Append(reply) => append_result(reply, vote, prev, last),
             _ => None,
         };
-
-        self.call(request, &option, extract_response).await.map_err(|error| to_rpc_error(&error))
+        Ok(self.call(Request::Append(rpc), extract_response).await?)
     }
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<u64>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RpcError<Never>> {
-        let request = Request::Vote(rpc);
-        let extract_response =
-            |reply| if let RaftReply::Vote(response) = reply { Some(response) } else { None };
-        self.call(request, &option, extract_response).await.map_err(|error| to_rpc_error(&error))
+        rpc: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(self.call(Request::Vote(rpc), vote_response).await?)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let vote = rpc.vote;
+        match self.call(Request::PreVote(rpc), vote_response).await {
+            // An earlier release can only answer the real vote, which may be needed for a majority.
+            Err(error) if error.is_unknown_request() => Ok(VoteResponse::new(vote, None, true)),
+            response => Ok(response?),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<TypeConfig>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let vote = *rpc.from_leader();
+        let is_successor = self.to.is_ok_and(|to| to.number() == *rpc.to_node_id());
+        let accepted = |reply| matches!(reply, RaftReply::Stands).then_some(Ok(()));
+
+        match self.call(Request::Transfer(rpc), accepted).await {
+            Err(error) if error.is_unknown_request() && is_successor => {
+                Ok(self.call(Request::Stand(vote), accepted).await?)
+            }
+            response => Ok(response?),
+        }
     }
 
     async fn full_snapshot(
@@ -218,21 +242,21 @@ impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
         vote: Vote,
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
-        let request = Request::Snapshot { vote, meta: snapshot.meta, contents: *snapshot.snapshot };
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let request = Request::Snapshot { vote, meta: snapshot.meta, contents: snapshot.snapshot };
         let extract_response =
             |reply| if let RaftReply::Snapshot(response) = reply { Some(response) } else { None };
 
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answer = self.call(request, &option, extract_response) => {
+            answer = self.call(request, extract_response) => {
                 answer.map_err(|error| Unreachable::new(&error).into())
             }
         }
     }
 
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(self.retry_delay))
+    fn backoff(&self) -> Option<Backoff> {
+        Some(Backoff::new(std::iter::repeat(self.retry_delay)))
     }
 }

@@ -1,6 +1,9 @@
-//! The Raft requests that cosigners send to each other.
+//! The Raft requests and replies between cosigners. Their JSON forms are shared with earlier
+//! releases, which refuse the requests that they do not know.
 
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use serde::{Deserialize, Serialize};
 
 use super::SettledSignature;
@@ -8,22 +11,64 @@ use super::leadership::member_from_raft_id;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
 use crate::types::MemberId;
 
-/// A request to a peer. `Stand` carries the leader's vote, and asks the receiver to stand for
-/// election immediately.
 #[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
 pub(super) enum Request {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<u64>),
-    Snapshot { vote: Vote, meta: SnapshotMeta, contents: Vec<SettledSignature> },
+    Vote(VoteRequest<TypeConfig>),
+    /// Asks whether the receiver would grant this vote. It changes nothing.
+    PreVote(VoteRequest<TypeConfig>),
+    Snapshot {
+        vote: Vote,
+        meta: SnapshotMeta,
+        contents: Vec<SettledSignature>,
+    },
+    /// Ends the leader's lease, and names the successor that stands for election immediately.
+    Transfer(TransferLeaderRequest<TypeConfig>),
+    /// The form of `Transfer` that earlier releases know. It carries the leader's vote, and goes
+    /// only to the successor.
     Stand(Vote),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum RaftReply {
+    Append(AppendReply),
+    Vote(VoteResponse<TypeConfig>),
+    Snapshot(SnapshotResponse<TypeConfig>),
+    /// Accepts `Transfer` or `Stand`.
+    Stands,
+    Refused(String),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum AppendReply {
+    /// All entries are stored.
+    Success,
+    /// The receiver does not have the entry that precedes them.
+    Conflict,
+    HigherVote(Vote),
+}
+
+/// How the refusal of an unreadable or unknown request begins, in every release.
+pub(super) const UNKNOWN_REQUEST: &str = "not a Raft message";
+
+impl RaftReply {
+    /// The term to which this reply would raise the local term, or 0 if the reply carries none.
+    pub(super) fn term(&self) -> u64 {
+        match self {
+            Self::Append(AppendReply::HigherVote(vote)) => vote.leader_id.term,
+            Self::Vote(response) => response.vote.leader_id.term,
+            Self::Snapshot(response) => response.vote.leader_id.term,
+            Self::Append(_) | Self::Stands | Self::Refused(_) => 0,
+        }
+    }
 }
 
 impl Request {
     pub(super) fn vote(&self) -> &Vote {
         match self {
             Self::Append(rpc) => &rpc.vote,
-            Self::Vote(rpc) => &rpc.vote,
+            Self::Vote(rpc) | Self::PreVote(rpc) => &rpc.vote,
+            Self::Transfer(rpc) => rpc.from_leader(),
             Self::Snapshot { vote, .. } | Self::Stand(vote) => vote,
         }
     }

@@ -1,6 +1,8 @@
 //! The payload of a Raft log entry: the newest signatures of several chains. Batching spares every
 //! cosigner a synchronous write per signature.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use super::settled::{SettledError, SettledSignature, Wire};
@@ -40,6 +42,12 @@ impl SignatureBatch {
 
     pub(super) fn into_iter(self) -> impl Iterator<Item = SettledSignature> {
         std::iter::once(self.first).chain(self.more)
+    }
+}
+
+impl fmt::Display for SignatureBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a signature for {} and {} more", self.first.chain, self.more.len())
     }
 }
 

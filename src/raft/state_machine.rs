@@ -4,16 +4,18 @@
 //! fsync.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use openraft::storage::RaftStateMachine;
+use futures_util::{Stream, TryStreamExt as _};
+use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
 use super::SettledSignature;
 use super::types::{
-    Entry, LogId, META, Membership, RaftStorageError, SNAPSHOT, Snapshot, SnapshotMeta, TypeConfig,
-    decode, encode, read_error, read_meta, write_error,
+    Entry, LogId, META, Membership, SNAPSHOT, Snapshot, SnapshotData, SnapshotMeta, TypeConfig,
+    decode, encode, read_meta,
 };
 use crate::store::{Batch, Store};
 use crate::types::{ChainId, Hrs, KeyId};
@@ -47,6 +49,19 @@ pub(super) struct SnapshotStore {
 }
 
 impl AppliedState {
+    fn apply_entry(&mut self, entry: Entry) {
+        self.last = Some(entry.log_id);
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Normal(batch) => {
+                batch.into_iter().for_each(|settled| self.apply(settled))
+            }
+            EntryPayload::Membership(members) => {
+                self.membership = Membership::new(Some(entry.log_id), members);
+            }
+        }
+    }
+
     /// Keeps the signature with the highest height, round and step. On a tie, the first one stays.
     /// Ignores a signature whose sign bytes are not a vote or proposal for its chain, because
     /// entries are only hints and an invalid one must not stop Raft.
@@ -93,12 +108,12 @@ impl StateView {
 }
 
 impl SnapshotStore {
-    fn read(&self) -> Result<Option<Snapshot>, RaftStorageError> {
+    fn read(&self) -> io::Result<Option<Snapshot>> {
         let Some(meta) = read_meta(&self.store, SNAPSHOT_META_KEY)? else { return Ok(None) };
-        let records = self.store.scan(SNAPSHOT, ..).map_err(|error| read_error(&error))?;
-        let contents: Result<Vec<SettledSignature>, RaftStorageError> =
+        let records = self.store.scan(SNAPSHOT, ..).map_err(io::Error::other)?;
+        let contents: io::Result<Vec<SettledSignature>> =
             records.iter().map(|(_, record)| decode(record)).collect();
-        Ok(Some(Snapshot { meta, snapshot: Box::new(contents?) }))
+        Ok(Some(Snapshot { meta, snapshot: contents? }))
     }
 
     /// Replaces the snapshot in one commit, unless the one on disk is newer.
@@ -106,7 +121,7 @@ impl SnapshotStore {
         &self,
         meta: &SnapshotMeta,
         contents: &[SettledSignature],
-    ) -> Result<(), RaftStorageError> {
+    ) -> io::Result<()> {
         let _write_guard = self.writing.lock().await;
         let stored: Option<SnapshotMeta> = read_meta(&self.store, SNAPSHOT_META_KEY)?;
         if stored.is_some_and(|stored| stored.last_log_id > meta.last_log_id) {
@@ -120,7 +135,7 @@ impl SnapshotStore {
             batch = batch.put(SNAPSHOT, &key, &encode(settled)?);
         }
 
-        self.store.commit(batch).await.map_err(|error| write_error(&error))?;
+        self.store.commit(batch).await.map_err(io::Error::other)?;
         self.uncovered.send_replace(first_uncovered(meta));
         Ok(())
     }
@@ -137,92 +152,71 @@ fn first_uncovered(meta: &SnapshotMeta) -> u64 {
 impl StateMachine {
     /// Loads the snapshot, if there is one. `uncovered` notifies the log store of the entries that
     /// it may purge.
-    pub(super) fn open(
-        store: Store,
-        uncovered: watch::Sender<u64>,
-    ) -> Result<Self, RaftStorageError> {
+    pub(super) fn open(store: Store, uncovered: watch::Sender<u64>) -> io::Result<Self> {
         let disk = SnapshotStore { store, writing: tokio::sync::Mutex::new(()), uncovered };
         let view = StateView::default();
         if let Some(snapshot) = disk.read()? {
             disk.uncovered.send_replace(first_uncovered(&snapshot.meta));
-            view.replace(&snapshot.meta, *snapshot.snapshot);
+            view.replace(&snapshot.meta, snapshot.snapshot);
         }
         Ok(Self { view, disk: Arc::new(disk) })
     }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), RaftStorageError> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         let applied = self.view.0.read().unwrap_or_else(PoisonError::into_inner);
         Ok((applied.last, applied.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>, RaftStorageError>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut applied = self.view.0.write().unwrap_or_else(PoisonError::into_inner);
-        let mut responses = Vec::new();
-
-        for entry in entries {
-            applied.last = Some(entry.log_id);
-            match entry.payload {
-                EntryPayload::Blank => {}
-                EntryPayload::Normal(batch) => {
-                    for settled in batch.into_iter() {
-                        applied.apply(settled);
-                    }
-                }
-                EntryPayload::Membership(members) => {
-                    applied.membership = Membership::new(Some(entry.log_id), members);
-                }
+        while let Some((entry, responder)) = entries.try_next().await? {
+            self.view.0.write().unwrap_or_else(PoisonError::into_inner).apply_entry(entry);
+            if let Some(responder) = responder {
+                responder.send(());
             }
-            responses.push(());
         }
-
-        Ok(responses)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn begin_receiving_snapshot(
-        &mut self,
-    ) -> Result<Box<Vec<SettledSignature>>, RaftStorageError> {
-        Ok(Box::default())
-    }
-
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
-        snapshot: Box<Vec<SettledSignature>>,
-    ) -> Result<(), RaftStorageError> {
+        snapshot: SnapshotData,
+    ) -> io::Result<()> {
         self.disk.write(meta, &snapshot).await?;
-        self.view.replace(meta, *snapshot);
+        self.view.replace(meta, snapshot);
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, RaftStorageError> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let _write_guard = self.disk.writing.lock().await;
         self.disk.read()
     }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
-    async fn build_snapshot(&mut self) -> Result<Snapshot, RaftStorageError> {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (meta, contents) = {
             let applied = self.view.0.read().unwrap_or_else(PoisonError::into_inner);
             let last_log_id = applied.last;
-            let snapshot_id = last_log_id.map_or_else(String::new, |id| id.to_string());
             let last_membership = applied.membership.clone();
-            (SnapshotMeta { last_log_id, last_membership, snapshot_id }, applied.contents())
+            (SnapshotMeta { last_log_id, last_membership }, applied.contents())
         };
 
         self.disk.write(&meta, &contents).await?;
-        Ok(Snapshot { meta, snapshot: Box::new(contents) })
+        Ok(Snapshot { meta, snapshot: contents })
     }
 }

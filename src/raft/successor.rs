@@ -1,14 +1,12 @@
 //! Finds the members that can take over leadership.
 
-use std::cmp::Reverse;
-
 use super::leadership::Metrics;
 use super::types::LogId;
 use super::{RaftError, RaftId};
 use crate::types::MemberId;
 
-/// Returns the voters that may take over from this leader, newest log first. If `to` is given, it
-/// is the only candidate.
+/// Returns the voters that may take over from this leader. If `to` is given, it is the only
+/// candidate.
 pub(super) fn candidates(
     metrics: &Metrics,
     to: Option<MemberId>,
@@ -25,7 +23,6 @@ pub(super) fn candidates(
     voters.retain(|voter| {
         voter.number() != metrics.id && to.is_none_or(|member| voter.member() == member)
     });
-    voters.sort_by_key(|voter| Reverse(last_replicated_entry(metrics, *voter)));
     Ok(voters)
 }
 
@@ -51,9 +48,11 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    use openraft::{CommittedLeaderId, Membership, StoredMembership};
+    use openraft::testing::log_id;
+    use openraft::{Membership, StoredMembership};
 
     use super::*;
+    use crate::raft::types::TypeConfig;
 
     fn id(member: u64) -> RaftId {
         RaftId::new(MemberId::new(member).unwrap(), 1).unwrap()
@@ -62,12 +61,12 @@ mod tests {
     /// Metrics of leader 1, which has entries 0 to 9. `logs` gives the last index of members 2 to
     /// 4.
     fn metrics(logs: [Option<u64>; 3]) -> Metrics {
-        let log_id_at = |index| LogId::new(CommittedLeaderId::new(1, id(1).number()), index);
+        let log_id_at = |index| log_id::<TypeConfig>(1, id(1).number(), index);
         let voters: BTreeSet<u64> = (1..=4).map(|member| id(member).number()).collect();
 
         let mut metrics = Metrics::new_initial(id(1).number());
         metrics.membership_config =
-            Arc::new(StoredMembership::new(None, Membership::new(vec![voters], ())));
+            Arc::new(StoredMembership::new(None, Membership::new_with_defaults(vec![voters], [])));
         metrics.last_log_index = Some(9);
 
         let others =
@@ -77,9 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn candidates_are_ordered_by_log_progress_and_exclude_the_leader() {
+    fn candidates_exclude_the_leader_and_may_be_behind() {
         let metrics = metrics([None, Some(7), Some(9)]);
-        assert_eq!(candidates(&metrics, None).unwrap(), [id(4), id(3), id(2)]);
+        assert_eq!(candidates(&metrics, None).unwrap(), [id(2), id(3), id(4)]);
         assert_eq!([2, 3, 4].map(|member| missing_entries(&metrics, id(member))), [10, 2, 0]);
     }
 

@@ -1,6 +1,8 @@
 //! Raft tests and their shared fixtures.
 
 mod cluster;
+mod distance;
+mod earlier_releases;
 mod faults;
 mod leader_transfer;
 mod offline;
@@ -31,6 +33,10 @@ pub(super) fn settled(chain: &str, height: i64, variant: u8) -> SettledSignature
         key: key(),
         signature: Signature::new(Algorithm::Ed25519, vec![variant; 64]),
     }
+}
+
+fn log_id(term: u64, leader: u64, index: u64) -> types::LogId {
+    openraft::testing::log_id::<types::TypeConfig>(term, leader, index)
 }
 
 pub(super) fn key() -> KeyId {

@@ -9,22 +9,22 @@ use super::RaftError;
 /// The maximum number of entries in one append request. Even with the longest entries, a request
 /// stays far below gRPC's limit of 4 MiB.
 const MAX_PAYLOAD_ENTRIES: u64 = 64;
-/// The time allowed for sending and storing a snapshot.
-const SNAPSHOT_TIMEOUT_MS: u64 = 3_000;
-/// How long a majority may take to store an entry, in multiples of the maximum election timeout.
-const REPLICATION_TIMEOUT_FACTOR: u32 = 10;
+/// How long a peer may take to answer any request. This covers opening the connection at a round
+/// trip of 400 ms, and a slow disk. Dead connections are detected sooner, by their keepalive.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a majority may take to store an entry or a change of voters.
+pub(super) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Raft's timeouts and sizes. An append must be answered within one heartbeat interval, including
-/// the follower's fsync. Cosigners that are far apart need a longer interval than the default.
+/// Raft's timeouts and sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The interval between a leader's heartbeats.
+    /// The interval between a leader's heartbeats. A follower gets at most one per round trip.
     pub heartbeat: Duration,
-    /// The minimum election timeout: the time without a heartbeat after which a member stands for
-    /// election.
+    /// The minimum election timeout. A follower stands for election after the lease plus a random
+    /// election timeout.
     pub election_min: Duration,
-    /// The maximum election timeout. Followers also refuse to vote for another candidate for this
-    /// long after the leader's last message.
+    /// The maximum election timeout. It is also the leader's lease: a follower votes for no other
+    /// candidate for this long after the leader's last message.
     pub election_max: Duration,
     /// The number of log entries that triggers a snapshot. Entries stay in memory, and each one
     /// holds the newest signatures of all chains, like a snapshot.
@@ -34,12 +34,17 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// Settings for cosigners in one region, which elect a new leader within 0.6 s.
+    /// Settings for round trips of up to 400 ms. The lease outlasts a heartbeat that is lost and
+    /// retransmitted at that distance. A lost leader is replaced after 2.25 to 3 s, and no signature
+    /// waits for that.
+    ///
+    /// The heartbeat is short because releases up to commit 2e82c07 stand for election after 450 ms
+    /// without one.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
-            election_min: Duration::from_millis(150),
-            election_max: Duration::from_millis(300),
+            election_min: Duration::from_millis(750),
+            election_max: Duration::from_millis(1500),
             snapshot_after: 500,
             keep_entries: 100,
         }
@@ -47,18 +52,6 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// How long to wait until a majority has stored an entry.
-    pub(super) fn replication_timeout(&self) -> Duration {
-        self.election_max.saturating_mul(REPLICATION_TIMEOUT_FACTOR)
-    }
-
-    /// The delay between the last heartbeat and the successor's election. Followers refuse to vote
-    /// for `election_max`, and start no election of their own for a further `election_min`. The
-    /// middle of that window leaves room for late messages on both sides.
-    pub(super) fn successor_election_delay(&self) -> Duration {
-        self.election_max.saturating_add(self.election_min / 2)
-    }
-
     pub(super) fn config(&self) -> Result<Config, RaftError> {
         let invalid = || RaftError::Timing(*self);
         let millis =
@@ -69,7 +62,7 @@ impl Timing {
             heartbeat_interval: millis(self.heartbeat)?,
             election_timeout_min: millis(self.election_min)?,
             election_timeout_max: millis(self.election_max)?,
-            install_snapshot_timeout: SNAPSHOT_TIMEOUT_MS,
+            install_snapshot_timeout: millis(CALL_TIMEOUT)?,
             max_payload_entries: MAX_PAYLOAD_ENTRIES,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after),
             max_in_snapshot_log_to_keep: self.keep_entries,
@@ -79,6 +72,13 @@ impl Timing {
                 .snapshot_after
                 .saturating_mul(2)
                 .saturating_add(self.keep_entries),
+            // A member raises the term only if a majority has also lost the leader.
+            enable_pre_vote: Some(true),
+            // A previous leader would otherwise stand without a pre-vote when it restarts.
+            enable_leader_restore: Some(false),
+            // A restored disk loses acknowledged entries, which must not crash the leader. Safety
+            // does not depend on the log.
+            allow_log_reversion: Some(true),
             ..Config::default()
         };
 
@@ -96,9 +96,9 @@ mod tests {
     #[test]
     fn refuses_invalid_raft_timing() {
         assert!(Timing::default().config().is_ok());
-        let late = Timing { heartbeat: Duration::from_millis(150), ..Timing::default() };
+        let late = Timing { heartbeat: Duration::from_millis(750), ..Timing::default() };
         assert!(matches!(late.config(), Err(RaftError::Timing { .. })));
-        let equal = Timing { election_min: Duration::from_millis(300), ..Timing::default() };
+        let equal = Timing { election_min: Duration::from_millis(1500), ..Timing::default() };
         assert!(matches!(equal.config(), Err(RaftError::Timing { .. })));
         let never = Timing { heartbeat: Duration::from_micros(900), ..Timing::default() };
         assert!(matches!(never.config(), Err(RaftError::Timing { .. })));

@@ -1,29 +1,32 @@
 //! openraft's type parameters, and the encoding of its stored records.
 
-use openraft::{AnyError, EmptyNode, StorageError, StorageIOError};
+use std::io;
+
+use openraft::EmptyNode;
+use openraft::type_config::alias;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{SettledSignature, SignatureBatch};
-use crate::store::{Store, StoreError};
+use crate::store::Store;
 
 openraft::declare_raft_types!(
-    /// The log holds signatures. A snapshot holds the newest signature of each chain and key.
+    /// The log holds signatures.
     pub(super) TypeConfig:
         D = SignatureBatch,
         R = (),
         NodeId = u64,
         Node = EmptyNode,
-        SnapshotData = Vec<SettledSignature>,
 );
 
-pub(super) type LogId = openraft::LogId<u64>;
-pub(super) type Vote = openraft::Vote<u64>;
-pub(super) type Entry = openraft::Entry<TypeConfig>;
-pub(super) type Membership = openraft::StoredMembership<u64, EmptyNode>;
-pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, EmptyNode>;
-pub(super) type Snapshot = openraft::Snapshot<TypeConfig>;
-pub(super) type RaftStorageError = StorageError<u64>;
+pub(super) type LogId = alias::LogIdOf<TypeConfig>;
+pub(super) type Vote = alias::VoteOf<TypeConfig>;
+pub(super) type Entry = alias::EntryOf<TypeConfig>;
+pub(super) type Membership = alias::StoredMembershipOf<TypeConfig>;
+pub(super) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
+/// The newest signature of each chain and key.
+pub(super) type SnapshotData = Vec<SettledSignature>;
+pub(super) type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 /// The namespace of single records: the Raft generation, the vote, the purged and committed log
 /// IDs, and the snapshot metadata.
@@ -32,29 +35,15 @@ pub(super) const META: &str = "raft";
 pub(super) const LOG: &str = "raft/log";
 pub(super) const SNAPSHOT: &str = "raft/snapshot";
 
-/// Converts a failed read to an openraft error, which stops Raft on this cosigner.
-pub(super) fn read_error(error: &StoreError) -> RaftStorageError {
-    StorageIOError::read(AnyError::new(error)).into()
-}
-
-/// Converts a failed write to an openraft error, which stops Raft on this cosigner.
-pub(super) fn write_error(error: &StoreError) -> RaftStorageError {
-    StorageIOError::write(AnyError::new(error)).into()
-}
-
-pub(super) fn read_meta<T: DeserializeOwned>(
-    store: &Store,
-    key: &[u8],
-) -> Result<Option<T>, RaftStorageError> {
-    let bytes = store.get(META, key).map_err(|error| read_error(&error))?;
+pub(super) fn read_meta<T: DeserializeOwned>(store: &Store, key: &[u8]) -> io::Result<Option<T>> {
+    let bytes = store.get(META, key).map_err(io::Error::other)?;
     bytes.map(|bytes| decode(&bytes)).transpose()
 }
 
-pub(super) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, RaftStorageError> {
-    serde_json::to_vec(value).map_err(|error| StorageIOError::write(AnyError::new(&error)).into())
+pub(super) fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
+    Ok(serde_json::to_vec(value)?)
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RaftStorageError> {
-    serde_json::from_slice(bytes)
-        .map_err(|error| StorageIOError::read(AnyError::new(&error)).into())
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    Ok(serde_json::from_slice(bytes)?)
 }

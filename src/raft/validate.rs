@@ -1,11 +1,11 @@
-//! Validates requests and responses before they reach openraft. openraft adds to indices without
+//! Validates requests before they reach openraft. openraft adds to indices without
 //! overflow checks, and unwraps fields that an honest peer always sends. A malicious peer could
 //! otherwise crash this process.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{EmptyNode, EntryPayload};
 
 use super::RaftId;
@@ -21,6 +21,12 @@ pub(super) fn find_violation(request: &Request, applied: Option<LogId>) -> Optio
     let term = request.term();
     let is_impossible = |id: &LogId| id.index > MAX_INDEX || id.leader_id.term > term;
 
+    // Only an elected leader's vote is committed.
+    let is_from_candidate = matches!(request, Request::Vote(_) | Request::PreVote(_));
+    if request.vote().is_committed() == is_from_candidate {
+        return Some("a request that does not match its role");
+    }
+
     match request {
         Request::Append(rpc) => {
             if rpc.prev_log_id.iter().chain(&rpc.leader_commit).any(is_impossible) {
@@ -28,7 +34,7 @@ pub(super) fn find_violation(request: &Request, applied: Option<LogId>) -> Optio
             }
             find_entries_violation(rpc, applied, is_impossible)
         }
-        Request::Vote(rpc) => rpc
+        Request::Vote(rpc) | Request::PreVote(rpc) => rpc
             .last_log_id
             .is_some_and(|id| id.index > MAX_INDEX)
             .then_some("a log index that is too high"),
@@ -40,7 +46,7 @@ pub(super) fn find_violation(request: &Request, applied: Option<LogId>) -> Optio
             (meta.last_log_id.is_some() && !is_valid_membership(members))
                 .then_some("an invalid Raft membership")
         }
-        Request::Stand(_) => None,
+        Request::Transfer(_) | Request::Stand(_) => None,
     }
 }
 
@@ -92,21 +98,4 @@ fn is_valid_membership(members: &openraft::Membership<u64, EmptyNode>) -> bool {
     !parts.is_empty()
         && parts.iter().all(|part| !part.is_empty() && part.is_subset(&nodes))
         && nodes.iter().all(|id| RaftId::from_number(*id).is_ok())
-}
-
-/// Whether a response is possible for an append request with the log IDs `ids`. `prev` is the log
-/// ID that precedes them.
-pub(super) fn is_valid_append_response(
-    response: &AppendEntriesResponse<u64>,
-    prev: Option<LogId>,
-    ids: &[LogId],
-) -> bool {
-    match response {
-        AppendEntriesResponse::Success | AppendEntriesResponse::HigherVote(_) => true,
-        AppendEntriesResponse::Conflict => prev.is_some(),
-        AppendEntriesResponse::PartialSuccess(last_stored) => {
-            *last_stored == prev
-                || last_stored.is_some_and(|last_stored| ids.contains(&last_stored))
-        }
-    }
 }

@@ -31,9 +31,9 @@ const MAX_TRANSFER_ATTEMPTS: usize = 3;
 /// How long an election may take once there is a successor. Each vote is a synchronous write, so
 /// with slow disks an election takes several terms, and this cosigner may win one of them.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a stopping cosigner tries to transfer leadership. A transfer usually takes half a
-/// second.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stopping cosigner tries to transfer leadership. A transfer takes three round
+/// trips and a few disk writes, and more if a connection must be opened first.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Explains why a chain could not be signed without this cosigner. `None` if the peers can sign for
 /// all chains.

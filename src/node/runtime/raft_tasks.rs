@@ -146,7 +146,7 @@ pub(in crate::node) async fn serve_raft_commands(
                 Some(RaftCommand::Replicate(next)) => {
                     waiting.insert(next.chain.clone(), next);
                 }
-                Some(RaftCommand::StepDown) => raft.step_down(),
+                Some(RaftCommand::StepDown) => raft.step_down(None),
                 None => return,
             },
             Some(_) = proposing.join_next() => {}

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use openraft::EmptyNode;
-use openraft::error::{ClientWriteError, RaftError as CoreError};
+use openraft::errors::{ClientWriteError, RaftError as CoreError};
 
 use super::stopped_error;
 use crate::raft::leadership::member_from_raft_id;
+use crate::raft::timing::REPLICATION_TIMEOUT;
+use crate::raft::types::TypeConfig;
 use crate::raft::{Raft, RaftError, RaftId};
 use crate::types::MemberId;
 
@@ -23,8 +25,7 @@ impl Raft {
     /// - [`RaftError::NotLeader`] or [`RaftError::SteppingDown`].
     pub async fn admit(&self, member_id: MemberId, raft_generation: u64) -> Result<(), RaftError> {
         let id = RaftId::new(member_id, raft_generation)?;
-        let voters: BTreeSet<u64> =
-            self.shared.core.metrics().borrow().membership_config.voter_ids().collect();
+        let voters: BTreeSet<u64> = self.metrics().membership_config.voter_ids().collect();
 
         let known = voters.iter().filter_map(|voter| RaftId::from_number(*voter).ok());
         if let Some(newest) = known.filter(|known| known.member() == member_id).max()
@@ -48,7 +49,7 @@ impl Raft {
         }
 
         self.check_may_write()?;
-        let waited = self.shared.timing.replication_timeout();
+        let waited = REPLICATION_TIMEOUT;
         tokio::time::timeout(waited, self.add_voter(id.number(), new_voters))
             .await
             .map_err(|_| RaftError::Deadline { waited })?
@@ -57,8 +58,7 @@ impl Raft {
     /// Removes all voters that are not in `members`. Call this on the leader. Does nothing if there
     /// are no such voters.
     pub async fn remove_stale_voters(&self, members: &BTreeSet<MemberId>) -> Result<(), RaftError> {
-        let voters: BTreeSet<u64> =
-            self.shared.core.metrics().borrow().membership_config.voter_ids().collect();
+        let voters: BTreeSet<u64> = self.metrics().membership_config.voter_ids().collect();
         let is_member =
             |voter: &u64| member_from_raft_id(*voter).is_none_or(|voter| members.contains(&voter));
         let new_voters: BTreeSet<u64> = voters.iter().copied().filter(is_member).collect();
@@ -67,7 +67,7 @@ impl Raft {
         }
 
         self.check_may_write()?;
-        let waited = self.shared.timing.replication_timeout();
+        let waited = REPLICATION_TIMEOUT;
         let change = self.shared.core.change_membership(new_voters, false);
         let change = tokio::time::timeout(waited, change).await;
         change.map_err(|_| RaftError::Deadline { waited })?.map(drop).map_err(convert_write_error)
@@ -84,15 +84,13 @@ impl Raft {
 
 /// Converts the error of a failed openraft write.
 pub(super) fn convert_write_error(
-    error: CoreError<u64, ClientWriteError<u64, EmptyNode>>,
+    error: CoreError<TypeConfig, ClientWriteError<TypeConfig>>,
 ) -> RaftError {
     match error {
-        CoreError::APIError(ClientWriteError::ForwardToLeader(to)) => {
-            RaftError::NotLeader { leader: to.leader_id.and_then(member_from_raft_id) }
-        }
-        CoreError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
-            RaftError::Membership(error.to_string())
-        }
+        CoreError::APIError(
+            ClientWriteError::ForwardToLeader(to) | ClientWriteError::LogEntryDiscarded(to),
+        ) => RaftError::NotLeader { leader: to.leader_id.and_then(member_from_raft_id) },
+        CoreError::APIError(error) => RaftError::Membership(error.to_string()),
         CoreError::Fatal(error) => stopped_error(error),
     }
 }

@@ -1,76 +1,89 @@
-//! Planned transfers of leadership.
+//! Planned transfers of leadership. openraft carries out the transfer. This module first makes sure
+//! that the successor can win, because a failed transfer costs an election.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tokio::time::{Instant, sleep_until, timeout};
-use tracing::warn;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
+use tokio::time::timeout;
+use tracing::debug;
 
-use super::{SharedState, stopped_error};
-use crate::raft::network::{CallError, RaftReply};
-use crate::raft::request::Request;
+use super::stopped_error;
+use crate::raft::network::CallError;
+use crate::raft::request::{AppendReply, RaftReply, Request};
 use crate::raft::successor::{candidates, missing_entries};
-use crate::raft::types::Vote;
 use crate::raft::{Raft, RaftError, RaftId};
 use crate::types::MemberId;
 
-/// How long a leader waits for a successor, in multiples of the maximum election timeout. If none
-/// is elected by then, it remains the leader.
-const TRANSFER_TIMEOUT_FACTOR: u32 = 4;
+/// How long a leader waits for a successor, in multiples of the maximum election timeout. This
+/// leaves time for an ordinary election if the chosen successor does not stand.
+const TRANSFER_TIMEOUT_FACTOR: u32 = 3;
 
-/// A guard that pauses this leader's heartbeats until it is dropped. Each heartbeat would keep the
-/// followers from voting for a successor.
-struct HeartbeatPause(Arc<SharedState>);
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    Idle,
+    Choosing,
+    /// The member with this Raft ID was asked to stand for election.
+    HandingOver(u64),
+}
 
-impl HeartbeatPause {
-    /// Returns `None` if the heartbeats are already paused.
-    fn try_new(shared: &Arc<SharedState>) -> Option<Self> {
-        if shared.stepping_down.swap(true, Ordering::SeqCst) {
-            return None;
+/// The progress of the transfer that this cosigner has started, if any.
+#[derive(Default)]
+pub(super) struct TransferState(Mutex<Phase>);
+
+/// Ends the transfer when it is dropped.
+struct TransferGuard<'t>(&'t TransferState);
+
+impl TransferState {
+    fn phase(&self) -> MutexGuard<'_, Phase> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begin(&self) -> Result<TransferGuard<'_>, RaftError> {
+        let mut phase = self.phase();
+        if *phase != Phase::Idle {
+            return Err(RaftError::SteppingDown);
         }
-        shared.core.runtime_config().heartbeat(false);
-        Some(Self(Arc::clone(shared)))
+        *phase = Phase::Choosing;
+        Ok(TransferGuard(self))
+    }
+
+    pub(super) fn is_successor(&self, raft_id: u64) -> bool {
+        *self.phase() == Phase::HandingOver(raft_id)
     }
 }
 
-impl Drop for HeartbeatPause {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        self.0.core.runtime_config().heartbeat(true);
-        self.0.stepping_down.store(false, Ordering::SeqCst);
+        *self.0.phase() = Phase::Idle;
     }
 }
 
 impl Raft {
-    /// Gives up leadership. This is meant for a leader whose disk or backend is worse than its
-    /// peers'.
-    ///
-    /// The heartbeats stop, and a peer is elected after about twice the maximum election timeout.
-    /// Nothing is replicated meanwhile. If no peer is elected, this cosigner remains the leader.
-    /// Does nothing on a follower.
-    pub fn step_down(&self) {
-        if !self.shared.leadership.borrow().is_leader() {
-            return;
-        }
-
-        let Some(pause) = HeartbeatPause::try_new(&self.shared) else { return };
+    /// Starts [`Self::transfer_leadership`] in the background. [`Self::leadership`] reports the new
+    /// leader.
+    pub fn step_down(&self, to: Option<MemberId>) {
         let raft = self.clone();
-        // The result is not needed, because `leadership` reports the new leader.
-        tokio::spawn(async move { drop(raft.wait_for_successor(pause).await) });
+        tokio::spawn(async move {
+            if let Err(error) = raft.transfer_leadership(to).await {
+                debug!(why = %error, "leadership was not transferred");
+            }
+        });
     }
 
-    /// Transfers leadership to `to`, or by default to the responsive peer with the newest log.
+    /// Transfers leadership to `to`, or by default to the first peer that responds and has the whole
+    /// log, which is usually the nearest.
     ///
     /// Call this on the leader. Returns the new leader, which may be a different peer if the chosen
     /// one was not elected. Does nothing if `to` is already the leader.
     ///
-    /// The leader sends one last heartbeat and then pauses. It asks the successor to stand for
-    /// election once the followers may vote again, but before any of them starts its own election.
-    ///
     /// # Errors
-    /// This cosigner remains the leader after [`RaftError::NotAVoter`], [`RaftError::NoSuccessor`]
-    /// and [`RaftError::Behind`]. The same holds after [`RaftError::TransferTimeout`], unless a
-    /// peer is elected later. The other errors are [`RaftError::NotLeader`],
+    /// This cosigner remains the leader after [`RaftError::NotAVoter`] and
+    /// [`RaftError::NoSuccessor`]. After [`RaftError::TransferTimeout`], it was elected again or
+    /// there is no leader yet. The other errors are [`RaftError::NotLeader`],
     /// [`RaftError::SteppingDown`] and [`RaftError::Stopped`].
     pub async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<MemberId, RaftError> {
         let leadership = self.shared.leadership.borrow().clone();
@@ -81,102 +94,77 @@ impl Raft {
             return Err(RaftError::NotLeader { leader: leadership.leader });
         }
 
-        // Check this before calling a peer, because a call during another transfer would delay that
-        // election.
-        self.check_may_write()?;
-        let successor = self.choose_successor(to).await?;
+        let _transfer = self.shared.transfer.begin()?;
+        let successor = self.choose_successor(to).await?.number();
 
-        // If this future is dropped, the heartbeats resume.
-        let pause = HeartbeatPause::try_new(&self.shared).ok_or(RaftError::SteppingDown)?;
-        self.shared.core.trigger().heartbeat().await.map_err(stopped_error)?;
-        let election_at = Instant::now() + self.shared.timing.successor_election_delay();
-        self.wait_for_log(successor).await?;
-
-        sleep_until(election_at).await;
-        self.ask_to_stand(successor).await;
-        self.wait_for_successor(pause).await
+        *self.shared.transfer.phase() = Phase::HandingOver(successor);
+        self.shared.core.trigger().transfer_leader(successor).await.map_err(stopped_error)?;
+        self.wait_for_next_leader(leadership.term).await
     }
 
-    /// Refuses writes while the leader is stepping down, because a new entry would keep the
-    /// followers from voting for a successor.
+    /// Refuses writes during a transfer, because the successor needs the whole log.
     pub(super) fn check_may_write(&self) -> Result<(), RaftError> {
-        if self.shared.stepping_down.load(Ordering::SeqCst) {
-            return Err(RaftError::SteppingDown);
+        match *self.shared.transfer.phase() {
+            Phase::Idle => Ok(()),
+            Phase::Choosing | Phase::HandingOver(_) => Err(RaftError::SteppingDown),
         }
-        Ok(())
     }
 
-    /// Chooses the first candidate that responds as a follower of this leader.
     async fn choose_successor(&self, to: Option<MemberId>) -> Result<RaftId, RaftError> {
-        let metrics = self.shared.core.metrics().borrow().clone();
-        let mut reasons = Vec::new();
-        for id in candidates(&metrics, to)? {
-            match self.call_peer(id, heartbeat(metrics.vote)).await {
-                Ok(RaftReply::Append(AppendEntriesResponse::Success)) => return Ok(id),
-                Ok(_) => reasons
-                    .push(format!("cosigner {} is following a different leader", id.member())),
-                // A cosigner in state recovery has not started Raft, and sends an empty response.
-                Err(CallError::Encoding(_)) => {
-                    reasons.push(format!(
-                        "cosigner {} is not taking part in elections yet",
-                        id.member()
-                    ));
-                }
-                Err(error) => reasons.push(error.to_string()),
-            }
-        }
+        let candidates = candidates(&self.metrics(), to)?.into_iter();
+        let mut checks: FuturesUnordered<_> =
+            candidates.map(|id| async move { (id, self.find_obstacle(id).await) }).collect();
 
+        let mut reasons = Vec::new();
+        while let Some((id, obstacle)) = checks.next().await {
+            let Some(reason) = obstacle else { return Ok(id) };
+            reasons.push(reason);
+        }
         Err(RaftError::NoSuccessor { reasons: reasons.join("; ") })
     }
 
-    /// Waits until the successor has the whole log, because a member that is behind is not elected.
-    /// Times out before the followers may vote again.
-    async fn wait_for_log(&self, successor: RaftId) -> Result<(), RaftError> {
+    /// Explains why a member would not be elected. `None` if it responds as a follower of this
+    /// leader and has the whole log.
+    async fn find_obstacle(&self, id: RaftId) -> Option<String> {
+        let member = id.member();
+        let vote = self.metrics().vote;
+        let entries = Vec::new();
+        let heartbeat =
+            AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None };
+
+        match (self.shared.send_request)(id, Request::Append(heartbeat)).await {
+            Ok(RaftReply::Append(AppendReply::Success)) => {}
+            Ok(_) => return Some(format!("cosigner {member} is following a different leader")),
+            // A cosigner in state recovery has not started Raft, and sends an empty response.
+            Err(CallError::Encoding(_)) => {
+                return Some(format!("cosigner {member} is not taking part in elections yet"));
+            }
+            Err(error) => return Some(error.to_string()),
+        }
+
         let mut metrics = self.shared.core.metrics();
-        let caught_up = metrics.wait_for(|current| missing_entries(current, successor) == 0);
-        if timeout(self.shared.timing.election_max, caught_up).await.is_ok() {
-            return Ok(());
-        }
+        let caught_up = async {
+            while missing_entries(&metrics.borrow_and_update(), id) > 0 {
+                if metrics.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
+        timeout(self.shared.timing.election_max, caught_up).await.err()?;
 
-        let entries = missing_entries(&metrics.borrow(), successor);
-        Err(RaftError::Behind { member: successor.member(), entries })
+        let entries = missing_entries(&self.metrics(), id);
+        Some(format!("cosigner {member} is {entries} Raft log entries behind"))
     }
 
-    /// Asks the successor to stand for election. If it does not, another peer will shortly
-    /// afterwards.
-    async fn ask_to_stand(&self, successor: RaftId) {
-        let vote = self.shared.core.metrics().borrow().vote;
-        if let Err(error) = self.call_peer(successor, Request::Stand(vote)).await {
-            warn!(why = %error,
-                "the chosen successor did not start an election. Any other cosigner may become the \
-                 leader");
-        }
-    }
-
-    async fn wait_for_successor(&self, pause: HeartbeatPause) -> Result<MemberId, RaftError> {
+    async fn wait_for_next_leader(&self, term: u64) -> Result<MemberId, RaftError> {
         let waited = self.shared.timing.election_max.saturating_mul(TRANSFER_TIMEOUT_FACTOR);
         let mut leadership = self.leadership();
-        let next_leader = async {
-            leadership.wait_for(|state| !state.is_leader()).await?;
-            // Resume the heartbeats, which this cosigner needs if it is elected again.
-            drop(pause);
-            leadership.wait_for(|state| state.leader.is_some()).await.map(|state| state.leader)
-        };
+        let next = leadership.wait_for(|state| state.term > term && state.leader.is_some());
 
-        match timeout(waited, next_leader).await {
+        match timeout(waited, next).await.map(|state| state.map(|state| state.leader)) {
             Ok(Ok(Some(leader))) if leader != self.shared.id.member() => Ok(leader),
             Ok(Err(_)) => Err(stopped_error("it was shut down during the leadership transfer")),
             Ok(Ok(_)) | Err(_) => Err(RaftError::TransferTimeout { waited }),
         }
     }
-
-    async fn call_peer(&self, to: RaftId, request: Request) -> Result<RaftReply, CallError> {
-        (self.shared.send_request)(to, request, self.shared.timing.election_min).await
-    }
-}
-
-/// Builds an empty append request with the leader's vote.
-fn heartbeat(vote: Vote) -> Request {
-    let entries = Vec::new();
-    Request::Append(AppendEntriesRequest { vote, prev_log_id: None, entries, leader_commit: None })
 }

@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::select_all;
-use tokio::time::timeout;
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::store::Store;
@@ -18,7 +19,7 @@ use crate::types::MemberId;
 /// Longer than any step should take, so that a test that hangs fails.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longer timeouts than the default, because test machines are often busy.
+/// Shorter elections than the default, and no snapshots.
 pub(super) const TIMING: Timing = Timing {
     heartbeat: Duration::from_millis(100),
     election_min: Duration::from_millis(400),
@@ -34,8 +35,9 @@ pub(super) fn id(number: u64) -> MemberId {
 #[derive(Default)]
 struct TestNetwork {
     members: Mutex<BTreeMap<MemberId, Raft>>,
-    /// Members that refuse to stand for election.
-    refusing_to_stand: Mutex<BTreeSet<MemberId>>,
+    /// The requests that each member does not know, by their names in JSON.
+    unknown_requests: Mutex<BTreeMap<MemberId, &'static [&'static str]>>,
+    round_trip: Mutex<Duration>,
 }
 
 /// An in-memory transport that passes payloads to the receiver's `handle`.
@@ -52,19 +54,28 @@ impl Transport for TestTransport {
         payload: Vec<u8>,
         _deadline: Duration,
     ) -> Result<Vec<u8>, TransportError> {
+        let one_way = *self.wires.round_trip.lock().unwrap() / 2;
+        if !one_way.is_zero() {
+            sleep(one_way).await;
+        }
+
         let receiver = {
             let members = self.wires.members.lock().unwrap();
             members.get(&to).cloned().filter(|_| members.contains_key(&self.from))
         };
-        let refuses_to_stand = self.wires.refusing_to_stand.lock().unwrap().contains(&to);
+        let unknown = self.wires.unknown_requests.lock().unwrap().get(&to).copied();
+        let text = String::from_utf8_lossy(&payload).into_owned();
+        let is_unknown = unknown.into_iter().flatten().any(|name| text.contains(name));
 
         match receiver {
-            Some(raft)
-                if refuses_to_stand && String::from_utf8_lossy(&payload).contains("\"Stand\"") =>
-            {
-                Ok(raft.handle(self.from, b"{}".to_vec()).await)
+            Some(raft) => {
+                let payload = if is_unknown { b"{}".to_vec() } else { payload };
+                let reply = raft.handle(self.from, payload).await;
+                if !one_way.is_zero() {
+                    sleep(one_way).await;
+                }
+                Ok(reply)
             }
-            Some(raft) => Ok(raft.handle(self.from, payload).await),
             None => Err(TransportError::Unreachable { to, reason: "unplugged".to_owned() }),
         }
     }
@@ -137,7 +148,7 @@ impl Cluster {
         rafts
     }
 
-    fn plug(&self, number: u64, raft: &Raft) {
+    pub(super) fn plug(&self, number: u64, raft: &Raft) {
         self.wires.members.lock().unwrap().insert(id(number), raft.clone());
     }
 
@@ -145,9 +156,13 @@ impl Cluster {
         self.wires.members.lock().unwrap().remove(&id(number));
     }
 
-    /// Makes a member refuse requests to stand for election.
-    pub(super) fn refuse_to_stand(&self, member: MemberId) {
-        self.wires.refusing_to_stand.lock().unwrap().insert(member);
+    /// Makes a member refuse the requests with these names, as an earlier release does.
+    pub(super) fn forget_requests(&self, member: MemberId, names: &'static [&'static str]) {
+        self.wires.unknown_requests.lock().unwrap().insert(member, names);
+    }
+
+    pub(super) fn set_round_trip(&self, round_trip: Duration) {
+        *self.wires.round_trip.lock().unwrap() = round_trip;
     }
 
     pub(super) async fn stop(&self, number: u64, raft: Raft) {
@@ -204,7 +219,8 @@ pub(super) async fn replicate(rafts: &[Raft], entry: &SettledSignature) -> Membe
             if raft.replicate(vec![entry.clone()]).await.is_ok() {
                 return raft.id();
             }
-            tokio::task::yield_now().await;
+            // A leader refuses entries until a majority has acknowledged it.
+            sleep(TIMING.heartbeat).await;
         }
     };
 
@@ -214,8 +230,16 @@ pub(super) async fn replicate(rafts: &[Raft], entry: &SettledSignature) -> Membe
 /// Waits until a member's metrics satisfy `reached`.
 async fn wait_for_status(raft: &Raft, reached: impl Fn(RaftStatus) -> bool) -> RaftStatus {
     let mut metrics = raft.metrics_for_test();
-    let seen = metrics.wait_for(|metrics| reached(RaftStatus::from_metrics(metrics)));
-    RaftStatus::from_metrics(&timeout(TEST_TIMEOUT, seen).await.expect("not reached").unwrap())
+    let seen = async {
+        loop {
+            let status = RaftStatus::from_metrics(&metrics.borrow_and_update());
+            if reached(status) {
+                return status;
+            }
+            metrics.changed().await.unwrap();
+        }
+    };
+    timeout(TEST_TIMEOUT, seen).await.expect("not reached")
 }
 
 pub(super) async fn wait_for_entry(raft: &Raft, entry: &SettledSignature) {
@@ -334,7 +358,7 @@ async fn leadership_changes_each_time_the_leader_steps_down() {
     let mut previous_leader = replicate(&rafts, &settled("chain-1", 1, 1)).await;
 
     for height in 2..=4 {
-        rafts[usize::from(previous_leader.get()) - 1].step_down();
+        rafts[usize::from(previous_leader.get()) - 1].step_down(None);
         for raft in &rafts {
             assert_ne!(wait_for_leader(raft, Some(previous_leader)).await, previous_leader);
         }

@@ -12,13 +12,13 @@ use super::cluster::{
     Cluster, TEST_TIMEOUT, TIMING, id, replicate, wait_for_entry, wait_for_leader,
 };
 use super::*;
-use crate::raft::network::{Message, RaftReply};
-use crate::raft::request::Request;
+use crate::raft::network::Message;
+use crate::raft::request::{RaftReply, Request};
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::store::Store;
 use crate::types::MemberId;
 
-fn requests_from(member: u64) -> [Request; 3] {
+fn requests_from(member: u64) -> [Request; 4] {
     let raft_id = RaftId::new(id(member), 1).unwrap().number();
     let vote = Vote::new_committed(1_000, raft_id);
     let entries = Vec::new();
@@ -26,6 +26,7 @@ fn requests_from(member: u64) -> [Request; 3] {
     [
         Request::Append(append),
         Request::Vote(VoteRequest::new(Vote::new(1_000, raft_id), None)),
+        Request::PreVote(VoteRequest::new(Vote::new(1_000, raft_id), None)),
         Request::Snapshot { vote, meta: SnapshotMeta::default(), contents: Vec::new() },
     ]
 }
@@ -210,8 +211,8 @@ async fn raft_start_requires_a_prepared_store_and_membership() {
 
 #[tokio::test]
 async fn invalid_raft_requests_are_refused_without_stopping_raft() {
-    use crate::raft::types::{Entry, LogId};
-    use openraft::{CommittedLeaderId, EntryPayload};
+    use crate::raft::types::Entry;
+    use openraft::EntryPayload;
 
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
@@ -222,7 +223,7 @@ async fn invalid_raft_requests_are_refused_without_stopping_raft() {
 
     let raft_id = RaftId::new(id(2), 1).unwrap().number();
     let vote = Vote::new_committed(1_000, raft_id);
-    let log_id_at = |index| LogId::new(CommittedLeaderId::new(1_000, raft_id), index);
+    let log_id_at = |index| log_id(1_000, raft_id, index);
     let blank = |index| Entry { log_id: log_id_at(index), payload: EntryPayload::Blank };
     let empty_membership = EntryPayload::Membership(openraft::Membership::default());
     let append = |prev_log_id, entries, leader_commit| {
@@ -244,6 +245,13 @@ async fn invalid_raft_requests_are_refused_without_stopping_raft() {
         ),
         Request::Vote(VoteRequest::new(Vote::new(1_000, raft_id), Some(log_id_at(max_index)))),
         Request::Snapshot { vote, meta, contents: Vec::new() },
+        Request::Vote(VoteRequest::new(vote, None)),
+        Request::Append(AppendEntriesRequest {
+            vote: Vote::new(1_000, raft_id),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        }),
     ];
 
     for (number, request) in requests.into_iter().enumerate() {
@@ -255,25 +263,17 @@ async fn invalid_raft_requests_are_refused_without_stopping_raft() {
 
 #[test]
 fn append_responses_are_validated_against_the_entries_sent() {
-    use crate::raft::types::LogId;
-    use crate::raft::validate::is_valid_append_response;
-    use openraft::CommittedLeaderId;
-    use openraft::raft::AppendEntriesResponse::{Conflict, PartialSuccess, Success};
-    let log_id_at = |index| LogId::new(CommittedLeaderId::new(1, 0x101), index);
-    let ids = [log_id_at(4), log_id_at(5)];
+    use crate::raft::network::append_result;
+    use crate::raft::request::AppendReply::{Conflict, HigherVote, Success};
 
-    assert!(is_valid_append_response(&Success, None, &[]));
-    assert!(is_valid_append_response(&Conflict, Some(log_id_at(3)), &ids));
-    assert!(
-        !is_valid_append_response(&Conflict, None, &ids),
-        "nothing before the first entry can conflict"
-    );
-    assert!(is_valid_append_response(
-        &PartialSuccess(Some(log_id_at(4))),
-        Some(log_id_at(3)),
-        &ids
-    ));
-    for invalid in [None, Some(log_id_at(2)), Some(log_id_at(6)), Some(log_id_at(u64::MAX))] {
-        assert!(!is_valid_append_response(&PartialSuccess(invalid), Some(log_id_at(3)), &ids));
-    }
+    let vote = Vote::new_committed(2, 0x101);
+    let (prev, last) = (Some(log_id(1, 0x101, 3)), Some(log_id(1, 0x101, 5)));
+
+    assert_eq!(append_result(Success, vote, prev, last), Some(Ok(last)));
+    assert!(matches!(append_result(Conflict, vote, prev, last), Some(Err(_))));
+    assert_eq!(append_result(Conflict, vote, None, last), None, "nothing precedes the first entry");
+
+    let higher = |term| append_result(HigherVote(Vote::new(term, 0x102)), vote, prev, last);
+    assert!(matches!(higher(3), Some(Err(_))));
+    assert_eq!(higher(1), None);
 }

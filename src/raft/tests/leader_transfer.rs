@@ -6,19 +6,18 @@ use super::cluster::{Cluster, TIMING, id, replicate, wait_for_entry, wait_for_le
 use super::*;
 use crate::types::MemberId;
 
-/// No follower starts its own election for a full second after the leader's lease expires, so the
-/// chosen successor is elected even on a busy machine.
-const SLOW_ELECTIONS: Timing = Timing {
+/// The chosen successor has a full second to be elected, which is enough on a busy machine.
+pub(super) const SLOW_ELECTIONS: Timing = Timing {
     election_min: Duration::from_millis(1_000),
     election_max: Duration::from_millis(1_200),
     ..TIMING
 };
 
-fn member(rafts: &[Raft], id: MemberId) -> &Raft {
+pub(super) fn member(rafts: &[Raft], id: MemberId) -> &Raft {
     rafts.iter().find(|raft| raft.id() == id).unwrap()
 }
 
-fn next_member(member: MemberId) -> MemberId {
+pub(super) fn next_member(member: MemberId) -> MemberId {
     id(u64::from(member.get()) % 3 + 1)
 }
 
@@ -95,14 +94,17 @@ async fn follower_refuses_a_leadership_transfer_and_names_the_leader() {
 }
 
 #[tokio::test]
-async fn leadership_moves_even_if_the_successor_refuses_to_campaign() {
+async fn cluster_has_a_leader_again_if_the_successor_refuses_to_campaign() {
     let cluster = Cluster::new(TIMING);
     let rafts = cluster.start_all().await;
     let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
-    cluster.refuse_to_stand(next_member(leader_id));
-    let new_leader =
-        member(&rafts, leader_id).transfer_leadership(Some(next_member(leader_id))).await.unwrap();
-    assert_ne!(new_leader, leader_id);
+    let successor = next_member(leader_id);
+    cluster.forget_requests(successor, &["Transfer", "Stand"]);
+
+    match member(&rafts, leader_id).transfer_leadership(Some(successor)).await {
+        Ok(new_leader) => assert_ne!(new_leader, leader_id),
+        Err(error) => assert!(matches!(error, RaftError::TransferTimeout { .. }), "{error}"),
+    }
     replicate(&rafts, &settled("chain-1", 2, 1)).await;
 }
 
@@ -112,8 +114,12 @@ async fn leader_resumes_replication_after_a_cancelled_transfer() {
     let rafts = cluster.start_all().await;
     let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
     let raft = member(&rafts, leader_id);
-    let timed_out =
-        tokio::time::timeout(TIMING.election_max / 2, raft.transfer_leadership(None)).await;
-    assert!(timed_out.is_err(), "over before the others' loyalty has run out");
+    let mut transfer = Box::pin(raft.transfer_leadership(None));
+    cluster.set_round_trip(Duration::from_millis(10));
+    assert!(futures_util::future::poll_immediate(&mut transfer).await.is_none());
+    let refused = raft.replicate(vec![settled("chain-1", 2, 1)]).await;
+    assert!(matches!(refused, Err(RaftError::SteppingDown)), "{refused:?}");
+
+    drop(transfer);
     raft.replicate(vec![settled("chain-1", 2, 1)]).await.unwrap();
 }

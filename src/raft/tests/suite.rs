@@ -3,32 +3,39 @@
 use futures_util::future::poll_immediate;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::RaftStateMachine as _;
-use openraft::testing::{StoreBuilder, Suite, log_id};
-use openraft::{EntryPayload, RaftSnapshotBuilder as _};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::{EntryPayload, RaftSnapshotBuilder as _, StorageError};
 use tokio::sync::watch;
 
 use super::*;
 use crate::raft::log_store::LogStore;
 use crate::raft::state_machine::StateMachine;
-use crate::raft::types::{Entry, RaftStorageError, TypeConfig};
+use crate::raft::types::{Entry, TypeConfig};
 use crate::store::Store;
 
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Builder {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), RaftStorageError> {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let temp = tempfile::tempdir().unwrap();
         let store = Store::create(&temp.path().join("state")).unwrap();
-        let machine = StateMachine::open(store.clone(), watch::channel(0).0)?;
+        let machine = StateMachine::open(store.clone(), watch::channel(0).0).unwrap();
         // The suite purges without snapshots, which openraft itself never does.
-        let log = LogStore::open(store, watch::channel(u64::MAX).1)?;
+        let log = LogStore::open(store, watch::channel(u64::MAX).1).unwrap();
         Ok((temp, log, machine))
     }
 }
 
-#[test]
-fn passes_the_conformance_suite_of_openraft() {
-    Suite::test_all(Builder).unwrap();
+#[tokio::test]
+async fn passes_the_conformance_suite_of_openraft() {
+    Suite::test_all(Builder).await.unwrap();
+}
+
+async fn apply(machine: &mut StateMachine, entries: impl IntoIterator<Item = Entry>) {
+    let entries: Vec<_> = entries.into_iter().map(|entry| Ok((entry, None))).collect();
+    machine.apply(futures_util::stream::iter(entries)).await.unwrap();
 }
 
 fn entry(index: u64, settled: SettledSignature) -> Entry {
@@ -53,7 +60,7 @@ async fn state_machine_keeps_the_highest_signature_and_the_first_on_a_tie() {
 
     let entries: Vec<Entry> =
         (1..).zip(log).map(|(index, settled)| entry(index, settled.clone())).collect();
-    assert_eq!(machine.apply(entries).await.unwrap().len(), 5);
+    apply(&mut machine, entries).await;
 
     assert_eq!(view.settled(&first.chain, &key(), None), Some(first.clone()));
     assert_eq!(view.settled(&first.chain, &key(), first.hrs().ok()), Some(first.clone()));
@@ -69,9 +76,9 @@ async fn an_older_snapshot_never_replaces_a_newer_one() {
     let store = Store::create(&temp.path().join("state")).unwrap();
     let mut machine = StateMachine::open(store.clone(), watch::channel(0).0).unwrap();
 
-    machine.apply([entry(1, settled("chain-1", 1, 1))]).await.unwrap();
+    apply(&mut machine, [entry(1, settled("chain-1", 1, 1))]).await;
     let old = machine.build_snapshot().await.unwrap();
-    machine.apply([entry(2, settled("chain-1", 2, 1))]).await.unwrap();
+    apply(&mut machine, [entry(2, settled("chain-1", 2, 1))]).await;
     let new = machine.build_snapshot().await.unwrap();
 
     // Simulate a slow snapshot builder that finishes after the newer one.
@@ -95,7 +102,7 @@ async fn the_log_is_only_purged_when_a_snapshot_on_disk_covers_it() {
     let (uncovered_sender, uncovered) = watch::channel(0);
     let mut machine = StateMachine::open(store.clone(), uncovered_sender).unwrap();
     let mut log = LogStore::open(store, uncovered).unwrap();
-    machine.apply([entry(4, settled("chain-1", 1, 1))]).await.unwrap();
+    apply(&mut machine, [entry(4, settled("chain-1", 1, 1))]).await;
 
     let mut purging = Box::pin(async move {
         log.purge(log_id(1, 0x101, 4)).await.unwrap();

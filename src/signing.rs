@@ -16,6 +16,7 @@
 //! - [`Engine`]: one cosigner's participant and coordinator, and their messages to and from peers.
 
 mod coordinator;
+mod distance;
 mod engine;
 mod latency_estimator;
 mod recovery;

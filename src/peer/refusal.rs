@@ -13,8 +13,8 @@ use super::setup::Setup;
 use super::tls::{self, PinError, REPLACED_CERTIFICATE_ALERT};
 use crate::types::{MemberId, Refusal};
 
-/// A peer that refuses the connection does so within two round trips.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A peer that refuses the connection does so within three round trips, including TCP's.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns `None` if both sides accept each other, or if the peer cannot be reached.
 pub(super) async fn find(setup: &Setup, peer: MemberId) -> Option<Refusal> {

@@ -345,6 +345,10 @@ impl Coordinator {
         self.member_table.record_activity(member);
     }
 
+    pub(crate) fn record_distance(&mut self, member: MemberId, distance: Duration) {
+        self.member_table.record_distance(member, distance);
+    }
+
     /// Whether this cosigner's disk is slow while a peer's disk is not.
     pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
         self.member_table.has_slow_disk(now)
@@ -568,5 +572,5 @@ fn find_session<'a>(
     chain_queues.get_mut(chain)?.sessions.iter_mut().find(|session| session.id == id)
 }
 
-/// How long one try at signing a request may take, forwarding included.
+/// How long one try at signing a request may take on a local network, forwarding included.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);

@@ -32,7 +32,7 @@ use crate::protocol::{
 };
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
-use crate::signing::coordinator::{Action, Coordinator, Origin, REQUEST_TIMEOUT};
+use crate::signing::coordinator::{Action, Coordinator, Origin};
 use crate::signing::recovery::StateRecovery;
 use crate::signing::requests::Requests;
 use crate::signing::requests::failure_timer::FailureTimer;
@@ -183,7 +183,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Abandoned(ticket) => self.requests.abandon(cx, ticket),
             Input::AskRaw { ticket, chain, message } => {
                 let received = now;
-                let deadline = now + REQUEST_TIMEOUT;
+                let deadline = now + cx.request_timeout();
                 let (coordinator, event) = cx.coordinating();
                 coordinator.on_raw_request(
                     RawSigningRequest { ticket, chain, message, received, deadline },
@@ -594,7 +594,7 @@ impl<R: TryCryptoRng> Engine<R> {
         }
         known.forwarded = known.forwarded.saturating_add(1);
 
-        let time_limit = Duration::from_millis(u64::from(deadline_ms)).min(REQUEST_TIMEOUT);
+        let time_limit = Duration::from_millis(u64::from(deadline_ms)).min(cx.request_timeout());
         let request = SigningRequest {
             origin: Origin::Peer { link, id },
             fields,
@@ -667,7 +667,10 @@ impl<R: TryCryptoRng> Engine<R> {
         if let Some(peer) = self.cx.peers.get_mut(&member)
             && let Some((_, sent)) = peer.ping.take_if(|(expected, _)| *expected == number)
         {
-            peer.status.rtt = Some(now.saturating_duration_since(sent));
+            let round_trip = now.saturating_duration_since(sent);
+            peer.status.rtt = Some(round_trip);
+            peer.round_trips.record(round_trip);
+            self.cx.coordinator.record_distance(member, peer.round_trips.distance());
             self.requests.clear_late(member);
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 const DEFAULT_LATENCY: Duration = Duration::from_millis(10);
 /// The lower bound of the timeout. Tokio's timers have a granularity of one millisecond.
 const MIN_HEDGE_TIMEOUT: Duration = Duration::from_millis(2);
-/// The longest timeout before another signing set is opened.
+/// The longest timeout before another signing set is opened, apart from the network distance.
 pub(crate) const MAX_HEDGE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The estimate halves after this long without a sample, so that a slow cosigner is tried again.
 const HALF_LIFE: Duration = Duration::from_secs(5);

@@ -19,7 +19,8 @@ use crate::protocol::{
     Declined, Forward, Forwarded, Message, Misbehaviour, Outcome, RequestId, Verdict,
 };
 use crate::signing::coordinator::signing_session::{SigningRequest, transfer_allowance};
-use crate::signing::coordinator::{Origin, REQUEST_TIMEOUT, unsignable};
+use crate::signing::coordinator::{Origin, unsignable};
+use crate::signing::distance::travel_allowance;
 use crate::signing::engine::context::Context;
 use crate::signing::engine::io::{Cause, Conclusion, Effect};
 use crate::signing::request_trace::RequestTrace;
@@ -32,7 +33,8 @@ use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
 
 /// The lower bound of the forward timeout, because disks and schedulers stall occasionally. The
-/// timeout is twice the time within which the coordinator usually answers.
+/// timeout is twice the time within which the coordinator usually answers. Both bounds grow with
+/// the distance.
 const MIN_FORWARD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The upper bound. It also applies to a coordinator that has not signed any request yet.
@@ -146,18 +148,19 @@ impl Requests {
         SignRequest { fields, extension }: SignRequest,
         open_until: Instant,
     ) {
+        let timeout = cx.request_timeout();
         let time_limit = self
             .failure_timers
             .get(&chain)
-            .map_or(REQUEST_TIMEOUT, |timer| timer.deadline(REQUEST_TIMEOUT, cx.now));
-        let answer_by = (time_limit < REQUEST_TIMEOUT).then(|| cx.now + time_limit);
+            .map_or(timeout, |timer| timer.deadline(timeout, cx.now));
+        let answer_by = (time_limit < timeout).then(|| cx.now + time_limit);
 
         let pending = PendingRequest {
             chain,
             fields,
             extension,
             received: cx.now,
-            deadline: cx.now + REQUEST_TIMEOUT,
+            deadline: cx.now + timeout,
             open_until,
             answer_by,
             answered: false,
@@ -275,8 +278,12 @@ impl Requests {
     fn forward_timeout(&self, cx: &Context, chain: &ChainId, to: MemberId) -> Duration {
         let max_timeout =
             if cx.is_whole(chain) { MAX_WHOLE_KEY_FORWARD_TIMEOUT } else { MAX_FORWARD_TIMEOUT };
+        // The coordinator's signers are assumed to be as far from it as this cosigner is.
+        let travel = travel_allowance(cx.distance(to) * 2);
+        let (min_timeout, max_timeout) = (travel + MIN_FORWARD_TIMEOUT, travel + max_timeout);
+
         let latency = self.health.get(&to).and_then(|health| health.usually_answers_within(chain));
-        latency.map_or(max_timeout, |latency| (latency * 2).clamp(MIN_FORWARD_TIMEOUT, max_timeout))
+        latency.map_or(max_timeout, |latency| (latency * 2).clamp(min_timeout, max_timeout))
     }
 
     fn try_elsewhere(&mut self, cx: &mut Context, ticket: u64, instead_of: MemberId) {
@@ -649,7 +656,8 @@ impl Requests {
 
         cx.fault(member, Misbehaviour::Late);
         let ping = cx.peers.get(&member).and_then(|peer| peer.ping);
-        if ping.is_none_or(|(_, sent)| cx.now.saturating_duration_since(sent) < PING_TIMEOUT) {
+        let timeout = travel_allowance(cx.distance(member)) + PING_TIMEOUT;
+        if ping.is_none_or(|(_, sent)| cx.now.saturating_duration_since(sent) < timeout) {
             self.record_failure(cx, member, chain, hrs);
         }
     }

@@ -28,10 +28,10 @@ use crate::rpc::UnverifiedVote;
 use crate::signing::Input;
 use crate::types::{ChainId, Height, Hrs, MemberId};
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than [`ANSWER_TIMEOUT`], because a peer that receives a foreign vote first asks all
 /// holders itself.
-const SUSPEND_TIMEOUT: Duration = Duration::from_secs(3);
+const SUSPEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A call between cosigners. Older releases refuse these calls, and so give no statement.
 #[derive(Debug, Serialize, Deserialize)]

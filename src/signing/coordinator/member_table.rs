@@ -4,7 +4,7 @@
 //! A member is asked only once its disk is *current*, which means known not to be rolled back. Each
 //! state recovery raises a member's *incarnation* number, and a process with an earlier number is
 //! *superseded* and is not asked, because its watermark may be stale. A member that was recently
-//! late or has misbehaved is *suspect*, and ranks below the others.
+//! late or has misbehaved is *suspect*, and is never relied on alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use super::commitments::{Commitments, DecodeOutcome, SeenCommitments};
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::Misbehaviour;
+use crate::signing::distance::travel_allowance;
 use crate::signing::latency_estimator::LatencyEstimator;
 use crate::types::{Incarnation, MemberId};
 
@@ -28,6 +29,9 @@ const SLOW_ANSWER_THRESHOLD: u32 = 2;
 const DISK_HANG_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a suspect member is avoided before it is tried again.
 const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
+/// A suspect peer is asked first only if it is normally faster than the others by this much. A
+/// second signing set without it is then opened at once.
+const SUSPECT_HANDICAP: Duration = Duration::from_millis(10);
 /// How long a member is ranked last after it has sent an invalid share or commitment.
 const PENALTY_BACKOFF: BackoffPolicy = BackoffPolicy {
     initial_delay: Duration::from_secs(2),
@@ -53,6 +57,9 @@ struct Entry {
     /// The member has not reported yet that its disk is current.
     is_recovering: bool,
     commitments: Commitments,
+    /// The network round trip to the member.
+    distance: Duration,
+    /// How much longer than `distance` its answers take.
     latency: LatencyEstimator,
     /// The number of consecutive answers that took at least [`SLOW_DISK_LATENCY`].
     slow_answers: u32,
@@ -250,9 +257,16 @@ impl MemberTable {
         reachable.map(|entry| entry.commitments.len()).min().unwrap_or(0)
     }
 
+    pub(crate) fn record_distance(&mut self, member: MemberId, distance: Duration) {
+        if let Some(entry) = self.entries.get_mut(&member) {
+            entry.distance = distance;
+        }
+    }
+
     pub(crate) fn sample(&mut self, member: MemberId, took: Duration, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            // A member that is always far away is not suspect for that reason.
+            let took = took.saturating_sub(entry.distance);
+            // A member that is always slow is not suspect for that reason.
             let usual = entry.latency.usually_within().unwrap_or_default();
             entry.latency.sample(took, now);
             entry.count_slow_answer(took, now);
@@ -303,7 +317,7 @@ impl MemberTable {
         let Some(own) = self.entries.get(&self.me) else { return false };
 
         let mut fast_peers = self.entries.iter().filter(|&(&member, entry)| {
-            let is_slow = entry.is_suspect(now) || entry.latency.is_at_least(SUSPECT_LATENCY, now);
+            let is_slow = entry.is_suspect(now) || entry.expected(now) >= SUSPECT_LATENCY;
             member != self.me && entry.available_incarnation().is_some() && !is_slow
         });
 
@@ -316,12 +330,14 @@ impl MemberTable {
     /// How long a signing set of these members may take before another is opened.
     pub(crate) fn timeout(&self, members: &BTreeSet<MemberId>) -> Duration {
         let entries = members.iter().filter_map(|member| self.entries.get(member));
-        entries.map(|entry| entry.latency.timeout()).max().unwrap_or_default()
+        let timeouts =
+            entries.map(|entry| travel_allowance(entry.distance) + entry.latency.timeout());
+        timeouts.max().unwrap_or_default()
     }
 
     /// The members of the best signing set that can be opened now. Members rank in this order: not
-    /// late, not penalised, not suspect, the local cosigner unless its disk is slow, then the
-    /// fastest.
+    /// late, not penalised, the local cosigner unless its disk is slow, then the fastest. A suspect
+    /// peer has a handicap, and a suspect local cosigner ranks below all peers.
     pub(crate) fn choose(
         &self,
         requirements: &SetRequirements<'_>,
@@ -338,15 +354,14 @@ impl MemberTable {
             .map(|(&member, entry)| {
                 let late = requirements.late.contains(&member);
                 let is_penalised = entry.penalty.is_paused(now);
-                let slow = entry.latency.is_at_least(SUSPECT_LATENCY, now);
+                let slow = entry.is_suspect(now) || entry.latency.is_at_least(SUSPECT_LATENCY, now);
                 let is_peer_or_slow = member != self.me || slow;
-                let rank = (
-                    late,
-                    is_penalised,
-                    entry.is_suspect(now),
-                    is_peer_or_slow,
-                    entry.latency.expected(now),
-                );
+                let expected = match entry.is_suspect(now) {
+                    false => entry.expected(now),
+                    true if member == self.me => Duration::MAX,
+                    true => entry.expected(now) + SUSPECT_HANDICAP,
+                };
+                let rank = (late, is_penalised, is_peer_or_slow, expected);
                 (rank, member)
             })
             .collect();
@@ -403,6 +418,7 @@ impl Entry {
             latest_incarnation: None,
             is_recovering: true,
             commitments: Commitments::default(),
+            distance: Duration::ZERO,
             latency: LatencyEstimator::default(),
             slow_answers: 0,
             slow_answer_at: None,
@@ -412,6 +428,11 @@ impl Entry {
             refusals: 0,
             shortage_reported: false,
         }
+    }
+
+    /// The expected answer time.
+    fn expected(&self, now: Instant) -> Duration {
+        self.distance + self.latency.expected(now)
     }
 
     /// Starts a penalty. Further offences during a penalty do not extend it.

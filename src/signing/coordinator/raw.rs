@@ -150,7 +150,9 @@ impl Coordinator {
         let recipients_and_sets: Option<(Vec<MemberId>, Vec<SigningSet>)> =
             if session.key.has_nonces() {
                 let set = open(member_table, session, now);
-                let timeout = SET_TIMEOUT * backoff_factor(session.trace.sets.saturating_sub(1));
+                let signers = set.iter().flat_map(|set| set.signers.keys().copied()).collect();
+                let timeout = member_table.timeout(&signers).max(SET_TIMEOUT)
+                    * backoff_factor(session.trace.sets.saturating_sub(1));
                 session.hedge_at = Some(now + timeout);
                 set.map(|set| (set.signers.keys().copied().collect(), vec![set]))
             } else {

@@ -63,7 +63,8 @@ impl Coordinator {
                 opened.push(second);
             }
 
-            let timeout = (timeout * backoff_factor(session.hedges)).min(MAX_HEDGE_TIMEOUT);
+            let max_timeout = timeout.max(MAX_HEDGE_TIMEOUT);
+            let timeout = (timeout * backoff_factor(session.hedges)).min(max_timeout);
             session.hedge_at = Some(now + timeout + transfer_allowance(session.extension.as_ref()));
         } else if session.has_live_set() {
             // Cosigners that answer in the meantime can form a new set with others, so check again

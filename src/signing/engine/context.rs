@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::faults::{Faults, misbehaviour_from_answer, misbehaviour_from_raw_answer};
 use super::quorum_shortfall::QuorumShortfall;
@@ -15,7 +15,8 @@ use super::{Cause, Effect, PeerSnapshot, Replica};
 use crate::backend::KeyFault;
 use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
-use crate::signing::coordinator::{Coordinator, EventContext};
+use crate::signing::coordinator::{Coordinator, EventContext, REQUEST_TIMEOUT};
+use crate::signing::distance::RoundTrips;
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::{Mark, Record, Transition};
@@ -69,12 +70,19 @@ pub(crate) struct Peer {
     pub(super) forwarded: usize,
     /// The number and send time of the unanswered ping, if there is one.
     pub(crate) ping: Option<(u64, Instant)>,
+    pub(crate) round_trips: RoundTrips,
     pub(crate) status: PeerSnapshot,
 }
 
 impl Peer {
     pub(super) fn new(link: LinkId) -> Self {
-        Self { link, forwarded: 0, ping: None, status: PeerSnapshot::default() }
+        Self {
+            link,
+            forwarded: 0,
+            ping: None,
+            round_trips: RoundTrips::default(),
+            status: PeerSnapshot::default(),
+        }
     }
 }
 
@@ -83,6 +91,19 @@ impl Context {
     pub(crate) const fn coordinating(&mut self) -> (&mut Coordinator, EventContext<'_>) {
         let event = EventContext { participant: &self.participant, now: self.now, wall: self.wall };
         (&mut self.coordinator, event)
+    }
+
+    /// The round trip to a peer, or zero if it is unknown.
+    pub(crate) fn distance(&self, member: MemberId) -> Duration {
+        self.peers.get(&member).map(|peer| peer.round_trips.distance()).unwrap_or_default()
+    }
+
+    /// How long one try at signing a request may take. The fixed part covers one round trip. Two
+    /// more are needed if the request is forwarded to a coordinator that must first collect the
+    /// peers' watermarks.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        let farthest = self.peers.values().map(|peer| peer.round_trips.distance()).max();
+        REQUEST_TIMEOUT + farthest.unwrap_or_default() * 2
     }
 
     pub(crate) fn send(&mut self, to: MemberId, message: Message) {

@@ -20,7 +20,7 @@ use crate::node::lifecycle::drain::{ClusterHealth, restart_obstacle};
 use crate::node::runtime::peer_calls::PeerCaller;
 use crate::types::{ChainId, Cluster, MemberId};
 
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a command waits for the peers to restart with their new shares.
 const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(20);

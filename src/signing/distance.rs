@@ -1,0 +1,50 @@
+//! The network distance to a peer, measured with pings.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+/// How many pings are remembered. A longer route shows after this many seconds.
+const WINDOW: usize = 10;
+
+/// The round-trip times of the latest pings on one link.
+#[derive(Debug, Default)]
+pub(crate) struct RoundTrips(VecDeque<Duration>);
+
+impl RoundTrips {
+    pub(crate) fn record(&mut self, round_trip: Duration) {
+        if self.0.len() >= WINDOW {
+            self.0.pop_front();
+        }
+        self.0.push_back(round_trip);
+    }
+
+    /// The shortest recent round trip, or zero before the first. Jitter, lost packets and a busy
+    /// CPU only add to a round trip, so the minimum is the steadiest estimate.
+    pub(crate) fn distance(&self) -> Duration {
+        self.0.iter().copied().min().unwrap_or_default()
+    }
+}
+
+/// A generous estimate of the time that messages spend on the network over this distance. Timeouts
+/// add it to the time that they allow for the work itself.
+pub(crate) fn travel_allowance(distance: Duration) -> Duration {
+    distance + distance / 4
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn distance_ignores_delayed_pings_and_follows_a_longer_route() {
+        let ms = Duration::from_millis;
+        let mut round_trips = RoundTrips::default();
+        round_trips.record(ms(20));
+        for _ in 1..WINDOW {
+            round_trips.record(ms(300));
+            assert_eq!(round_trips.distance(), ms(20));
+        }
+        round_trips.record(ms(300));
+        assert_eq!(round_trips.distance(), ms(300));
+    }
+}

@@ -40,6 +40,12 @@ pub trait Sign: Clone + Send + Sync + 'static {
     /// again.
     fn report_mismatch(&self, _chain: &ChainId, _reason: Option<String>) {}
 
+    /// Whether other cosigners can take over a node. If so, [`Verdict::NotNow`] closes the
+    /// connection, and the node retries with the next signer in its backlog.
+    fn has_peers(&self) -> bool {
+        false
+    }
+
     /// Decides on a request. The future is dropped if the node is no longer waiting. Dropping it
     /// must not stop anything that I1 to I5 depend on.
     fn sign(&self, chain: ChainId, request: SignRequest) -> impl Future<Output = Verdict> + Send;

@@ -270,7 +270,9 @@ impl RunningCosigner {
         noise_identity: Option<Arc<noise::Identity>>,
         keepers: &Keepers,
     ) -> DialConfig {
-        let signer = Signer { events: self.events.clone(), chains: Arc::clone(&self.chains) };
+        let has_peers = self.cluster.is_some();
+        let signer =
+            Signer { events: self.events.clone(), chains: Arc::clone(&self.chains), has_peers };
         let control = self.control.clone();
         let not_dialled = keepers.begins.not_dialled.subscribe();
         DialConfig { validators, not_dialled, noise_identity, signer, control }

@@ -13,7 +13,6 @@
 pub(crate) mod context;
 mod faults;
 pub(crate) mod io;
-mod isolation;
 mod nonces;
 pub(crate) mod quorum_shortfall;
 mod reports;
@@ -50,7 +49,6 @@ use cosigner_core::participant::{
 use cosigner_core::provenance::{Claim, Statement};
 use cosigner_core::state_current::Start;
 use faults::Faults;
-use isolation::Isolation;
 use nonces::NonceSupply;
 use reports::SettingsMismatches;
 
@@ -83,7 +81,6 @@ pub struct Engine<R> {
     raw_work: VecDeque<RawWork>,
     /// The number of raw-bytes requests that are being computed off the signing thread.
     raw_tasks_running: usize,
-    isolation: Isolation,
     /// When leadership was last transferred because of a slow disk.
     stepped_down_at: Option<Instant>,
     next_ping: Instant,
@@ -142,7 +139,6 @@ impl<R: TryCryptoRng> Engine<R> {
             work: VecDeque::new(),
             raw_work: VecDeque::new(),
             raw_tasks_running: 0,
-            isolation: Isolation::new(now),
             stepped_down_at: None,
             next_ping: now,
             pings: 0,
@@ -387,7 +383,6 @@ impl<R: TryCryptoRng> Engine<R> {
         let cx = &mut self.cx;
         cx.peers.insert(peer, Peer::new(link));
         cx.participant.open_pool(Caller::Link(link));
-        self.isolation.update(cx);
 
         let (coordinator, event) = cx.coordinating();
         coordinator.link_up(peer, incarnation, event);
@@ -408,7 +403,6 @@ impl<R: TryCryptoRng> Engine<R> {
         }
 
         cx.peers.remove(&peer);
-        self.isolation.update(cx);
         let (coordinator, event) = cx.coordinating();
         coordinator.link_down(peer, event);
         self.requests.link_down(cx, peer);
@@ -700,7 +694,6 @@ impl<R: TryCryptoRng> Engine<R> {
         if cx.participant.set_generations(key, others, unsettled) {
             cx.coordinator.set_key(Arc::clone(key));
             cx.keys.insert(key.chain.clone(), Arc::clone(key));
-            self.isolation.update(cx);
         } else {
             error!(chain = %key.chain, "rejected the new shares: they belong to a different key, \
                 or could sign independently of the current shares");
@@ -730,8 +723,6 @@ impl<R: TryCryptoRng> Engine<R> {
             coordinator.recover(event);
             self.replicate_known_signatures();
         }
-
-        self.isolation.update(&self.cx);
     }
 
     /// Replicates signatures that were made while there was no leader.
@@ -784,7 +775,6 @@ impl<R: TryCryptoRng> Engine<R> {
     pub fn next_timer(&self) -> Instant {
         let timers = [
             self.requests.next_timer(),
-            self.isolation.next_timer(),
             self.cx.coordinator.next_timer(),
             self.whole_keys.next_timer(),
         ];
@@ -800,11 +790,6 @@ impl<R: TryCryptoRng> Engine<R> {
         self.run_actions();
 
         self.requests.timer(&mut self.cx);
-        self.isolation.update(&self.cx);
-        if self.isolation.take_disconnect(self.cx.now) {
-            warn!("neither a leader nor a quorum can be reached: letting the validators go");
-            self.cx.effects.push(Effect::DisconnectNodes);
-        }
 
         if self.cx.now >= self.next_ping {
             self.ping_all();
@@ -818,11 +803,6 @@ impl<R: TryCryptoRng> Engine<R> {
 
         self.cx.faults.log_suppressed(self.cx.now);
         self.step_down_if_disk_is_slow();
-        if let Some(chain) = self.isolation.take_failing_chain(&self.cx, &self.requests) {
-            warn!(%chain, "signing for this chain is failing here, and enough other cosigners can \
-                sign; disconnecting from its nodes so that another cosigner takes over");
-            self.cx.effects.push(Effect::DisconnectChainNodes(chain));
-        }
 
         let cx = &mut self.cx;
         self.recovery.ask_again(cx, None);

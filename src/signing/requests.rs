@@ -9,6 +9,7 @@
 
 mod coordinator_health;
 pub(crate) mod failure_timer;
+mod let_go;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use coordinator_health::{CoordinatorHealth, OverdueRequest, Route, route};
 use cosigner_core::participant::Caller;
 use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
+use let_go::LetGoPace;
 
 /// The lower bound of the forward timeout, because disks and schedulers stall occasionally. The
 /// timeout is twice the time within which the coordinator usually answers. Both bounds grow with
@@ -65,6 +67,7 @@ pub(crate) struct Requests {
     next_id: u64,
     health: BTreeMap<MemberId, CoordinatorHealth>,
     failure_timers: HashMap<ChainId, FailureTimer>,
+    let_go: HashMap<ChainId, LetGoPace>,
 }
 
 /// One attempt at a node's request.
@@ -90,11 +93,20 @@ struct PendingRequest {
     /// The first coordinator that denied the request although the local rule would allow it. A
     /// second coordinator is then asked.
     denied: Option<(MemberId, Denial)>,
+    /// The cosigners that are known to deny the request because of a ceiling or an inactive key.
+    limited: BTreeSet<MemberId>,
 }
 
 impl PendingRequest {
     fn trace(&self) -> RequestTrace {
         RequestTrace::new(&self.chain, &self.fields, self.received)
+    }
+
+    /// Whether so many cosigners are limited that no signing set is left.
+    fn is_limited_everywhere(&self, cx: &Context) -> bool {
+        cx.keys
+            .get(&self.chain)
+            .is_none_or(|key| self.limited.len() >= usize::from(key.threshold.intersecting()))
     }
 }
 
@@ -118,6 +130,7 @@ impl Requests {
             next_id: 0,
             health: BTreeMap::new(),
             failure_timers,
+            let_go: HashMap::new(),
         }
     }
 
@@ -128,7 +141,12 @@ impl Requests {
         chain: ChainId,
         request: SignRequest,
     ) {
-        self.attempt(cx, ticket, chain, request, cx.now + self.keep_open);
+        let keep_open = if cx.is_standalone() {
+            self.keep_open
+        } else {
+            self.let_go.get(&chain).copied().unwrap_or_default().keep_open(self.keep_open, cx.now)
+        };
+        self.attempt(cx, ticket, chain, request, cx.now + keep_open);
     }
 
     /// Stops retrying a request that the node no longer waits for. The current or next attempt is
@@ -155,6 +173,7 @@ impl Requests {
             .map_or(timeout, |timer| timer.deadline(timeout, cx.now));
         let answer_by = (time_limit < timeout).then(|| cx.now + time_limit);
 
+        let limited = cx.participant.above_ceiling(&chain, &fields).map(|_| cx.me);
         let pending = PendingRequest {
             chain,
             fields,
@@ -169,6 +188,7 @@ impl Requests {
             checking: BTreeSet::new(),
             failed_with: None,
             denied: None,
+            limited: limited.into_iter().collect(),
         };
 
         self.pending.insert(ticket, pending);
@@ -183,15 +203,15 @@ impl Requests {
         // A late answer still counts: its ID is kept until the request ends.
         pending.forwarded = None;
 
-        let tried = pending.tried.clone();
-        let chain = pending.chain.clone();
-        let candidates = self.candidates(cx, &chain, &tried);
         let Some(pending) = self.pending.get(&ticket) else { return };
+        let chain = pending.chain.clone();
+        let candidates = self.candidates(cx, pending);
 
         // Answer a repeated vote locally, so that it gets the same signature. Another coordinator
         // may have produced a different one.
         let is_repeat = pending.extension.is_none()
-            && !tried.contains(&cx.me)
+            && !pending.tried.contains(&cx.me)
+            && !pending.limited.contains(&cx.me)
             && cx.coordinator.has_signed(&chain, &pending.fields);
         let route = if is_repeat {
             Some(Route::Here)
@@ -219,14 +239,13 @@ impl Requests {
     /// The untried, reachable cosigners that could coordinate a request, including the local one.
     /// They serve the chain and, if the key is whole, can use it. If none reports that, all are
     /// considered, because the key may be working again.
-    fn candidates(
-        &self,
-        cx: &Context,
-        chain: &ChainId,
-        tried: &BTreeSet<MemberId>,
-    ) -> BTreeSet<MemberId> {
+    fn candidates(&self, cx: &Context, pending: &PendingRequest) -> BTreeSet<MemberId> {
+        let chain = &pending.chain;
         let reachable = cx.peers.keys().copied().chain([cx.me]);
-        let untried = reachable.filter(|member| !tried.contains(member)).collect();
+        let untried = reachable.filter(|member| !pending.tried.contains(member)).collect();
+        // A local ceiling may be a leftover, such as on a restored disk. The peers apply their own.
+        let untried = prefer(untried, |member| !pending.limited.contains(member));
+
         let own = cx.is_key_ready(chain).then_some(cx.me);
         let ready: BTreeSet<MemberId> = cx.others_ready(chain).chain(own).collect();
         let ready = prefer(untried, |member| ready.contains(member));
@@ -451,7 +470,8 @@ impl Requests {
     }
 
     /// Whether to ask one more coordinator after a denial that the local rule does not explain. A
-    /// malicious coordinator could otherwise deny every precommit.
+    /// malicious coordinator could otherwise deny every precommit. A ceiling is each cosigner's own,
+    /// so it is conclusive only if too few cosigners remain without one.
     fn needs_second_opinion(
         &mut self,
         cx: &Context,
@@ -460,13 +480,19 @@ impl Requests {
         denial: &Denial,
     ) -> bool {
         let Some(pending) = self.pending.get_mut(&ticket) else { return false };
-        let is_denied_locally =
-            cx.participant.check_rule(&pending.chain, &pending.fields, cx.wall).is_err();
+        let is_conclusive = if matches!(denial, Denial::CeilingReached { .. }) {
+            pending.limited.insert(denier);
+            pending.is_limited_everywhere(cx)
+        } else {
+            pending.denied.is_some()
+                || cx.participant.check_rule(&pending.chain, &pending.fields, cx.wall).is_err()
+        };
+
         let has_time = pending.deadline >= cx.now + MIN_FORWARD_TIMEOUT;
-        if is_denied_locally || !has_time || pending.denied.is_some() {
+        if is_conclusive || !has_time {
             return false;
         }
-        pending.denied = Some((denier, denial.clone()));
+        pending.denied.get_or_insert((denier, denial.clone()));
         true
     }
 
@@ -504,6 +530,18 @@ impl Requests {
 
         let Some(pending) = self.pending.remove(&ticket) else { return };
         self.forwards.retain(|_, sent| sent.ticket != ticket);
+
+        // The local coordinator has counted the signers' denials, unless its own ceiling came first.
+        let is_counted = coordinator == cx.me && !pending.limited.contains(&cx.me);
+        let is_conclusive = match &verdict {
+            Verdict::Denied(Denial::CeilingReached { .. }) if is_counted => true,
+            Verdict::Denied(Denial::CeilingReached { .. }) => pending.is_limited_everywhere(cx),
+            Verdict::Signed(_) | Verdict::Repeated(_) | Verdict::Denied(_) => true,
+            Verdict::NotNow(_) | Verdict::GivenUp(_) => is_unsignable,
+        };
+        if is_conclusive && let Some(pace) = self.let_go.get_mut(&pending.chain) {
+            pace.succeeded();
+        }
 
         let verdict = match (verdict, &pending.denied) {
             (Verdict::NotNow(reason), _) if is_unsignable => Verdict::GivenUp(reason),
@@ -550,13 +588,30 @@ impl Requests {
             self.paused.insert(ticket, (cx.now + RETRY_DELAY, pending));
         } else {
             let cause = is_unsignable.then_some(Cause::Settings);
+            let verdict = if is_conclusive {
+                verdict
+            } else {
+                self.pace_failure(cx, &pending.chain, verdict)
+            };
             reply(cx, ticket, verdict, trace, coordinator, cause);
         }
     }
 
-    /// Whether requests for this chain have been failing for `limit`, without a success in between.
-    pub(crate) fn has_failed_for(&self, chain: &ChainId, limit: Duration, now: Instant) -> bool {
-        self.failure_timers.get(chain).is_some_and(|timer| timer.has_failed_for(limit, now))
+    /// Returns the answer to a request that another cosigner might get signed. See [`let_go`].
+    fn pace_failure(&mut self, cx: &Context, chain: &ChainId, verdict: Verdict) -> Verdict {
+        if cx.is_standalone() {
+            return verdict;
+        }
+
+        let pace = self.let_go.entry(chain.clone()).or_default();
+        let reason = match verdict {
+            Verdict::NotNow(reason) => reason,
+            Verdict::GivenUp(reason) if pace.replaces_error(cx.now) => reason,
+            Verdict::Denied(denial) if pace.replaces_error(cx.now) => denial.to_string(),
+            error => return error,
+        };
+        pace.record_let_go(cx.now);
+        Verdict::NotNow(reason)
     }
 
     pub(crate) fn next_timer(&self) -> Option<Instant> {
@@ -622,6 +677,7 @@ impl Requests {
         let verdict = Verdict::GivenUp(format!(
             "signing for this chain is still failing. Last error: {reason}"
         ));
+        let verdict = self.pace_failure(cx, &trace.chain, verdict);
         reply(cx, ticket, verdict, trace, coordinator, None);
     }
 

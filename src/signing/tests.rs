@@ -14,6 +14,7 @@ mod extensions;
 mod failover;
 mod gates;
 mod generations;
+mod let_go;
 mod members;
 mod process;
 mod raw;

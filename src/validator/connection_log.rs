@@ -116,7 +116,7 @@ impl ConnectionLog {
             ConnectionError::Shutdown => {
                 debug!(%chain, %validator, "connection closed for shutdown")
             }
-            ConnectionError::Disconnected => {
+            ConnectionError::CannotSign | ConnectionError::Left => {
                 info!(%chain, %validator, "disconnected from the node: {reason}")
             }
             _ if self.last_logged.as_ref() == Some(&reason) => {

@@ -13,8 +13,6 @@ use crate::types::{ChainId, UnixMillis};
 /// A handle to all connections. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Control {
-    /// For each chain, a counter of disconnect requests. Its connections watch it for changes.
-    disconnect_requests: Arc<Mutex<BTreeMap<ChainId, watch::Sender<u64>>>>,
     shutdown: watch::Sender<bool>,
     table: Arc<Mutex<Table>>,
 }
@@ -29,6 +27,7 @@ struct Table {
 struct Row {
     connection: Connection,
     lines_left_out: Arc<AtomicU64>,
+    leave: watch::Sender<()>,
 }
 
 /// One connection as `/status` shows it.
@@ -61,18 +60,13 @@ impl Control {
         Self::default()
     }
 
-    /// Closes and redials every connection that a node is using, so that the nodes switch to
-    /// another signer in their backlog. Connections in a backlog stay open, because giving up a
-    /// place there costs the node up to 5 s. Connections that are accepted after this call also
-    /// stay open.
-    pub fn disconnect_validators(&self) {
-        self.chains().values().for_each(request_disconnect);
-    }
-
-    /// Like [`Self::disconnect_validators`], for the nodes of one chain.
-    pub fn disconnect_validators_of(&self, chain: &ChainId) {
-        if let Some(connections) = self.chains().get(chain) {
-            request_disconnect(connections);
+    /// Closes the current connection to a node, and redials. A connection in the backlog is closed
+    /// at once, and one that the node is using between two heights. Later connections stay open.
+    pub fn leave(&self, chain: &ChainId, address: &str) {
+        for Row { connection, leave, .. } in self.table().rows.values() {
+            if connection.chain == *chain && connection.address.to_string() == address {
+                leave.send_replace(());
+            }
         }
     }
 
@@ -94,19 +88,13 @@ impl Control {
         self.table().rows.values().any(|row| row.connection.state == ConnectionState::Connected)
     }
 
-    /// The commands that end a connection of this chain.
-    pub(super) fn commands(&self, chain: &ChainId) -> Commands {
-        let disconnect_validators = self.chains().entry(chain.clone()).or_default().subscribe();
-        Commands { disconnect_validators, shutdown: self.shutdown.subscribe() }
-    }
-
     /// Adds a connection. `lines_left_out` counts its suppressed log lines.
     pub(super) fn register(
         &self,
         chain: &ChainId,
         address: &Address,
         lines_left_out: Arc<AtomicU64>,
-    ) -> Entry {
+    ) -> (Entry, Commands) {
         let mut table = self.table();
         let number = table.next;
         table.next = table.next.wrapping_add(1);
@@ -121,13 +109,11 @@ impl Control {
             lines_left_out: 0,
         };
 
-        table.rows.insert(number, Row { connection, lines_left_out });
+        let leave = watch::Sender::new(());
+        let commands = Commands { leave: leave.subscribe(), shutdown: self.shutdown.subscribe() };
+        table.rows.insert(number, Row { connection, lines_left_out, leave });
         drop(table);
-        Entry { control: self.clone(), number }
-    }
-
-    fn chains(&self) -> MutexGuard<'_, BTreeMap<ChainId, watch::Sender<u64>>> {
-        self.disconnect_requests.lock().unwrap_or_else(PoisonError::into_inner)
+        (Entry { control: self.clone(), number }, commands)
     }
 
     /// Every change leaves a valid table, so a poisoned lock can be used.
@@ -136,23 +122,18 @@ impl Control {
     }
 }
 
-fn request_disconnect(connections: &watch::Sender<u64>) {
-    connections.send_modify(|calls| *calls = calls.wrapping_add(1));
-}
-
 /// The receivers of the commands that end a connection.
 #[derive(Debug)]
 pub(super) struct Commands {
-    pub(super) disconnect_validators: watch::Receiver<u64>,
+    /// Changes with each [`Control::leave`].
+    pub(super) leave: watch::Receiver<()>,
     pub(super) shutdown: watch::Receiver<bool>,
 }
 
-impl Commands {
-    /// Waits until a shutdown is requested.
-    pub(super) async fn wait_for_shutdown(&mut self) {
-        // An error means that the sender is gone. The connection then ends, too.
-        let _ = self.shutdown.wait_for(|is_requested| *is_requested).await;
-    }
+/// Waits until a shutdown is requested.
+pub(super) async fn wait_for_shutdown(shutdown: &mut watch::Receiver<bool>) {
+    // An error means that the sender is gone. The connection then ends, too.
+    let _ = shutdown.wait_for(|is_requested| *is_requested).await;
 }
 
 /// A connection's row in the table. Dropping it removes the row.

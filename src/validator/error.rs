@@ -52,9 +52,12 @@ pub(super) enum ConnectionError {
     Write(io::Error),
     #[error("the node did not read the reply within {} s", WRITE_TIMEOUT.as_secs())]
     WriteTimeout,
-    /// [`super::Control::disconnect_validators`].
+    /// See [`super::Sign::has_peers`].
     #[error("this cosigner cannot sign at the moment, so the node should use another signer")]
-    Disconnected,
+    CannotSign,
+    /// [`super::Control::leave`].
+    #[error("another cosigner is better placed to serve this node")]
+    Left,
     /// [`super::Control::shut_down`].
     #[error("shutting down")]
     Shutdown,

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::control::{Commands, Entry};
+use super::control::{Commands, Entry, wait_for_shutdown};
 use super::dial::{DialError, DialledSocket, dial};
 use super::error::ConnectionError;
 use super::serve::{Responder, first_request, first_request_after_noise, request_reader};
@@ -45,8 +45,7 @@ pub async fn run<S: Sign>(
 ) {
     let responder = Responder::new(chain, address, signer);
     let lines_left_out = responder.connection_log.lines_left_out();
-    let entry = control.register(&responder.chain, &responder.address, lines_left_out);
-    let commands = control.commands(&responder.chain);
+    let (entry, commands) = control.register(&responder.chain, &responder.address, lines_left_out);
     let mut link = Link { identity, entry, commands, responder };
 
     loop {
@@ -56,7 +55,7 @@ pub async fn run<S: Sign>(
 
         let is_shutting_down = tokio::select! {
             biased;
-            () = link.commands.wait_for_shutdown() => true,
+            () = wait_for_shutdown(&mut link.commands.shutdown) => true,
             () = sleep(redial_delay()) => false,
         };
         if is_shutting_down {
@@ -83,9 +82,12 @@ impl<S: Sign> Link<S> {
     async fn connect_and_serve(&mut self) -> ConnectionError {
         let dialled = tokio::select! {
             biased;
-            () = self.commands.wait_for_shutdown() => return ConnectionError::Shutdown,
+            () = wait_for_shutdown(&mut self.commands.shutdown) => return ConnectionError::Shutdown,
             dialled = dial(&self.responder.address) => dialled,
         };
+
+        // An earlier request to leave was meant for an earlier connection.
+        self.commands.leave.mark_unchanged();
 
         let result = match dialled {
             Ok(DialledSocket::Tcp(stream)) => self.serve_tcp(stream).await,
@@ -118,7 +120,7 @@ impl<S: Sign> Link<S> {
         let (reader, mut writer, _) = done;
 
         let mut reader = request_reader(reader);
-        let first = self.wait_for_first_request(first_request(&mut reader)).await?;
+        let first = self.wait_in_backlog(first_request(&mut reader)).await?;
         Ok(self.serve(&mut reader, &mut writer, first).await)
     }
 
@@ -140,8 +142,7 @@ impl<S: Sign> Link<S> {
 
         let mut reader = request_reader(reader);
         let ours = *identity.peer_id();
-        let first =
-            self.wait_for_first_request(first_request_after_noise(&mut reader, ours, at)).await?;
+        let first = self.wait_in_backlog(first_request_after_noise(&mut reader, ours, at)).await?;
         Ok(self.serve(&mut reader, &mut writer, first).await)
     }
 
@@ -152,7 +153,7 @@ impl<S: Sign> Link<S> {
     ) -> Result<T, ConnectionError> {
         tokio::select! {
             biased;
-            () = self.commands.wait_for_shutdown() => Err(ConnectionError::Shutdown),
+            () = wait_for_shutdown(&mut self.commands.shutdown) => Err(ConnectionError::Shutdown),
             done = timeout(HANDSHAKE_TIMEOUT, done) => {
                 done.unwrap_or(Err(ConnectionError::HandshakeTimeout(HANDSHAKE_TIMEOUT)))
             }
@@ -170,33 +171,18 @@ impl<S: Sign> Link<S> {
         let mut logged = false;
 
         loop {
+            let Commands { leave, shutdown } = &mut self.commands;
             tokio::select! {
                 biased;
-                () = self.commands.wait_for_shutdown() => return Err(ConnectionError::Shutdown),
+                () = wait_for_shutdown(shutdown) => return Err(ConnectionError::Shutdown),
                 result = &mut accepted => return result,
+                _ = leave.changed() => return Err(ConnectionError::Left),
                 () = &mut log_wait, if !logged => {
                     logged = true;
                     self.responder.connection_log.waiting();
                     self.responder.clear_mismatch();
                 }
             }
-        }
-    }
-
-    /// Waits for the first request after a handshake. A node that holds this connection without
-    /// using it must also be disconnected when this cosigner cannot sign.
-    async fn wait_for_first_request(
-        &mut self,
-        first: impl Future<Output = Result<Vec<u8>, ConnectionError>>,
-    ) -> Result<Vec<u8>, ConnectionError> {
-        let mut disconnect_validators = self.commands.disconnect_validators.clone();
-        // Ignore disconnect requests issued before this connection was accepted.
-        disconnect_validators.mark_unchanged();
-
-        tokio::select! {
-            biased;
-            _ = disconnect_validators.changed() => Err(ConnectionError::Disconnected),
-            first = self.wait_in_backlog(first) => first,
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::trace;
 
 use super::connection_log::ConnectionLog;
-use super::control::Commands;
+use super::control::{Commands, wait_for_shutdown};
 use super::error::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
 use super::{Address, Sign};
 use crate::privval::noise::PeerId;
@@ -23,7 +23,7 @@ use crate::privval::{
 };
 use crate::protocol::Signed;
 use crate::signing::{RawVerdict, Verdict};
-use crate::types::ChainId;
+use crate::types::{ChainId, Step};
 
 /// CometBFT closes the connection when it has no reply after 5 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
@@ -85,11 +85,9 @@ impl<S: Sign> Responder<S> {
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
-        // Ignore disconnect requests issued before this connection was accepted.
-        commands.disconnect_validators.mark_unchanged();
-
         let mut next = first;
         let mut replied_at = None;
+        let mut follows_precommit = false;
         loop {
             // Read the next request. On shutdown, give the last reply time to arrive.
             let message = match next.take() {
@@ -106,15 +104,23 @@ impl<S: Sign> Responder<S> {
             };
             trace!(target: "cosigner::steps", step = "request read");
 
-            // Answer it, unless the node must switch to another signer.
-            let reply = tokio::select! {
-                biased;
-                _ = commands.disconnect_validators.changed() => return ConnectionError::Disconnected,
-                reply = self.answer(message) => reply,
-            };
-            let reply = match reply {
+            let dialect = self.signer.dialect(&self.chain);
+            let request = parse_for(&message, &dialect);
+            // Free the message, which can have megabytes, before the request is signed.
+            drop(message);
+
+            // A node notices a closed connection only at a request, and retries it 100 ms later. The
+            // request after a precommit is usually for the public key, so no vote is delayed.
+            let is_between_heights = follows_precommit || matches!(request, Ok(Request::Ping));
+            if is_between_heights && commands.leave.has_changed().unwrap_or(false) {
+                return ConnectionError::Left;
+            }
+            follows_precommit = matches!(&request, Ok(Request::Sign { request, .. })
+                if request.fields.hrs().step == Step::Precommit);
+
+            let reply = match self.answer(request, &dialect).await {
                 Ok(reply) => reply,
-                Err(error) => return ConnectionError::Malformed(error),
+                Err(loss) => return loss,
             };
 
             // Slow down a node whose requests are refused.
@@ -138,13 +144,12 @@ impl<S: Sign> Responder<S> {
         }
     }
 
-    /// Answers one message. An error means that the connection must be closed.
-    async fn answer(&mut self, message: Vec<u8>) -> Result<Reply, RequestError> {
-        let dialect = self.signer.dialect(&self.chain);
-        let request = parse_for(&message, &dialect);
-        // Free the message, which can have megabytes, before the request is signed.
-        drop(message);
-
+    /// Answers one request. An error means that the connection must be closed.
+    async fn answer(
+        &mut self,
+        request: Result<Request, RequestError>,
+        dialect: &Dialect,
+    ) -> Result<Reply, ConnectionError> {
         // Answer by kind. Each kind that names a chain is first checked against the connection's
         // chain.
         Ok(match request {
@@ -171,7 +176,7 @@ impl<S: Sign> Responder<S> {
                 self.refuse_chain(echo.kind(), &chain)
             }
             Ok(Request::Sign { request, echo, .. }) => {
-                self.check_settings(&dialect, &request);
+                self.check_settings(dialect, &request);
                 let verdict =
                     timeout(ANSWER_TIMEOUT, self.signer.sign(self.chain.clone(), request)).await;
                 if matches!(verdict, Ok(Verdict::Repeated(_))) {
@@ -179,6 +184,9 @@ impl<S: Sign> Responder<S> {
                 }
                 let verdict =
                     verdict.unwrap_or_else(|elapsed| Verdict::NotNow(elapsed.to_string()));
+                if matches!(verdict, Verdict::NotNow(_)) && self.signer.has_peers() {
+                    return Err(ConnectionError::CannotSign);
+                }
                 self.reply(*echo, verdict)
             }
             Ok(Request::Raw { chain: Some(chain), .. }) if chain != self.chain.as_str() => {
@@ -187,7 +195,9 @@ impl<S: Sign> Responder<S> {
             Ok(Request::Raw { message, .. }) => self.answer_raw(message).await,
             Ok(Request::Unknown) => Reply::Empty,
             Err(error) => {
-                let Some(reply) = error.reply() else { return Err(error) };
+                let Some(reply) = error.reply() else {
+                    return Err(ConnectionError::Malformed(error));
+                };
                 self.connection_log.refused(error.to_string());
                 reply
             }
@@ -319,11 +329,9 @@ async fn read<R: AsyncRead + Unpin>(
     commands: &mut Commands,
     reader: &mut MessageReader<R>,
 ) -> Result<Vec<u8>, ConnectionError> {
-    let Commands { disconnect_validators, shutdown } = commands;
     tokio::select! {
         biased;
-        _ = shutdown.wait_for(|is_requested| *is_requested) => Err(ConnectionError::Shutdown),
-        _ = disconnect_validators.changed() => Err(ConnectionError::Disconnected),
+        () = wait_for_shutdown(&mut commands.shutdown) => Err(ConnectionError::Shutdown),
         message = timeout(IDLE_TIMEOUT, reader.read()) => match message {
             Ok(message) => message?.ok_or(ConnectionError::Closed),
             Err(_) => Err(ConnectionError::Silent),
@@ -387,11 +395,17 @@ mod tests {
 
     /// A signer that knows its key but never reaches a verdict.
     #[derive(Clone)]
-    struct StuckSigner;
+    struct StuckSigner {
+        has_peers: bool,
+    }
 
     impl Sign for StuckSigner {
         fn public_key(&self, _: &str) -> Option<PublicKey> {
             Some(PublicKey::ed25519([7; 32]))
+        }
+
+        fn has_peers(&self) -> bool {
+            self.has_peers
         }
 
         async fn sign(&self, _: ChainId, _: SignRequest) -> Verdict {
@@ -401,13 +415,21 @@ mod tests {
 
     /// Spawns a responder, and returns the node's end of its connection.
     fn spawn_responder(control: &Control) -> (DuplexStream, JoinHandle<ConnectionError>) {
+        spawn_responder_for(control, StuckSigner { has_peers: false })
+    }
+
+    fn spawn_responder_for(
+        control: &Control,
+        stuck: StuckSigner,
+    ) -> (DuplexStream, JoinHandle<ConnectionError>) {
         let (node, signer) = duplex(4096);
         let chain = ChainId::new("test-chain-1").unwrap();
         let address: Address = "unix:///nowhere".parse().unwrap();
-        let mut commands = control.commands(&chain);
-        let mut responder = Responder::new(chain, address, StuckSigner);
+        let (entry, mut commands) = control.register(&chain, &address, Default::default());
+        let mut responder = Responder::new(chain, address, stuck);
 
         let served = tokio::spawn(async move {
+            let _entry = entry;
             let (reader, mut writer) = split(signer);
             let mut reader = request_reader(reader);
             responder.serve(&mut commands, &mut reader, &mut writer, None).await
@@ -451,16 +473,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn disconnect_closes_the_connection_during_a_sign_request() {
+    async fn stalled_sign_request_closes_the_connection_if_peers_can_take_over() {
         let control = Control::new();
-        let (mut node, served) = spawn_responder(&control);
+        let (mut node, served) = spawn_responder_for(&control, StuckSigner { has_peers: true });
         let mut request = vec![20, 0x1a, 18, 0x0a, 2, 0x08, 1, 0x12, 12];
         request.extend_from_slice(b"test-chain-1");
         node.write_all(&request).await.unwrap();
-        sleep(Duration::from_millis(1)).await;
 
-        control.disconnect_validators();
-        assert!(matches!(served.await.unwrap(), ConnectionError::Disconnected));
+        let began = Instant::now();
+        assert!(matches!(served.await.unwrap(), ConnectionError::CannotSign));
+        assert_eq!(began.elapsed(), ANSWER_TIMEOUT);
         assert_eq!(node.read_u8().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 

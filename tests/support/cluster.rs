@@ -450,7 +450,7 @@ impl Cluster {
         Some(codes.filter(|code| *code != "no_validator").map(str::to_owned).collect())
     }
 
-    /// Waits until the cosigner is able to sign.
+    /// Waits until the cosigner is able to sign, and knows a leader.
     pub fn wait_ready(&mut self, id: usize) {
         let ops = self.ops(id);
         let what = || {
@@ -462,6 +462,7 @@ impl Cluster {
         wait::until(TIMEOUT, what, || {
             self.assert_running();
             self.not_ready(id).is_some_and(|reasons| reasons.is_empty())
+                && self.leader_seen_by(id).is_some()
         });
     }
 

@@ -406,10 +406,7 @@ impl EngineThread {
                 Effect::Count(trace) => self.deferred_work.count(*trace, Instant::now()),
                 Effect::RawReply(reply) => self.raw_reply(reply),
                 Effect::Replicate(settled) => self.deferred_work.replicate(settled, Instant::now()),
-                Effect::DisconnectNodes => self.control.disconnect_validators(),
-                Effect::DisconnectChainNodes(chain) => {
-                    self.control.disconnect_validators_of(&chain)
-                }
+                Effect::Leave { chain, address } => self.control.leave(&chain, &address),
             }
         }
 

@@ -146,6 +146,7 @@ const STOPPING: &str = "this cosigner is stopping";
 pub(in crate::node) struct Signer {
     pub(in crate::node) events: UnboundedSender<Event>,
     pub(in crate::node) chains: Arc<BTreeMap<ChainId, KeyFacts>>,
+    pub(in crate::node) has_peers: bool,
 }
 
 impl Sign for Signer {
@@ -166,6 +167,10 @@ impl Sign for Signer {
         let _ = self
             .events
             .send(Event::Input(Input::SettingsMismatch { chain: chain.clone(), reason }));
+    }
+
+    fn has_peers(&self) -> bool {
+        self.has_peers
     }
 
     async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {

@@ -28,6 +28,7 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
         findings.extend(found.map(|finding| finding.with_member(status.node_id)));
     }
 
+    findings.extend(no_leader(view));
     findings.extend(unable(view, own));
     findings.extend(disconnected_pairs(view, own));
     findings.extend(outdated(view));
@@ -244,6 +245,28 @@ fn raft(status: &Status) -> Option<Finding> {
         "restart that cosigner. Signing continues in the \
         meantime",
     ))
+}
+
+/// Reports cosigners that can sign but know of no leader. For the others, the missing leader is a
+/// consequence of `state_fenced` or `no_quorum`, and `raft_stopped` has its own finding.
+fn no_leader(view: &View) -> Vec<Finding> {
+    let lacks_leader = |status: &&Status| {
+        status.leader_id.is_none()
+            && status.recovery.is_none()
+            && status.cannot_sign.is_none()
+            && status.raft_failed.is_none()
+    };
+    let remedy = "signing continues without a leader. If this lasts more than a few seconds, check \
+                  the logs of all cosigners";
+
+    if view.statuses().all(|status| lacks_leader(&status)) {
+        return vec![Finding::warning("no_leader", "the cluster has no leader", remedy)];
+    }
+    let finding = |status: &Status| {
+        let text = format!("cosigner {} does not know of a leader", status.node_id);
+        Finding::warning("no_leader", text, remedy).with_member(status.node_id)
+    };
+    view.statuses().filter(lacks_leader).map(finding).collect()
 }
 
 /// A `noise://` node accepts only one signer identity, so cosigners that share it need the same

@@ -94,7 +94,10 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
         json!({ "needed": 2, "answered": [2], "missing": [{ "id": 3 }], "failed": false })
     }
     let table: [(Change, &str); NotReady::ALL.len()] = [
-        (|status| status.leader_id = None, "no_quorum\n"),
+        (
+            |status| (status.leader_id, status.cannot_sign) = (None, Some("why".into())),
+            "no_quorum: why\nbelow_threshold\n",
+        ),
         (|status| status.cannot_sign = Some("why".into()), "below_threshold: why\n"),
         (
             |status| status.chains[1].key_fault = from(json!({ "cause": "pin", "text": "wrong" })),
@@ -132,7 +135,8 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
         let view = view(all, vec![]);
         let own = view.own().unwrap();
         assert_eq!((own.ready, own.why_not_ready().as_str()), (false, expected));
-        assert_eq!(own.not_ready, [reason.code()]);
+        assert_eq!(own.not_ready.len(), expected.lines().count());
+        assert_eq!(own.not_ready[0], reason.code());
         assert!(
             view.findings
                 .iter()
@@ -140,6 +144,21 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
             "{reason}"
         );
     }
+}
+
+#[test]
+fn missing_leader_is_a_warning_and_leaves_the_cosigners_ready() {
+    assert_one_finding(
+        |all| all[1].leader_id = None,
+        &["Warning no_leader: cosigner 2 does not know of a leader"],
+    );
+
+    let mut all = healthy();
+    all.iter_mut().for_each(|status| status.leader_id = None);
+    let view = view(all, vec![]);
+    assert!(view.statuses().all(|status| status.ready));
+    let [finding] = view.findings.as_slice() else { panic!("{:?}", view.findings) };
+    assert_eq!((finding.code.as_str(), finding.member), ("no_leader", None));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::watermark::KeyState;
 /// A reason for `503` on `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotReady {
+    /// There is no leader, and too few members can sign. A missing leader alone is only a finding.
     NoQuorum,
     /// Fewer than t members can sign. The others are offline or in state recovery.
     BelowThreshold,
@@ -83,7 +84,9 @@ impl NotReady {
 
         match self {
             // Raft starts only after state recovery, so a missing leader is expected until then.
-            Self::NoQuorum => status.leader_id.is_none() && !is_recovering,
+            Self::NoQuorum => {
+                status.leader_id.is_none() && !is_recovering && status.cannot_sign.is_some()
+            }
             // During state recovery, `state_fenced` already reports the missing responses.
             Self::BelowThreshold if is_recovering => {
                 let connected = members.iter().filter(|member| member.connected).count();

@@ -93,6 +93,10 @@ impl Context {
         (&mut self.coordinator, event)
     }
 
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.members.len() == 1
+    }
+
     /// The round trip to a peer, or zero if it is unknown.
     pub(crate) fn distance(&self, member: MemberId) -> Duration {
         self.peers.get(&member).map(|peer| peer.round_trips.distance()).unwrap_or_default()

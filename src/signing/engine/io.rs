@@ -257,16 +257,19 @@ pub enum Effect {
     RawReply(RawReply),
     /// Propose a new signature to Raft, after the replies have left.
     Replicate(SettledSignature),
-    /// Close the node connections that have completed their handshake, once, and redial.
-    DisconnectNodes,
-    /// Like [`Self::DisconnectNodes`], but only for one chain that peers can sign for.
-    DisconnectChainNodes(ChainId),
+    /// Close the connection to a node and redial: at once if it is waiting in the backlog, and
+    /// otherwise between two heights.
+    Leave {
+        chain: ChainId,
+        address: String,
+    },
 }
 
 /// The final answer to a node's request.
 pub struct Conclusion {
     /// The ticket from [`Input::Ask`].
     pub ticket: u64,
+    /// In a cluster, the node's connection is closed instead of passing on [`Verdict::NotNow`].
     pub verdict: Verdict,
     /// For the log line.
     pub trace: RequestTrace,

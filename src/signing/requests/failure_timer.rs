@@ -49,11 +49,6 @@ impl FailureTimer {
         reason.clone_into(&mut self.last_reason);
     }
 
-    /// Whether requests have been failing for `limit`, without a success in between.
-    pub(crate) fn has_failed_for(&self, limit: Duration, now: Instant) -> bool {
-        self.failing_since.is_some_and(|since| now.saturating_duration_since(since) >= limit)
-    }
-
     pub(crate) fn last_reason(&self) -> &str {
         &self.last_reason
     }

@@ -109,7 +109,8 @@ pub(super) struct SimCosigner {
     pub(super) replicated: Vec<SettledSignature>,
     /// The latest signature in this cosigner's Raft replica. The test sets it.
     pub(super) replica: Arc<Mutex<Option<SettledSignature>>>,
-    pub(super) node_disconnects: usize,
+    /// The addresses of the nodes that this cosigner was asked to leave.
+    pub(super) left: Vec<String>,
     pub(super) stepped_down: usize,
     pub(super) raw_replies: Vec<RawReply>,
     /// Pending calls to the whole key for raw bytes.
@@ -893,9 +894,7 @@ impl Cluster {
                 Effect::StepDown => cosigner.stepped_down += 1,
                 Effect::Reply(reply) => cosigner.replies.push(reply),
                 Effect::Replicate(settled) => cosigner.replicated.push(settled),
-                Effect::DisconnectNodes | Effect::DisconnectChainNodes(_) => {
-                    cosigner.node_disconnects += 1;
-                }
+                Effect::Leave { address, .. } => cosigner.left.push(address),
                 Effect::StoreIncarnation(signed_incarnation) => cosigner
                     .recovery_writes
                     .push_back(RecoveryWrite::SignedIncarnation(signed_incarnation)),

@@ -367,46 +367,6 @@ fn quorum_failure_names_the_silent_or_offline_cosigners() {
     }
 }
 
-/// A cosigner that loses both the leader and the quorum disconnects its nodes exactly once.
-#[test]
-fn losing_leader_and_quorum_disconnects_nodes_once() {
-    let mut cluster = Cluster::new(2, 3);
-    cluster.advance(Duration::from_secs(5));
-    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 0);
-
-    cluster.kill(id(1));
-    cluster.advance(Duration::from_secs(5));
-    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 0, "two of three are a quorum");
-
-    cluster.kill(id(2));
-    cluster.advance(Duration::from_millis(1400));
-    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 0);
-    cluster.advance(Duration::from_secs(20));
-    assert_eq!(cluster.cosigners[&id(3)].node_disconnects, 1);
-}
-
-/// A cosigner disconnects its nodes if it keeps failing a chain that its peers can sign. Here, only
-/// small messages such as pings get through to and from cosigner 3.
-#[test]
-fn cosigner_disconnects_nodes_if_only_its_peers_can_sign() {
-    let mut cluster = Cluster::new(2, 3);
-    cluster.hold_back(|from, to, message| {
-        let is_small =
-            matches!(message, Message::Ping(_) | Message::Pong(_) | Message::Standing(_));
-        (from == id(3) || to == id(3)) && !is_small
-    });
-
-    let mut disconnects = Vec::new();
-    for height in 1..=40 {
-        cluster.ask(id(3), prevote(height, 1, 6), None);
-        cluster.advance(Duration::from_secs(1));
-        disconnects.push(cluster.cosigners[&id(3)].node_disconnects);
-    }
-
-    assert_eq!((disconnects[2], disconnects[9], disconnects[28], disconnects[39]), (0, 1, 1, 2));
-    assert_eq!(cluster.cosigners[&id(1)].node_disconnects, 0);
-}
-
 #[test]
 fn nearly_empty_nonce_pool_is_refilled_while_signing() {
     let mut cluster = Cluster::unconnected(2, 3, None);

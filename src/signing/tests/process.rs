@@ -142,7 +142,7 @@ impl Process {
             replies: Vec::new(),
             replicated: Vec::new(),
             replica,
-            node_disconnects: 0,
+            left: Vec::new(),
             stepped_down: 0,
             raw_replies: Vec::new(),
             raw_key_calls: VecDeque::new(),

@@ -466,48 +466,59 @@ async fn tcp_reset_makes_the_node_switch_signers_after_one_retry() {
     waiting.abort();
 }
 
-/// `disconnect_validators` closes the connections that a node has accepted, and leaves those in a
-/// listen backlog alone.
+fn leave(control: &Control) {
+    for connection in control.connections() {
+        control.leave(&connection.chain, &connection.address.to_string());
+    }
+}
+
 #[tokio::test]
-async fn disconnect_closes_accepted_connections_and_keeps_those_in_the_backlog() {
-    let mut held = node().await;
-    let mut busy = node().await;
-    let ours = FakeSigner::new(1);
-    let other = FakeSigner::new(2);
-    let control = Control::new();
-    let others = Control::new();
-    let other_runs = [start(&busy, &other, &others)];
-    assert_eq!(busy.public_key().await.unwrap(), other.public());
+async fn serving_cosigner_leaves_only_after_a_precommit() {
+    let mut node = node().await;
+    let (ours, other) = (FakeSigner::new(1), FakeSigner::new(2));
+    let (control, others) = (Control::new(), Control::new());
+    let run = start(&node, &ours, &control);
+    node.public_key().await.unwrap();
+    let successor = start(&node, &other, &others);
+    wait_for_connections(&others, all_are(ConnectionState::Waiting)).await;
 
-    let runs = [start(&held, &ours, &control), start(&busy, &ours, &control)];
-    held.public_key().await.unwrap();
-    let states = [ConnectionState::Connected, ConnectionState::Waiting];
-    let reached = |rows: &[Connection]| rows.iter().map(|row| row.state).eq(states);
-    let before = wait_for_connections(&control, reached).await;
+    leave(&control);
+    let block = BlockId::new(Some([1; 32]), 1, Some([1; 32]));
+    for fields in [prevote(5), content::vote(VoteKind::Precommit, 5, 0, block)] {
+        assert_signed_by(&ours, &fields, &node.ask(&fields, None).await);
+    }
+    let fields = prevote(6);
+    assert_signed_by(&other, &fields, &node.ask(&fields, None).await);
 
-    let successor = start(&held, &other, &others);
-    wait_for_connections(&others, |rows| {
-        rows.get(1).is_some_and(|row| row.state == ConnectionState::Waiting)
-    })
-    .await;
+    // The request to leave does not apply to the next connection.
+    wait_for_connections(&control, all_are(ConnectionState::Waiting)).await;
+    node.hang_up();
+    assert_eq!(node.public_key().await.unwrap(), ours.public());
+    node.ping().await.unwrap();
 
-    control.disconnect_validators();
+    run.abort();
+    successor.abort();
+}
+
+#[tokio::test]
+async fn standby_that_leaves_goes_to_the_back_of_the_backlog() {
+    let mut node = node().await;
+    let (first, second) = (FakeSigner::new(1), FakeSigner::new(2));
+    let (control, others) = (Control::new(), Control::new());
+    let run = start(&node, &first, &control);
+    let before = wait_for_connections(&control, all_are(ConnectionState::Waiting)).await;
+    let successor = start(&node, &second, &others);
+    wait_for_connections(&others, all_are(ConnectionState::Waiting)).await;
+
+    leave(&control);
+    let has_redialled = |rows: &[Connection]| {
+        rows[0].state == ConnectionState::Waiting && rows[0].since != before[0].since
+    };
+    wait_for_connections(&control, has_redialled).await;
     let fields = prevote(5);
-    assert_signed_by(&other, &fields, &held.ask(&fields, None).await);
-    let backlog = [ConnectionState::Waiting; 2];
-    let after =
-        wait_for_connections(&control, |rows| rows.iter().map(|row| row.state).eq(backlog)).await;
-    assert_eq!(after[1], before[1], "the waiting one was touched");
+    assert_signed_by(&second, &fields, &node.ask(&fields, None).await);
 
-    // The waiting connection kept its place in the backlog. The earlier disconnect does not close
-    // it once the node accepts it.
-    busy.hang_up();
-    assert_signed_by(&ours, &fields, &busy.ask(&fields, None).await);
-    busy.ping().await.unwrap();
-    assert_eq!(busy.accepted(), 2);
-
-    runs.iter().for_each(JoinHandle::abort);
-    other_runs.iter().for_each(JoinHandle::abort);
+    run.abort();
     successor.abort();
 }
 
@@ -634,10 +645,9 @@ async fn mock_node_rejects_an_invalid_signature_or_a_wrong_key() {
     run.abort();
 }
 
-/// `disconnect_validators` also closes a connection that has finished its handshake but has carried
-/// no request yet.
+/// `leave` also closes a connection that has finished its handshake but has carried no request yet.
 #[tokio::test]
-async fn disconnect_closes_an_accepted_connection_before_its_first_request() {
+async fn leave_closes_an_accepted_connection_before_its_first_request() {
     let address = format!("noise://{}@127.0.0.1:0", identity().peer_id());
     let mut node = Node::listen(&address, CHAIN).await.unwrap();
     let signer = FakeSigner::new(1);
@@ -647,18 +657,8 @@ async fn disconnect_closes_an_accepted_connection_before_its_first_request() {
     let wire = node.accept().await.unwrap();
     assert!(!control.any_connected(), "it may still close, because it wants another signer");
 
-    let keep_disconnecting = async {
-        loop {
-            // Repeat the call, because the signer may not have processed the last handshake message
-            // yet.
-            control.disconnect_validators();
-            sleep(Duration::from_millis(2)).await;
-        }
-    };
-    tokio::select! {
-        closed = wire.receive_raw() => assert!(!matches!(closed, Ok(_) | Err(Fault::Timeout))),
-        () = keep_disconnecting => {}
-    }
+    leave(&control);
+    assert!(!matches!(wire.receive_raw().await, Ok(_) | Err(Fault::Timeout)));
 
     node.hang_up();
     assert_eq!(node.public_key().await.unwrap(), signer.public());

@@ -357,8 +357,8 @@ impl World {
             }
             Effect::ForgetMembers(_)
             | Effect::RaftGeneration { .. }
-            | Effect::DisconnectNodes
-            | Effect::DisconnectChainNodes(_)
+            | Effect::Leave { .. }
+            | Effect::TransferLeadership(_)
             | Effect::Count(_) => {}
             Effect::BeginIncarnation { .. } | Effect::Adopt { .. } | Effect::Prove => {
                 panic!("a member whose disk is proven fences")

@@ -1,0 +1,128 @@
+//! Tests of letting go of a node. In a cluster, `Verdict::NotNow` closes the node's connection.
+
+use std::time::Duration;
+
+use super::cluster::{Cluster, id, prevote};
+use crate::signing::{KEEP_OPEN, Verdict};
+use crate::watermark::Denial;
+
+const STEP: Duration = Duration::from_millis(50);
+
+/// Asks cosigner `at` for a prevote, and returns its verdict and how long that took.
+fn timed(cluster: &mut Cluster, at: u64, height: i64) -> (Verdict, Duration) {
+    cluster.cosigners.get_mut(&id(at)).unwrap().engine.keep_open(KEEP_OPEN);
+    let began = cluster.now;
+    let ticket = cluster.ask(id(at), prevote(height, 1, 6), None);
+    cluster.run();
+    loop {
+        if let Some(reply) = cluster.reply(id(at), ticket) {
+            return (reply.verdict, cluster.now - began);
+        }
+        cluster.advance(STEP);
+    }
+}
+
+fn without_give_up() -> Cluster {
+    let mut cluster = Cluster::unconnected(2, 3, None);
+    cluster.connect_all();
+    cluster.set_leader(Some(id(1)));
+    cluster
+}
+
+#[test]
+fn cut_off_cosigner_lets_go_quickly_at_first_and_then_spares_the_tries_of_the_node() {
+    let mut cluster = without_give_up();
+    cluster.kill(id(1));
+    cluster.kill(id(2));
+    cluster.advance(Duration::from_secs(60));
+
+    let (verdict, took) = timed(&mut cluster, 3, 5);
+    assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+    assert!(took < Duration::from_millis(2200), "{took:?}");
+
+    for _ in 0..49 {
+        let (verdict, took) = timed(&mut cluster, 3, 5);
+        assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+        assert!(took >= KEEP_OPEN, "{took:?}");
+    }
+}
+
+#[test]
+fn next_outage_after_a_signature_is_again_left_quickly() {
+    let mut cluster = without_give_up();
+    for height in [5, 7] {
+        cluster.drop_filter = Some(|message| {
+            use crate::protocol::Message::{Forward, ShareRequest};
+            matches!(message, Forward(_) | ShareRequest(_))
+        });
+        let (verdict, took) = timed(&mut cluster, 3, height);
+        assert!(matches!(verdict, Verdict::NotNow(_)) && took < KEEP_OPEN, "{verdict:?} {took:?}");
+
+        cluster.drop_filter = None;
+        assert!(matches!(timed(&mut cluster, 3, height + 1).0, Verdict::Signed(_)));
+    }
+}
+
+#[test]
+fn cosigner_that_has_given_up_still_lets_go_regularly() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.kill(id(1));
+    cluster.kill(id(2));
+
+    let (mut errors, mut let_go) = (0, 0);
+    for height in 1..=30 {
+        match timed(&mut cluster, 3, height).0 {
+            Verdict::GivenUp(_) => errors += 1,
+            Verdict::NotNow(_) => let_go += 1,
+            other => panic!("{other:?}"),
+        }
+        cluster.advance(Duration::from_secs(1));
+    }
+    assert!(let_go >= 6 && errors >= 20, "{let_go} times let go, {errors} errors");
+}
+
+#[test]
+fn standalone_signer_keeps_even_its_first_request_open() {
+    let mut cluster = Cluster::whole(1);
+    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
+    let (verdict, took) = timed(&mut cluster, 1, 5);
+    assert!(matches!(verdict, Verdict::GivenUp(_)) && took > Duration::from_secs(3), "{verdict:?}");
+}
+
+#[test]
+fn leftover_ceilings_on_a_minority_do_not_stop_signing() {
+    let mut cluster = Cluster::with_ceilings(2, 3, &[(id(1), 4)]);
+    assert!(matches!(timed(&mut cluster, 1, 5).0, Verdict::Signed(_)));
+
+    let mut cluster = Cluster::with_ceilings(3, 5, &[(id(1), 4), (id(2), 4)]);
+    for (at, height) in [(1, 5), (2, 6), (5, 7)] {
+        let (verdict, _) = timed(&mut cluster, at, height);
+        assert!(matches!(verdict, Verdict::Signed(_)), "at {at}: {verdict:?}");
+    }
+}
+
+#[test]
+fn ceiling_that_leaves_no_signing_set_is_denied_without_letting_go() {
+    for limited in [&[1, 2][..], &[1, 2, 3]] {
+        let ceilings: Vec<_> = limited.iter().map(|&number| (id(number), 4)).collect();
+        let mut cluster = Cluster::with_ceilings(2, 3, &ceilings);
+        for at in 1..=3 {
+            let (verdict, took) = timed(&mut cluster, at, 5);
+            let is_denied = matches!(verdict, Verdict::Denied(Denial::CeilingReached { .. }));
+            assert!(is_denied && took.is_zero(), "{limited:?}, at {at}: {verdict:?}");
+        }
+    }
+}
+
+#[test]
+fn cut_off_cosigner_with_a_ceiling_lets_go_before_it_denies() {
+    let mut cluster = Cluster::with_ceilings(2, 3, &[(id(1), 4)]);
+    cluster.kill(id(2));
+    cluster.kill(id(3));
+
+    for height in [5, 6] {
+        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::NotNow(_)));
+        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Denied(_)));
+        cluster.advance(KEEP_OPEN);
+    }
+}

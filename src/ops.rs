@@ -33,9 +33,10 @@ pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
     ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, Counts, Finding, KeyFaultStatus,
-    LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus, MissingStatus,
-    NO_KEY_REMEDY, PendingAction, RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus,
-    ServiceCounts, ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
+    LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus, MisplacedStatus,
+    MissingStatus, NO_KEY_REMEDY, PendingAction, RawCounts, RawRefusal, RecoveryStatus,
+    RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, Status,
+    ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

@@ -5,6 +5,7 @@ mod certificates;
 mod identity;
 mod message;
 mod misbehaviour;
+mod placement;
 mod signed_incarnation;
 
 pub use certificates::{CertificateError, Certificates, MemberCertificates};
@@ -16,6 +17,7 @@ pub use message::{
     RequestId, Signed, Standing, Verdict,
 };
 pub use misbehaviour::Misbehaviour;
+pub use placement::{ChainReport, ConnectionReport, NodeId, NodeReport, PlacementReport};
 pub use signed_incarnation::{
     MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError, UncheckedIncarnation,
 };

@@ -12,6 +12,7 @@
 //!   aggregates shares. For a whole key it collects approvals. Raw bytes, which cannot be a vote,
 //!   take a separate path through it.
 //! - `requests`: tracks a node's request until it is answered, and chooses its coordinator.
+//! - `placement`: moves leadership and the nodes' connections to where votes are fastest.
 //! - `recovery`: the messages and writes of state recovery (I8).
 //! - [`Engine`]: one cosigner's participant and coordinator, and their messages to and from peers.
 
@@ -19,6 +20,7 @@ mod coordinator;
 mod distance;
 mod engine;
 mod latency_estimator;
+mod placement;
 mod recovery;
 mod request_trace;
 mod requests;
@@ -37,6 +39,7 @@ pub use engine::{
     Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot,
     RecoverySnapshot, Replica, Snapshot,
 };
+pub use placement::{Misplacement, NodeEvent, Obstacle};
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;
 pub use task::{Computed, Task};

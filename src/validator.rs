@@ -18,7 +18,7 @@ pub use run::run;
 use std::future::Future;
 
 use crate::privval::{Dialect, RawBytes, RawMessage, RawRefused, SignRequest, VoteEncoding};
-use crate::signing::{RawVerdict, Verdict};
+use crate::signing::{NodeEvent, RawVerdict, Verdict};
 use crate::types::{ChainId, PublicKey};
 
 /// Answers the requests of nodes. It must be cheap to clone, because every connection holds one.
@@ -39,6 +39,9 @@ pub trait Sign: Clone + Send + Sync + 'static {
     /// Reports that a node's request contradicts this signer's settings, or `None` when they match
     /// again.
     fn report_mismatch(&self, _chain: &ChainId, _reason: Option<String>) {}
+
+    /// Reports a change in the connection to a node.
+    fn report_connection(&self, _chain: &ChainId, _address: &Address, _event: NodeEvent) {}
 
     /// Whether other cosigners can take over a node. If so, [`Verdict::NotNow`] closes the
     /// connection, and the node retries with the next signer in its backlog.

@@ -246,6 +246,9 @@ pub struct ChainStatus {
     /// The holders that can sign now, as far as this cosigner knows.
     #[serde(default)]
     pub able: Vec<u16>,
+    /// The cosigner that coordinates the chain's votes: the leader, or the one that it has assigned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub coordinator: Option<u16>,
     /// A watermark could not be written.
     #[serde(default)]
     pub state_failed: bool,
@@ -428,6 +431,22 @@ pub struct ValidatorStatus {
     pub losses: u64,
     /// How many log lines about the node were suppressed by rate limiting.
     pub lines_left_out: u64,
+    /// Present if another cosigner should serve the node, but the handover could stall it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub misplaced: Option<MisplacedStatus>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct MisplacedStatus {
+    /// The cosigner that should serve the node.
+    pub successor: u16,
+    /// The estimated time of a vote on the network, now and with the successor.
+    pub vote_ms: u64,
+    pub successor_vote_ms: u64,
+    /// The cosigner that may have a dead connection in the node's backlog.
+    pub blocked_by: u16,
+    /// Whether that is only because it is offline or runs an earlier release.
+    pub is_unreported: bool,
 }
 
 /// A watermark under CometKMS's name.

@@ -11,6 +11,7 @@ mod decode;
 mod encode;
 mod extension;
 mod fields;
+mod placement;
 mod raw;
 mod recovery;
 mod sets;
@@ -106,9 +107,15 @@ pub enum WireError {
     Timestamp(#[from] TimestampError),
 }
 
+impl From<pb::envelope::Body> for Envelope {
+    fn from(body: pb::envelope::Body) -> Self {
+        Self { body: Some(body), placement: None }
+    }
+}
+
 /// Encodes a message, and returns it with its encoded length.
 pub(super) fn encode(message: Message) -> Result<(Envelope, usize), WireError> {
-    let envelope = Envelope { body: Some(encode::body(message)?) };
+    let envelope = encode::envelope(message)?;
     let found = envelope.encoded_len();
     if found > MAX_MESSAGE_BYTES {
         return Err(WireError::TooLong { found });
@@ -117,7 +124,7 @@ pub(super) fn encode(message: Message) -> Result<(Envelope, usize), WireError> {
 }
 
 pub(super) fn encode_hello(hello: &Hello) -> Envelope {
-    Envelope { body: Some(pb::envelope::Body::Hello(encode::hello(hello))) }
+    Envelope::from(pb::envelope::Body::Hello(encode::hello(hello)))
 }
 
 /// Decodes a message from `peer`, other than the hello. A peer may request state recovery only for
@@ -127,6 +134,10 @@ pub(super) fn decode(
     certificates: &Certificates,
     peer: MemberId,
 ) -> Result<Message, WireError> {
+    if let Some(report) = envelope.placement {
+        return placement::decode(report).map(Message::Placement);
+    }
+
     let message = decode::message(envelope.body.ok_or(WireError::Missing("body"))?, certificates)?;
     match &message {
         Message::AskRecovery(signed_incarnation) if signed_incarnation.member() != peer => {
@@ -165,7 +176,7 @@ fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], W
 #[cfg(test)]
 pub(super) fn commitments_of(bytes: usize) -> Envelope {
     let pairs = vec![0; bytes];
-    Envelope { body: Some(pb::envelope::Body::Commitments(pb::Commitments { pairs })) }
+    Envelope::from(pb::envelope::Body::Commitments(pb::Commitments { pairs }))
 }
 
 /// A share request with many empty signers, which no honest peer sends.
@@ -173,7 +184,7 @@ pub(super) fn commitments_of(bytes: usize) -> Envelope {
 pub(super) fn empty_signers(count: usize) -> Envelope {
     let set = pb::SigningSet { id: 0, signers: vec![pb::Signer::default(); count] };
     let request = pb::ShareRequest { sets: vec![set], ..pb::ShareRequest::default() };
-    Envelope { body: Some(pb::envelope::Body::ShareRequest(request)) }
+    Envelope::from(pb::envelope::Body::ShareRequest(request))
 }
 
 /// For tests/fuzz: decodes a message from `peer` as a link does.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::placement::PlacementReport;
 use super::signed_incarnation::SignedIncarnation;
 use crate::frost::RawCommitment;
 use crate::privval::{Extension, ExtensionSignature, Fields};
@@ -82,6 +83,7 @@ pub enum Message {
     Ping(u64),
     /// Answers a ping immediately, with the same number.
     Pong(u64),
+    Placement(PlacementReport),
 }
 
 /// A node's request, forwarded to a coordinator.

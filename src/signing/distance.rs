@@ -5,6 +5,9 @@ use std::time::Duration;
 
 /// How many pings are remembered. A longer route shows after this many seconds.
 const WINDOW: usize = 10;
+/// How many pings a distance needs before anything is moved because of it. The first ones compete
+/// with the work of a new link.
+const MIN_PINGS: usize = 5;
 
 /// The round-trip times of the latest pings on one link.
 #[derive(Debug, Default)]
@@ -22,6 +25,11 @@ impl RoundTrips {
     /// CPU only add to a round trip, so the minimum is the steadiest estimate.
     pub(crate) fn distance(&self) -> Duration {
         self.0.iter().copied().min().unwrap_or_default()
+    }
+
+    /// The distance, once it is reliable enough for placement.
+    pub(crate) fn settled_distance(&self) -> Option<Duration> {
+        (self.0.len() >= MIN_PINGS).then(|| self.distance())
     }
 }
 

@@ -32,6 +32,7 @@ use crate::protocol::{
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Action, Coordinator, Origin};
+use crate::signing::placement::Placement;
 use crate::signing::recovery::StateRecovery;
 use crate::signing::requests::Requests;
 use crate::signing::requests::failure_timer::FailureTimer;
@@ -81,8 +82,7 @@ pub struct Engine<R> {
     raw_work: VecDeque<RawWork>,
     /// The number of raw-bytes requests that are being computed off the signing thread.
     raw_tasks_running: usize,
-    /// When leadership was last transferred because of a slow disk.
-    stepped_down_at: Option<Instant>,
+    placement: Placement,
     next_ping: Instant,
     pings: u64,
 }
@@ -139,7 +139,7 @@ impl<R: TryCryptoRng> Engine<R> {
             work: VecDeque::new(),
             raw_work: VecDeque::new(),
             raw_tasks_running: 0,
-            stepped_down_at: None,
+            placement: Placement::default(),
             next_ping: now,
             pings: 0,
             cx: Context {
@@ -153,6 +153,8 @@ impl<R: TryCryptoRng> Engine<R> {
                 leader: None,
                 last_leader: None,
                 leader_lost: Some(now),
+                stepped_down_at: None,
+                routes: BTreeMap::new(),
                 key_faults: BTreeMap::new(),
                 mismatches: SettingsMismatches::default(),
                 faults: Faults::default(),
@@ -174,6 +176,7 @@ impl<R: TryCryptoRng> Engine<R> {
         // Each input goes to the part that owns its state.
         match input {
             Input::Ask { ticket, chain, fields, extension } => {
+                self.placement.on_request(&chain, fields.hrs().height, now);
                 self.requests.ask(cx, ticket, chain, SignRequest { fields, extension });
             }
             Input::Abandoned(ticket) => self.requests.abandon(cx, ticket),
@@ -256,6 +259,10 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::SettingsMismatch { chain, reason } => cx.mismatches.set(chain, reason, now),
             Input::Members(members) => self.set_members(members),
             Input::Leader(leader) => self.on_leader_change(leader),
+            Input::HoldLeader(leader) => self.placement.hold_leader(cx, leader),
+            Input::Node { chain, address, event } => {
+                self.placement.on_node_event(chain, address, event, now);
+            }
             Input::Fault { member, kind } => cx.fault(member, kind),
             Input::Timer => self.timer(),
         }
@@ -403,6 +410,7 @@ impl<R: TryCryptoRng> Engine<R> {
         }
 
         cx.peers.remove(&peer);
+        self.placement.on_link_down(peer, cx.now);
         let (coordinator, event) = cx.coordinating();
         coordinator.link_down(peer, event);
         self.requests.link_down(cx, peer);
@@ -483,6 +491,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Message::Superseded(signed) => self.recovery.on_superseded(cx, signed),
             Message::Ping(number) => cx.send_on(link, Message::Pong(number)),
             Message::Pong(number) => self.on_pong(peer, number),
+            Message::Placement(report) => self.placement.on_report(cx, peer, report),
         }
     }
 
@@ -711,6 +720,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let old = std::mem::replace(&mut cx.leader, leader);
         cx.last_leader = leader.or(cx.last_leader);
         cx.leader_lost = leader.is_none().then_some(cx.leader_lost.unwrap_or(cx.now));
+        self.placement.on_leader_change(cx);
 
         // The previous leader keeps coordinating until a new one is elected, because requests still
         // go to it first.
@@ -760,9 +770,9 @@ impl<R: TryCryptoRng> Engine<R> {
     fn step_down_if_disk_is_slow(&mut self) {
         let cx = &mut self.cx;
         let may_step_down =
-            self.stepped_down_at.is_none_or(|at| cx.now >= at + MIN_STEP_DOWN_INTERVAL);
+            cx.stepped_down_at.is_none_or(|at| cx.now >= at + MIN_STEP_DOWN_INTERVAL);
         if may_step_down && cx.leader == Some(cx.me) && cx.coordinator.has_slow_disk(cx.now) {
-            self.stepped_down_at = Some(cx.now);
+            cx.stepped_down_at = Some(cx.now);
             warn!(
                 "this leader's disk is much slower than another cosigner's; transferring leadership"
             );
@@ -823,6 +833,8 @@ impl<R: TryCryptoRng> Engine<R> {
                 }
             }
         }
+
+        self.placement.tick(cx);
     }
 
     // ---- actions of the coordinator -------------------------------------------------------------
@@ -896,6 +908,8 @@ impl<R: TryCryptoRng> Engine<R> {
                 record: cx.participant.record(chain).cloned(),
                 settled_setup: cx.participant.settled_setup(chain),
                 nonces_ready,
+                coordinator: cx.assigned(chain).or(cx.leader),
+                misplacements: self.placement.misplacements(chain),
                 mismatch: self.settings_mismatch(chain),
                 unable: cx.inability(chain, cx.me),
                 stopped: cx.participant.has_stopped(chain),

@@ -216,7 +216,7 @@ impl Requests {
         let route = if is_repeat {
             Some(Route::Here)
         } else {
-            route(cx.me, cx.leader, cx.last_leader, &candidates)
+            route(cx.me, cx.leader, cx.last_leader, cx.routes.get(&chain), &candidates)
         };
 
         match route {
@@ -297,8 +297,10 @@ impl Requests {
     fn forward_timeout(&self, cx: &Context, chain: &ChainId, to: MemberId) -> Duration {
         let max_timeout =
             if cx.is_whole(chain) { MAX_WHOLE_KEY_FORWARD_TIMEOUT } else { MAX_FORWARD_TIMEOUT };
-        // The coordinator's signers are assumed to be as far from it as this cosigner is.
-        let travel = travel_allowance(cx.distance(to) * 2);
+        // Until they are measured, the coordinator's signers count as being as far from it as this
+        // cosigner is.
+        let measured = cx.routes.get(chain).and_then(|route| route.costs.get(&to).copied());
+        let travel = travel_allowance(measured.unwrap_or_else(|| cx.distance(to) * 2));
         let (min_timeout, max_timeout) = (travel + MIN_FORWARD_TIMEOUT, travel + max_timeout);
 
         let latency = self.health.get(&to).and_then(|health| health.usually_answers_within(chain));
@@ -752,7 +754,8 @@ fn reply(
     cause: Option<Cause>,
 ) {
     let is_answered = !matches!(verdict, Verdict::NotNow(_) | Verdict::GivenUp(_));
-    let deputy = is_answered && cx.leader != Some(coordinator);
+    let deputy =
+        is_answered && ![cx.leader, cx.assigned(&trace.chain)].contains(&Some(coordinator));
     let cause = match cause {
         Some(cause) => cause,
         // A placeholder: a signed or denied request has no cause.

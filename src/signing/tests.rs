@@ -16,6 +16,7 @@ mod gates;
 mod generations;
 mod let_go;
 mod members;
+mod placement;
 mod process;
 mod raw;
 mod raw_whole;

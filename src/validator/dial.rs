@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::net::sockopt;
 use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Address;
 use crate::privval::noise::PeerId;
@@ -41,30 +41,40 @@ pub(super) enum DialledSocket {
     Unix(UnixStream),
 }
 
-pub(super) async fn dial(address: &Address) -> Result<DialledSocket, DialError> {
+/// Returns the socket and the round trip to the node. A standby has no other way to measure it,
+/// because the node is silent until it accepts the connection.
+pub(super) async fn dial(address: &Address) -> Result<(DialledSocket, Duration), DialError> {
     let connect = async {
-        match address {
-            Address::Tcp(host_port) => Ok(DialledSocket::Tcp(connect_tcp(host_port).await?)),
-            Address::Noise { peer, at } => Ok(DialledSocket::Noise(connect_to(*at).await?, *peer)),
-            Address::Unix(path) => Ok(DialledSocket::Unix(UnixStream::connect(path).await?)),
-        }
+        Ok(match address {
+            Address::Tcp(host_port) => {
+                let (stream, distance) = connect_tcp(host_port).await?;
+                (DialledSocket::Tcp(stream), distance)
+            }
+            Address::Noise { peer, at } => {
+                let (stream, distance) = connect_to(*at).await?;
+                (DialledSocket::Noise(stream, *peer), distance)
+            }
+            Address::Unix(path) => {
+                (DialledSocket::Unix(UnixStream::connect(path).await?), Duration::ZERO)
+            }
+        })
     };
     timeout(CONNECT_TIMEOUT, connect).await.unwrap_or(Err(DialError::Timeout))
 }
 
 /// Resolves the name each time, because the node may have moved.
-async fn connect_tcp(host_port: &HostPort) -> Result<TcpStream, DialError> {
+async fn connect_tcp(host_port: &HostPort) -> Result<(TcpStream, Duration), DialError> {
     let mut last_error = DialError::NoAddress(host_port.host().to_owned());
     for address in lookup_host((host_port.host(), host_port.port())).await? {
         match connect_to(address).await {
-            Ok(stream) => return Ok(stream),
+            Ok(connected) => return Ok(connected),
             Err(error) => last_error = error.into(),
         }
     }
     Err(last_error)
 }
 
-async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
+async fn connect_to(address: SocketAddr) -> io::Result<(TcpStream, Duration)> {
     let socket = match address {
         SocketAddr::V4(_) => TcpSocket::new_v4()?,
         SocketAddr::V6(_) => TcpSocket::new_v6()?,
@@ -83,5 +93,8 @@ async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     // then takes the next signer in its backlog after 0.3 s instead of 0.1 s.
     socket.set_zero_linger()?;
 
-    socket.connect(address).await
+    let began = Instant::now();
+    let stream = socket.connect(address).await?;
+    // Linux sends a lost SYN again after a whole second, which is not part of the distance.
+    Ok((stream, Duration::from_nanos(began.elapsed().subsec_nanos().into())))
 }

@@ -18,6 +18,7 @@ use super::{Address, ConnectionState, Control, Sign};
 use crate::privval::MessageReader;
 use crate::privval::noise::{Identity, PeerId, greet};
 use crate::privval::secret_connection::exchange_keys;
+use crate::signing::NodeEvent;
 use crate::types::ChainId;
 
 /// The minimum delay before redialling. It does not grow, because a starting node exits if it finds
@@ -52,6 +53,10 @@ pub async fn run<S: Sign>(
         let error = link.connect_and_serve().await;
         link.entry.set(ConnectionState::Dialling);
         link.responder.connection_log.lost(&error);
+        // A shutdown resets the connection, so it must not be reported as one that broke.
+        if !matches!(error, ConnectionError::Shutdown) {
+            link.report(NodeEvent::Closed);
+        }
 
         let is_shutting_down = tokio::select! {
             biased;
@@ -78,6 +83,11 @@ struct Link<S> {
 }
 
 impl<S: Sign> Link<S> {
+    fn report(&self, event: NodeEvent) {
+        let Responder { signer, chain, address, .. } = &self.responder;
+        signer.report_connection(chain, address, event);
+    }
+
     /// Dials once, and serves the connection until it is lost.
     async fn connect_and_serve(&mut self) -> ConnectionError {
         let dialled = tokio::select! {
@@ -86,13 +96,18 @@ impl<S: Sign> Link<S> {
             dialled = dial(&self.responder.address) => dialled,
         };
 
+        let (socket, distance) = match dialled {
+            Ok(dialled) => dialled,
+            Err(error) => return error.into(),
+        };
+        self.report(NodeEvent::Dialled { distance });
         // An earlier request to leave was meant for an earlier connection.
         self.commands.leave.mark_unchanged();
 
-        let result = match dialled {
-            Ok(DialledSocket::Tcp(stream)) => self.serve_tcp(stream).await,
-            Ok(DialledSocket::Noise(stream, peer)) => self.serve_noise(stream, peer).await,
-            Ok(DialledSocket::Unix(stream)) => {
+        let result = match socket {
+            DialledSocket::Tcp(stream) => self.serve_tcp(stream).await,
+            DialledSocket::Noise(stream, peer) => self.serve_noise(stream, peer).await,
+            DialledSocket::Unix(stream) => {
                 let (reader, mut writer) = stream.into_split();
                 let mut reader = request_reader(reader);
                 match self.wait_in_backlog(first_request(&mut reader)).await {
@@ -100,7 +115,6 @@ impl<S: Sign> Link<S> {
                     Err(error) => Err(error),
                 }
             }
-            Err(error) => Err(error.into()),
         };
         result.unwrap_or_else(|error| error)
     }
@@ -197,6 +211,7 @@ impl<S: Sign> Link<S> {
         W: AsyncWrite + Unpin,
     {
         self.entry.set(ConnectionState::Connected);
+        self.report(NodeEvent::Accepted);
         self.responder.connection_log.connected();
         self.responder.serve(&mut self.commands, reader, writer, Some(first)).await
     }

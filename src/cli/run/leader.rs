@@ -12,7 +12,8 @@ use crate::types::MemberId;
 ///
 /// Asks the running cosigner, at its [ops] listen address, which cosigner it sees as the leader.
 /// The leader orders requests, but what gets signed never depends on it. If the leader fails, the
-/// other cosigners automatically elect a new one within a second.
+/// other cosigners elect a new one within about 3 s, and keep signing meanwhile. Leadership also moves by
+/// itself to where votes are fastest.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -32,9 +33,9 @@ enum LeaderCommand {
 
 /// Transfer leadership to another cosigner before maintenance
 ///
-/// Run this on the leader's machine, as the user that runs the cosigner. The transfer takes about
-/// half a second, and signing continues meanwhile. The output names the new leader, which may
-/// differ from the one you requested.
+/// Run this on the leader's machine, as the user that runs the cosigner. The transfer takes a few
+/// round trips, and signing continues meanwhile. The output names the new leader, which may differ
+/// from the one you requested. Automatic placement leaves that leader in place for ten minutes.
 ///
 /// On any other cosigner, the command only reports which cosigner is the leader.
 #[derive(Debug, clap::Args)]
@@ -43,7 +44,7 @@ Examples:
   cosigner leader transfer --home /var/lib/cosigner
   cosigner leader transfer --to 2")]
 struct TransferArgs {
-    /// Transfer to this member ID [default: a reachable cosigner with the newest Raft log]
+    /// Transfer to this member ID [default: the first cosigner that responds and has the whole Raft log]
     #[arg(long, value_name = "ID", value_parser = member)]
     to: Option<MemberId>,
 }
@@ -89,7 +90,7 @@ fn transfer(home: &Home, to: Option<MemberId>) -> Result<String, Failure> {
 
 fn no_leader(me: u16) -> Failure {
     Failure::failed(format!(
-        "cosigner {me} does not know of a leader. An election normally takes half a second. If it \
+        "cosigner {me} does not know of a leader. An election normally takes about 3 s. If it \
          takes longer, run `cosigner status` to see which cosigners are offline. Signing does not \
          need a leader"
     ))

@@ -13,7 +13,7 @@ use crate::node::runtime::event::RaftCommand;
 use crate::ops::{RequestStats, write_line, write_raw_line};
 use crate::raft::SettledSignature;
 use crate::signing::{Conclusion, RawReply, RequestTrace};
-use crate::types::{ChainId, Hrs};
+use crate::types::{ChainId, Hrs, MemberId};
 
 /// After this long without events the engine counts as idle. A precommit follows its prevote
 /// sooner.
@@ -81,9 +81,9 @@ impl DeferredWork {
     }
 
     /// Asks Raft to give up leadership. This is not deferred: it costs the engine nothing.
-    pub(in crate::node) fn step_down(&self) {
+    pub(in crate::node) fn step_down(&self, to: Option<MemberId>) {
         // The receiver is gone in a standalone signer, and during shutdown.
-        let _ = self.raft.send(RaftCommand::StepDown);
+        let _ = self.raft.send(RaftCommand::StepDown(to));
     }
 
     pub(in crate::node) const fn request_stats(&self) -> &RequestStats {

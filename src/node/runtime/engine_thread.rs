@@ -401,7 +401,8 @@ impl EngineThread {
                     }
                 }
                 Effect::Compute(task) => self.threads.compute.run(task),
-                Effect::StepDown => self.deferred_work.step_down(),
+                Effect::StepDown => self.deferred_work.step_down(None),
+                Effect::TransferLeadership(to) => self.deferred_work.step_down(Some(to)),
                 Effect::Reply(reply) => self.reply(reply),
                 Effect::Count(trace) => self.deferred_work.count(*trace, Instant::now()),
                 Effect::RawReply(reply) => self.raw_reply(reply),

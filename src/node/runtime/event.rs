@@ -55,6 +55,6 @@ pub(in crate::node) enum StopReason {
 pub(in crate::node) enum RaftCommand {
     /// Replicate a signature.
     Replicate(SettledSignature),
-    /// Give up leadership.
-    StepDown,
+    /// Give up leadership, to this member or to any.
+    StepDown(Option<MemberId>),
 }

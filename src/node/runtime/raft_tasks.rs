@@ -146,7 +146,7 @@ pub(in crate::node) async fn serve_raft_commands(
                 Some(RaftCommand::Replicate(next)) => {
                     waiting.insert(next.chain.clone(), next);
                 }
-                Some(RaftCommand::StepDown) => raft.step_down(None),
+                Some(RaftCommand::StepDown(to)) => raft.step_down(to),
                 None => return,
             },
             Some(_) = proposing.join_next() => {}
@@ -192,7 +192,7 @@ mod tests {
         let (_raft_tx, mut raft) = watch::channel(None);
         let (sender, mut raft_commands) = unbounded_channel();
         for _ in 0..10 {
-            sender.send(RaftCommand::StepDown).unwrap();
+            sender.send(RaftCommand::StepDown(None)).unwrap();
         }
 
         let result =

@@ -26,9 +26,11 @@ use crate::node::control::{
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
+use crate::node::runtime::event::Event;
 use crate::node::shares::maker::run_share_request;
 use crate::node::status::source::StatusSource;
 use crate::raft::RaftError;
+use crate::signing::Input;
 use crate::types::{Algorithm, MemberId, name_members};
 use crate::validator::{Connection, ConnectionState};
 use crate::wire_text;
@@ -331,6 +333,8 @@ impl ControlHandler {
 
         match timeout(REQUEST_TIMEOUT, raft.transfer_leadership(to)).await {
             Ok(Ok(leader)) => {
+                // The receiver is gone if this cosigner is stopping.
+                let _ = self.node.events.send(Event::Input(Input::HoldLeader(leader)));
                 let term = raft.leadership().borrow().term;
                 ControlReply::Leads { member: leader.get(), term }
             }

@@ -22,9 +22,9 @@ use crate::node::server::raft_transport::IncomingCalls;
 use crate::peer::{self, Setup};
 use crate::privval::noise::Identity;
 use crate::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
-use crate::signing::{Input, RawVerdict, Verdict};
+use crate::signing::{Input, NodeEvent, RawVerdict, Verdict};
 use crate::types::{ChainId, PublicKey};
-use crate::validator::{self, Control, Sign};
+use crate::validator::{self, Address, Control, Sign};
 
 pub(in crate::node) struct EngineParts {
     pub(in crate::node) thread: EngineThread,
@@ -167,6 +167,12 @@ impl Sign for Signer {
         let _ = self
             .events
             .send(Event::Input(Input::SettingsMismatch { chain: chain.clone(), reason }));
+    }
+
+    fn report_connection(&self, chain: &ChainId, address: &Address, event: NodeEvent) {
+        let input = Input::Node { chain: chain.clone(), address: address.to_string(), event };
+        // The receiver is gone if this cosigner is stopping.
+        let _ = self.events.send(Event::Input(input));
     }
 
     fn has_peers(&self) -> bool {

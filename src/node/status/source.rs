@@ -24,13 +24,13 @@ use crate::node::service::ServiceView;
 use crate::node::status::backups::BackupFacts;
 use crate::node::status::explainer::Explainer;
 use crate::ops::{
-    ChainStatus, KeyFaultStatus, MemberStatus, MissingStatus, PendingAction, RecoveryStatus,
-    RequestSummary, Sample, Source, Status, Timeline, VERSION, ValidatorStatus, View,
-    WatermarkStatus, assess, evaluate, refusal_status,
+    ChainStatus, KeyFaultStatus, MemberStatus, MisplacedStatus, MissingStatus, PendingAction,
+    RecoveryStatus, RequestSummary, Sample, Source, Status, Timeline, VERSION, ValidatorStatus,
+    View, WatermarkStatus, assess, evaluate, refusal_status,
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
-use crate::signing::{ChainSnapshot, RecoverySnapshot, Snapshot};
+use crate::signing::{ChainSnapshot, Misplacement, Obstacle, RecoverySnapshot, Snapshot};
 use crate::types::{Algorithm, ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
 use crate::validator::{ConnectionState, Control};
 
@@ -171,7 +171,7 @@ impl StatusSource {
             // CometKMS's field shows the first chain.
             last_sign_state: chains.first().and_then(|chain| chain.watermark),
             chains,
-            validators: self.validators(),
+            validators: self.validators(&engine.snapshot),
             service: self.service.as_ref().map(ServiceView::status),
             raft_applied: raft.as_ref().and_then(|raft| raft.status().applied),
             raft_voter: raft.as_ref().map(|raft| raft.status().is_voter),
@@ -307,6 +307,7 @@ impl StatusSource {
             unable,
             stopped,
             holders,
+            coordinator,
             ..
         } = snapshot;
 
@@ -329,6 +330,7 @@ impl StatusSource {
         ChainStatus {
             holders: holders.iter().map(|member| member.get()).collect(),
             able: Vec::new(),
+            coordinator: coordinator.map(MemberId::get),
             state_failed: stopped,
             settings: facts.settings.clone(),
             rpc,
@@ -369,12 +371,16 @@ impl StatusSource {
         }
     }
 
-    fn validators(&self) -> Vec<ValidatorStatus> {
+    fn validators(&self, snapshot: &Snapshot) -> Vec<ValidatorStatus> {
         let status = |connection: &crate::validator::Connection| {
             let connected = connection.state == ConnectionState::Connected;
+            let address = connection.address.to_string();
+            let chain = snapshot.chains.get(&connection.chain);
+            let misplacement = chain.and_then(|chain| chain.misplacements.get(&address));
             ValidatorStatus {
+                misplaced: misplacement.map(misplaced_status),
                 chain_id: connection.chain.to_string(),
-                address: connection.address.to_string(),
+                address,
                 connected,
                 state: connection.state.name().to_owned(),
                 since: connected.then_some(connection.since.0 / 1000),
@@ -385,6 +391,18 @@ impl StatusSource {
         };
 
         self.control.connections().iter().map(status).collect()
+    }
+}
+
+fn misplaced_status(misplacement: &Misplacement) -> MisplacedStatus {
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let (Obstacle::DeadEntry(member) | Obstacle::Unreported(member)) = misplacement.obstacle;
+    MisplacedStatus {
+        successor: misplacement.successor.get(),
+        vote_ms: millis(misplacement.cost),
+        successor_vote_ms: millis(misplacement.successor_cost),
+        blocked_by: member.get(),
+        is_unreported: matches!(misplacement.obstacle, Obstacle::Unreported(_)),
     }
 }
 

@@ -6,7 +6,7 @@
 
 use super::{Finding, NotReady};
 use crate::history::Vote;
-use crate::ops::status::{ChainStatus, RawRefusal, Status, ValidatorStatus};
+use crate::ops::status::{ChainStatus, MisplacedStatus, RawRefusal, Status, ValidatorStatus};
 use crate::ops::view::View;
 use crate::types::Round;
 
@@ -29,6 +29,7 @@ pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Fi
     let votes = view.votes.get(id).map_or(&[][..], Vec::as_slice);
 
     let mut findings = validators(view, own, id);
+    findings.extend(view.statuses().filter_map(|status| misplaced(status, id)));
     findings.extend(not_in_set(id, votes).or_else(|| stopped(view, id, votes)));
     findings.extend(missed(chain, votes, own.chains.len() > 1));
     findings.extend(staged(own, chain));
@@ -61,6 +62,38 @@ fn staged(own: &Status, chain: &ChainStatus) -> Option<Finding> {
     );
     (chain.is_staged() && own.has_active_key())
         .then(|| Finding::warning("key_staged", text, remedy))
+}
+
+/// Reports a node's connection that `status` would hand over if that were safe.
+fn misplaced(status: &Status, chain: &str) -> Option<Finding> {
+    let mut nodes = status.validators.iter().filter(|node| node.chain_id == chain);
+    let (address, misplaced) = nodes.find_map(|node| Some((&node.address, node.misplaced?)))?;
+    let MisplacedStatus { successor, vote_ms, successor_vote_ms, blocked_by, is_unreported } =
+        misplaced;
+
+    let holder = status.node_id;
+    let gain = if successor_vote_ms < vote_ms {
+        format!("votes would take about {successor_vote_ms} ms instead of {vote_ms} ms")
+    } else {
+        format!("fewer of the chain's nodes would depend on cosigner {holder}")
+    };
+    let text = format!(
+        "chain {chain}: the node at {address} is using cosigner {holder}. With cosigner \
+         {successor}, {gain}"
+    );
+
+    let remedy = if is_unreported {
+        format!(
+            "start or upgrade cosigner {blocked_by}. Until then, a dead connection in the node's \
+             backlog cannot be ruled out, and a handover could stall the node for 5 s"
+        )
+    } else {
+        format!(
+            "restart the node when convenient. Cosigner {blocked_by} may have left a dead connection \
+             in its backlog, so a handover could stall the node for 5 s"
+        )
+    };
+    Some(Finding::warning("placement", text, remedy).with_member(holder))
 }
 
 /// Reports a chain whose node is unreachable from all or some cosigners. A cosigner that reaches no

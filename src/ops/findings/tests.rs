@@ -162,6 +162,19 @@ fn missing_leader_is_a_warning_and_leaves_the_cosigners_ready() {
 }
 
 #[test]
+fn connection_that_cannot_be_handed_over_is_a_warning_about_its_holder() {
+    assert_one_finding(
+        |all| {
+            all[2].validators[0].misplaced = from(json!({
+                "successor": 1, "vote_ms": 260, "successor_vote_ms": 20,
+                "blocked_by": 2, "is_unreported": false,
+            }));
+        },
+        &["Warning placement: chain c: the node at"],
+    );
+}
+
+#[test]
 fn fault_is_a_problem_on_all_cosigners_and_a_warning_on_one() {
     assert_one_finding(
         |all| all[1].chains[1].state_failed = true,

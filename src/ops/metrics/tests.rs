@@ -35,6 +35,7 @@ fn status(chain: &str, validator: &str) -> Status {
         members: vec![],
         member_list_version: None,
         chains: vec![ChainStatus {
+            coordinator: None,
             id: chain.to_owned(),
             backend: "file".to_owned(),
             public_key: String::new(),
@@ -71,6 +72,7 @@ fn status(chain: &str, validator: &str) -> Status {
             key_fault: None,
         }],
         validators: vec![ValidatorStatus {
+            misplaced: None,
             chain_id: chain.to_owned(),
             address: validator.to_owned(),
             connected: false,

@@ -8,7 +8,7 @@ use super::sets::{encode_sets, encode_shares};
 use super::verdict::{encode_denial, encode_failure};
 use super::{
     MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SIGNERS, MAX_SOFTWARE_BYTES, WireError,
-    check_limit, pb, raw, recovery,
+    check_limit, pb, placement, raw, recovery,
 };
 use crate::frost::RawCommitment;
 use crate::protocol::{
@@ -18,8 +18,12 @@ use crate::protocol::{
 use crate::types::printable;
 use pb::envelope::Body;
 
-pub(super) fn body(message: Message) -> Result<Body, WireError> {
-    Ok(match message {
+pub(super) fn envelope(message: Message) -> Result<pb::Envelope, WireError> {
+    let body = match message {
+        Message::Placement(report) => {
+            let placement = Some(placement::encode(report));
+            return Ok(pb::Envelope { body: Some(Body::Ping(0)), placement });
+        }
         Message::ShareRequest(message) => Body::ShareRequest(share_request(message)?),
         Message::ApprovalRequest(message) => Body::ApprovalRequest(approval_request(message)?),
         Message::Answer(message) => Body::Answer(answer(message)?),
@@ -47,7 +51,8 @@ pub(super) fn body(message: Message) -> Result<Body, WireError> {
         }
         Message::Ping(number) => Body::Ping(number),
         Message::Pong(number) => Body::Pong(number),
-    })
+    };
+    Ok(body.into())
 }
 
 pub(super) fn hello(hello: &Hello) -> pb::Hello {

@@ -343,7 +343,7 @@ fn bad_share_request(change: impl FnOnce(&mut pb::ShareRequest)) -> WireError {
         panic!("expected a share request");
     };
     change(&mut request);
-    decode(Envelope { body: Some(Body::ShareRequest(request)) }).unwrap_err()
+    decode(Envelope::from(Body::ShareRequest(request))).unwrap_err()
 }
 
 fn bad_vote(change: impl FnOnce(&mut pb::Vote)) -> WireError {
@@ -359,7 +359,7 @@ fn length(field: &'static str, expected: usize, found: usize) -> WireError {
 
 #[test]
 fn refuses_wrong_lengths_and_missing_fields() {
-    assert_eq!(decode(Envelope { body: None }), Err(WireError::Missing("body")));
+    assert_eq!(decode(Envelope::default()), Err(WireError::Missing("body")));
     assert_eq!(
         bad_share_request(|request| request.session.truncate(15)),
         length("session", 16, 15)
@@ -383,7 +383,7 @@ fn refuses_wrong_lengths_and_missing_fields() {
 
     for length in [1, 63, 65] {
         let odd = Body::Commitments(pb::Commitments { pairs: vec![0; length] });
-        assert!(matches!(decode(Envelope { body: Some(odd) }), Err(WireError::Length { .. })));
+        assert!(matches!(decode(Envelope::from(odd)), Err(WireError::Length { .. })));
     }
 }
 
@@ -493,7 +493,7 @@ fn refuses_a_non_rp_signature_without_an_extension_signature() {
 }
 
 fn bad(body: Body) -> WireError {
-    decode(Envelope { body: Some(body) }).unwrap_err()
+    decode(Envelope::from(body)).unwrap_err()
 }
 
 #[test]

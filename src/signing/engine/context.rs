@@ -17,6 +17,7 @@ use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, EventContext, REQUEST_TIMEOUT};
 use crate::signing::distance::RoundTrips;
+use crate::signing::placement::ChainRoute;
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::{Mark, Record, Transition};
@@ -54,6 +55,9 @@ pub(crate) struct Context {
     pub(crate) last_leader: Option<MemberId>,
     /// Since when there has been no leader.
     pub(crate) leader_lost: Option<Instant>,
+    /// When leadership was last transferred because of a slow disk.
+    pub(crate) stepped_down_at: Option<Instant>,
+    pub(crate) routes: BTreeMap<ChainId, ChainRoute>,
     /// Why a whole key cannot be used here, and since when.
     pub(crate) key_faults: BTreeMap<ChainId, (KeyFault, Instant)>,
     pub(super) mismatches: SettingsMismatches,
@@ -95,6 +99,11 @@ impl Context {
 
     pub(crate) fn is_standalone(&self) -> bool {
         self.members.len() == 1
+    }
+
+    /// The cosigner to which the leader has assigned the chain, if any.
+    pub(crate) fn assigned(&self, chain: &ChainId) -> Option<MemberId> {
+        self.routes.get(chain)?.assigned
     }
 
     /// The round trip to a peer, or zero if it is unknown.

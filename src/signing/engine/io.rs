@@ -16,6 +16,7 @@ use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
 use crate::protocol::{LinkId, Message, Misbehaviour, SignedIncarnation, Verdict};
 use crate::raft::SettledSignature;
 use crate::signing::coordinator::raw_session::RawReply;
+use crate::signing::placement::{Misplacement, NodeEvent};
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{
@@ -181,6 +182,14 @@ pub enum Input {
     /// The current members, including this cosigner. Removed members hold no share of any key.
     Members(BTreeSet<MemberId>),
     Leader(Option<MemberId>),
+    /// An operator has chosen this member as the leader.
+    HoldLeader(MemberId),
+    /// The connection to the node at `address` has changed.
+    Node {
+        chain: ChainId,
+        address: String,
+        event: NodeEvent,
+    },
     /// A peer has violated the protocol at the link level.
     Fault {
         member: MemberId,
@@ -246,6 +255,8 @@ pub enum Effect {
     /// Give up leadership: a peer has a faster disk, or can use a whole key that this cosigner
     /// cannot.
     StepDown,
+    /// Transfer leadership to a peer with which votes are faster.
+    TransferLeadership(MemberId),
     Send {
         link: LinkId,
         message: Message,
@@ -274,7 +285,7 @@ pub struct Conclusion {
     /// For the log line.
     pub trace: RequestTrace,
     pub coordinator: MemberId,
-    /// Whether the coordinator was not the leader. `false` for failed requests.
+    /// Whether the coordinator was neither the leader nor assigned by it. `false` for failed requests.
     pub deputy: bool,
     /// Why the request failed. Meaningless if it was signed or denied.
     pub cause: Cause,
@@ -371,6 +382,10 @@ pub struct ChainSnapshot {
     pub settled_setup: Option<SetupHash>,
     /// The smallest number of nonce commitments that is held for any available cosigner.
     pub nonces_ready: usize,
+    /// The leader, or the cosigner to which it has assigned the chain.
+    pub coordinator: Option<MemberId>,
+    /// The local nodes that another cosigner should serve, by address.
+    pub misplacements: BTreeMap<String, Misplacement>,
     /// What a node requests that its cosigner's settings do not allow.
     pub mismatch: Option<String>,
     /// Why this cosigner cannot sign for the chain, and the remedy.

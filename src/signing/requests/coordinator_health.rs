@@ -12,6 +12,7 @@ use crate::backoff::{Backoff, BackoffPolicy};
 use crate::privval::Fields;
 use crate::protocol::RequestId;
 use crate::signing::latency_estimator::LatencyEstimator;
+use crate::signing::placement::{ChainRoute, is_clear_gain};
 use crate::types::{ChainId, Hrs, MemberId, Step};
 
 /// The number of consecutive failures after which a peer is avoided.
@@ -113,23 +114,35 @@ pub(super) enum Route {
 /// Chooses the coordinator from `candidates`, the reachable cosigners (including the local one)
 /// that have not failed this request. Returns `None` if that set is empty.
 ///
-/// The leader is preferred. While there is no leader, the `last` leader is preferred, because it
-/// knows which requests are in progress. Otherwise the cosigner with the lowest ID is the deputy.
+/// The leader is preferred, or the cosigner to which it has assigned the chain. While there is no
+/// leader, the `last` leader is preferred, because it knows which requests are in progress. Otherwise
+/// the deputy is the cosigner with the lowest ID that is not clearly slower than another.
 ///
 /// Any cosigner may coordinate, because safety depends only on each cosigner's double-sign rule.
-/// All cosigners choose the same deputy, which keeps requests in one order while no leader is
-/// known.
+/// Cosigners at one site choose the same deputy, which keeps their requests in one order while no
+/// leader is known.
 pub(super) fn route(
     me: MemberId,
     leader: Option<MemberId>,
     last: Option<MemberId>,
+    chain: Option<&ChainRoute>,
     candidates: &BTreeSet<MemberId>,
 ) -> Option<Route> {
     let is_candidate = |member: &MemberId| candidates.contains(member);
     let last = if leader.is_none() { last } else { None };
-    let leader = leader.filter(is_candidate);
-    let member = leader.or(last.filter(is_candidate)).or_else(|| candidates.first().copied())?;
-    let deputy = leader.is_none();
+    let preferred = [chain.and_then(|chain| chain.assigned), leader, last];
+
+    let near_deputy = || {
+        let cost = |member: &MemberId| chain?.costs.get(member).copied();
+        let best = candidates.iter().filter_map(cost).min();
+        let is_slow = |member: &MemberId| {
+            cost(member).zip(best).is_some_and(|(cost, best)| is_clear_gain(cost, best))
+        };
+        candidates.iter().copied().find(|member| !is_slow(member))
+    };
+
+    let member = preferred.into_iter().flatten().find(is_candidate).or_else(near_deputy)?;
+    let deputy = leader != Some(member);
     Some(if member == me { Route::Here } else { Route::To { member, deputy } })
 }
 
@@ -147,46 +160,62 @@ mod tests {
 
     #[test]
     fn requests_are_routed_to_a_reachable_leader() {
-        assert_eq!(route(id(2), Some(id(2)), None, &ids(&[1, 2, 3])), Some(Route::Here));
+        assert_eq!(route(id(2), Some(id(2)), None, None, &ids(&[1, 2, 3])), Some(Route::Here));
         let to_leader = Route::To { member: id(3), deputy: false };
-        assert_eq!(route(id(2), Some(id(3)), None, &ids(&[1, 2, 3])), Some(to_leader));
+        assert_eq!(route(id(2), Some(id(3)), None, None, &ids(&[1, 2, 3])), Some(to_leader));
     }
 
     #[test]
     fn cosigners_choose_the_same_deputy_without_a_leader() {
         let deputy = Some(Route::To { member: id(1), deputy: true });
-        assert_eq!(route(id(2), None, None, &ids(&[1, 2, 3])), deputy);
-        assert_eq!(route(id(3), None, None, &ids(&[1, 2, 3])), deputy);
-        assert_eq!(route(id(1), None, None, &ids(&[1, 2, 3])), Some(Route::Here));
+        assert_eq!(route(id(2), None, None, None, &ids(&[1, 2, 3])), deputy);
+        assert_eq!(route(id(3), None, None, None, &ids(&[1, 2, 3])), deputy);
+        assert_eq!(route(id(1), None, None, None, &ids(&[1, 2, 3])), Some(Route::Here));
     }
 
     #[test]
     fn previous_leader_coordinates_until_another_is_elected() {
         let last = Some(id(3));
         let to_last = Some(Route::To { member: id(3), deputy: true });
-        assert_eq!(route(id(2), None, last, &ids(&[1, 2, 3])), to_last);
-        assert_eq!(route(id(3), None, last, &ids(&[1, 2, 3])), Some(Route::Here));
+        assert_eq!(route(id(2), None, last, None, &ids(&[1, 2, 3])), to_last);
+        assert_eq!(route(id(3), None, last, None, &ids(&[1, 2, 3])), Some(Route::Here));
         let lowest = Some(Route::To { member: id(1), deputy: true });
-        assert_eq!(route(id(2), None, last, &ids(&[1, 2])), lowest, "previous leader is offline");
         assert_eq!(
-            route(id(2), Some(id(4)), last, &ids(&[1, 2, 3])),
+            route(id(2), None, last, None, &ids(&[1, 2])),
+            lowest,
+            "previous leader is offline"
+        );
+        assert_eq!(
+            route(id(2), Some(id(4)), last, None, &ids(&[1, 2, 3])),
             lowest,
             "a new leader is known"
         );
     }
 
     #[test]
+    fn assigned_cosigner_is_preferred_and_a_distant_deputy_is_avoided() {
+        let costs = [(1, 260), (2, 40), (3, 20)];
+        let costs = costs.map(|(member, millis)| (id(member), Duration::from_millis(millis)));
+        let chain = ChainRoute { assigned: Some(id(2)), costs: costs.into() };
+        let route = |candidates| route(id(3), Some(id(4)), None, Some(&chain), &ids(candidates));
+
+        assert_eq!(route(&[1, 2, 3, 4]), Some(Route::To { member: id(2), deputy: true }));
+        assert_eq!(route(&[1, 3, 4]), Some(Route::To { member: id(4), deputy: false }));
+        assert_eq!(route(&[1, 3]), Some(Route::Here));
+    }
+
+    #[test]
     fn leader_that_cannot_sign_is_replaced_by_a_deputy() {
-        assert_eq!(route(id(2), Some(id(1)), None, &ids(&[2, 3])), Some(Route::Here));
+        assert_eq!(route(id(2), Some(id(1)), None, None, &ids(&[2, 3])), Some(Route::Here));
         let deputy = Some(Route::To { member: id(2), deputy: true });
-        assert_eq!(route(id(3), Some(id(1)), None, &ids(&[2, 3])), deputy);
-        assert_eq!(route(id(3), Some(id(1)), None, &ids(&[3])), Some(Route::Here));
+        assert_eq!(route(id(3), Some(id(1)), None, None, &ids(&[2, 3])), deputy);
+        assert_eq!(route(id(3), Some(id(1)), None, None, &ids(&[3])), Some(Route::Here));
     }
 
     #[test]
     fn leader_that_cannot_sign_routes_to_a_deputy_if_any() {
         let deputy = Some(Route::To { member: id(2), deputy: true });
-        assert_eq!(route(id(1), Some(id(1)), None, &ids(&[2, 3])), deputy);
-        assert_eq!(route(id(1), Some(id(1)), None, &ids(&[])), None);
+        assert_eq!(route(id(1), Some(id(1)), None, None, &ids(&[2, 3])), deputy);
+        assert_eq!(route(id(1), Some(id(1)), None, None, &ids(&[])), None);
     }
 }

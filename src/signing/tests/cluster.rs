@@ -112,6 +112,8 @@ pub(super) struct SimCosigner {
     /// The addresses of the nodes that this cosigner was asked to leave.
     pub(super) left: Vec<String>,
     pub(super) stepped_down: usize,
+    /// The members to which placement has asked to transfer leadership.
+    pub(super) transfers: Vec<MemberId>,
     pub(super) raw_replies: Vec<RawReply>,
     /// Pending calls to the whole key for raw bytes.
     pub(super) raw_key_calls: VecDeque<RawAllowed>,
@@ -892,6 +894,7 @@ impl Cluster {
                 Effect::RawReply(reply) => cosigner.raw_replies.push(reply),
                 Effect::Compute(task) => cosigner.tasks.push_back(*task),
                 Effect::StepDown => cosigner.stepped_down += 1,
+                Effect::TransferLeadership(to) => cosigner.transfers.push(to),
                 Effect::Reply(reply) => cosigner.replies.push(reply),
                 Effect::Replicate(settled) => cosigner.replicated.push(settled),
                 Effect::Leave { address, .. } => cosigner.left.push(address),

@@ -144,6 +144,7 @@ impl Process {
             replica,
             left: Vec::new(),
             stepped_down: 0,
+            transfers: Vec::new(),
             raw_replies: Vec::new(),
             raw_key_calls: VecDeque::new(),
             key_calls: VecDeque::new(),

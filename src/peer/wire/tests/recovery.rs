@@ -148,7 +148,7 @@ fn decode_changed_answer(change: impl FnOnce(&mut pb::Given)) -> Result<Recovery
     };
 
     change(given);
-    match decode(Envelope { body: Some(Body::RecoveryAnswer(answer)) })? {
+    match decode(Envelope::from(Body::RecoveryAnswer(answer)))? {
         Message::RecoveryAnswer(answer) => Ok(answer.body),
         other => panic!("expected a recovery answer, got {other:?}"),
     }

@@ -1,0 +1,308 @@
+//! Moves leadership and the nodes' connections to where votes are fastest.
+//!
+//! Once a second, each cosigner reports its distances and its connections to its peers, and plans with
+//! their reports. The leader places the coordinators ([`leadership`]), and the holder of each node's
+//! connection places that connection ([`handover`]). Both use the estimates in [`costs`].
+//!
+//! Placement never decides what is signed. Wrong or missing reports can only make votes slower.
+
+mod backlog;
+mod costs;
+mod handover;
+mod leadership;
+mod survey;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use tracing::info;
+
+use crate::backoff::BackoffPolicy;
+use crate::protocol::{ChainReport, Message, NodeId, PlacementReport};
+use crate::signing::engine::{Context, Effect};
+use crate::types::{ChainId, Height, MemberId};
+use costs::{Layout, Move};
+use handover::{Node, Situation};
+use leadership::Leadership;
+use survey::{LinkState, LocalNode, PeerReport, Survey};
+
+pub use backlog::Obstacle;
+pub(crate) use costs::is_clear_gain;
+pub use handover::{Misplacement, NodeEvent};
+
+/// Spaces out repeated moves, in case the measurements contradict each other.
+const MOVE_BACKOFF: BackoffPolicy = BackoffPolicy {
+    initial_delay: Duration::from_secs(5),
+    max_delay: Duration::from_secs(600),
+    reset_after: Duration::from_secs(600),
+};
+
+/// How long a cosigner is not chosen after it gave up leadership because of its disk. It cannot
+/// measure that disk while it does not coordinate.
+const SLOW_DISK_PERIOD: Duration = Duration::from_secs(600);
+
+/// Counts the consecutive plans that wanted a move.
+#[derive(Default)]
+struct Streak(u8);
+
+impl Streak {
+    const NEEDED: u8 = 3;
+
+    /// Returns whether the move has been wanted for long enough.
+    const fn update(&mut self, wants_move: bool) -> bool {
+        self.0 = if wants_move { self.0.saturating_add(1) } else { 0 };
+        self.0 >= Self::NEEDED
+    }
+}
+
+/// What placement knows about the way of a chain's requests.
+#[derive(Debug, Default)]
+pub(crate) struct ChainRoute {
+    /// The cosigner that coordinates in place of the leader, by the leader's choice.
+    pub(crate) assigned: Option<MemberId>,
+    /// How long a request from here spends on the network with each coordinator.
+    pub(crate) costs: BTreeMap<MemberId, Duration>,
+}
+
+#[derive(Default)]
+pub(crate) struct Placement {
+    peers: BTreeMap<MemberId, PeerReport>,
+    /// This cosigner's nodes, by chain and address.
+    nodes: BTreeMap<ChainId, BTreeMap<String, Node>>,
+    block_clocks: BTreeMap<ChainId, BlockClock>,
+    leadership: Leadership,
+}
+
+/// Measures a chain's block interval from the requests of the local nodes.
+struct BlockClock {
+    height: Height,
+    began: Instant,
+    interval: Option<Duration>,
+}
+
+impl Placement {
+    pub(crate) fn on_node_event(
+        &mut self,
+        chain: ChainId,
+        address: String,
+        event: NodeEvent,
+        now: Instant,
+    ) {
+        self.nodes.entry(chain).or_default().entry(address).or_default().on_event(event, now);
+    }
+
+    pub(crate) fn on_request(&mut self, chain: &ChainId, height: Height, now: Instant) {
+        let Some(clock) = self.block_clocks.get_mut(chain) else {
+            self.block_clocks
+                .insert(chain.clone(), BlockClock { height, began: now, interval: None });
+            return;
+        };
+        if height > clock.height {
+            let latest = now.saturating_duration_since(clock.began);
+            let interval = clock.interval.map_or(latest, |interval| (interval * 3 + latest) / 4);
+            *clock = BlockClock { height, began: now, interval: Some(interval) };
+        }
+    }
+
+    pub(crate) fn on_link_down(&mut self, member: MemberId, now: Instant) {
+        if let Some(peer) = self.peers.get_mut(&member).filter(|peer| peer.link == LinkState::Up) {
+            peer.link = if peer.is_current(now) { LinkState::Closed } else { LinkState::Vanished };
+        }
+    }
+
+    pub(crate) fn on_report(
+        &mut self,
+        cx: &mut Context,
+        member: MemberId,
+        report: PlacementReport,
+    ) {
+        if report.holds_leader {
+            self.leadership.hold(cx.now);
+        }
+
+        let peer = PeerReport { report, received: cx.now, link: LinkState::Up };
+        let previous = self.peers.get(&member);
+        for (chain, nodes) in &mut self.nodes {
+            let is_only = nodes.len() == 1;
+            for (address, node) in nodes {
+                let local = LocalNode { chain, id: NodeId::from_address(address), is_only };
+                if let Some(backlog) = node.backlog() {
+                    backlog.observe(&local, member, previous, &peer);
+                }
+
+                let is_asked =
+                    peer.node(&local).is_some_and(|held| held.step_back.contains(&cx.me));
+                if is_asked && node.step_back(cx.now) {
+                    cx.effects
+                        .push(Effect::Leave { chain: chain.clone(), address: address.clone() });
+                }
+            }
+        }
+
+        self.peers.insert(member, peer);
+        if cx.leader == Some(member) {
+            self.adopt_assignments(cx, member);
+        }
+    }
+
+    /// A new leader starts from the assignments of its predecessor.
+    pub(crate) fn on_leader_change(&mut self, cx: &mut Context) {
+        if let Some(leader) = cx.leader.filter(|leader| *leader != cx.me) {
+            self.leadership.follow();
+            self.adopt_assignments(cx, leader);
+        }
+    }
+
+    /// Keeps the leader that an operator has chosen in place for a while.
+    pub(crate) fn hold_leader(&mut self, cx: &mut Context, leader: MemberId) {
+        if leader == cx.me {
+            return self.leadership.hold(cx.now);
+        }
+        let report = PlacementReport { holds_leader: true, ..self.report(cx) };
+        cx.send(leader, Message::Placement(report));
+    }
+
+    fn adopt_assignments(&mut self, cx: &mut Context, leader: MemberId) {
+        let chains = self.peers.get(&leader).into_iter().flat_map(|peer| &peer.report.chains);
+        let assigned = chains.filter_map(|(chain, report)| Some((chain.clone(), report.assigned?)));
+        self.leadership.assigned = assigned.collect();
+        self.route_assigned_chains(cx);
+    }
+
+    fn route_assigned_chains(&self, cx: &mut Context) {
+        for (chain, route) in &mut cx.routes {
+            route.assigned = self.leadership.assigned.get(chain).copied();
+        }
+    }
+
+    /// The handovers of a chain's nodes that are being held back, by address.
+    pub(crate) fn misplacements(&self, chain: &ChainId) -> BTreeMap<String, Misplacement> {
+        let nodes = self.nodes.get(chain).into_iter().flatten();
+        nodes.filter_map(|(address, node)| Some((address.clone(), node.misplacement()?))).collect()
+    }
+
+    /// Plans and reports, once a second.
+    pub(crate) fn tick(&mut self, cx: &mut Context) {
+        if cx.peers.is_empty() {
+            return;
+        }
+        self.peers.retain(|member, _| cx.members.contains(member));
+
+        let (coordinators, moves) = self.evaluate(cx);
+        if cx.leader == Some(cx.me) {
+            if let Some(to) = self.leadership.plan(cx.me, &coordinators, cx.now) {
+                info!(%to, "votes are faster with another leader; transferring leadership");
+                cx.effects.push(Effect::TransferLeadership(to));
+            }
+            self.route_assigned_chains(cx);
+        }
+        self.plan_handovers(cx, &moves);
+
+        let report = self.report(cx);
+        let sends = cx.peers.values().map(|peer| Effect::Send {
+            link: peer.link,
+            message: Message::Placement(report.clone()),
+        });
+        cx.effects.extend(sends);
+    }
+
+    /// Updates the costs of the routes. Returns the best coordinator of each chain that has a node,
+    /// and the moves that the local connections need.
+    fn evaluate(&self, cx: &mut Context) -> (BTreeMap<ChainId, MemberId>, Moves) {
+        let own = self.report(cx);
+        let current = self.peers.iter().filter(|(_, peer)| peer.is_current(cx.now));
+        let reports = current.map(|(&member, peer)| (member, &peer.report));
+        let survey = Survey(reports.chain([(cx.me, &own)]).collect());
+        let distances = survey.distances();
+
+        let mut coordinators = BTreeMap::new();
+        let mut moves = Moves::new();
+        for (chain, key) in &cx.keys {
+            // A peer that runs an earlier release sends no reports, but signs.
+            let mut signers = survey.fit(chain);
+            signers.extend(cx.others_ready(chain).filter(|peer| !survey.0.contains_key(peer)));
+            signers.retain(|member| key.members.contains(member));
+            let layout = Layout::new(&distances, &signers, key.threshold.t().into());
+            cx.routes.entry(chain.clone()).or_default().costs = layout.costs_from(cx.me);
+
+            let (ids, nodes) = survey.held_nodes(chain);
+            let assigned = self.leadership.assigned.get(chain).copied();
+            let holders: Vec<MemberId> = nodes.iter().map(|node| node.holder).collect();
+            if cx.leader == Some(cx.me) && !holders.is_empty() {
+                let best = layout.choose_coordinator(&holders, cx.me, assigned);
+                coordinators.insert(chain.clone(), best);
+            }
+
+            let wanted = layout.choose_holders(&nodes, assigned.or(cx.leader));
+            for ((id, holder), to) in ids.into_iter().zip(holders).zip(wanted) {
+                moves.extend(to.filter(|_| holder == cx.me).map(|to| ((chain.clone(), id), to)));
+            }
+        }
+        (coordinators, moves)
+    }
+
+    fn plan_handovers(&mut self, cx: &mut Context, moves: &Moves) {
+        let others = cx.members.iter().filter(|member| **member != cx.me);
+        let peers = others.map(|&member| (member, self.peers.get(&member))).collect();
+
+        for (chain, nodes) in &mut self.nodes {
+            let is_only = nodes.len() == 1;
+            let block_interval = self.block_clocks.get(chain).and_then(|clock| clock.interval);
+            for (address, node) in nodes {
+                let id = NodeId::from_address(address);
+                let local = LocalNode { chain, id, is_only };
+                let situation =
+                    Situation { node: local, peers: &peers, block_interval, now: cx.now };
+
+                if let Some(to) = node.plan(moves.get(&(chain.clone(), id)).copied(), &situation) {
+                    info!(%chain, validator = %address, to = %to.successor,
+                        "another cosigner is better placed; handing over the node's connection");
+                    cx.effects
+                        .push(Effect::Leave { chain: chain.clone(), address: address.clone() });
+                }
+            }
+        }
+    }
+
+    fn report(&self, cx: &Context) -> PlacementReport {
+        let distances = cx
+            .peers
+            .iter()
+            .filter_map(|(&member, peer)| Some((member, peer.round_trips.settled_distance()?)));
+
+        let has_slow_disk = cx.stepped_down_at.is_some_and(|at| cx.now < at + SLOW_DISK_PERIOD);
+        let chain_report = |chain: &ChainId| {
+            let nodes = self.nodes.get(chain).into_iter().flatten();
+            let report = ChainReport {
+                is_fit: !has_slow_disk && can_coordinate(cx, chain),
+                assigned: self.leadership.assigned.get(chain).copied(),
+                nodes: nodes
+                    .map(|(address, node)| (NodeId::from_address(address), node.report(cx.now)))
+                    .collect(),
+            };
+            (chain.clone(), report)
+        };
+
+        PlacementReport {
+            distances: distances.collect(),
+            chains: cx.keys.keys().map(chain_report).collect(),
+            holds_leader: false,
+        }
+    }
+}
+
+type Moves = BTreeMap<(ChainId, NodeId), Move>;
+
+/// Whether this cosigner could coordinate the chain's next height.
+fn can_coordinate(cx: &Context, chain: &ChainId) -> bool {
+    let Some(record) = cx.participant.record(chain) else { return false };
+    let settled = cx.coordinator.settled(chain).map(|settled| settled.fields().hrs());
+    let height = record.hrs().max(settled).map(|hrs| hrs.height);
+    let is_below_ceiling = record.ceiling().is_none_or(|ceiling| height < Some(ceiling));
+
+    cx.participant.is_state_current()
+        && record.state().is_active()
+        && is_below_ceiling
+        && cx.is_key_ready(chain)
+        && !cx.participant.has_stopped(chain)
+}

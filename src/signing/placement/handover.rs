@@ -1,0 +1,174 @@
+//! One node's connection, and its handover to a better placed cosigner.
+//!
+//! Only the holder decides. It first asks the standbys ahead of its successor to redial, which sends
+//! them to the back of the backlog. It then leaves, and the node accepts the successor.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::backlog::{Backlog, Obstacle, standbys_ahead, waiting_since};
+use super::costs::{Move, is_clear_gain};
+use super::survey::{LocalNode, MAX_REPORT_AGE, PeerReport};
+use super::{MOVE_BACKOFF, Streak};
+use crate::backoff::Backoff;
+use crate::protocol::{ConnectionReport, NodeReport};
+use crate::types::MemberId;
+
+/// Votes count as being lost if one takes more than this fraction of the block interval. A height
+/// needs two votes, and the chain needs time to gossip each.
+const LOSING_INTERVAL_DIVISOR: u32 = 4;
+
+/// A change in this cosigner's connection to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeEvent {
+    /// A new connection is in the node's backlog. `distance` is the round trip to the node.
+    Dialled {
+        distance: Duration,
+    },
+    /// The node is using the connection.
+    Accepted,
+    Closed,
+}
+
+/// A handover that would help, but could stall the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Misplacement {
+    pub successor: MemberId,
+    /// The estimated time of a vote on the network, now and with the successor.
+    pub cost: Duration,
+    pub successor_cost: Duration,
+    pub obstacle: Obstacle,
+}
+
+#[derive(Default)]
+pub(super) struct Node {
+    connection: Option<Connection>,
+    /// When the last connection that broke in the backlog was dialled.
+    lost: Option<Instant>,
+    handovers: Backoff,
+}
+
+struct Connection {
+    backlog: Backlog,
+    distance: Duration,
+    is_accepted: bool,
+    is_leaving: bool,
+    wants_move: Streak,
+    /// Kept while a move is wanted, so that two equally good standbys do not take turns.
+    planned: Option<Move>,
+    step_back: BTreeSet<MemberId>,
+    misplacement: Option<Misplacement>,
+}
+
+/// What a holder knows when it considers a handover.
+pub(super) struct Situation<'s> {
+    pub(super) node: LocalNode<'s>,
+    /// Every other member, with its last report if there is one.
+    pub(super) peers: &'s BTreeMap<MemberId, Option<&'s PeerReport>>,
+    pub(super) block_interval: Option<Duration>,
+    pub(super) now: Instant,
+}
+
+impl Node {
+    pub(super) fn on_event(&mut self, event: NodeEvent, now: Instant) {
+        match event {
+            NodeEvent::Dialled { distance } => {
+                self.connection = Some(Connection {
+                    backlog: Backlog::new(now),
+                    distance,
+                    is_accepted: false,
+                    is_leaving: false,
+                    wants_move: Streak::default(),
+                    planned: None,
+                    step_back: BTreeSet::new(),
+                    misplacement: None,
+                });
+            }
+            NodeEvent::Accepted => {
+                self.connection.iter_mut().for_each(|connection| connection.is_accepted = true);
+            }
+            NodeEvent::Closed => {
+                let broken =
+                    self.connection.take().filter(|old| !old.is_accepted && !old.is_leaving);
+                self.lost = broken.map(|broken| broken.backlog.dialled).or(self.lost);
+            }
+        }
+    }
+
+    pub(super) fn backlog(&mut self) -> Option<&mut Backlog> {
+        self.connection.as_mut().map(|connection| &mut connection.backlog)
+    }
+
+    pub(super) fn misplacement(&self) -> Option<Misplacement> {
+        self.connection.as_ref()?.misplacement
+    }
+
+    pub(super) fn report(&self, now: Instant) -> NodeReport {
+        let age = |since: Instant| now.saturating_duration_since(since);
+        let connection = self.connection.as_ref();
+        NodeReport {
+            connection: connection.map(|connection| ConnectionReport {
+                is_accepted: connection.is_accepted,
+                distance: connection.distance,
+                age: age(connection.backlog.dialled),
+            }),
+            lost_age: self.lost.map(age),
+            step_back: connection.map(|held| held.step_back.clone()).unwrap_or_default(),
+        }
+    }
+
+    /// Handles the holder's request to step back. Returns whether to leave the backlog now. The
+    /// request does not apply to a connection that the holder may not have heard of yet.
+    pub(super) fn step_back(&mut self, now: Instant) -> bool {
+        let Some(connection) = &mut self.connection else { return false };
+        let applies = !connection.is_accepted
+            && !connection.is_leaving
+            && now >= connection.backlog.dialled + MAX_REPORT_AGE;
+        connection.is_leaving |= applies;
+        applies
+    }
+
+    /// Takes the next step towards `wanted`, once a second. Returns the move if the connection should
+    /// be closed now.
+    pub(super) fn plan(&mut self, wanted: Option<Move>, situation: &Situation<'_>) -> Option<Move> {
+        let Situation { node, peers, block_interval, now } = situation;
+        let connection = self.connection.as_mut().filter(|connection| !connection.is_leaving)?;
+        connection.step_back.clear();
+        connection.misplacement = None;
+
+        let planned = connection.planned.take();
+        let is_due = connection.wants_move.update(wanted.is_some());
+        let wanted = wanted.filter(|_| is_due && !self.handovers.is_paused(*now))?;
+
+        let with_entry = |to: Move| {
+            let peer = (*peers.get(&to.successor)?).filter(|peer| peer.is_current(*now))?;
+            Some((to, waiting_since(peer, node)?))
+        };
+        let as_good = planned.filter(|old| {
+            old.successor != wanted.successor
+                && !is_clear_gain(old.successor_cost, wanted.successor_cost)
+        });
+        let (to, dialled) = as_good.and_then(with_entry).or_else(|| with_entry(wanted))?;
+        connection.planned = Some(to);
+
+        let Move { successor, cost, successor_cost } = to;
+        let is_losing = is_clear_gain(cost, successor_cost)
+            && block_interval.is_some_and(|interval| cost > interval / LOSING_INTERVAL_DIVISOR);
+        if !is_losing
+            && let Some(obstacle) = connection.backlog.obstacle(node, dialled, peers, *now)
+        {
+            connection.misplacement =
+                Some(Misplacement { successor, cost, successor_cost, obstacle });
+            return None;
+        }
+
+        connection.step_back = standbys_ahead(node, successor, dialled, peers, *now);
+        if !connection.step_back.is_empty() {
+            return None;
+        }
+
+        connection.is_leaving = true;
+        self.handovers.record_failure(MOVE_BACKOFF, *now);
+        Some(to)
+    }
+}

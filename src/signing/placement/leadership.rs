@@ -1,0 +1,68 @@
+//! The leader's choice of each chain's coordinator, and of its own successor.
+//!
+//! The leader assigns a chain to a peer that is clearly faster. Once it has assigned all chains, it
+//! transfers leadership to the peer with the most. Assignments therefore last only while chains have
+//! their nodes at different sites.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::{MOVE_BACKOFF, Streak};
+use crate::backoff::Backoff;
+use crate::types::{ChainId, MemberId};
+
+/// How long a leader that an operator has chosen stays in place.
+const OPERATOR_HOLD: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct Leadership {
+    /// The chains that the leader does not coordinate itself. Followers keep a copy.
+    pub(super) assigned: BTreeMap<ChainId, MemberId>,
+    wants_change: BTreeMap<ChainId, Streak>,
+    held_until: Option<Instant>,
+    transfers: Backoff,
+}
+
+impl Leadership {
+    pub(super) fn hold(&mut self, now: Instant) {
+        self.held_until = Some(now + OPERATOR_HOLD);
+    }
+
+    /// Forgets what applied to this cosigner as the leader.
+    pub(super) fn follow(&mut self) {
+        self.held_until = None;
+        self.wants_change.clear();
+    }
+
+    /// Updates the assignments, once a second on the leader. `best` has the best coordinator of each
+    /// chain that has a node. Returns the peer that should become the leader.
+    pub(super) fn plan(
+        &mut self,
+        me: MemberId,
+        best: &BTreeMap<ChainId, MemberId>,
+        now: Instant,
+    ) -> Option<MemberId> {
+        let is_held = self.held_until.is_some_and(|until| now < until);
+        let is_one_site = best.values().collect::<BTreeSet<_>>().len() <= 1;
+
+        let mut chain_counts: BTreeMap<MemberId, usize> = BTreeMap::new();
+        for (chain, &best) in best {
+            let wanted = if is_held && is_one_site { me } else { best };
+            let mut coordinator = self.assigned.get(chain).copied().unwrap_or(me);
+            let streak = self.wants_change.entry(chain.clone()).or_default();
+            if streak.update(wanted != coordinator) {
+                coordinator = wanted;
+                self.assigned.insert(chain.clone(), wanted);
+            }
+            *chain_counts.entry(coordinator).or_default() += 1;
+        }
+        self.assigned.retain(|_, coordinator| *coordinator != me);
+
+        if is_held || chain_counts.contains_key(&me) || self.transfers.is_paused(now) {
+            return None;
+        }
+        let (successor, _) = chain_counts.into_iter().max_by_key(|(_, count)| *count)?;
+        self.transfers.record_failure(MOVE_BACKOFF, now);
+        Some(successor)
+    }
+}

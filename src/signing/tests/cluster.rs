@@ -543,6 +543,11 @@ impl Cluster {
         self.fill_pools();
     }
 
+    /// Lets the first pings pass without delay, so that a later delay is not taken for distance.
+    pub(super) fn measure_distances(&mut self) {
+        self.advance(Duration::ZERO);
+    }
+
     /// Gives every engine the idle time to generate nonces and send their commitments.
     pub(super) fn fill_pools(&mut self) {
         let all: Vec<MemberId> = self.cosigners.keys().copied().collect();

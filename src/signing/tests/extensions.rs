@@ -416,6 +416,7 @@ fn large_extension_is_sent_once_and_only_to_the_signing_set() {
 #[test]
 fn large_extension_transfer_time_does_not_count_as_lateness() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
+    cluster.measure_distances();
     cluster.unresponsive = [id(2)].into();
     let ticket = cluster.ask_for(id(1), precommit(5, 1, 6), Some(large_extension(4)));
     cluster.advance(Duration::from_millis(100));

@@ -134,6 +134,7 @@ fn very_late_answer_makes_a_peer_suspect() {
     // Cosigner 2 is asked at once, and cosigner 3 ten milliseconds later.
     for (late_ms, sets) in [(55, 1), (65, 2)] {
         let mut cluster = Cluster::new(2, 3);
+        cluster.measure_distances();
         cluster.unresponsive = [2, 3].map(id).into();
         cluster.ask(id(1), prevote(5, 1, 6), None);
         cluster.advance(Duration::from_millis(late_ms));
@@ -565,11 +566,17 @@ fn open_request_is_retried_until_abandoned_and_answered_once() {
         let mut cluster = Cluster::unconnected(2, 3, None);
         cluster.cosigners.get_mut(&id(1)).unwrap().engine.keep_open(crate::signing::KEEP_OPEN);
         let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
-        cluster.advance(Duration::from_millis(1500));
+        cluster.advance(Duration::from_millis(1020));
         assert!(
             cluster.cosigners[&id(1)].replies.is_empty(),
             "a failed attempt must not be reported to the node"
         );
+
+        // Only a cosigner that has already let go once keeps a request open for the full time.
+        cluster.advance(Duration::from_secs(2));
+        assert!(cluster.reply(id(1), ticket).is_some());
+        let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
+        cluster.advance(Duration::from_millis(1500));
 
         if is_abandoned {
             cluster.input(id(1), Input::Abandoned(ticket));

@@ -29,13 +29,13 @@ fn distance(one: MemberId, other: MemberId) -> Duration {
 
 impl Sites {
     /// The cosigners dial a second apart, in this order, and the node accepts the first.
-    fn new(leader: u64, order: [u64; 3]) -> Self {
+    fn new(leader: u64, order: &[u64]) -> Self {
         let mut cluster = Cluster::new(2, 3);
         cluster.set_leader(Some(id(leader)));
         let mut sites = Self { cluster, delayed: Vec::new(), silent: None };
         sites.lose_messages_of(None);
 
-        for member in order {
+        for &member in order {
             sites.dial(member, NODE);
             sites.run(1);
         }
@@ -134,18 +134,11 @@ impl Sites {
         self.lose_messages_of(None);
         self.set_links(member, true);
     }
-
-    /// Like [`Self::new`], but cosigner 1 is not dialling the node yet.
-    fn without_the_best(holder: u64, standby: u64) -> Self {
-        let mut sites = Self::new(holder, [holder, standby, standby]);
-        sites.run(2);
-        sites
-    }
 }
 
 #[test]
 fn distant_leader_hands_over_to_the_holder_and_then_nothing_moves() {
-    let mut sites = Sites::new(3, [1, 2, 3]);
+    let mut sites = Sites::new(3, &[1, 2, 3]);
     assert_eq!(sites.vote(1), 3);
     sites.run(8);
     assert_eq!(sites.cosigner(3).transfers, [id(1)]);
@@ -159,7 +152,7 @@ fn distant_leader_hands_over_to_the_holder_and_then_nothing_moves() {
 
 #[test]
 fn leader_that_an_operator_chose_stays_for_ten_minutes() {
-    let mut sites = Sites::new(3, [1, 2, 3]);
+    let mut sites = Sites::new(3, &[1, 2, 3]);
     sites.cluster.input(id(1), Input::HoldLeader(id(3)));
     sites.run(595);
     assert!(sites.cosigner(3).transfers.is_empty());
@@ -171,7 +164,7 @@ fn leader_that_an_operator_chose_stays_for_ten_minutes() {
 
 #[test]
 fn standby_ahead_of_the_successor_steps_back_before_the_holder_leaves() {
-    let mut sites = Sites::new(2, [2, 3, 1]);
+    let mut sites = Sites::new(2, &[2, 3, 1]);
     assert_eq!(sites.first_to_leave(2, 2), Some(3));
     assert_eq!(sites.first_to_leave(2, 2), None, "cosigner 3 has not redialled yet");
 
@@ -181,7 +174,7 @@ fn standby_ahead_of_the_successor_steps_back_before_the_holder_leaves() {
 
 #[test]
 fn holder_stays_and_reports_if_a_standby_vanished_ahead_of_the_successor() {
-    let mut sites = Sites::without_the_best(2, 3);
+    let mut sites = Sites::new(2, &[2, 3]);
     sites.vanish_and_return(3, |sites| {
         // A new process knows nothing of the old connection.
         sites.event(3, NODE, NodeEvent::Accepted);
@@ -195,7 +188,7 @@ fn holder_stays_and_reports_if_a_standby_vanished_ahead_of_the_successor() {
 
 #[test]
 fn holder_stays_if_a_standby_lost_its_connection_ahead_of_the_successor() {
-    let mut sites = Sites::without_the_best(2, 3);
+    let mut sites = Sites::new(2, &[2, 3]);
     sites.event(3, NODE, NodeEvent::Closed);
     sites.dial(1, NODE);
 
@@ -205,7 +198,7 @@ fn holder_stays_if_a_standby_lost_its_connection_ahead_of_the_successor() {
 
 #[test]
 fn standby_that_only_lost_its_links_is_no_obstacle() {
-    let mut sites = Sites::without_the_best(2, 3);
+    let mut sites = Sites::new(2, &[2, 3]);
     sites.vanish_and_return(3, |_| ());
     sites.dial(1, NODE);
     assert_eq!(sites.first_to_leave(2, 2), Some(3));
@@ -213,14 +206,14 @@ fn standby_that_only_lost_its_links_is_no_obstacle() {
 
 #[test]
 fn dead_entry_behind_the_successor_is_no_obstacle() {
-    let mut sites = Sites::new(2, [2, 1, 3]);
+    let mut sites = Sites::new(2, &[2, 1, 3]);
     sites.event(3, NODE, NodeEvent::Closed);
     assert_eq!(sites.first_to_leave(2, 2), Some(2));
 }
 
 #[test]
 fn holder_stays_if_a_cosigner_was_offline_when_the_successor_dialled() {
-    let mut sites = Sites::without_the_best(2, 3);
+    let mut sites = Sites::new(2, &[2, 3]);
     sites.cluster.kill(id(3));
     sites.run(2);
     sites.dial(1, NODE);
@@ -231,7 +224,7 @@ fn holder_stays_if_a_cosigner_was_offline_when_the_successor_dialled() {
 
 #[test]
 fn holder_leaves_despite_a_dead_entry_if_votes_are_too_slow_for_the_chain() {
-    let mut sites = Sites::new(3, [3, 2, 1]);
+    let mut sites = Sites::new(3, &[3, 2, 1]);
     sites.event(2, NODE, NodeEvent::Closed);
     assert_eq!(sites.first_to_leave(3, 2), None);
     // A vote takes 260 ms.
@@ -241,7 +234,7 @@ fn holder_leaves_despite_a_dead_entry_if_votes_are_too_slow_for_the_chain() {
 #[test]
 fn holder_of_two_nodes_gives_one_away() {
     let other = "tcp://10.0.0.2:26659";
-    let mut sites = Sites::new(1, [1, 2, 3]);
+    let mut sites = Sites::new(1, &[1, 2, 3]);
     for member in 1..=3 {
         sites.dial(member, other);
         sites.run(1);

@@ -15,6 +15,7 @@ use rand_core::TryRng as _;
 
 use super::cluster::{Cluster, TestRng, id, prevote};
 use super::process::{Disk, clone_of};
+use crate::protocol::Message;
 use crate::signing::Input;
 use crate::types::{Hrs, MemberId};
 
@@ -111,6 +112,8 @@ impl Walk {
             }
         }
 
+        // Placement reports would only crowd out the messages that matter here.
+        self.cluster.wire.retain(|(_, _, message)| !matches!(message, Message::Placement(_)));
         while self.cluster.wire.len() > MAX_IN_FLIGHT {
             let lost = self.random_below(self.cluster.wire.len());
             self.cluster.wire.remove(lost);

@@ -1,7 +1,7 @@
 //! Slow cosigners and disks: which peers the leader waits for, and when it steps down.
 //!
 //! The leader asks a *set* of t cosigners for shares. A peer that was recently late is *suspect*,
-//! and ranks below the others.
+//! and is never relied on alone.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -30,6 +30,28 @@ fn count_step_downs(cluster: &mut Cluster, slow: &[u64], heights: RangeInclusive
     }
 
     cluster.cosigners[&id(1)].stepped_down
+}
+
+/// After one late answer, a near peer is still asked, together with the distant one.
+#[test]
+fn near_peer_is_still_asked_after_one_late_answer() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.unresponsive = [id(3)].into();
+    cluster.advance(Duration::from_millis(200));
+    cluster.unresponsive.clear();
+    cluster.wire.extend(std::mem::take(&mut cluster.held));
+    cluster.run();
+    assert_eq!(cluster.answer(id(1), prevote(4, 1, 6), None).trace.signers, [id(1), id(2)]);
+
+    cluster.unresponsive = [id(2)].into();
+    cluster.ask(id(1), prevote(5, 1, 6), None);
+    cluster.advance(Duration::from_millis(240));
+    cluster.wire.extend(std::mem::take(&mut cluster.held));
+    cluster.unresponsive = [id(3)].into();
+    cluster.run();
+
+    let trace = cluster.answer(id(1), prevote(6, 1, 6), None).trace;
+    assert_eq!((trace.sets, trace.signers), (2, vec![id(1), id(2)]));
 }
 
 #[test]

@@ -483,8 +483,7 @@ async fn serving_cosigner_leaves_only_after_a_precommit() {
     wait_for_connections(&others, all_are(ConnectionState::Waiting)).await;
 
     leave(&control);
-    let block = BlockId::new(Some([1; 32]), 1, Some([1; 32]));
-    for fields in [prevote(5), content::vote(VoteKind::Precommit, 5, 0, block)] {
+    for fields in [prevote(5), vote(VoteKind::Precommit, 5, 0, block(1))] {
         assert_signed_by(&ours, &fields, &node.ask(&fields, None).await);
     }
     let fields = prevote(6);

@@ -16,10 +16,10 @@ use crate::support::ceremony::modes;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::{Process, tail};
 use crate::support::wait::TIMEOUT;
-use crate::support::{cluster, ports};
+use crate::support::{cli, cluster, ports, wait};
 
 /// The commit of each release, oldest first.
-const RELEASES: [&str; 3] = ["f7afe86", "fbaa0c1", "0a6145b"];
+const RELEASES: [&str; 4] = ["f7afe86", "fbaa0c1", "0a6145b", "2e82c07"];
 /// The last height that the archived homes have signed.
 const LAST_HEIGHT: i64 = 149;
 
@@ -80,6 +80,16 @@ impl ReleaseFixture {
 
             fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
         }
+    }
+
+    /// Replaces a home directory with the content of a backup.
+    fn restore(&self, backup: &str, home: &Path, flags: &[&str]) {
+        fs::remove_dir_all(home).unwrap();
+        let [backup, passphrase] = [backup, "passphrase"].map(|name| self.path(name));
+        let [backup, passphrase] = [&backup, &passphrase].map(|path| path.to_str().unwrap());
+        let arguments = [&["restore", backup, "--passphrase-file", passphrase], flags].concat();
+        let (code, output) = cli::run(home, &arguments, "restore\n");
+        assert_eq!(code, 0, "{output}");
     }
 
     fn start(&mut self, homes: &[PathBuf]) {
@@ -147,6 +157,45 @@ fn threshold_cluster_from_fbaa0c1_signs_and_imports_its_share_files() {
 #[test]
 fn threshold_cluster_from_0a6145b_signs_and_imports_its_share_files() {
     assert_threshold_cluster_signs("0a6145b", LAST_HEIGHT + 5);
+}
+
+#[test]
+fn threshold_cluster_from_2e82c07_signs_and_imports_its_share_files() {
+    assert_threshold_cluster_signs("2e82c07", LAST_HEIGHT + 5);
+}
+
+/// Cosigner 1 is needed for every signature, because cosigner 3 stops after the state recovery.
+#[test]
+fn cosigner_restored_from_a_backup_of_2e82c07_signs() {
+    let mut released = ReleaseFixture::unpack("2e82c07");
+    let homes = member_homes(&released, "threshold");
+    released.restore("cosigner-1.backup", &homes[0], &[]);
+
+    let [mut a, mut b] =
+        ["old-a", "old-b"].map(|chain| listening_node(chain, key_of(&homes[0], chain)));
+    released.move_to_free_ports(&homes, &[("old-a", &a), ("old-b", &b)]);
+    released.start(&homes);
+    released.assert_signs_after(&mut a, LAST_HEIGHT + 5);
+
+    // A cosigner starts Raft only after its state recovery.
+    let has_recovered =
+        |process: &Process| tail(process.log(), 200).contains("the cluster has a leader");
+    wait::until(TIMEOUT, || "state recovery".into(), || released.running.iter().all(has_recovered));
+    released.running.pop();
+    released.assert_signs_after(&mut b, LAST_HEIGHT);
+}
+
+#[test]
+fn standalone_signer_restored_from_a_backup_of_2e82c07_signs() {
+    let mut released = ReleaseFixture::unpack("2e82c07");
+    let home = [released.path("alone")];
+    released.restore("alone.backup", &home[0], &["--state-height", &LAST_HEIGHT.to_string()]);
+
+    let key = crate::support::key::public_of(&released.path("key-c.json"));
+    let mut c = listening_node("old-c", key);
+    released.move_to_free_ports(&home, &[("old-c", &c)]);
+    released.start(&home);
+    released.assert_signs_after(&mut c, LAST_HEIGHT);
 }
 
 fn assert_threshold_cluster_signs(commit: &str, last_of_a: i64) {

@@ -131,8 +131,8 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
         ),
         request_counter(
             "cosigner_requests_by_deputies",
-            "Requests from this cosigner's nodes that were coordinated by a cosigner other than \
-             the leader",
+            "Requests from this cosigner's nodes that were coordinated neither by the leader \
+             nor by its choice",
             |stats| stats.by_deputies,
         ),
         chain_gauge(

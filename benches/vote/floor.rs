@@ -13,7 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::disk::Disk;
-use crate::support::delay::DelayProxy;
+use crate::support::network::proxy::Proxy;
 
 /// One sealed SecretConnection frame, which is the size of a request or reply on the wire.
 const FRAME_BYTES: usize = 1044;
@@ -97,7 +97,7 @@ pub(crate) struct Floor {
     peers: Vec<TcpStream>,
     disk: Disk,
     /// The proxy that delays traffic to the other signers, if they are distant.
-    _delay: Option<DelayProxy>,
+    _delay: Option<Proxy>,
     /// Dropped last, because its exit closes the connections.
     _echo: Echo,
 }
@@ -122,9 +122,8 @@ impl Floor {
     pub(crate) fn new(directory: &Path, signers: usize, round_trip: Duration) -> Self {
         let echo = Echo::start(directory);
         let disk = Disk::new(&directory.join("floor"));
-        let delay =
-            (!round_trip.is_zero()).then(|| DelayProxy::towards(echo.address(), round_trip));
-        let peer = |_| connect(delay.as_ref().map_or(echo.address(), DelayProxy::address));
+        let delay = (!round_trip.is_zero()).then(|| Proxy::towards(echo.address(), round_trip));
+        let peer = |_| connect(delay.as_ref().map_or(echo.address(), Proxy::address));
         let peers = (1..signers).map(peer).collect();
         let validator = connect(echo.address());
         let mut floor = Self { validator, peers, disk, _delay: delay, _echo: echo };

@@ -8,6 +8,7 @@ use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
 use crate::site::{Site, with_lost};
 use crate::support::cluster::ClusterSpec;
+use crate::support::placement::pin_leader;
 
 /// The worst of these failovers is reported.
 const FAIL_OVERS: u32 = 5;
@@ -15,8 +16,8 @@ const FAIL_OVERS: u32 = 5;
 /// How long the nodes vote before the leader fails.
 const TIME_BEFORE_FAULT: Duration = Duration::from_millis(200);
 
-/// How long the nodes vote afterwards. It is long enough to catch a second gap.
-const TIME_AFTER_FAULT: Duration = Duration::from_secs(2);
+/// How long the nodes vote afterwards. It is long enough to catch a gap at the election.
+const TIME_AFTER_FAULT: Duration = Duration::from_secs(5);
 
 /// What happens to the leader.
 #[derive(Clone, Copy, Debug)]
@@ -53,13 +54,15 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
         LeaderFault::Dies | LeaderFault::Hangs => Site::start(shape),
         LeaderFault::CutOff => Site::start_apart(shape, Duration::ZERO),
     };
-    let Site { mut cluster, nodes, mesh, .. } = site;
+    let Site { mut cluster, nodes, network, .. } = site;
     let load = Load::new(nodes);
 
     let mut votes = Vec::new();
     let mut gaps = Vec::new();
     for number in 0..FAIL_OVERS {
         let leader = cluster.wait_leader();
+        // Otherwise leadership could move to a cosigner whose node is voting.
+        pin_leader(&cluster, leader);
         let followers: Vec<usize> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
         load.set_active_members(&followers);
 
@@ -69,7 +72,7 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
             match fault {
                 LeaderFault::Dies => cluster.kill(leader),
                 LeaderFault::Hangs => cluster.pause(leader),
-                LeaderFault::CutOff => mesh.as_ref().unwrap().cut_off(leader),
+                LeaderFault::CutOff => network.as_ref().unwrap().cut_off(leader),
             }
             thread::sleep(TIME_AFTER_FAULT);
         });
@@ -77,7 +80,7 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
         match fault {
             LeaderFault::Dies => cluster.start(leader),
             LeaderFault::Hangs => cluster.resume(leader),
-            LeaderFault::CutOff => mesh.as_ref().unwrap().heal(leader),
+            LeaderFault::CutOff => network.as_ref().unwrap().heal(leader),
         }
         cluster.wait_ready(leader);
         cluster.wait_peers_connected();

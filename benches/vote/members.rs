@@ -61,7 +61,7 @@ impl MemberFault {
                 kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
             }
             Self::Stopped => site.cluster.pause(follower),
-            Self::Far => site.mesh.as_ref().unwrap().move_away(follower, FAR_DELAY),
+            Self::Far => site.network.as_ref().unwrap().move_away(follower, FAR_DELAY),
             Self::SlowDisk => return slow(follower),
             Self::SlowLeader => return slow(leader),
         }

@@ -12,6 +12,7 @@ use crate::row::{Row, milliseconds};
 use crate::run::{Run, at_most_ms, report_skipped};
 use crate::site::{Site, with_lost};
 use crate::support::cluster::{Cluster, ClusterSpec, command};
+use crate::support::placement::pin_leader;
 
 /// The worst vote of all these transfers is reported.
 const TRANSFERS: u32 = 5;
@@ -77,8 +78,10 @@ fn votes_around(load: &Load, operation: impl FnOnce()) -> Vec<VoteResult> {
     })
 }
 
+/// The current followers. The leader is pinned, so that they stay followers while their nodes vote.
 fn followers(cluster: &Cluster) -> Vec<usize> {
     let leader = cluster.wait_leader();
+    pin_leader(cluster, leader);
     cluster.ids().into_iter().filter(|id| *id != leader).collect()
 }
 

@@ -7,8 +7,9 @@ use crate::floor::{Floor, FloorSample};
 use crate::row::percentile;
 use crate::row::{Goal, Row};
 use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::delay::Mesh;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::network::Network;
+use crate::support::placement::pin_leader;
 use crate::support::wait;
 
 const HEIGHT_INTERVAL: Duration = Duration::from_millis(5);
@@ -32,7 +33,7 @@ pub(crate) struct Site {
     /// One mock node per cosigner, in order of member ID.
     pub(crate) nodes: Vec<MockNode>,
     /// The delaying proxies between the cosigners, unless they are connected directly.
-    pub(crate) mesh: Option<Mesh>,
+    pub(crate) network: Option<Network>,
     floor: Floor,
     /// The number of the next vote.
     next: i64,
@@ -76,13 +77,21 @@ impl Site {
 
         let binary = spec.made_by.clone();
         let mut cluster = Cluster::new(spec);
-        let mesh = peer_round_trip.map(|round_trip| Mesh::between(&cluster, round_trip));
+        let network = peer_round_trip.map(|round_trip| {
+            let network = Network::proxied(&cluster);
+            cluster.ids().into_iter().for_each(|id| network.move_away(id, round_trip));
+            network
+        });
         configure(&cluster);
         for id in cluster.ids() {
             cluster.start_as(id, &binary);
         }
         cluster.wait_all_ready();
         cluster.wait_peers_connected();
+        if cluster.ids().len() > 1 {
+            // Each measurement chooses its node relative to the leader, which must therefore stay.
+            pin_leader(&cluster, cluster.wait_leader());
+        }
 
         for node in &mut nodes {
             node.verify_with(cluster.public_key());
@@ -90,7 +99,7 @@ impl Site {
 
         let floor =
             Floor::new(cluster.directory(), cluster.quorum(), peer_round_trip.unwrap_or_default());
-        Self { cluster, nodes, mesh, floor, next: 0 }
+        Self { cluster, nodes, network, floor, next: 0 }
     }
 
     pub(crate) fn leader(&self) -> usize {

@@ -8,7 +8,7 @@
 use std::env;
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
@@ -36,6 +36,14 @@ struct Member {
     runtime_dir: PathBuf,
     process: Option<Process>,
     is_paused: bool,
+    /// The words that run a command on the cosigner's machine. Empty on loopback.
+    launcher: Vec<String>,
+}
+
+impl Member {
+    fn new(home: PathBuf, log: PathBuf, ops: SocketAddr, runtime_dir: PathBuf) -> Self {
+        Self { home, log, ops, runtime_dir, process: None, is_paused: false, launcher: Vec::new() }
+    }
 }
 
 /// A test cluster. Member IDs start at 1, as in the configuration.
@@ -159,7 +167,7 @@ impl Cluster {
                     }
                 }
                 let log = directory.path().join(format!("cosigner-{id}.log"));
-                Member { home, log, ops, runtime_dir, process: None, is_paused: false }
+                Member::new(home, log, ops, runtime_dir)
             })
             .collect();
 
@@ -194,8 +202,17 @@ impl Cluster {
         DirBuilder::new().mode(0o700).create(&home).unwrap();
 
         let log = self.directory().join(format!("cosigner-{id}.log"));
-        self.members.push(Member { home, log, ops, runtime_dir, process: None, is_paused: false });
+        self.members.push(Member::new(home, log, ops, runtime_dir));
         id
+    }
+
+    /// Moves a cosigner to a machine with this address, from its next start.
+    pub fn move_to(&mut self, id: usize, ip: IpAddr, launcher: Vec<String>) {
+        let loopback = self.ops(id);
+        let ops = SocketAddr::new(ip, loopback.port());
+        edit(self, id, |text| text.replace(&loopback.to_string(), &ops.to_string()));
+        self.members[id - 1].ops = ops;
+        self.members[id - 1].launcher = launcher;
     }
 
     /// The number of cosigners that a signature needs.
@@ -244,7 +261,9 @@ impl Cluster {
     }
 
     fn start_command_of(&self, program: &Path, id: usize, home: &Path) -> Command {
-        let mut start = command_of(program);
+        let mut words = self.member(id).launcher.iter().map(Path::new).chain([program]);
+        let mut start = command_of(words.next().unwrap());
+        start.args(words);
         start.arg("start").arg("--home").arg(home);
         start.args(["--log-format", "json", "--log-level", self.log_level]);
         start.envs(self.environment.iter().cloned());

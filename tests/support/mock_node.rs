@@ -94,7 +94,8 @@ impl MockNode {
         Self::listen_as("tcp://127.0.0.1:0", chain)
     }
 
-    fn listen_as(address: &str, chain: &str) -> Self {
+    /// Listens on an address, for any chain.
+    pub fn listen_as(address: &str, chain: &str) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let node = runtime.block_on(Node::listen(address, chain)).unwrap();
         let vote_encoding = VoteEncoding::Standard;
@@ -173,6 +174,16 @@ impl MockNode {
     pub fn ask_public_key(&mut self, limit: Duration) -> Option<PublicKey> {
         let pending = self.node.public_key();
         self.runtime.block_on(async { timeout(limit, pending).await }).ok()?.ok()
+    }
+
+    /// Waits as a node does between heights: pings its cosigner, or accepts one if it has none.
+    pub fn idle(&mut self, duration: Duration) {
+        self.runtime.block_on(self.node.idle(duration));
+    }
+
+    /// Closes the connection, so that the next request goes to the first cosigner in the backlog.
+    pub fn hang_up(&mut self) {
+        self.node.hang_up();
     }
 
     /// The latency of the last answered request, from its first attempt, excluding verification.

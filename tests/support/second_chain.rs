@@ -122,19 +122,19 @@ impl SecondChain {
 
 /// Adds chains with new keys to the homes of a stopped 2-of-n cluster. Returns a node for each.
 pub fn add_chains(cluster: &Cluster, chains: &[&str]) -> Vec<MockNode> {
+    chains.iter().map(|chain| add_chain(cluster, chain, MockNode::listen_for(chain))).collect()
+}
+
+/// Like [`add_chains`], for one chain whose node is already listening.
+pub fn add_chain(cluster: &Cluster, chain: &str, mut node: MockNode) -> MockNode {
     let homes: Vec<&str> =
         cluster.ids().into_iter().map(|id| cluster.home(id).to_str().unwrap()).collect();
-    let add = |chain: &&str| {
-        let file = cluster.directory().join(format!("{chain}.json"));
-        key::write_throwaway(&file);
-        let mut node = MockNode::listen_for(chain);
-        node.verify_with(key::public_of(&file));
+    let file = cluster.directory().join(format!("{chain}.json"));
+    key::write_throwaway(&file);
+    node.verify_with(key::public_of(&file));
 
-        let split = ["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"];
-        let extra =
-            ["--key-file", file.to_str().unwrap(), "--validator", &node.address(), "--join"];
-        run_ok(cluster.home(1), &[&split[..], &extra, &homes].concat(), "");
-        node
-    };
-    chains.iter().map(add).collect()
+    let split = ["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"];
+    let extra = ["--key-file", file.to_str().unwrap(), "--validator", &node.address(), "--join"];
+    run_ok(cluster.home(1), &[&split[..], &extra, &homes].concat(), "");
+    node
 }

@@ -20,8 +20,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::figures::Figures;
 use super::full_disk::SmallDisk;
 use crate::support::cluster::Cluster;
-use crate::support::delay::Mesh;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::network::Network;
 use crate::support::rng::Rng;
 use crate::support::wait;
 
@@ -142,7 +142,7 @@ impl Drop for LogReader {
 /// A running cluster, with the means to inject each [`Fault`].
 pub struct PeripheralFaults {
     cluster: Cluster,
-    mesh: Mesh,
+    network: Network,
     readers: Vec<LogReader>,
     log_disk: SmallDisk,
     boot_record_disks: Vec<SmallDisk>,
@@ -153,7 +153,7 @@ impl PeripheralFaults {
     /// Starts the cluster. The last cosigner logs to a small disk, and the others log to pipes.
     /// Returns `None` if mounting is not permitted.
     pub fn start(mut cluster: Cluster) -> Option<Self> {
-        let mesh = Mesh::between(&cluster, Duration::ZERO);
+        let network = Network::proxied(&cluster);
         let log = |id: usize| cluster.directory().join(format!("cosigner-{id}.log"));
         let ids = cluster.ids();
         let (last, others) = ids.split_last().unwrap();
@@ -168,7 +168,14 @@ impl PeripheralFaults {
             ids.iter().map_while(|id| SmallDisk::in_memory(cluster.boot_record_dir(*id))).collect();
 
         cluster.start_all();
-        Some(Self { cluster, mesh, readers, log_disk, boot_record_disks, last_packet_loss: None })
+        Some(Self {
+            cluster,
+            network,
+            readers,
+            log_disk,
+            boot_record_disks,
+            last_packet_loss: None,
+        })
     }
 
     /// Injects every fault in random order, and repeats that until `duration` has elapsed. Every
@@ -252,7 +259,7 @@ impl PeripheralFaults {
                 {
                     return false;
                 }
-                self.mesh.lose_large(member, true);
+                self.network.lose_large(member, true);
             }
         }
         true
@@ -269,7 +276,7 @@ impl PeripheralFaults {
             }
             Fault::Signals => {}
             Fault::LargePacketsLost => {
-                self.mesh.lose_large(member, false);
+                self.network.lose_large(member, false);
                 self.last_packet_loss = Some(Instant::now());
                 self.cluster.wait_peers_connected();
             }

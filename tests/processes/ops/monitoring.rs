@@ -18,9 +18,9 @@ use cosigner::privval::{Fields, VoteKind};
 use serde_json::Value;
 
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::delay::Mesh;
 use crate::support::findings::wait_finding;
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::network::Network;
 use crate::support::node::content;
 use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, serve, set_rpc};
@@ -249,7 +249,7 @@ fn each_alert_fires_on_its_fault() {
     let mut cluster = Cluster::new(spec);
     mock_node.verify_with(cluster.public_key());
 
-    let mesh = Mesh::between(&cluster, Duration::ZERO);
+    let network = Network::proxied(&cluster);
     cluster.start(1);
     // Slow down two disks, so that every vote needs a slow one.
     for id in [2, 3] {
@@ -287,13 +287,13 @@ fn each_alert_fires_on_its_fault() {
     }
 
     for id in cluster.ids() {
-        mesh.move_away(id, Duration::from_millis(700));
+        network.move_away(id, Duration::from_millis(700));
     }
     fires("CosignerSigningSlow", &[("chain_id", CHAIN)]);
     for id in cluster.ids() {
-        mesh.move_away(id, Duration::ZERO);
+        network.move_away(id, Duration::ZERO);
     }
-    mesh.cut_off(3);
+    network.cut_off(3);
     fires("CosignerLinkDown", &[("instance", &instances[0]), ("peer", "3")]);
     fires("CosignerNotReady", &[("instance", &instances[2]), ("state", "below_threshold")]);
 

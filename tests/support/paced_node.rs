@@ -1,0 +1,134 @@
+//! A mock node that votes in the background, at the pace of a chain.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use super::node::{MAX_ATTEMPTS, RETRY_INTERVAL};
+use super::wait::{self, TIMEOUT};
+
+/// A chain that advances with the clock, whether or not our validator votes.
+#[derive(Clone, Copy)]
+pub struct Pace {
+    started_at: Instant,
+    first_height: i64,
+    block_interval: Duration,
+}
+
+impl Pace {
+    /// A chain whose `first_height` starts now.
+    pub fn new(first_height: i64, block_interval: Duration) -> Self {
+        Self { started_at: Instant::now(), first_height, block_interval }
+    }
+
+    fn height(&self) -> i64 {
+        let blocks = self.started_at.elapsed().as_nanos() / self.block_interval.as_nanos();
+        self.first_height + i64::try_from(blocks).unwrap()
+    }
+
+    fn time_until(&self, height: i64) -> Duration {
+        let blocks = u32::try_from(height - self.first_height).unwrap();
+        (self.block_interval * blocks).saturating_sub(self.started_at.elapsed())
+    }
+}
+
+/// One vote that the node requested.
+#[derive(Clone, Copy, Debug)]
+pub struct Vote {
+    pub height: i64,
+    pub kind: Kind,
+    pub requested_at: Instant,
+    /// The latency including retries, or `None` if the vote was not signed.
+    pub took: Option<Duration>,
+    /// How many connections the node had accepted when the request ended.
+    pub connections: u32,
+}
+
+/// Runs one height as CometBFT does: a prevote, a precommit, and a request for the public key.
+pub fn run_height(node: &mut MockNode, height: i64) -> [Vote; 2] {
+    let votes = [Kind::Prevote, Kind::Precommit].map(|kind| {
+        let requested_at = Instant::now();
+        let took = match node.ask(&NodeRequest::new(kind, height, [5; 32]), TIMEOUT) {
+            SignOutcome::Signed(_) => Some(node.took()),
+            SignOutcome::Invalid(reason) => panic!("height {height}: {reason}"),
+            SignOutcome::Refused(_) | SignOutcome::Silent => None,
+        };
+        Vote { height, kind, requested_at, took, connections: node.accepted() }
+    });
+
+    for _ in 0..MAX_ATTEMPTS {
+        if node.ask_public_key(TIMEOUT).is_some() {
+            break;
+        }
+        thread::sleep(RETRY_INTERVAL);
+    }
+    votes
+}
+
+/// A node that votes until it is dropped. If it falls behind, it skips to the chain's height.
+pub struct PacedNode {
+    address: String,
+    votes: Arc<Mutex<Vec<Vote>>>,
+    is_stopped: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl PacedNode {
+    pub fn start(mut node: MockNode, pace: Pace) -> Self {
+        let address = node.address();
+        let votes = Arc::new(Mutex::new(Vec::new()));
+        let is_stopped = Arc::new(AtomicBool::new(false));
+
+        let (record, stop) = (votes.clone(), is_stopped.clone());
+        let thread = thread::spawn(move || {
+            while !stop.load(Ordering::Relaxed) {
+                let height = pace.height();
+                let votes = run_height(&mut node, height);
+                record.lock().unwrap().extend(votes);
+                while pace.height() == height {
+                    node.idle(pace.time_until(height + 1));
+                }
+            }
+        });
+        Self { address, votes, is_stopped, thread: Some(thread) }
+    }
+
+    /// The address that cosigners dial.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// The votes of all finished heights.
+    pub fn votes(&self) -> Vec<Vote> {
+        assert!(!self.thread.as_ref().unwrap().is_finished(), "the node has panicked");
+        self.votes.lock().unwrap().clone()
+    }
+
+    /// Waits until the node has finished this many more heights.
+    pub fn pass_heights(&self, heights: usize) {
+        for _ in 0..heights {
+            let before = self.votes().len();
+            wait::until(TIMEOUT, || "the next height".into(), || self.votes().len() > before);
+        }
+    }
+
+    /// Asserts that every vote so far was signed.
+    #[track_caller]
+    pub fn assert_all_signed(&self) {
+        let unsigned: Vec<Vote> =
+            self.votes().into_iter().filter(|vote| vote.took.is_none()).collect();
+        assert!(unsigned.is_empty(), "{unsigned:?}");
+    }
+}
+
+impl Drop for PacedNode {
+    fn drop(&mut self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        // A failed test should not wait for a node that may be retrying.
+        if !thread::panicking() {
+            self.thread.take().unwrap().join().unwrap();
+        }
+    }
+}

@@ -50,6 +50,14 @@ mod compat {
     pub mod upgrade;
 }
 
+/// Cosigners and nodes at different sites.
+mod distance {
+    pub mod coordinator;
+    pub mod holder;
+    pub mod letting_go;
+    pub mod raft;
+}
+
 /// Adding, activating and migrating keys.
 mod keys {
     pub mod another_chain;

@@ -1,0 +1,64 @@
+//! A cosigner that cannot get votes signed must not keep the node from the cosigners that can.
+
+use crate::support::cli::run_ok;
+use crate::support::disk;
+use crate::support::placement::{force_holder, pin_leader};
+use crate::support::sites::Sites;
+use crate::support::votes::signs;
+use crate::support::wait::{self, TIMEOUT};
+
+#[test]
+fn cut_off_standby_lets_go_of_the_node_every_time() {
+    let mut sites = Sites::proxied([20; 3]);
+    let mut node = sites.add_node(1, &[1, 2, 3]);
+    sites.cluster.start_all();
+    let cluster = &sites.cluster;
+    force_holder(cluster, &mut node, 1);
+    signs(&mut node, 1);
+
+    sites.network.cut_off(2);
+    let has_noticed = || {
+        let members = cluster.status(2)["members"].as_array().unwrap().clone();
+        members.iter().all(|member| member["id"] == 2 || member["connected"] == false)
+    };
+    wait::until(TIMEOUT, || "cosigner 2 to lose its peers".into(), has_noticed);
+
+    for height in 2..=4 {
+        force_holder(cluster, &mut node, 2);
+        signs(&mut node, height);
+    }
+}
+
+/// The snapshot is from a pause that has since been lifted on all cosigners.
+#[test]
+fn restored_ceiling_on_the_holder_and_leader_does_not_stop_the_validator() {
+    let mut sites = Sites::proxied([0; 3]);
+    let mut node = sites.add_node(1, &[1, 2, 3]);
+    let cluster = &mut sites.cluster;
+    cluster.start_all();
+    signs(&mut node, 1);
+
+    for id in [1, 2] {
+        run_ok(cluster.home(id), &["chain", "pause", "--at-height", "2"], "");
+    }
+    let snapshot = disk::snapshot(cluster, 1, "state", "paused");
+    for id in [1, 2] {
+        run_ok(cluster.home(id), &["resume", "--no-other-signer"], "");
+    }
+    signs(&mut node, 10);
+
+    cluster.kill(1);
+    cluster.reboot(1);
+    disk::restore_state(cluster, 1, &snapshot);
+    cluster.start(1);
+    let has_recovered = || cluster.recovery_status(1).is_none();
+    wait::until(TIMEOUT, || "cosigner 1 to finish state recovery".into(), has_recovered);
+    cluster.wait_peers_connected();
+    assert_eq!(cluster.status(1)["chains"][0]["ceiling"], 2);
+
+    for height in 11..=12 {
+        pin_leader(cluster, 1);
+        force_holder(cluster, &mut node, 1);
+        signs(&mut node, height);
+    }
+}

@@ -12,6 +12,7 @@ mod chains;
 mod compare;
 mod crowd;
 mod disk;
+mod distance;
 mod far;
 mod floor;
 mod healthy;
@@ -34,17 +35,22 @@ mod support;
 mod table;
 mod waterfall;
 
+use std::env;
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Parser, value_parser};
 
 use leaders::LeaderFault;
 use members::MemberFault;
 use row::Report;
 use run::Run;
+use support::network::namespaces;
 
 /// One cluster runs two samples, and cosigners refuse heights that are too far ahead: a key's
 /// height may rise by 10,000 at once, plus 20 per second.
@@ -68,6 +74,24 @@ struct Arguments {
     /// Compares these cosigner binaries with the first of them instead, in 2-of-3 clusters
     #[arg(long, value_name = "BINARY", num_args = 2.., conflicts_with_all = ["only", "crowd"])]
     compare: Vec<PathBuf>,
+    /// Measures automatic placement between distant sites instead, in these scenarios or in all.
+    /// The numbers are the round trips in ms between cosigners 1-2, 1-3 and 2-3
+    #[arg(
+        long,
+        value_name = "SCENARIO",
+        num_args = 0..,
+        value_parser = PossibleValuesParser::new(distance::names()),
+        conflicts_with_all = ["only", "crowd", "compare"]
+    )]
+    distance: Option<Vec<String>>,
+    /// Counts what moves in the scenarios of --distance during this many minutes with jitter
+    #[arg(
+        long,
+        value_name = "MINUTES",
+        value_parser = value_parser!(u64).range(1..=1440),
+        conflicts_with_all = ["only", "crowd", "compare"]
+    )]
+    steady: Option<u64>,
     /// Writes vote.json, vote.txt, vote.md and vote.svg there
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -140,6 +164,8 @@ fn main() -> ExitCode {
         let mut run = Run::new(arguments.heights);
         compare::measure(&mut run, &arguments.compare);
         report(run, arguments.out.as_deref());
+    } else if arguments.distance.is_some() || arguments.steady.is_some() {
+        return measure_distance(&arguments);
     } else {
         return measure(&arguments);
     }
@@ -168,7 +194,25 @@ fn measure(arguments: &Arguments) -> ExitCode {
     }
 
     report(run, arguments.out.as_deref());
+    exit_code(&failed)
+}
 
+fn measure_distance(arguments: &Arguments) -> ExitCode {
+    if !namespaces::is_in_hub() {
+        let error = namespaces::rerun_in_hub(env::args_os().skip(1)).exec();
+        eprintln!("cannot run unshare, which is part of util-linux: {error}");
+        return ExitCode::FAILURE;
+    }
+
+    let mut run = Run::new(arguments.heights);
+    let wanted = arguments.distance.as_deref().unwrap_or_default();
+    let steady_time = arguments.steady.map(Duration::from_mins);
+    let failed = distance::measure(&mut run, wanted, steady_time);
+    report(run, arguments.out.as_deref());
+    exit_code(&failed)
+}
+
+fn exit_code(failed: &[&str]) -> ExitCode {
     if failed.is_empty() {
         return ExitCode::SUCCESS;
     }

@@ -1,0 +1,57 @@
+//! Measures every combination of holder and leader, to find the best and the worst.
+
+use std::thread;
+use std::time::Duration;
+
+use super::{MEMBERS, Scenario};
+use crate::row::{Goal, Row, percentile};
+use crate::run::Run;
+use crate::support::paced_node::run_height;
+use crate::support::placement::pin_leader;
+use crate::support::sites::Sites;
+
+/// The network dominates each vote, so a few heights give a stable median.
+const SLOWDOWN: i64 = 100;
+
+/// After a transfer, the new leader first has to learn which peer answers fastest.
+const WARM_UP_HEIGHTS: usize = 2;
+
+const HEIGHT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// One forced placement.
+#[derive(Clone, Copy)]
+pub(super) struct Placement {
+    pub(super) holder: usize,
+    pub(super) leader: usize,
+    /// The median vote, in ms.
+    pub(super) median: f64,
+}
+
+/// Adds a row for each placement of a chain whose node is at this site.
+pub(super) fn measure(run: &mut Run, scenario: &Scenario, site: usize) -> Vec<Placement> {
+    let heights = WARM_UP_HEIGHTS + usize::try_from(run.scaled_heights(SLOWDOWN)).unwrap();
+    let mut placements = Vec::new();
+    for holder in MEMBERS {
+        // The connection cannot move if only one cosigner dials the node.
+        let mut sites = Sites::routed(scenario.layout);
+        let mut node = sites.add_node(site, &[holder]);
+        sites.cluster.start_all();
+
+        let mut next_height = 1..;
+        for leader in MEMBERS {
+            pin_leader(&sites.cluster, leader);
+            let sign_height = |height| {
+                thread::sleep(HEIGHT_INTERVAL);
+                run_height(&mut node, height).map(|vote| vote.took.expect("a signature"))
+            };
+            let votes: Vec<_> = next_height.by_ref().take(heights).map(sign_height).collect();
+            let took = votes[WARM_UP_HEIGHTS..].concat();
+
+            let name = format!("{}, holder {holder}, leader {leader}", scenario.label(site));
+            let median = percentile(&took, 50);
+            run.add(Row::from_votes(name, &took).figure("p50", median, "ms", Goal::Informational));
+            placements.push(Placement { holder, leader, median });
+        }
+    }
+    placements
+}

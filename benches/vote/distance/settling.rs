@@ -1,0 +1,120 @@
+//! Measures how soon a cluster gets from its worst placement to its best, and then checks Raft.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::forced::{self, Placement};
+use super::{MEMBERS, Scenario};
+use crate::row::{Goal, Row, milliseconds, percentile};
+use crate::run::{Run, at_most_ms};
+use crate::site::with_lost;
+use crate::support::cluster::Cluster;
+use crate::support::paced_node::{Pace, PacedNode, Vote};
+use crate::support::placement::{force_holder, force_unpinned_leader, pin_leader};
+use crate::support::raft::{rejoin, term, wait_commit};
+
+const MAX_SETTLING_TIME: Duration = Duration::from_secs(30);
+
+/// How long the nodes keep voting afterwards, while the term must not change.
+const SETTLED_TIME: Duration = Duration::from_secs(15);
+
+/// The number of consecutive votes whose median shows that the cluster has settled.
+const WINDOW_VOTES: usize = 5;
+
+/// A block takes as long as this many of the slowest votes, so that a bad placement alone misses no
+/// block. Any lost vote is then the cost of moving.
+const VOTES_PER_BLOCK: f64 = 5.0;
+
+const MIN_BLOCK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn measure(run: &mut Run, scenario: &Scenario) {
+    let chains: Vec<Vec<Placement>> =
+        scenario.node_sites.iter().map(|site| forced::measure(run, scenario, *site)).collect();
+    let worst = worst_start(&chains);
+    let slowest = worst.iter().map(|placement| placement.median).fold(0.0, f64::max);
+    let block_interval =
+        Duration::from_secs_f64(VOTES_PER_BLOCK * slowest / 1000.0).max(MIN_BLOCK_INTERVAL);
+
+    let (mut sites, mut nodes) = scenario.start();
+    let cluster = &mut sites.cluster;
+    force_unpinned_leader(cluster, worst[0].leader);
+    // The cosigners measure their distances from now on, so the rest of the set-up counts too.
+    let started_at = Instant::now();
+    for (node, placement) in nodes.iter_mut().zip(&worst) {
+        force_holder(cluster, node, placement.holder);
+    }
+    let pace = Pace::new(1, block_interval);
+    let nodes: Vec<_> = nodes.into_iter().map(|node| PacedNode::start(node, pace)).collect();
+
+    thread::sleep(MAX_SETTLING_TIME.saturating_sub(started_at.elapsed()));
+    let settled_term = term(cluster);
+    thread::sleep(SETTLED_TIME);
+
+    for (index, site) in scenario.node_sites.iter().enumerate() {
+        let Placement { holder, leader, .. } = worst[index];
+        let name = format!("{}, from holder {holder}, leader {leader}", scenario.label(*site));
+        let best = chains[index].iter().map(|placement| placement.median).fold(f64::MAX, f64::min);
+        run.add(settling_row(name, &nodes[index].votes(), started_at, best));
+    }
+    run.add(raft_row(scenario, cluster, settled_term));
+}
+
+/// For each chain, its worst placement under the leader that is worst for all chains together.
+fn worst_start(chains: &[Vec<Placement>]) -> Vec<Placement> {
+    let worst_under = |leader: usize| -> Vec<Placement> {
+        let worst = |placements: &Vec<Placement>| {
+            let candidates = placements.iter().filter(|placement| placement.leader == leader);
+            *candidates.max_by(|a, b| a.median.total_cmp(&b.median)).unwrap()
+        };
+        chains.iter().map(worst).collect()
+    };
+    let total = |start: &[Placement]| start.iter().map(|placement| placement.median).sum::<f64>();
+    MEMBERS.map(worst_under).into_iter().max_by(|a, b| total(a).total_cmp(&total(b))).unwrap()
+}
+
+fn settling_row(name: String, votes: &[Vote], started_at: Instant, best: f64) -> Row {
+    let limit = 1.1 * best + 2.0;
+    let (times, took): (Vec<Instant>, Vec<Duration>) =
+        votes.iter().filter_map(|vote| Some((vote.requested_at, vote.took?))).unzip();
+
+    let last_window = took.len().saturating_sub(WINDOW_VOTES);
+    let is_settled = |first: &usize| {
+        let rest = &took[*first..];
+        [1, WINDOW_VOTES, rest.len()].iter().all(|count| percentile(&rest[..*count], 50) <= limit)
+    };
+    let settled = (0..last_window).find(is_settled);
+    let settling_time =
+        settled.map_or(f64::INFINITY, |first| (times[first] - started_at).as_secs_f64());
+    let final_median = percentile(&took[settled.unwrap_or(last_window)..], 50);
+
+    // This includes the votes of the heights that the node skipped because it was late.
+    let lost = 2 * votes.last().unwrap().height - i64::try_from(took.len()).unwrap();
+    let max_seconds = Goal::AtMost(MAX_SETTLING_TIME.as_secs_f64());
+    let row = Row::from_votes(name, &took)
+        .figure("best forced p50", best, "ms", Goal::Informational)
+        .figure("first vote", milliseconds(took[0]), "ms", Goal::Informational)
+        .figure("p50 at the end", final_median, "ms", at_most_ms(limit))
+        .figure("time to get there", settling_time, "s", max_seconds);
+    with_lost(row, u32::try_from(lost).unwrap())
+}
+
+/// Times a commit, a transfer and a rejoin. Each of them panics if it does not work.
+fn raft_row(scenario: &Scenario, cluster: &mut Cluster, settled_term: u64) -> Row {
+    let new_terms = (term(cluster) - settled_term) as f64;
+    let mut row = Row::without_votes(format!("{}, Raft", scenario.name));
+    row = row.figure("new terms once settled", new_terms, "", Goal::AtMost(0.0));
+
+    let successor = if cluster.wait_leader() == 1 { 2 } else { 1 };
+    let commit = seconds(|| wait_commit(cluster));
+    let transfer = seconds(|| pin_leader(cluster, successor));
+    let rejoin = seconds(|| rejoin(cluster, 3));
+    row.figure("next commit", commit, "s", Goal::Informational)
+        .figure("`leader transfer`", transfer, "s", Goal::Informational)
+        .figure("`state rejoin`", rejoin, "s", Goal::Informational)
+}
+
+fn seconds(action: impl FnOnce()) -> f64 {
+    let started_at = Instant::now();
+    action();
+    started_at.elapsed().as_secs_f64()
+}

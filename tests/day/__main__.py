@@ -1,6 +1,7 @@
 """Entry point. scripts/day runs it in the hub's namespace, and kills all processes afterwards.
 
-Arguments: WORK COMETBFT [STEP... | --changes]
+Arguments: WORK COMETBFT DISTANCE [STEP... | --changes]
+DISTANCE is the round trip between the machines in ms, or empty if a bridge joins them.
 To validate the arguments only: --check [STEP... | --changes]
 """
 
@@ -11,6 +12,7 @@ from collections import namedtuple
 from pathlib import Path
 
 import changes
+import distance
 from chains import Chain
 from machines import make_cluster
 from observer import observe
@@ -70,9 +72,11 @@ if sys.argv[1] == "--check":
     unknown = [name for name in sys.argv[2:] if name not in STEPS]
     sys.exit(f"scripts/day: unknown argument {unknown[0]}; see --help" if unknown else 0)
 try:
-    if sys.argv[3:] == ["--changes"]:
+    if sys.argv[3]:
+        distance.network = distance.Network(int(sys.argv[3]))
+    if sys.argv[4:] == ["--changes"]:
         sys.exit(changes.run_scenario(Path(sys.argv[1]), sys.argv[2]))
-    sys.exit(run_scenario(Path(sys.argv[1]), sys.argv[2], sys.argv[3:] or list(STEPS)))
+    sys.exit(run_scenario(Path(sys.argv[1]), sys.argv[2], sys.argv[4:] or list(STEPS)))
 except READ_ERRORS as error:
     print(f"scripts/day: {error}", file=sys.stderr)
     sys.exit(2)

@@ -5,6 +5,7 @@ import threading
 import time
 from pathlib import Path
 
+import distance
 from tools import ScenarioError, get, run, spawn, wait_until
 
 class Machine:
@@ -36,7 +37,10 @@ class Machine:
 
     def plug(self, is_connected):
         """Without its port on the bridge, packets vanish and neither side gets an error."""
-        run("ip", "link", "set", "dev", f"port{self.id}", *(["master", "switch"] if is_connected else ["nomaster"]))
+        if distance.network:
+            distance.network.plug(f"10.77.0.1{self.id}", is_connected)
+        else:
+            run("ip", "link", "set", "dev", f"port{self.id}", *(["master", "switch"] if is_connected else ["nomaster"]))
 
     def back_up(self):
         backup = self.home.with_name(f"backup-{self.id}.tar")

@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Changes a watermark file as a command does, which forces a state recovery at the next start.
-    fn change_watermark(&mut self, member: MemberId, event: watermark::Event<'_>) -> bool {
+    pub fn change_watermark(&mut self, member: MemberId, event: watermark::Event<'_>) -> bool {
         let seat = self.own_seat(member);
         self.stop(seat);
         let now = self.wall(seat);

@@ -127,6 +127,7 @@ impl World {
             Effect::Replicate(settled) => self.replicate(settled),
             Effect::DisconnectNodes | Effect::DisconnectChainNodes(_) => {
                 self.disconnect_validators(pid);
+                self.disconnect_node(pid);
             }
             Effect::StepDown => self.step_down(pid),
             // The simulated member list never changes.

@@ -40,8 +40,14 @@ impl World {
                     self.kill(pid, true);
                 }
             }
-            FaultKind::Partition => self.partition(),
-            FaultKind::OneWay => self.partition_one_way(),
+            FaultKind::Partition => {
+                let pairs = self.random_partition();
+                self.block_briefly(pairs);
+            }
+            FaultKind::OneWay => {
+                let pairs = self.random_one_way_cuts();
+                self.block_briefly(pairs);
+            }
             FaultKind::RotateQuorum => self.rotate_quorum(),
             FaultKind::Leader => self.change_leader(),
             FaultKind::TwoLeaders => self.two_leaders(),
@@ -80,16 +86,15 @@ impl World {
         self.rng.pick(&members)
     }
 
-    /// Splits the machines into two groups that cannot reach each other.
-    fn partition(&mut self) {
+    /// Splits the machines into two groups, and returns the `(from, to)` pairs between them.
+    pub fn random_partition(&mut self) -> Vec<(usize, usize)> {
         let side: Vec<bool> = (0..self.machines.len()).map(|_| self.rng.per_mille(500)).collect();
         let mut pairs = Vec::new();
         for (one, &own_side) in side.iter().enumerate() {
             let others = side.iter().enumerate().filter(|&(_, &other_side)| other_side != own_side);
             pairs.extend(others.map(|(other, _)| (one, other)));
         }
-        let duration = self.rng.between(50, 2500) * MS;
-        self.block(pairs, duration);
+        pairs
     }
 
     /// Lets only t random machines reach each other. The next quorum may then overlap the previous
@@ -119,7 +124,7 @@ impl World {
         self.block(pairs, duration);
     }
 
-    fn partition_one_way(&mut self) {
+    pub fn random_one_way_cuts(&mut self) -> Vec<(usize, usize)> {
         let machines = self.machines.len() as u64;
         let mut pairs = Vec::new();
         for _ in 0..self.rng.between(1, machines) {
@@ -128,6 +133,10 @@ impl World {
                 pairs.push((from, to));
             }
         }
+        pairs
+    }
+
+    fn block_briefly(&mut self, pairs: Vec<(usize, usize)>) {
         let duration = self.rng.between(50, 2500) * MS;
         self.block(pairs, duration);
     }
@@ -151,7 +160,7 @@ impl World {
         }
     }
 
-    fn elect(&mut self, leader: Option<MemberId>) {
+    pub fn elect(&mut self, leader: Option<MemberId>) {
         self.validators.leader = leader;
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             // Some processes learn of the new leader late, and some never do.

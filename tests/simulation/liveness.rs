@@ -109,7 +109,7 @@ impl World {
 
     pub fn check_next_seat(&mut self) {
         match self.unchecked_seats.pop_front() {
-            None => self.done = true,
+            None => self.start_node_phase(),
             Some(seat) => {
                 let since = self.now;
                 let first_asked_at = self.now;

@@ -10,6 +10,7 @@
 #![allow(unreachable_pub, reason = "nothing outside uses this crate")]
 
 mod adversary;
+mod availability;
 mod begin;
 mod checks;
 mod commands;
@@ -23,8 +24,12 @@ mod keys;
 mod liveness;
 mod log_capture;
 mod network;
+mod node;
+mod node_link;
+mod node_plan;
 mod operator;
 mod oracle;
+mod persistent_faults;
 mod plan;
 mod processes;
 mod provenance;

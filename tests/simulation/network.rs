@@ -6,6 +6,7 @@ use cosigner::protocol::{LinkId, Message};
 use cosigner::signing::Input;
 use cosigner::types::{Incarnation, MemberId};
 
+use super::node_plan::one_way;
 use super::plan::{MS, Micros};
 use super::world::{Event, Pid, World};
 
@@ -43,7 +44,15 @@ impl World {
         machines.is_some_and(|machines| self.blocked.contains(&machines))
     }
 
-    fn network_latency(&mut self) -> Micros {
+    fn network_latency(&mut self, conn: usize) -> Micros {
+        if self.availability.has_started {
+            // Clones have stopped by now, so each member runs on its own machine.
+            let ends = &self.conns[conn].ends;
+            let [one, other] =
+                [0, 1].map(|side| self.seats[self.own_seat(ends[side].member)].machine);
+            return one_way(self.node_plan().round_trip(one, other), &mut self.rng);
+        }
+
         let jitter = self.rng.below(self.plan.base_latency);
         if self.faults_ended {
             return (self.plan.base_latency + jitter).min(5 * MS);
@@ -109,7 +118,7 @@ impl World {
 
         for side in 0..2 {
             let link = LinkId(u64::try_from(conn * 2 + side).unwrap() + 1);
-            let delay = self.network_latency();
+            let delay = self.network_latency(conn);
             let end = &mut self.conns[conn].ends[side];
             end.link = link;
             end.last_arrival = self.now + delay;
@@ -224,7 +233,7 @@ impl World {
             return;
         }
 
-        let mut delay = self.network_latency();
+        let mut delay = self.network_latency(conn);
         let reorder = if self.faults_ended { 0 } else { self.plan.rates.reorder };
         if reorder > 0 {
             self.duplicate_and_replay(conn, side, &message, reorder);
@@ -258,7 +267,7 @@ impl World {
                 arrive(world);
             }
         };
-        let delay = self.network_latency();
+        let delay = self.network_latency(conn);
         self.after(delay, Event::Do(Box::new(arrive)));
     }
 
@@ -274,7 +283,7 @@ impl World {
         let [to, from] = [side, 1 - side].map(|side| self.conns[conn].ends[side].member);
         if self.rng.per_mille(per_mille) {
             self.stats.doubled += 1;
-            let delay = self.network_latency() * self.rng.between(1, 20);
+            let delay = self.network_latency(conn) * self.rng.between(1, 20);
             let message = Box::new(message.clone());
             self.after(delay, Event::Deliver { conn, side, message });
         }
@@ -310,6 +319,13 @@ impl World {
 
     /// Blocks traffic from the first machine of each pair to the second, for `duration`.
     pub fn block(&mut self, pairs: Vec<(usize, usize)>, duration: Micros) {
+        self.cut(&pairs);
+        self.after(duration, Event::Heal { blocked: pairs });
+    }
+
+    /// Like [`Self::block`], until [`Self::heal`].
+    pub fn cut(&mut self, pairs: &[(usize, usize)]) {
+        self.trace.log(self.now, 0, || format!("fault: no route between machines {pairs:?}"));
         self.stats.partitions += 1;
         self.blocked.extend(pairs.iter().copied());
 
@@ -321,8 +337,6 @@ impl World {
                 self.after(timeout, Event::LinkTimeout { conn });
             }
         }
-
-        self.after(duration, Event::Heal { blocked: pairs });
     }
 
     /// Unblocks the pairs, and sends the messages that were held back.

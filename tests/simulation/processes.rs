@@ -5,6 +5,7 @@
 //! not, so that the cosigner recovers its state from its peers.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use cosigner::custody::ApprovedStates;
 
@@ -38,6 +39,8 @@ impl World {
         let machine = self.seats[seat].machine;
         let mut rng = self.rng.fork();
         let pid = self.next_pid();
+        let give_up_after =
+            self.node_plan.as_ref().map_or(Some(Duration::from_secs(3)), |plan| plan.give_up_after);
         let startup = Startup {
             initial_key: &self.initial_key,
             home: &mut self.homes[home],
@@ -45,6 +48,7 @@ impl World {
             rng: &mut rng,
             now,
             wall,
+            give_up_after,
             may_die: dies,
         };
 
@@ -122,6 +126,7 @@ impl World {
             key_uses: VecDeque::new(),
             tasks: VecDeque::new(),
             links: BTreeMap::new(),
+            node_link: None,
             recovery_started_at: (!is_state_current).then_some(self.now),
             idle_steps: 0,
         };
@@ -143,6 +148,9 @@ impl World {
         self.begin_write(pid);
         self.set_timer(pid);
         self.dial_all(pid);
+        if self.availability.has_started {
+            self.dial_node(pid);
+        }
         if has_chain_loaded {
             self.spawn(pid, begin_keeper(pid, member, self.tasks.handle.clone()));
         }
@@ -220,6 +228,7 @@ impl World {
                 self.close(conn, silently);
             }
         }
+        self.close_sockets_of(pid);
 
         if self.faults_ended {
             self.validators.requeue_fresh_votes(pid);

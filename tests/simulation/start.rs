@@ -41,6 +41,7 @@ pub struct Startup<'a> {
     pub rng: &'a mut Rng,
     pub now: Instant,
     pub wall: UnixMillis,
+    pub give_up_after: Option<Duration>,
     /// Whether the process may die during this start.
     pub may_die: bool,
 }
@@ -134,10 +135,7 @@ impl Startup<'_> {
             members: self.home.keys.cluster.members().keys().copied().collect(),
             incarnations: self.home.incarnations.recorded.clone(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
-            chains: starting
-                .map(|state| (state, Some(Duration::from_secs(3))))
-                .into_iter()
-                .collect(),
+            chains: starting.map(|state| (state, self.give_up_after)).into_iter().collect(),
             session_base: rng.next(),
             replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };

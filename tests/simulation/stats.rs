@@ -83,4 +83,11 @@ counters! {
     replayed: "messages replayed",
     tampered: "messages corrupted by a malicious member",
     injections: "injections by a malicious member",
+    node_phases: "schedules with a node phase",
+    stages: "stages of persistent faults",
+    node_votes: "votes that the node got",
+    node_lost_votes: "votes that the node lost",
+    node_connections: "connections that the node accepted",
+    dead_entries: "dead backlog entries",
+    exhausted_requests: "requests that used up their tries",
 }

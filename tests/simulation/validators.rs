@@ -11,6 +11,7 @@ use cosigner::signing::{Conclusion, Input, RawReply, RawVerdict, Verdict};
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
 use super::keys::chain;
+use super::node::SocketId;
 use super::plan::{FaultKind, MS, Micros, Plan};
 use super::random::Rng;
 use super::world::{Event, Pid, Process, World};
@@ -29,6 +30,10 @@ pub enum Purpose {
         seat: usize,
         since: Micros,
         first_asked_at: Micros,
+    },
+    /// A vote of the node phase.
+    Node {
+        socket: SocketId,
     },
     /// Nothing waits for the response.
     Noise,
@@ -57,7 +62,7 @@ pub struct Validators {
     all: Vec<Validator>,
     pub requests: BTreeMap<u64, Request>,
     pub raw: BTreeMap<u64, Vec<u8>>,
-    next_ticket: u64,
+    pub next_ticket: u64,
     /// The leader according to the simulated Raft.
     pub leader: Option<MemberId>,
     /// The highest height that the chain has reached.
@@ -134,7 +139,7 @@ pub fn prevote(height: Height, block: u8, seconds: i64) -> Fields {
 
 impl World {
     /// The current time as a node would put it in a request, in seconds and nanoseconds.
-    fn request_time(&mut self) -> (i64, i32) {
+    pub fn request_time(&mut self) -> (i64, i32) {
         let nanos = self.now * 1000 + self.rng.below(1000);
         let seconds = nanos / 1_000_000_000;
         let rest = nanos % 1_000_000_000;
@@ -315,6 +320,7 @@ impl World {
 
         match request.purpose {
             Purpose::Noise => {}
+            Purpose::Node { socket } => self.answer_node(socket, reply.ticket, &reply.verdict),
             Purpose::Validator { validator, turn } => {
                 self.advance_validator(validator, turn, &request.fields, &reply.verdict);
             }

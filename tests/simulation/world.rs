@@ -20,12 +20,16 @@ use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::Record;
 
 use super::adversary::Adversary;
+use super::availability::Availability;
 use super::begin::OldSigner;
 use super::commands::HandOver;
 use super::home::{DiskCopy, Home};
 use super::keeper::Keeper;
 use super::keys::{InitialKey, initial_key};
 use super::network::Conn;
+use super::node::Node;
+use super::node_link::NodeLink;
+use super::node_plan::NodePlan;
 use super::operator::Operator;
 use super::oracle::Oracle;
 use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
@@ -90,6 +94,7 @@ pub struct Process {
     pub tasks: VecDeque<Task>,
     /// The current link to each peer, as an index into `World::conns`.
     pub links: BTreeMap<MemberId, usize>,
+    pub node_link: Option<NodeLink>,
     /// When the process started, if it started with a state recovery.
     pub recovery_started_at: Option<Micros>,
     /// How many more steps of idle work the engine may run. Each new link resets it.
@@ -187,6 +192,7 @@ pub struct Violation {
 /// The whole state of one schedule. The other modules add their behaviour in `impl World` blocks.
 pub struct World {
     pub plan: Plan,
+    pub node_plan: Option<NodePlan>,
     pub rng: Rng,
     pub now: Micros,
     base: Instant,
@@ -224,6 +230,8 @@ pub struct World {
     pub faults_ended: bool,
     /// The seats that the liveness check has yet to test.
     pub unchecked_seats: VecDeque<usize>,
+    pub node: Node,
+    pub availability: Availability,
     pub done: bool,
     pub violation: Option<Violation>,
     next_pid: Pid,
@@ -293,9 +301,12 @@ impl World {
             adversary,
             faults_ended: false,
             unchecked_seats: VecDeque::new(),
+            node: Node::default(),
+            availability: Availability::default(),
             done: false,
             violation: None,
             next_pid: 1,
+            node_plan: NodePlan::draw(&plan),
             plan,
         };
 
@@ -343,6 +354,11 @@ impl World {
         self.queue.insert((self.now + delay, tie_breaker, self.counter), event);
     }
 
+    /// Schedules an action after `delay`.
+    pub fn run_after(&mut self, delay: Micros, action: impl FnOnce(&mut Self) + 'static) {
+        self.after(delay, Event::Do(Box::new(action)));
+    }
+
     /// Runs until the last check passes or a property is violated.
     pub fn run(&mut self) -> Result<(), Violation> {
         while let Some((key, event)) = self.queue.pop_first() {
@@ -361,12 +377,13 @@ impl World {
                 return Ok(());
             }
 
-            if self.now > 60 * SECOND {
+            let time_limit = if self.availability.has_started { 3600 } else { 60 } * SECOND;
+            if self.now > time_limit {
                 break;
             }
         }
 
-        Err(Violation { property: "the schedule finishes within 60 s".to_owned(), hrs: None })
+        Err(Violation { property: "the schedule finishes in time".to_owned(), hrs: None })
     }
 
     fn handle_event(&mut self, event: Event) {

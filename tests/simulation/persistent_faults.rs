@@ -1,0 +1,109 @@
+//! The faults of the node phase. Each *stage* adds random faults to those of the earlier stages,
+//! and lasts until `availability` has seen how the cluster copes with them.
+
+use cosigner::types::Height;
+use cosigner::watermark;
+
+use super::home::Home;
+use super::plan::{MS, SECOND};
+use super::world::{Event, World};
+
+#[derive(Clone, Copy, Debug)]
+enum PersistentFault {
+    Partition,
+    OneWay,
+    /// A machine loses its routes to its peers and to the node.
+    Vanish,
+    CutFromNode,
+    Restart,
+    /// A machine loses power, so its cosigner cannot sign until it has recovered its state.
+    Reboot,
+    /// One cosigner has a ceiling that its peers do not have, as after a restored disk.
+    Ceiling,
+    NoLeader,
+    /// Any cosigner becomes the leader, even one that is cut off.
+    Leader,
+    /// All routes work again.
+    Repair,
+}
+
+impl World {
+    /// Starts a stage. `is_outage` says that the earlier faults leave no quorum for the node.
+    pub fn add_persistent_faults(&mut self, is_outage: bool) {
+        if is_outage && self.rng.per_mille(800) {
+            self.apply(PersistentFault::Repair);
+        }
+
+        for _ in 0..self.rng.pick(&[1, 1, 2]) {
+            let fault = self.rng.pick(&[
+                PersistentFault::Partition,
+                PersistentFault::Partition,
+                PersistentFault::OneWay,
+                PersistentFault::Vanish,
+                PersistentFault::CutFromNode,
+                PersistentFault::Restart,
+                PersistentFault::Restart,
+                PersistentFault::Restart,
+                PersistentFault::Reboot,
+                PersistentFault::Ceiling,
+                PersistentFault::NoLeader,
+                PersistentFault::Leader,
+                PersistentFault::Repair,
+            ]);
+            self.apply(fault);
+        }
+    }
+
+    fn apply(&mut self, fault: PersistentFault) {
+        let member = self.random_member();
+        let seat = self.own_seat(member);
+        let machine = self.seats[seat].machine;
+        self.trace.log(self.now, 0, || format!("persistent fault: {fault:?}, member {member}"));
+
+        match fault {
+            PersistentFault::Partition => {
+                let pairs = self.random_partition();
+                self.cut(&pairs);
+            }
+            PersistentFault::OneWay => {
+                let pairs = self.random_one_way_cuts();
+                self.cut(&pairs);
+            }
+            PersistentFault::Vanish => {
+                let others = (0..self.machines.len()).filter(|other| *other != machine);
+                let pairs = others.flat_map(|other| [(machine, other), (other, machine)]);
+                self.cut(&pairs.collect::<Vec<_>>());
+                self.cut_from_node(machine);
+            }
+            PersistentFault::CutFromNode => self.cut_from_node(machine),
+            PersistentFault::Restart => self.stop_briefly(seat, false),
+            PersistentFault::Reboot => self.stop_briefly(seat, true),
+            PersistentFault::Ceiling => {
+                let has_ceiling = |home: &Home| {
+                    home.watermark().and_then(|file| file.record.configured_ceiling()).is_some()
+                };
+                if !self.homes.iter().any(has_ceiling) {
+                    let ceiling = Height::new(self.node.height).ok();
+                    self.change_watermark(member, watermark::Event::SetCeiling(ceiling));
+                }
+            }
+            PersistentFault::NoLeader => self.elect(None),
+            PersistentFault::Leader => self.elect(Some(member)),
+            PersistentFault::Repair => {
+                let blocked: Vec<(usize, usize)> = self.blocked.iter().copied().collect();
+                self.heal(&blocked);
+                self.node.unreachable.clear();
+            }
+        }
+    }
+
+    fn stop_briefly(&mut self, seat: usize, is_power_cut: bool) {
+        let Some(pid) = self.seats[seat].process else { return };
+
+        // Queue the start first, or `kill` would queue an immediate one.
+        self.seats[seat].starting = true;
+        let downtime = self.rng.between(100 * MS, 2 * SECOND);
+        self.after(downtime, Event::Start { seat });
+        self.kill(pid, is_power_cut);
+    }
+}

@@ -104,17 +104,15 @@ impl World {
 
         let stage = &self.availability.stage;
         let is_outage_over = !has_quorum && (!stage.is_patient || stage.lost_votes > 0);
-        if self.now >= stage.earliest_end
-            && (stage.signed_votes >= VOTES_PER_STAGE || is_outage_over)
-        {
-            if self.availability.stages_left == 0 {
-                self.done = true;
-                return;
-            }
+        let is_stage_over = self.now >= stage.earliest_end
+            && (stage.signed_votes >= VOTES_PER_STAGE || is_outage_over);
+        if is_stage_over && self.availability.stages_left > 0 {
             self.availability.stages_left -= 1;
             self.stats.stages += 1;
             self.add_persistent_faults(!has_quorum);
             self.begin_stage();
+        } else if is_stage_over {
+            self.done = !has_quorum || !self.node_plan().ends_steady || self.has_settled();
         }
 
         self.run_after(CHECK_INTERVAL, Self::check_availability);
@@ -154,8 +152,10 @@ impl World {
         !self.has_stale_share() && sets.any(is_quorum)
     }
 
-    pub fn note_vote(&mut self, is_signed: bool) {
+    pub fn note_vote(&mut self, is_signed: bool, duration: Micros) {
+        self.placement.vote_duration = duration;
         if !is_signed {
+            self.placement.quiet_since = self.now;
             self.stats.node_lost_votes += 1;
             self.availability.stage.lost_votes += 1;
             return;

@@ -125,10 +125,8 @@ impl World {
             Effect::Reply(reply) => self.handle_reply(pid, &reply),
             Effect::RawReply(reply) => self.handle_raw_reply(&reply),
             Effect::Replicate(settled) => self.replicate(settled),
-            Effect::DisconnectNodes | Effect::DisconnectChainNodes(_) => {
-                self.disconnect_validators(pid);
-                self.disconnect_node(pid);
-            }
+            Effect::Leave { .. } => self.leave_node(pid),
+            Effect::TransferLeadership(to) => self.transfer_leadership(pid, to),
             Effect::StepDown => self.step_down(pid),
             // The simulated member list never changes.
             Effect::RaftGeneration { .. } | Effect::Count(_) | Effect::ForgetMembers(_) => {}

@@ -30,6 +30,7 @@ mod node_plan;
 mod operator;
 mod oracle;
 mod persistent_faults;
+mod placement;
 mod plan;
 mod processes;
 mod provenance;

@@ -49,8 +49,6 @@ pub enum Reply {
     Success,
     /// The node does not retry after an error, so the vote is lost.
     Error,
-    /// An empty message, which the node retries on the same connection.
-    Empty,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -169,6 +167,7 @@ impl World {
 
         self.log_node(|| format!("accepts p{pid}"));
         self.stats.node_connections += 1;
+        self.placement.quiet_since = self.now;
         self.node.listener = Listener::Connected(socket);
         if self.node.client == Client::AwaitingConnection {
             self.send_request(socket);
@@ -230,12 +229,8 @@ impl World {
     }
 
     pub fn receive_reply(&mut self, socket: SocketId, reply: Reply) {
-        if !self.node.is_awaiting_reply_on(socket) {
-            return;
-        }
-        match reply {
-            Reply::Empty => self.retry("an empty reply"),
-            Reply::Success | Reply::Error => self.finish_request(reply == Reply::Success),
+        if self.node.is_awaiting_reply_on(socket) {
+            self.finish_request(reply == Reply::Success);
         }
     }
 
@@ -256,7 +251,7 @@ impl World {
         if let Request::Prevote(vote) | Request::Precommit(vote) = &self.node.request {
             let outcome = if is_success { "has" } else { "loses" };
             self.log_node(|| format!("{outcome} its vote at {}", vote.hrs()));
-            self.note_vote(is_success);
+            self.note_vote(is_success, self.now - self.node.tries.since);
         }
 
         let block_interval = self.node_plan().block_interval;

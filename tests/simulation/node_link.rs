@@ -1,23 +1,33 @@
 //! A cosigner's connection to the simulated `node`: it dials, waits in the backlog, serves and
 //! redials. Mirrors `validator::run` and `validator::serve`.
 
-use cosigner::signing::{Input, Verdict};
+use std::time::Duration;
 
+use cosigner::privval::Fields;
+use cosigner::signing::{Input, NodeEvent, Verdict};
+
+use super::keys::chain;
 use super::node::{Reply, Request, Socket, SocketId};
+use super::node_plan::one_way;
 use super::plan::{MS, Micros, SECOND};
 use super::validators::Purpose;
 use super::world::{Pid, World};
 
+const ADDRESS: &str = "tcp://node:26659";
+
 const CONNECT_TIMEOUT: Micros = 2 * SECOND;
 const ANSWER_TIMEOUT: Micros = 4500 * MS;
 /// When TCP keepalive ends a connection that has lost its route.
-const KEEPALIVE_TIMEOUT: Micros = 11 * SECOND;
+pub const KEEPALIVE_TIMEOUT: Micros = 11 * SECOND;
 
 /// A process's open connection to the node.
 pub struct NodeLink {
     socket: SocketId,
     /// Whether the node has sent a request. Until then, the cosigner is waiting.
     is_connected: bool,
+    /// Whether placement has asked to close the connection between two heights.
+    is_leaving: bool,
+    follows_precommit: bool,
     /// The ticket of the vote that the engine is working on.
     ticket: Option<u64>,
 }
@@ -25,13 +35,17 @@ pub struct NodeLink {
 impl World {
     /// Dials the node after the redial delay.
     pub fn dial_node(&mut self, pid: Pid) {
-        let delay = self.rng.between(150 * MS, 300 * MS);
-        self.run_after(delay, move |world| world.connect_to_node(pid));
+        let Some(process) = self.processes.get(&pid) else { return };
+        let machine = self.seats[process.seat].machine;
+        let round_trip = self.node_plan().round_trip_to_node(machine);
+        let distance = 2 * one_way(round_trip, &mut self.rng);
+
+        let delay = self.rng.between(150 * MS, 300 * MS) + distance;
+        self.run_after(delay, move |world| world.finish_dial(pid, machine, distance));
     }
 
-    fn connect_to_node(&mut self, pid: Pid) {
+    fn finish_dial(&mut self, pid: Pid, machine: usize, distance: Micros) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        let machine = self.seats[process.seat].machine;
         if self.node.unreachable.contains(&machine) {
             return self.run_after(CONNECT_TIMEOUT, move |world| world.dial_node(pid));
         }
@@ -43,9 +57,20 @@ impl World {
             is_closed_by_cosigner: false,
             is_closed_by_node: false,
         });
-        process.node_link = Some(NodeLink { socket, is_connected: false, ticket: None });
+        process.node_link = Some(NodeLink {
+            socket,
+            is_connected: false,
+            is_leaving: false,
+            follows_precommit: false,
+            ticket: None,
+        });
         self.trace.log(self.now, pid, || "dials the node".to_owned());
         self.carry(socket, move |world| world.enter_backlog(socket));
+        self.report_link(pid, NodeEvent::Dialled { distance: Duration::from_micros(distance) });
+    }
+
+    fn report_link(&mut self, pid: Pid, event: NodeEvent) {
+        self.input(pid, Input::Node { chain: chain().clone(), address: ADDRESS.to_owned(), event });
     }
 
     /// The link that uses a socket, unless its cosigner has closed it.
@@ -56,21 +81,34 @@ impl World {
 
     pub fn serve_request(&mut self, socket: SocketId, request: Request) {
         let pid = self.node.sockets[socket].pid;
-        let ticket = self.validators.next_ticket;
         let Some(link) = self.link_on(socket) else {
             return self.carry(socket, move |world| world.receive_reset(socket));
         };
-        link.is_connected = true;
+        if link.is_leaving && link.follows_precommit {
+            return self.close_socket(socket);
+        }
 
-        let (Request::Prevote(vote) | Request::Precommit(vote)) = request else {
-            return self.send_reply(socket, Reply::Success);
-        };
+        link.follows_precommit = matches!(request, Request::Precommit(_));
+        if !std::mem::replace(&mut link.is_connected, true) {
+            self.report_link(pid, NodeEvent::Accepted);
+        }
+
+        match request {
+            Request::PublicKey => self.send_reply(socket, Reply::Success),
+            Request::Prevote(vote) | Request::Precommit(vote) => self.sign_for_node(socket, vote),
+        }
+    }
+
+    fn sign_for_node(&mut self, socket: SocketId, vote: Fields) {
+        let pid = self.node.sockets[socket].pid;
+        let ticket = self.validators.next_ticket;
+        let Some(link) = self.link_on(socket) else { return };
         link.ticket = Some(ticket);
+
         self.ask(pid, vote, None, Purpose::Node { socket });
         self.run_after(ANSWER_TIMEOUT, move |world| {
             if world.link_on(socket).is_some_and(|link| link.ticket == Some(ticket)) {
-                world.answer_node(socket, ticket, &Verdict::NotNow(String::new()));
-                world.input(pid, Input::Abandoned(ticket));
+                world.close_socket(socket);
             }
         });
     }
@@ -84,7 +122,7 @@ impl World {
         match verdict {
             Verdict::Signed(_) | Verdict::Repeated(_) => self.send_reply(socket, Reply::Success),
             Verdict::Denied(_) | Verdict::GivenUp(_) => self.send_reply(socket, Reply::Error),
-            Verdict::NotNow(_) => self.send_reply(socket, Reply::Empty),
+            Verdict::NotNow(_) => self.close_socket(socket),
         }
     }
 
@@ -104,9 +142,14 @@ impl World {
         let Some(link) = link else { return };
         self.trace.log(self.now, pid, || "closes its connection to the node".to_owned());
         self.dial_node(pid);
-        if let Some(ticket) = link.ticket {
-            self.run_after(0, move |world| world.input(pid, Input::Abandoned(ticket)));
-        }
+
+        // The engine's effects may still be running, so it gets these inputs afterwards.
+        self.run_after(0, move |world| {
+            world.report_link(pid, NodeEvent::Closed);
+            if let Some(ticket) = link.ticket {
+                world.input(pid, Input::Abandoned(ticket));
+            }
+        });
     }
 
     /// Closes the sockets of a process that has ended.
@@ -118,11 +161,17 @@ impl World {
         }
     }
 
-    /// Closes a connection that the node is using. A cosigner that is waiting stays in the backlog.
-    pub fn disconnect_node(&mut self, pid: Pid) {
-        let link = self.processes.get(&pid).and_then(|process| process.node_link.as_ref());
-        if let Some(socket) = link.filter(|link| link.is_connected).map(|link| link.socket) {
+    /// Closes a waiting connection at once, and one that the node is using between two heights.
+    pub fn leave_node(&mut self, pid: Pid) {
+        let link = self.processes.get_mut(&pid).and_then(|process| process.node_link.as_mut());
+        let Some(link) = link else { return };
+        link.is_leaving = true;
+
+        let socket = link.socket;
+        if !link.is_connected {
             self.close_socket(socket);
+        } else if self.node.connection() == Some(socket) && !self.node.is_dead(socket) {
+            self.check_handover();
         }
     }
 

@@ -22,6 +22,8 @@ pub struct NodePlan {
     pub block_interval: Micros,
     /// How many times the faults change.
     pub stages: u64,
+    /// Whether the last faults stay until the cluster has settled.
+    pub ends_steady: bool,
     /// The site of each member's machine.
     sites: Vec<Site>,
     node_site: Site,
@@ -55,6 +57,7 @@ impl NodePlan {
             block_interval: rng.pick(&[400 * MS, SECOND, 2 * SECOND, 6 * SECOND]),
             stages: rng.between(3, 8),
             node_site: if rng.per_mille(700) { rng.pick(&sites) } else { own_site },
+            ends_steady: rng.per_mille(400),
             sites,
         })
     }

@@ -5,8 +5,12 @@ use cosigner::types::Height;
 use cosigner::watermark;
 
 use super::home::Home;
-use super::plan::{MS, SECOND};
+use super::node_link::KEEPALIVE_TIMEOUT;
+use super::plan::{MS, Micros, SECOND};
 use super::world::{Event, World};
+
+/// The time in which a cosigner learns that a peer's placement report has changed, or is missing.
+const REPORT_DELAY: Micros = 3 * SECOND;
 
 #[derive(Clone, Copy, Debug)]
 enum PersistentFault {
@@ -73,9 +77,11 @@ impl World {
                 let others = (0..self.machines.len()).filter(|other| *other != machine);
                 let pairs = others.flat_map(|other| [(machine, other), (other, machine)]);
                 self.cut(&pairs.collect::<Vec<_>>());
-                self.cut_from_node(machine);
+                self.lose_node(machine, REPORT_DELAY);
             }
-            PersistentFault::CutFromNode => self.cut_from_node(machine),
+            PersistentFault::CutFromNode => {
+                self.lose_node(machine, KEEPALIVE_TIMEOUT + REPORT_DELAY)
+            }
             PersistentFault::Restart => self.stop_briefly(seat, false),
             PersistentFault::Reboot => self.stop_briefly(seat, true),
             PersistentFault::Ceiling => {
@@ -93,8 +99,15 @@ impl World {
                 let blocked: Vec<(usize, usize)> = self.blocked.iter().copied().collect();
                 self.heal(&blocked);
                 self.node.unreachable.clear();
+                self.placement.known_unreachable.clear();
             }
         }
+    }
+
+    /// Cuts a machine off from the node. Its peers can know about that after `known_after`.
+    fn lose_node(&mut self, machine: usize, known_after: Micros) {
+        self.cut_from_node(machine);
+        self.placement.known_unreachable.entry(machine).or_insert(self.now + known_after);
     }
 
     fn stop_briefly(&mut self, seat: usize, is_power_cut: bool) {

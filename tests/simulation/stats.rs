@@ -88,6 +88,8 @@ counters! {
     node_votes: "votes that the node got",
     node_lost_votes: "votes that the node lost",
     node_connections: "connections that the node accepted",
+    handovers: "connections moved by placement",
+    leader_transfers: "leaders moved by placement",
     dead_entries: "dead backlog entries",
     exhausted_requests: "requests that used up their tries",
 }

@@ -356,7 +356,11 @@ impl World {
 
         let mut wait = self.rng.below(2 * self.plan.pace);
         match verdict {
-            Verdict::NotNow(_) => wait = 100 * MS,
+            // The cosigner closes the connection, so the node retries with any of them.
+            Verdict::NotNow(_) => {
+                wait = 100 * MS;
+                self.validators.all[validator].seat = self.random_seat();
+            }
             Verdict::GivenUp(_) => wait += 100 * MS,
             Verdict::Denied(_) | Verdict::Signed(_) | Verdict::Repeated(_) => {
                 let height = fields.hrs().height.get();
@@ -386,16 +390,6 @@ impl World {
             self.stats.raw += 1;
             if !self.initial_key.key.verifier.accepts(&bytes, signature) {
                 self.report_violation("a signature of raw bytes verifies (I5)", None);
-            }
-        }
-    }
-
-    /// Moves the nodes that a process has disconnected to random seats.
-    pub fn disconnect_validators(&mut self, pid: Pid) {
-        let Some(seat) = self.processes.get(&pid).map(|process| process.seat) else { return };
-        for validator in 0..self.validators.all.len() {
-            if self.validators.all[validator].seat == seat {
-                self.validators.all[validator].seat = self.random_seat();
             }
         }
     }

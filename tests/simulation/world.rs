@@ -32,6 +32,7 @@ use super::node_link::NodeLink;
 use super::node_plan::NodePlan;
 use super::operator::Operator;
 use super::oracle::Oracle;
+use super::placement::PlacementCheck;
 use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
 use super::random::Rng;
 use super::share_maker::ShareMaker;
@@ -232,6 +233,7 @@ pub struct World {
     pub unchecked_seats: VecDeque<usize>,
     pub node: Node,
     pub availability: Availability,
+    pub placement: PlacementCheck,
     pub done: bool,
     pub violation: Option<Violation>,
     next_pid: Pid,
@@ -303,6 +305,7 @@ impl World {
             unchecked_seats: VecDeque::new(),
             node: Node::default(),
             availability: Availability::default(),
+            placement: PlacementCheck::default(),
             done: false,
             violation: None,
             next_pid: 1,

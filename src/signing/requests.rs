@@ -586,6 +586,15 @@ impl Requests {
             return;
         }
 
+        // Letting go uses up one of the node's tries, so a denial that leads to it is retried too.
+        let pace = self.let_go.get(&pending.chain).copied().unwrap_or_default();
+        let verdict = match verdict {
+            Verdict::Denied(denial) if !is_conclusive && pace.replaces_error(cx.now) => {
+                Verdict::NotNow(denial.to_string())
+            }
+            other => other,
+        };
+
         if matches!(verdict, Verdict::NotNow(_)) && cx.now + RETRY_DELAY < pending.open_until {
             self.paused.insert(ticket, (cx.now + RETRY_DELAY, pending));
         } else {
@@ -609,7 +618,6 @@ impl Requests {
         let reason = match verdict {
             Verdict::NotNow(reason) => reason,
             Verdict::GivenUp(reason) if pace.replaces_error(cx.now) => reason,
-            Verdict::Denied(denial) if pace.replaces_error(cx.now) => denial.to_string(),
             error => return error,
         };
         pace.record_let_go(cx.now);

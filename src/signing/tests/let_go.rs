@@ -120,8 +120,9 @@ fn cut_off_cosigner_with_a_ceiling_lets_go_before_it_denies() {
     cluster.kill(id(2));
     cluster.kill(id(3));
 
-    for height in [5, 6] {
-        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::NotNow(_)));
+    for (height, at_least) in [(5, Duration::from_secs(1)), (6, KEEP_OPEN - STEP)] {
+        let (verdict, took) = timed(&mut cluster, 1, height);
+        assert!(matches!(verdict, Verdict::NotNow(_)) && took >= at_least, "{verdict:?} {took:?}");
         assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Denied(_)));
         cluster.advance(KEEP_OPEN);
     }

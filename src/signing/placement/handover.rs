@@ -22,11 +22,10 @@ const LOSING_INTERVAL_DIVISOR: u32 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeEvent {
     /// A new connection is in the node's backlog. `distance` is the round trip to the node.
-    Dialled {
-        distance: Duration,
-    },
+    Dialled { distance: Duration },
     /// The node is using the connection.
     Accepted,
+    /// The connection has ended, or a dial has failed.
     Closed,
 }
 
@@ -45,6 +44,9 @@ pub(super) struct Node {
     connection: Option<Connection>,
     /// When the last connection that broke in the backlog was dialled.
     lost: Option<Instant>,
+    /// The connection that has just stepped back. Its reset may not have reached the node, so it
+    /// counts as waiting until the next dial shows whether the node is reachable.
+    stepped_back: Option<Connection>,
     handovers: Backoff,
 }
 
@@ -73,6 +75,7 @@ impl Node {
     pub(super) fn on_event(&mut self, event: NodeEvent, now: Instant) {
         match event {
             NodeEvent::Dialled { distance } => {
+                self.stepped_back = None;
                 self.connection = Some(Connection {
                     backlog: Backlog::new(now),
                     distance,
@@ -87,11 +90,15 @@ impl Node {
             NodeEvent::Accepted => {
                 self.connection.iter_mut().for_each(|connection| connection.is_accepted = true);
             }
-            NodeEvent::Closed => {
-                let broken =
-                    self.connection.take().filter(|old| !old.is_accepted && !old.is_leaving);
-                self.lost = broken.map(|broken| broken.backlog.dialled).or(self.lost);
-            }
+            NodeEvent::Closed => match self.connection.take() {
+                Some(old) if old.is_accepted => {}
+                Some(old) if old.is_leaving => self.stepped_back = Some(old),
+                Some(old) => self.lost = Some(old.backlog.dialled),
+                None => {
+                    let unconfirmed = self.stepped_back.take().map(|old| old.backlog.dialled);
+                    self.lost = unconfirmed.or(self.lost);
+                }
+            },
         }
     }
 
@@ -105,7 +112,7 @@ impl Node {
 
     pub(super) fn report(&self, now: Instant) -> NodeReport {
         let age = |since: Instant| now.saturating_duration_since(since);
-        let connection = self.connection.as_ref();
+        let connection = self.connection.as_ref().or(self.stepped_back.as_ref());
         NodeReport {
             connection: connection.map(|connection| ConnectionReport {
                 is_accepted: connection.is_accepted,

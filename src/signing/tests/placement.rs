@@ -173,6 +173,18 @@ fn standby_ahead_of_the_successor_steps_back_before_the_holder_leaves() {
 }
 
 #[test]
+fn holder_stays_if_a_standby_cannot_redial_after_it_stepped_back() {
+    let mut sites = Sites::new(2, &[2, 3, 1]);
+    assert_eq!(sites.first_to_leave(2, 2), Some(3));
+    sites.event(3, NODE, NodeEvent::Closed);
+    assert_eq!(sites.first_to_leave(2, 2), None);
+
+    sites.event(3, NODE, NodeEvent::Closed);
+    assert_eq!(sites.first_to_leave(2, 2), None);
+    assert_eq!(sites.obstacle(2), Some(Obstacle::DeadEntry(id(3))));
+}
+
+#[test]
 fn holder_stays_and_reports_if_a_standby_vanished_ahead_of_the_successor() {
     let mut sites = Sites::new(2, &[2, 3]);
     sites.vanish_and_return(3, |sites| {

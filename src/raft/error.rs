@@ -63,10 +63,7 @@ pub enum RaftError {
     },
     #[error("no other cosigner can take over, so this cosigner remains the leader: {reasons}")]
     NoSuccessor { reasons: String },
-    #[error(
-        "this cosigner is already transferring leadership. Run `cosigner status` in a moment to \
-         see the new leader"
-    )]
+    #[error("this cosigner is transferring leadership")]
     SteppingDown,
     #[error(
         "no other cosigner took over within {waited:?}. Check the current leader with `cosigner \

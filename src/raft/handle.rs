@@ -23,7 +23,7 @@ use super::{RaftError, RaftId, SettledSignature, SignatureBatch, Timing, Transpo
 use crate::store::Store;
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use change::convert_write_error;
-use leader_transfer::TransferState;
+use leader_transfer::Transfers;
 
 /// The Raft generation of all members of a new cluster. Only members of this generation may create
 /// the cluster. A member of a later generation must be added by its peers.
@@ -43,7 +43,7 @@ pub(super) struct SharedState {
     view: StateView,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) timing: Timing,
-    transfer: TransferState,
+    transfers: Transfers,
 }
 
 impl Raft {
@@ -102,7 +102,7 @@ impl Raft {
             view,
             leadership,
             timing,
-            transfer: TransferState::default(),
+            transfers: Transfers::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -168,7 +168,11 @@ impl Raft {
             }
             Request::Vote(mut rpc) => {
                 // A successor that runs an earlier release does not say that it was asked to stand.
-                if self.shared.transfer.is_successor(rpc.vote.leader_id.node_id) {
+                if self
+                    .shared
+                    .transfers
+                    .is_successor(rpc.vote.leader_id.node_id, current.leader_id.term)
+                {
                     rpc.leadership_transfer_from = Some(current);
                 }
                 return to_reply(core.vote(rpc).await, RaftReply::Vote);

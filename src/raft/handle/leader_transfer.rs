@@ -21,44 +21,22 @@ use crate::types::MemberId;
 /// leaves time for an ordinary election if the chosen successor does not stand.
 const TRANSFER_TIMEOUT_FACTOR: u32 = 3;
 
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Phase {
-    #[default]
-    Idle,
-    Choosing,
-    /// The member with this Raft ID was asked to stand for election.
-    HandingOver(u64),
-}
-
-/// The progress of the transfer that this cosigner has started, if any.
+/// The transfers that this cosigner starts.
 #[derive(Default)]
-pub(super) struct TransferState(Mutex<Phase>);
-
-/// Ends the transfer when it is dropped.
-struct TransferGuard<'t>(&'t TransferState);
-
-impl TransferState {
-    fn phase(&self) -> MutexGuard<'_, Phase> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn begin(&self) -> Result<TransferGuard<'_>, RaftError> {
-        let mut phase = self.phase();
-        if *phase != Phase::Idle {
-            return Err(RaftError::SteppingDown);
-        }
-        *phase = Phase::Choosing;
-        Ok(TransferGuard(self))
-    }
-
-    pub(super) fn is_successor(&self, raft_id: u64) -> bool {
-        *self.phase() == Phase::HandingOver(raft_id)
-    }
+pub(super) struct Transfers {
+    /// Held during a transfer. An operator's transfer may coincide with an automatic one.
+    turn: tokio::sync::Mutex<()>,
+    /// The Raft ID of the latest successor, with the term that it was asked to end.
+    successor: Mutex<Option<(u64, u64)>>,
 }
 
-impl Drop for TransferGuard<'_> {
-    fn drop(&mut self) {
-        *self.0.phase() = Phase::Idle;
+impl Transfers {
+    fn successor(&self) -> MutexGuard<'_, Option<(u64, u64)>> {
+        self.successor.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_successor(&self, raft_id: u64, term: u64) -> bool {
+        *self.successor() == Some((raft_id, term))
     }
 }
 
@@ -83,9 +61,10 @@ impl Raft {
     /// # Errors
     /// This cosigner remains the leader after [`RaftError::NotAVoter`] and
     /// [`RaftError::NoSuccessor`]. After [`RaftError::TransferTimeout`], it was elected again or
-    /// there is no leader yet. The other errors are [`RaftError::NotLeader`],
-    /// [`RaftError::SteppingDown`] and [`RaftError::Stopped`].
+    /// there is no leader yet. The other errors are [`RaftError::NotLeader`] and
+    /// [`RaftError::Stopped`].
     pub async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<MemberId, RaftError> {
+        let _turn = self.shared.transfers.turn.lock().await;
         let leadership = self.shared.leadership.borrow().clone();
         if let Some(leader) = leadership.leader.filter(|leader| to == Some(*leader)) {
             return Ok(leader);
@@ -94,20 +73,15 @@ impl Raft {
             return Err(RaftError::NotLeader { leader: leadership.leader });
         }
 
-        let _transfer = self.shared.transfer.begin()?;
         let successor = self.choose_successor(to).await?.number();
-
-        *self.shared.transfer.phase() = Phase::HandingOver(successor);
+        *self.shared.transfers.successor() = Some((successor, leadership.term));
         self.shared.core.trigger().transfer_leader(successor).await.map_err(stopped_error)?;
         self.wait_for_next_leader(leadership.term).await
     }
 
     /// Refuses writes during a transfer, because the successor needs the whole log.
     pub(super) fn check_may_write(&self) -> Result<(), RaftError> {
-        match *self.shared.transfer.phase() {
-            Phase::Idle => Ok(()),
-            Phase::Choosing | Phase::HandingOver(_) => Err(RaftError::SteppingDown),
-        }
+        self.shared.transfers.turn.try_lock().map(drop).map_err(|_| RaftError::SteppingDown)
     }
 
     async fn choose_successor(&self, to: Option<MemberId>) -> Result<RaftId, RaftError> {

@@ -44,6 +44,18 @@ async fn named_successor_gets_the_full_log_and_can_transfer_leadership_again() {
 }
 
 #[tokio::test]
+async fn second_transfer_waits_for_the_first_and_names_the_new_leader() {
+    let cluster = Cluster::new(SLOW_ELECTIONS);
+    let rafts = cluster.start_all().await;
+    let raft = member(&rafts, replicate(&rafts, &settled("chain-1", 1, 1)).await);
+
+    let (first, second) =
+        tokio::join!(raft.transfer_leadership(None), raft.transfer_leadership(None));
+    let new_leader = Some(first.unwrap());
+    assert!(matches!(second, Err(RaftError::NotLeader { leader }) if leader == new_leader));
+}
+
+#[tokio::test]
 async fn transfer_without_a_target_picks_a_reachable_cosigner() {
     let cluster = Cluster::new(SLOW_ELECTIONS);
     let rafts = cluster.start_all().await;

@@ -71,7 +71,7 @@ pub fn pin_leader(cluster: &Cluster, id: usize) {
 pub fn force_unpinned_leader(cluster: &mut Cluster, id: usize) {
     let leads = || {
         pin_leader(cluster, id);
-        // A leader that restarts before its peers time out resumes its term, but forgets the pin.
+        // A restarted leader forgets the pin, and usually stands again before its peers time out.
         cluster.restart(id);
         cluster.wait_all_ready();
         cluster.wait_peers_connected();

@@ -4,7 +4,9 @@
 use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, SimCosigner, chain, id, incarnation, link, prevote};
-use crate::protocol::Message;
+use crate::protocol::{
+    ChainReport, ConnectionReport, Message, NodeId, NodeReport, PlacementReport,
+};
 use crate::signing::{Input, NodeEvent, Obstacle, Verdict};
 use crate::types::MemberId;
 
@@ -256,4 +258,36 @@ fn holder_of_two_nodes_gives_one_away() {
     sites.run(20);
     assert_eq!(sites.cosigner(1).left.len(), 1);
     assert!(sites.cosigner(2).left.is_empty() && sites.cosigner(3).left.is_empty());
+}
+
+#[test]
+fn false_placement_reports_neither_crash_nor_stop_signing() {
+    let mut sites = Sites::new(3, &[1, 2, 3]);
+    for (extreme, assigned) in [(Duration::ZERO, 9), (Duration::from_micros(u64::MAX), 3)] {
+        let distance = extreme.min(Duration::from_micros(u32::MAX.into()));
+        let node = NodeReport {
+            connection: Some(ConnectionReport { is_accepted: true, distance, age: extreme }),
+            lost_age: Some(extreme),
+            step_back: (1..=15).map(id).collect(),
+        };
+        let nodes = [(NodeId::from_address(NODE), node)].into();
+        let report = PlacementReport {
+            distances: (1..=15).map(|member| (id(member), distance)).collect(),
+            chains: [(chain(), ChainReport { is_fit: true, assigned: Some(id(assigned)), nodes })]
+                .into(),
+            holds_leader: true,
+        };
+
+        sites.cluster.hold_back(|from, _, message| {
+            from == id(3) && matches!(message, Message::Placement(_))
+        });
+        for _ in 0..10 {
+            for to in [1, 2].map(id) {
+                sites.cluster.deliver(id(3), to, Message::Placement(report.clone()));
+            }
+            sites.cluster.advance(Duration::from_secs(1));
+            sites.vote(1);
+        }
+        assert!(sites.cosigner(1).left.is_empty(), "a holder never steps back");
+    }
 }

@@ -1,15 +1,16 @@
 //! A mock CometBFT node that sends signing requests on command and verifies the signatures.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use cosigner::privval::proto::message::Sum;
-use cosigner::privval::{BlockId, Fields, VoteEncoding, VoteKind};
+use cosigner::privval::{BlockId, Fields, FramingError, VoteEncoding, VoteKind};
 use cosigner::types::{ChainId, PublicKey, Signature, Verifier};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
 use super::cluster::CHAIN;
-use super::node::{MAX_ATTEMPTS, Node, Outcome, RETRY_INTERVAL, content};
+use super::node::{Fault, MAX_ATTEMPTS, Node, Outcome, RETRY_INTERVAL, content};
 
 /// A vote or proposal that the node wants signed.
 #[derive(Clone, Debug)]
@@ -164,10 +165,17 @@ impl MockNode {
         })
     }
 
-    /// Sends a request once, and returns whether the reply is the zero-length message.
+    /// Sends a request once, and returns whether the node would retry it. A standalone signer then
+    /// replies with the zero-length message, and a cosigner in a cluster closes the connection.
     pub fn is_asked_to_retry(&mut self, ask: &NodeRequest) -> bool {
         let request = content::request(self.node.chain(), &ask.fields, None);
-        self.runtime.block_on(self.node.exchange(request)).unwrap().is_none()
+        match self.runtime.block_on(self.node.exchange(request)) {
+            Ok(reply) => reply.is_none(),
+            Err(Fault::Io(error) | Fault::Framing(FramingError::Io(error))) => {
+                error.kind() == ErrorKind::ConnectionReset
+            }
+            Err(fault) => panic!("{fault}"),
+        }
     }
 
     /// Requests the public key, as a node does at startup.

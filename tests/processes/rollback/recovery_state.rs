@@ -175,7 +175,7 @@ fn leader_logs_the_remedy_for_a_cosigner_restored_to_before_its_rejoin() {
     rejoin(&mut cluster);
     cluster.start(3);
     cluster.wait_all_ready();
-    wait::until(TIMEOUT, || cluster.log(3), || cluster.status(3)["role"] != "learner");
+    wait::until(TIMEOUT, || cluster.log(3), || cluster.status(3)["raft_voter"] == true);
 
     cluster.kill(3);
     disk::restore_state(&cluster, 3, &before);

@@ -22,8 +22,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::support::cli::transfer_leadership;
-use crate::support::cluster::{Cluster, ClusterSpec, command};
+use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::placement::pin_leader;
 use crate::support::{key, secret, wait};
 use cosigner::types::PublicKey;
 
@@ -300,7 +301,17 @@ fn flood(mut mock_node: MockNode, number: u8, stop: &AtomicBool) -> usize {
 fn two_nodes_with_conflicting_votes_get_at_most_one_signed_and_stay_connected() {
     let (mut cluster, mock_node) = cluster();
     let mut two = join(&cluster, "two-nodes-1", 2);
+    // Only the leader dials the two nodes, because placement would otherwise spread them.
+    for id in [2, 3] {
+        edit(&cluster, id, |text| {
+            let mut config: toml::Table = text.parse().unwrap();
+            let nodes = config["validator"].as_array_mut().unwrap();
+            nodes.retain(|node| node["chain_id"].as_str() != Some("two-nodes-1"));
+            toml::to_string(&config).unwrap()
+        });
+    }
     cluster.start_all();
+    pin_leader(&cluster, 1);
     let background = BackgroundChain::start(mock_node);
 
     let mut second = two.remove(1);

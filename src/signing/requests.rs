@@ -93,8 +93,8 @@ struct PendingRequest {
     /// The first coordinator that denied the request although the local rule would allow it. A
     /// second coordinator is then asked.
     denied: Option<(MemberId, Denial)>,
-    /// The cosigners that are known to deny the request because of a ceiling or an inactive key.
-    limited: BTreeSet<MemberId>,
+    /// The cosigners that deny the request for a reason that their peers may not have.
+    deniers: BTreeSet<MemberId>,
 }
 
 impl PendingRequest {
@@ -102,11 +102,32 @@ impl PendingRequest {
         RequestTrace::new(&self.chain, &self.fields, self.received)
     }
 
-    /// Whether so many cosigners are limited that no signing set is left.
-    fn is_limited_everywhere(&self, cx: &Context) -> bool {
-        cx.keys
-            .get(&self.chain)
-            .is_none_or(|key| self.limited.len() >= usize::from(key.threshold.intersecting()))
+    /// Whether a denial may be due to one cosigner's state alone, such as a ceiling on a restored
+    /// disk or a watermark that was raised only there.
+    fn may_be_local(&self, cx: &Context, denial: &Denial) -> bool {
+        match denial {
+            Denial::CeilingReached { .. } | Denial::HeightJump { .. } => true,
+            Denial::HeightRegression { asked, .. } => {
+                let settled = cx.coordinator.settled(&self.chain);
+                settled.is_none_or(|settled| settled.fields().hrs().height < *asked)
+            }
+            _ => false,
+        }
+    }
+
+    /// Counts a denial that [may be local](Self::may_be_local). Returns whether so many cosigners
+    /// deny the request that no signing set is left.
+    fn count_denier(&mut self, cx: &Context, denier: MemberId) -> bool {
+        let is_denied_here = cx.participant.check_rule(&self.chain, &self.fields, cx.wall).is_err();
+        // The local coordinator denies what its own rule allows only after counting the signers.
+        if denier == cx.me && !is_denied_here {
+            return true;
+        }
+
+        self.deniers.insert(denier);
+        self.deniers.extend(is_denied_here.then_some(cx.me));
+        let needed = cx.keys.get(&self.chain).map(|key| key.threshold.intersecting());
+        self.deniers.len() >= usize::from(needed.unwrap_or_default())
     }
 }
 
@@ -173,7 +194,6 @@ impl Requests {
             .map_or(timeout, |timer| timer.deadline(timeout, cx.now));
         let answer_by = (time_limit < timeout).then(|| cx.now + time_limit);
 
-        let limited = cx.participant.above_ceiling(&chain, &fields).map(|_| cx.me);
         let pending = PendingRequest {
             chain,
             fields,
@@ -188,7 +208,7 @@ impl Requests {
             checking: BTreeSet::new(),
             failed_with: None,
             denied: None,
-            limited: limited.into_iter().collect(),
+            deniers: BTreeSet::new(),
         };
 
         self.pending.insert(ticket, pending);
@@ -211,7 +231,6 @@ impl Requests {
         // may have produced a different one.
         let is_repeat = pending.extension.is_none()
             && !pending.tried.contains(&cx.me)
-            && !pending.limited.contains(&cx.me)
             && cx.coordinator.has_signed(&chain, &pending.fields);
         let route = if is_repeat {
             Some(Route::Here)
@@ -243,9 +262,6 @@ impl Requests {
         let chain = &pending.chain;
         let reachable = cx.peers.keys().copied().chain([cx.me]);
         let untried = reachable.filter(|member| !pending.tried.contains(member)).collect();
-        // A local ceiling may be a leftover, such as on a restored disk. The peers apply their own.
-        let untried = prefer(untried, |member| !pending.limited.contains(member));
-
         let own = cx.is_key_ready(chain).then_some(cx.me);
         let ready: BTreeSet<MemberId> = cx.others_ready(chain).chain(own).collect();
         let ready = prefer(untried, |member| ready.contains(member));
@@ -471,9 +487,9 @@ impl Requests {
         self.conclude(cx, ticket, outcome, trace, peer);
     }
 
-    /// Whether to ask one more coordinator after a denial that the local rule does not explain. A
-    /// malicious coordinator could otherwise deny every precommit. A ceiling is each cosigner's own,
-    /// so it is conclusive only if too few cosigners remain without one.
+    /// Whether to ask one more coordinator after a denial. A peer's denial needs a second opinion if
+    /// the local rule does not explain it, because a malicious coordinator could otherwise deny every
+    /// precommit. A denial that may be local needs as many as it takes to rule out every signing set.
     fn needs_second_opinion(
         &mut self,
         cx: &Context,
@@ -482,9 +498,10 @@ impl Requests {
         denial: &Denial,
     ) -> bool {
         let Some(pending) = self.pending.get_mut(&ticket) else { return false };
-        let is_conclusive = if matches!(denial, Denial::CeilingReached { .. }) {
-            pending.limited.insert(denier);
-            pending.is_limited_everywhere(cx)
+        let is_conclusive = if pending.may_be_local(cx, denial) {
+            pending.count_denier(cx, denier)
+        } else if denier == cx.me {
+            true
         } else {
             pending.denied.is_some()
                 || cx.participant.check_rule(&pending.chain, &pending.fields, cx.wall).is_err()
@@ -522,6 +539,12 @@ impl Requests {
         // while it retries.
         let is_unsignable = self.is_unsignable(cx, ticket);
         let verdict = match outcome {
+            Ok(Verdict::Denied(denial))
+                if coordinator == cx.me
+                    && self.needs_second_opinion(cx, ticket, cx.me, &denial) =>
+            {
+                return self.try_elsewhere(cx, ticket, cx.me);
+            }
             Ok(verdict) => verdict,
             Err(Declined::NotLeader(_)) => Verdict::NotNow("no leader".to_owned()),
             // This does not end the request: another cosigner may be able to use the key.
@@ -530,14 +553,13 @@ impl Requests {
             }
         };
 
-        let Some(pending) = self.pending.remove(&ticket) else { return };
+        let Some(mut pending) = self.pending.remove(&ticket) else { return };
         self.forwards.retain(|_, sent| sent.ticket != ticket);
 
-        // The local coordinator has counted the signers' denials, unless its own ceiling came first.
-        let is_counted = coordinator == cx.me && !pending.limited.contains(&cx.me);
         let is_conclusive = match &verdict {
-            Verdict::Denied(Denial::CeilingReached { .. }) if is_counted => true,
-            Verdict::Denied(Denial::CeilingReached { .. }) => pending.is_limited_everywhere(cx),
+            Verdict::Denied(denial) if pending.may_be_local(cx, denial) => {
+                pending.count_denier(cx, coordinator)
+            }
             Verdict::Signed(_) | Verdict::Repeated(_) | Verdict::Denied(_) => true,
             Verdict::NotNow(_) | Verdict::GivenUp(_) => is_unsignable,
         };

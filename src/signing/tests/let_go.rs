@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, id, prevote};
-use crate::signing::{KEEP_OPEN, Verdict};
-use crate::watermark::Denial;
+use super::cluster::{Cluster, chain, id, prevote};
+use crate::signing::{Input, KEEP_OPEN, Verdict};
+use crate::watermark::{Denial, Mark};
 
 const STEP: Duration = Duration::from_millis(50);
 
@@ -99,6 +99,25 @@ fn leftover_ceilings_on_a_minority_do_not_stop_signing() {
         let (verdict, _) = timed(&mut cluster, at, height);
         assert!(matches!(verdict, Verdict::Signed(_)), "at {at}: {verdict:?}");
     }
+}
+
+#[test]
+fn watermark_that_was_raised_on_the_leader_alone_does_not_stop_signing() {
+    let raise = |cluster: &mut Cluster, member| {
+        let last = Mark::signed(prevote(100, 1, 6));
+        cluster.input(id(member), Input::Raise(chain(), last));
+        cluster.run();
+    };
+
+    let mut cluster = Cluster::new(2, 3);
+    raise(&mut cluster, 1);
+    for height in [5, 6] {
+        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Signed(_)));
+    }
+
+    raise(&mut cluster, 2);
+    let (verdict, took) = timed(&mut cluster, 1, 7);
+    assert!(matches!(verdict, Verdict::Denied(_)) && took.is_zero(), "{verdict:?}");
 }
 
 #[test]

@@ -220,5 +220,5 @@ fn random_walks_of_three_cosigners_with_shares_never_double_sign() {
 
 #[test]
 fn random_walks_of_five_whole_key_cosigners_never_double_sign() {
-    walk(|| Cluster::whole_all_leaders(5), 0..30, 2500);
+    walk(|| Cluster::whole_all_leaders(5), 0..30, 4500);
 }

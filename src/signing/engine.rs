@@ -176,7 +176,7 @@ impl<R: TryCryptoRng> Engine<R> {
         // Each input goes to the part that owns its state.
         match input {
             Input::Ask { ticket, chain, fields, extension } => {
-                self.placement.on_request(&chain, fields.hrs().height, now);
+                self.placement.on_request(cx, &chain);
                 self.requests.ask(cx, ticket, chain, SignRequest { fields, extension });
             }
             Input::Abandoned(ticket) => self.requests.abandon(cx, ticket),

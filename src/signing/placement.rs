@@ -91,7 +91,10 @@ impl Placement {
         self.nodes.entry(chain).or_default().entry(address).or_default().on_event(event, now);
     }
 
-    pub(crate) fn on_request(&mut self, chain: &ChainId, height: Height, now: Instant) {
+    pub(crate) fn on_request(&mut self, cx: &Context, chain: &ChainId) {
+        // The request's own height has not been checked yet.
+        let Some(settled) = cx.coordinator.settled(chain) else { return };
+        let (height, now) = (settled.fields().hrs().height, cx.now);
         let Some(clock) = self.block_clocks.get_mut(chain) else {
             self.block_clocks
                 .insert(chain.clone(), BlockClock { height, began: now, interval: None });

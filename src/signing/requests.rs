@@ -107,9 +107,9 @@ impl PendingRequest {
     fn may_be_local(&self, cx: &Context, denial: &Denial) -> bool {
         match denial {
             Denial::CeilingReached { .. } | Denial::HeightJump { .. } => true,
-            Denial::HeightRegression { asked, .. } => {
+            Denial::HeightRegression { .. } => {
                 let settled = cx.coordinator.settled(&self.chain);
-                settled.is_none_or(|settled| settled.fields().hrs().height < *asked)
+                settled.is_none_or(|settled| settled.fields().hrs() < self.fields.hrs())
             }
             _ => false,
         }
@@ -579,6 +579,16 @@ impl Requests {
             (other, _) => other,
         };
 
+        // Letting go uses up one of the node's tries, so a denial that leads to it is a failure
+        // like any other.
+        let pace = self.let_go.get(&pending.chain).copied().unwrap_or_default();
+        let verdict = match verdict {
+            Verdict::Denied(denial) if !is_conclusive && pace.replaces_error(cx.now) => {
+                Verdict::NotNow(denial.to_string())
+            }
+            other => other,
+        };
+
         // If cosigners are missing, name them to the operator.
         let shortfall = match verdict {
             Verdict::NotNow(_) => cx.quorum_shortfall(),
@@ -597,25 +607,16 @@ impl Requests {
                 }
             }
             (Verdict::GivenUp(reason), _) => Verdict::GivenUp(reason),
-            (other, Some(timer)) => {
+            (other, Some(timer)) if is_conclusive => {
                 timer.succeeded(cx.now);
                 other
             }
-            (other, None) => other,
+            (other, _) => other,
         };
 
         if pending.answered {
             return;
         }
-
-        // Letting go uses up one of the node's tries, so a denial that leads to it is retried too.
-        let pace = self.let_go.get(&pending.chain).copied().unwrap_or_default();
-        let verdict = match verdict {
-            Verdict::Denied(denial) if !is_conclusive && pace.replaces_error(cx.now) => {
-                Verdict::NotNow(denial.to_string())
-            }
-            other => other,
-        };
 
         if matches!(verdict, Verdict::NotNow(_)) && cx.now + RETRY_DELAY < pending.open_until {
             self.paused.insert(ticket, (cx.now + RETRY_DELAY, pending));

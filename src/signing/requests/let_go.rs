@@ -38,8 +38,8 @@ impl LetGoPace {
     }
 
     /// Whether to let go instead of sending an error that a peer might not send. The node never
-    /// retries after an error, and errors come at once. If every cosigner has the same error, the
-    /// node receives it from the first one that it reaches twice.
+    /// retries after an error. Once all cosigners have given up, they answer at once, and the node
+    /// receives the error from the first one that it reaches twice.
     pub(super) fn replaces_error(self, now: Instant) -> bool {
         !self.was_within(KEEP_OPEN, now)
     }

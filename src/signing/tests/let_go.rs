@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, chain, id, prevote};
+use super::cluster::{Cluster, chain, id, precommit, prevote};
 use crate::signing::{Input, KEEP_OPEN, Verdict};
 use crate::watermark::{Denial, Mark};
 
@@ -111,8 +111,11 @@ fn watermark_that_was_raised_on_the_leader_alone_does_not_stop_signing() {
 
     let mut cluster = Cluster::new(2, 3);
     raise(&mut cluster, 1);
-    for height in [5, 6] {
-        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Signed(_)));
+    for vote in [prevote(5, 1, 6), precommit(5, 1, 6), prevote(6, 1, 6), precommit(6, 1, 6)] {
+        let ticket = cluster.ask(id(1), vote, None);
+        cluster.run();
+        let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
+        assert!(matches!(verdict, Verdict::Signed(_)), "{verdict:?}");
     }
 
     raise(&mut cluster, 2);
@@ -139,9 +142,12 @@ fn cut_off_cosigner_with_a_ceiling_lets_go_before_it_denies() {
     cluster.kill(id(2));
     cluster.kill(id(3));
 
-    for (height, at_least) in [(5, Duration::from_secs(1)), (6, KEEP_OPEN - STEP)] {
+    // By the second height the cosigner has given up, and no longer keeps the node waiting.
+    let second = Duration::from_secs(1);
+    for (height, expected) in [(5, second..second * 2), (6, Duration::ZERO..STEP)] {
         let (verdict, took) = timed(&mut cluster, 1, height);
-        assert!(matches!(verdict, Verdict::NotNow(_)) && took >= at_least, "{verdict:?} {took:?}");
+        assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+        assert!(expected.contains(&took), "{took:?}");
         assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Denied(_)));
         cluster.advance(KEEP_OPEN);
     }

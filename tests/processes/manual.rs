@@ -228,6 +228,7 @@ fn documented_upgrade_address_change_and_certificate_rotation_work() {
     let (mut machines, mut validator) = active_cluster();
     let mut page = Page::open("docs/operation.md");
 
+    machines.wait_all_can_sign("10.0.0.11");
     machines.write("10.0.0.11", "root/cosigner", "the new program");
     let upgrade = page.take("sudo -u cosigner cosigner drain");
     assert!(machines.run("10.0.0.11", &upgrade).contains("stopped"));

@@ -28,8 +28,12 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
                 _ => false,
             };
 
-        for line in status.lines().into_iter().filter(|line| !is_covered(line)) {
+        for mut line in status.lines().into_iter().filter(|line| !is_covered(line)) {
             let key = (NotReady::from_code(line.code), line.chain.map(|chain| &chain.id));
+            // `/readyz` names the missing cosigners only once, but this finding must stand alone.
+            if key.0 == Some(NotReady::BelowThreshold) {
+                line.explanation.clone_from(&status.cannot_sign);
+            }
             reports.entry(key).or_default().insert(status.node_id, line);
         }
     }

@@ -39,7 +39,8 @@ fn every_cosigner_reports_both_chain_ids_if_a_node_is_on_the_wrong_chain() {
 #[test]
 fn config_check_needs_no_lock_and_status_needs_no_home() {
     let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, mock_node.address()));
+    // In 2-of-2, cosigner 1 signs the vote whichever cosigner leads.
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 2).validator(1, mock_node.address()));
     mock_node.verify_with(cluster.public_key());
     cluster.start_all();
 

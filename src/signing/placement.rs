@@ -55,7 +55,7 @@ impl Streak {
     }
 }
 
-/// What placement knows about the way of a chain's requests.
+/// Which cosigner should coordinate a chain's requests, and what each would cost.
 #[derive(Debug, Default)]
 pub(crate) struct ChainRoute {
     /// The cosigner that coordinates in place of the leader, by the leader's choice.
@@ -73,7 +73,7 @@ pub(crate) struct Placement {
     leadership: Leadership,
 }
 
-/// Measures a chain's block interval from the requests of the local nodes.
+/// Measures a chain's block interval from the heights that were signed.
 struct BlockClock {
     height: Height,
     began: Instant,

@@ -12,8 +12,8 @@ use crate::types::MemberId;
 ///
 /// Asks the running cosigner, at its [ops] listen address, which cosigner it sees as the leader.
 /// The leader orders requests, but what gets signed never depends on it. If the leader fails, the
-/// other cosigners elect a new one within about 3 s, and keep signing meanwhile. Leadership also moves by
-/// itself to where votes are fastest.
+/// other cosigners elect a new one within about 3 s, and keep signing meanwhile. Leadership also
+/// moves by itself to where votes are fastest.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

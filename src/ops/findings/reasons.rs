@@ -85,8 +85,8 @@ fn finding(line: &ReadinessLine<'_>, reporter: Option<u16>) -> Finding {
     let chain = chain.map(|chain| format!("chain {}: ", chain.id)).unwrap_or_default();
     let text = format!("{member}{chain}{meaning} ({})", line.heading());
 
-    // These two do not stop signing: any cosigner can coordinate without a leader, and a mismatch
-    // at a single node is reported by every cosigner.
+    // These two are only warnings: `below_threshold` reports the problem behind `no_quorum`, and a
+    // mismatch at a single node is reported by every cosigner.
     let is_mild = matches!(reason, Some(NotReady::NoQuorum | NotReady::ValidatorMismatch));
     let code = reason.map_or("not_ready", NotReady::code);
     let finding = Finding::warning(code, text, remedy)

@@ -131,8 +131,8 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
         ),
         request_counter(
             "cosigner_requests_by_deputies",
-            "Requests from this cosigner's nodes that were coordinated neither by the leader \
-             nor by its choice",
+            "Requests from this cosigner's nodes that were coordinated by neither the leader \
+             nor a cosigner that it assigned",
             |stats| stats.by_deputies,
         ),
         chain_gauge(

@@ -17,7 +17,7 @@ use super::keys::chain;
 use super::plan::{FaultKind, MS};
 use super::tasks::WorldHandle;
 use super::validators::{Purpose, prevote};
-use super::world::{Event, Pid, World};
+use super::world::{Pid, World};
 
 /// The height in a state file that was copied too early.
 const STALE_HEIGHT: i64 = 3;
@@ -89,7 +89,7 @@ impl World {
         }
 
         let delay = self.rng.between(5, if self.faults_ended { 20 } else { 300 }) * MS;
-        self.after(delay, Event::Do(Box::new(Self::migration_step)));
+        self.run_after(delay, Self::migration_step);
     }
 
     /// Models `begin`, `approve` or `approve --withdraw`.

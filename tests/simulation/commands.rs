@@ -13,7 +13,7 @@ use super::home::erase_boot_records;
 use super::keys::chain;
 use super::plan::{FaultKind, MS};
 use super::start::owner;
-use super::world::{Event, Pid, World};
+use super::world::{Pid, World};
 
 /// A handover to another signer, which starts once every member is barred from its heights.
 #[derive(Default)]
@@ -105,7 +105,7 @@ impl World {
             .log(self.now, 0, || format!("member {member} hands over at {ceiling:?}: {is_set}"));
 
         let delay = self.rng.between(10, 200) * MS;
-        self.after(delay, Event::Do(Box::new(Self::limit_next_member)));
+        self.run_after(delay, Self::limit_next_member);
     }
 
     /// Removes the chain from the last member's settings. The other members must keep signing.
@@ -133,7 +133,7 @@ impl World {
         if !self.faults_ended {
             self.roll_back();
             let delay = self.rng.between(300, 900) * MS;
-            self.after(delay, Event::Do(Box::new(Self::roll_back_in_turn)));
+            self.run_after(delay, Self::roll_back_in_turn);
         }
     }
 

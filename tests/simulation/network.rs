@@ -268,7 +268,7 @@ impl World {
             }
         };
         let delay = self.network_latency(conn);
-        self.after(delay, Event::Do(Box::new(arrive)));
+        self.run_after(delay, arrive);
     }
 
     /// Duplicates and replays messages. A real stream never does, but safety must not depend on

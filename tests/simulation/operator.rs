@@ -163,7 +163,7 @@ impl World {
         self.operator.idle_until = self.now + delay;
         if self.has_fault(FaultKind::RollBack) && self.rng.per_mille(600) {
             let at = self.rng.below(delay);
-            self.after(at, Event::Do(Box::new(Self::roll_back)));
+            self.run_after(at, Self::roll_back);
         }
     }
 

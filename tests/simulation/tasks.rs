@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use super::plan::{MS, Micros};
-use super::world::{Event, Pid, World};
+use super::world::{Pid, World};
 
 type TaskId = u64;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -98,7 +98,7 @@ impl World {
                     action(world, id);
                 }
             };
-            self.after(delay, Event::Do(Box::new(action)));
+            self.run_after(delay, action);
         }
     }
 
@@ -109,7 +109,7 @@ impl World {
 
     pub fn resolve_after<T: 'static>(&mut self, delay: Micros, promise: Promise<T>, answer: T) {
         let resolve = move |world: &mut Self| world.resolve(&promise, answer);
-        self.after(delay, Event::Do(Box::new(resolve)));
+        self.run_after(delay, resolve);
     }
 }
 

@@ -28,7 +28,7 @@ const TUNNEL_MTU_BYTES: usize = 1400;
 pub type Layout = [u64; 3];
 
 /// The links between the sites of a [`Layout`].
-const LAYOUT_LINKS: [(usize, usize); 3] = [(1, 2), (1, 3), (2, 3)];
+pub const LAYOUT_LINKS: [(usize, usize); 3] = [(1, 2), (1, 3), (2, 3)];
 
 /// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,7 +8,7 @@ use super::{CHAINS, MEMBERS, Scenario};
 use crate::row::{Goal, Row};
 use crate::run::Run;
 use crate::support::cluster::Cluster;
-use crate::support::network::Layout;
+use crate::support::network::{LAYOUT_LINKS, Layout};
 use crate::support::paced_node::{Pace, PacedNode, Vote};
 use crate::support::placement::coordinator;
 use crate::support::raft::term;
@@ -33,7 +33,7 @@ pub(super) fn measure(run: &mut Run, scenario: &Scenario, time: Duration) {
 }
 
 pub(super) fn add_jitter(sites: &Sites, layout: Layout) {
-    for ((a, b), round_trip) in [(1, 2), (1, 3), (2, 3)].into_iter().zip(layout) {
+    for ((a, b), round_trip) in LAYOUT_LINKS.into_iter().zip(layout) {
         sites.network.set_jitter(a, b, MIN_JITTER + Duration::from_millis(round_trip) / 5);
     }
 }

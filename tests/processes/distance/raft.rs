@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::support::cluster::Cluster;
-use crate::support::network::Layout;
 use crate::support::network::namespaces::isolated;
+use crate::support::network::{LAYOUT_LINKS, Layout};
 use crate::support::paced_node::{Pace, PacedNode};
 use crate::support::placement::pin_leader;
 use crate::support::raft::{rejoin, term, wait_commit};
@@ -55,7 +55,7 @@ fn cluster_at_400_ms_commits_keeps_its_term_transfers_and_rejoins() {
 #[test]
 fn cluster_across_regions_is_ready_and_keeps_its_term_despite_jitter_and_loss() {
     let mut sites = Sites::proxied([170, 250, 200]);
-    for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+    for (a, b) in LAYOUT_LINKS {
         sites.network.set_jitter(a, b, Duration::from_millis(30));
         sites.network.set_loss(a, b, 0.01);
     }

@@ -567,16 +567,9 @@ impl Requests {
             pace.succeeded();
         }
 
-        let verdict = match (verdict, &pending.denied) {
-            (Verdict::NotNow(reason), _) if is_unsignable => Verdict::GivenUp(reason),
-            // No other coordinator has contradicted the denial.
-            (Verdict::NotNow(_), Some((_, denial))) => Verdict::Denied(denial.clone()),
-            (signed @ (Verdict::Signed(_) | Verdict::Repeated(_)), Some((denier, _))) => {
-                cx.fault(*denier, Misbehaviour::Refusal);
-                self.record_failure(cx, *denier, pending.chain.clone(), pending.fields.hrs());
-                signed
-            }
-            (other, _) => other,
+        let verdict = match verdict {
+            Verdict::NotNow(reason) if is_unsignable => Verdict::GivenUp(reason),
+            other => self.weigh_earlier_denial(cx, &pending, other),
         };
 
         // Letting go uses up one of the node's tries, so a denial that leads to it is a failure
@@ -589,31 +582,7 @@ impl Requests {
             other => other,
         };
 
-        // If cosigners are missing, name them to the operator.
-        let shortfall = match verdict {
-            Verdict::NotNow(_) => cx.quorum_shortfall(),
-            _ => None,
-        };
-        let timer = self.failure_timers.get_mut(&pending.chain);
-        let verdict = match (verdict, timer) {
-            (Verdict::NotNow(reason), Some(timer)) => {
-                // The missing quorum is more informative than the one coordinator that failed.
-                let reason = shortfall.map_or(reason, |shortfall| shortfall.to_string());
-                timer.record_reason(&reason);
-                if timer.failed(cx.leader_lost, cx.now) {
-                    Verdict::GivenUp(reason)
-                } else {
-                    Verdict::NotNow(reason)
-                }
-            }
-            (Verdict::GivenUp(reason), _) => Verdict::GivenUp(reason),
-            (other, Some(timer)) if is_conclusive => {
-                timer.succeeded(cx.now);
-                other
-            }
-            (other, _) => other,
-        };
-
+        let verdict = self.update_failure_timer(cx, &pending.chain, verdict, is_conclusive);
         if pending.answered {
             return;
         }
@@ -628,6 +597,55 @@ impl Requests {
                 self.pace_failure(cx, &pending.chain, verdict)
             };
             reply(cx, ticket, verdict, trace, coordinator, cause);
+        }
+    }
+
+    /// Combines the last coordinator's verdict with the denial for which it was asked, if any.
+    fn weigh_earlier_denial(
+        &mut self,
+        cx: &mut Context,
+        pending: &PendingRequest,
+        verdict: Verdict,
+    ) -> Verdict {
+        match (verdict, &pending.denied) {
+            // No other coordinator has contradicted the denial.
+            (Verdict::NotNow(_), Some((_, denial))) => Verdict::Denied(denial.clone()),
+            (signed @ (Verdict::Signed(_) | Verdict::Repeated(_)), Some((denier, _))) => {
+                cx.fault(*denier, Misbehaviour::Refusal);
+                self.record_failure(cx, *denier, pending.chain.clone(), pending.fields.hrs());
+                signed
+            }
+            (other, _) => other,
+        }
+    }
+
+    /// Counts a verdict towards `give_up_after`. A failure becomes final once that time has passed.
+    fn update_failure_timer(
+        &mut self,
+        cx: &Context,
+        chain: &ChainId,
+        verdict: Verdict,
+        is_conclusive: bool,
+    ) -> Verdict {
+        let Some(timer) = self.failure_timers.get_mut(chain) else { return verdict };
+        match verdict {
+            Verdict::NotNow(reason) => {
+                // The missing quorum is more informative than the one coordinator that failed.
+                let reason = cx.quorum_shortfall().map_or(reason, |missing| missing.to_string());
+                timer.record_reason(&reason);
+                if timer.failed(cx.leader_lost, cx.now) {
+                    Verdict::GivenUp(reason)
+                } else {
+                    Verdict::NotNow(reason)
+                }
+            }
+            Verdict::GivenUp(_) => verdict,
+            Verdict::Signed(_) | Verdict::Repeated(_) | Verdict::Denied(_) => {
+                if is_conclusive {
+                    timer.succeeded(cx.now);
+                }
+                verdict
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, chain, id, precommit, prevote};
+use crate::protocol::Message;
 use crate::signing::{Input, KEEP_OPEN, Verdict};
 use crate::watermark::{Denial, Mark};
 
@@ -51,15 +52,30 @@ fn cut_off_cosigner_lets_go_quickly_at_first_and_then_spares_the_tries_of_the_no
 fn next_outage_after_a_signature_is_again_left_quickly() {
     let mut cluster = without_give_up();
     for height in [5, 7] {
-        cluster.drop_filter = Some(|message| {
-            use crate::protocol::Message::{Forward, ShareRequest};
-            matches!(message, Forward(_) | ShareRequest(_))
-        });
+        cluster.drop_filter =
+            Some(|message| matches!(message, Message::Forward(_) | Message::ShareRequest(_)));
         let (verdict, took) = timed(&mut cluster, 3, height);
         assert!(matches!(verdict, Verdict::NotNow(_)) && took < KEEP_OPEN, "{verdict:?} {took:?}");
 
         cluster.drop_filter = None;
         assert!(matches!(timed(&mut cluster, 3, height + 1).0, Verdict::Signed(_)));
+    }
+}
+
+/// Pings get through, so the links stay up and cosigner 3 believes that it has a quorum.
+#[test]
+fn cosigner_whose_links_pass_only_small_messages_lets_go_every_time() {
+    let mut cluster = without_give_up();
+    cluster.hold_back(|from, to, message| {
+        let is_small =
+            matches!(message, Message::Ping(_) | Message::Pong(_) | Message::Standing(_));
+        (from == id(3) || to == id(3)) && !is_small
+    });
+
+    for height in 1..=5 {
+        let (verdict, _) = timed(&mut cluster, 3, height);
+        assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Signed(_)));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Finding;
+use super::{Finding, NotReady};
 use crate::ops::status::finding::{LINK_REFUSED, MEMBER_AWAY, WRONG_ADDRESS};
 use crate::ops::status::{MemberStatus, PendingAction, RefusalStatus, Status};
 use crate::ops::view::View;
@@ -248,7 +248,7 @@ fn raft(status: &Status) -> Option<Finding> {
 }
 
 /// Reports cosigners that can sign but know of no leader. For the others, the missing leader is a
-/// consequence of `state_fenced` or `no_quorum`, and `raft_stopped` has its own finding.
+/// reason not to be ready or a consequence of `state_fenced`, and `raft_stopped` has its own finding.
 fn no_leader(view: &View) -> Vec<Finding> {
     let lacks_leader = |status: &&Status| {
         status.leader_id.is_none()
@@ -256,15 +256,17 @@ fn no_leader(view: &View) -> Vec<Finding> {
             && status.cannot_sign.is_none()
             && status.raft_failed.is_none()
     };
+    // Programs know a missing leader by this word, whether or not it stops signing.
+    let word = NotReady::NoQuorum.code();
     let remedy = "signing continues without a leader. If this lasts more than a few seconds, check \
                   the logs of all cosigners";
 
     if view.statuses().all(|status| lacks_leader(&status)) {
-        return vec![Finding::warning("no_leader", "the cluster has no leader", remedy)];
+        return vec![Finding::warning(word, "the cluster has no leader", remedy)];
     }
     let finding = |status: &Status| {
         let text = format!("cosigner {} does not know of a leader", status.node_id);
-        Finding::warning("no_leader", text, remedy).with_member(status.node_id)
+        Finding::warning(word, text, remedy).with_member(status.node_id)
     };
     view.statuses().filter(lacks_leader).map(finding).collect()
 }

@@ -150,7 +150,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
 fn missing_leader_is_a_warning_and_leaves_the_cosigners_ready() {
     assert_one_finding(
         |all| all[1].leader_id = None,
-        &["Warning no_leader: cosigner 2 does not know of a leader"],
+        &["Warning no_quorum: cosigner 2 does not know of a leader"],
     );
 
     let mut all = healthy();
@@ -158,7 +158,16 @@ fn missing_leader_is_a_warning_and_leaves_the_cosigners_ready() {
     let view = view(all, vec![]);
     assert!(view.statuses().all(|status| status.ready));
     let [finding] = view.findings.as_slice() else { panic!("{:?}", view.findings) };
-    assert_eq!((finding.code.as_str(), finding.member), ("no_leader", None));
+    assert_eq!((finding.code.as_str(), finding.member), ("no_quorum", None));
+}
+
+#[test]
+fn cosigner_without_a_leader_or_a_quorum_reports_the_documented_log_words() {
+    let mut all = healthy();
+    (all[0].leader_id, all[0].cannot_sign) = (None, Some("why".into()));
+    let findings = view(all, vec![]).findings;
+    let finding = findings.iter().find(|finding| finding.code == "no_quorum").unwrap();
+    assert!(finding.text.contains("neither a leader nor a quorum can be reached"), "{finding:?}");
 }
 
 #[test]

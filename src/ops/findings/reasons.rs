@@ -98,8 +98,8 @@ fn finding(line: &ReadinessLine<'_>, reporter: Option<u16>) -> Finding {
 const fn meaning_and_remedy(reason: NotReady) -> (&'static str, &'static str) {
     match reason {
         NotReady::NoQuorum => (
-            "neither a leader nor a quorum can be reached",
-            "start the cosigners that are offline, or check the network connections to them",
+            "no leader is known",
+            "wait a few seconds. If no leader is elected, check the logs of all cosigners",
         ),
         NotReady::BelowThreshold => (
             "too few cosigners can sign",

@@ -162,15 +162,6 @@ fn missing_leader_is_a_warning_and_leaves_the_cosigners_ready() {
 }
 
 #[test]
-fn cosigner_without_a_leader_or_a_quorum_reports_the_documented_log_words() {
-    let mut all = healthy();
-    (all[0].leader_id, all[0].cannot_sign) = (None, Some("why".into()));
-    let findings = view(all, vec![]).findings;
-    let finding = findings.iter().find(|finding| finding.code == "no_quorum").unwrap();
-    assert!(finding.text.contains("neither a leader nor a quorum can be reached"), "{finding:?}");
-}
-
-#[test]
 fn connection_that_cannot_be_handed_over_is_a_warning_about_its_holder() {
     assert_one_finding(
         |all| {

@@ -6,6 +6,7 @@ use tracing::{error, info, warn};
 
 use super::{Finding, Level};
 use crate::history::Vote;
+use crate::ops::status::Status;
 use crate::ops::view::View;
 
 /// Delays the first log line, so that starting the cosigners one after another logs nothing.
@@ -89,7 +90,7 @@ impl Timeline {
     pub fn update(&mut self, view: &View) {
         let now = view.now.0 / 1000;
         let cannot_sign = view.own().and_then(|own| own.cannot_sign.as_ref());
-        self.log_quorum_shortfall(cannot_sign, now);
+        self.log_quorum_shortfall(cannot_sign, view.own().is_some_and(is_isolated), now);
 
         let mut resolved = std::mem::take(&mut self.open);
         for finding in &view.findings {
@@ -141,7 +142,7 @@ impl Timeline {
         all.map(|(_, counter)| counter.older.saturating_add(counter.newest.len() as u64)).sum()
     }
 
-    fn log_quorum_shortfall(&mut self, reason: Option<&String>, now: u64) {
+    fn log_quorum_shortfall(&mut self, reason: Option<&String>, is_isolated: bool, now: u64) {
         let Some(reason) = reason else {
             if self.quorum_shortfall.take().is_some_and(|open| open.logged.is_some()) {
                 info!("enough cosigners can sign again");
@@ -152,8 +153,19 @@ impl Timeline {
         let new = OpenFinding { since: now, missed: 0, logged: None };
         if self.quorum_shortfall.get_or_insert(new).is_due(now, true) {
             error!("nothing can be signed: {reason}");
+            if is_isolated {
+                warn!("neither a leader nor a quorum can be reached");
+            }
         }
     }
+}
+
+/// Whether a cosigner reaches no other leader, and too few peers for any of its chains.
+fn is_isolated(own: &Status) -> bool {
+    let peers = || own.members.iter().filter(|member| member.connected && member.id != own.node_id);
+    let reaches_leader = peers().any(|peer| own.leader_id == Some(peer.id));
+    let reachable = peers().count() + 1;
+    !reaches_leader && own.chains.iter().all(|chain| reachable < chain.threshold.into())
 }
 
 fn finding_key(finding: &Finding) -> FindingKey {

@@ -174,7 +174,7 @@ fn offline_cosigners_and_remaining_redundancy_are_reported() {
             .contains("cosigners 2 and 3 are down")
     );
     let is_logged = || {
-        ["nothing can be signed", "\"member_away\""]
+        ["nothing can be signed", "neither a leader nor a quorum can be reached", "\"member_away\""]
             .iter()
             .all(|text| scenario.cluster.log(1).contains(text))
     };

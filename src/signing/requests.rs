@@ -26,7 +26,7 @@ use crate::signing::engine::context::Context;
 use crate::signing::engine::io::{Cause, Conclusion, Effect};
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{SignatureCheck, Task};
-use crate::types::{ChainId, Hrs, MemberId, Step};
+use crate::types::{ChainId, Hrs, MemberId, Round, Step};
 use crate::watermark::Denial;
 use coordinator_health::{CoordinatorHealth, OverdueRequest, Route, route};
 use cosigner_core::participant::Caller;
@@ -107,7 +107,9 @@ impl PendingRequest {
     fn may_be_local(&self, cx: &Context, denial: &Denial) -> bool {
         match denial {
             Denial::CeilingReached { .. } | Denial::HeightJump { .. } => true,
-            Denial::HeightRegression { .. } => {
+            // A raised watermark is at the highest round of its height.
+            Denial::HeightRegression { .. }
+            | Denial::RoundRegression { recorded: Round::MAX, .. } => {
                 let settled = cx.coordinator.settled(&self.chain);
                 settled.is_none_or(|settled| settled.fields().hrs() < self.fields.hrs())
             }

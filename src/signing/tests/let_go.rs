@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, chain, id, precommit, prevote};
 use crate::protocol::Message;
 use crate::signing::{Input, KEEP_OPEN, Verdict};
+use crate::types::{Height, Hrs, Round, Step};
 use crate::watermark::{Denial, Mark};
 
 const STEP: Duration = Duration::from_millis(50);
@@ -136,6 +137,26 @@ fn watermark_that_was_raised_on_the_leader_alone_does_not_stop_signing() {
 
     raise(&mut cluster, 2);
     let (verdict, took) = timed(&mut cluster, 1, 7);
+    assert!(matches!(verdict, Verdict::Denied(_)) && took.is_zero(), "{verdict:?}");
+}
+
+#[test]
+fn height_to_which_the_leader_alone_was_raised_is_signed_by_its_peers() {
+    let mut cluster = Cluster::new(2, 3);
+    let raise = |cluster: &mut Cluster, member, height| {
+        let height = Height::new(height).unwrap();
+        let mark = Mark::bytes_unknown(Hrs { height, round: Round::MAX, step: Step::Precommit });
+        cluster.input(id(member), Input::Raise(chain(), mark));
+        cluster.run();
+    };
+
+    raise(&mut cluster, 1, 5);
+    let (verdict, _) = timed(&mut cluster, 1, 5);
+    assert!(matches!(verdict, Verdict::Signed(_)), "{verdict:?}");
+
+    raise(&mut cluster, 1, 6);
+    raise(&mut cluster, 2, 6);
+    let (verdict, took) = timed(&mut cluster, 1, 6);
     assert!(matches!(verdict, Verdict::Denied(_)) && took.is_zero(), "{verdict:?}");
 }
 

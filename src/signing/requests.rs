@@ -573,17 +573,6 @@ impl Requests {
             Verdict::NotNow(reason) if is_unsignable => Verdict::GivenUp(reason),
             other => self.weigh_earlier_denial(cx, &pending, other),
         };
-
-        // Letting go uses up one of the node's tries, so a denial that leads to it is a failure
-        // like any other.
-        let pace = self.let_go.get(&pending.chain).copied().unwrap_or_default();
-        let verdict = match verdict {
-            Verdict::Denied(denial) if !is_conclusive && pace.replaces_error(cx.now) => {
-                Verdict::NotNow(denial.to_string())
-            }
-            other => other,
-        };
-
         let verdict = self.update_failure_timer(cx, &pending.chain, verdict, is_conclusive);
         if pending.answered {
             return;
@@ -596,7 +585,7 @@ impl Requests {
             let verdict = if is_conclusive {
                 verdict
             } else {
-                self.pace_failure(cx, &pending.chain, verdict)
+                self.pace_failure(cx, &pending.chain, pending.fields.hrs(), verdict)
             };
             reply(cx, ticket, verdict, trace, coordinator, cause);
         }
@@ -652,7 +641,13 @@ impl Requests {
     }
 
     /// Returns the answer to a request that another cosigner might get signed. See [`let_go`].
-    fn pace_failure(&mut self, cx: &Context, chain: &ChainId, verdict: Verdict) -> Verdict {
+    fn pace_failure(
+        &mut self,
+        cx: &Context,
+        chain: &ChainId,
+        vote: Hrs,
+        verdict: Verdict,
+    ) -> Verdict {
         if cx.is_standalone() {
             return verdict;
         }
@@ -660,10 +655,11 @@ impl Requests {
         let pace = self.let_go.entry(chain.clone()).or_default();
         let reason = match verdict {
             Verdict::NotNow(reason) => reason,
-            Verdict::GivenUp(reason) if pace.replaces_error(cx.now) => reason,
+            Verdict::GivenUp(reason) if pace.replaces_error(vote, cx.now) => reason,
+            Verdict::Denied(denial) if pace.replaces_error(vote, cx.now) => denial.to_string(),
             error => return error,
         };
-        pace.record_let_go(cx.now);
+        pace.record_let_go(vote, cx.now);
         Verdict::NotNow(reason)
     }
 
@@ -724,13 +720,13 @@ impl Requests {
         }
 
         pending.answered = true;
-        let trace = pending.trace();
+        let (trace, vote) = (pending.trace(), pending.fields.hrs());
         let coordinator = pending.forwarded.map_or(cx.me, |sent| sent.to);
         let reason = self.failure_timers.get(&pending.chain).map_or("", FailureTimer::last_reason);
         let verdict = Verdict::GivenUp(format!(
             "signing for this chain is still failing. Last error: {reason}"
         ));
-        let verdict = self.pace_failure(cx, &trace.chain, verdict);
+        let verdict = self.pace_failure(cx, &trace.chain, vote, verdict);
         reply(cx, ticket, verdict, trace, coordinator, None);
     }
 

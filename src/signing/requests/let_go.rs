@@ -11,6 +11,7 @@
 use std::time::{Duration, Instant};
 
 use super::KEEP_OPEN;
+use crate::types::Hrs;
 
 /// How long the first request of an outage is retried.
 const FIRST_KEEP_OPEN: Duration = Duration::from_millis(1500);
@@ -19,17 +20,18 @@ const FIRST_KEEP_OPEN: Duration = Duration::from_millis(1500);
 /// retries one vote.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
 
-/// When this cosigner last let go of a chain's node, unless a request has succeeded since.
+/// The vote and the time at which this cosigner last let go of a chain's node, unless a request has
+/// succeeded since.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LetGoPace(Option<Instant>);
+pub(super) struct LetGoPace(Option<(Hrs, Instant)>);
 
 impl LetGoPace {
     pub(super) const fn succeeded(&mut self) {
         self.0 = None;
     }
 
-    pub(super) const fn record_let_go(&mut self, now: Instant) {
-        self.0 = Some(now);
+    pub(super) const fn record_let_go(&mut self, vote: Hrs, now: Instant) {
+        self.0 = Some((vote, now));
     }
 
     /// How long to retry a new request before letting go. `normal` is the upper limit.
@@ -38,13 +40,14 @@ impl LetGoPace {
     }
 
     /// Whether to let go instead of sending an error that a peer might not send. The node never
-    /// retries after an error. Once all cosigners have given up, they answer at once, and the node
-    /// receives the error from the first one that it reaches twice.
-    pub(super) fn replaces_error(self, now: Instant) -> bool {
-        !self.was_within(KEEP_OPEN, now)
+    /// retries after an error. If it returns with the same vote, the peers have had their turn, so
+    /// it gets the error, and so do its next votes for a while.
+    pub(super) fn replaces_error(self, vote: Hrs, now: Instant) -> bool {
+        let has_returned = self.0.is_some_and(|(last, _)| last == vote);
+        !has_returned && !self.was_within(KEEP_OPEN, now)
     }
 
     fn was_within(self, period: Duration, now: Instant) -> bool {
-        self.0.is_some_and(|at| now < at + period)
+        self.0.is_some_and(|(_, at)| now < at + period)
     }
 }

@@ -179,13 +179,25 @@ fn cut_off_cosigner_with_a_ceiling_lets_go_before_it_denies() {
     cluster.kill(id(2));
     cluster.kill(id(3));
 
-    // By the second height the cosigner has given up, and no longer keeps the node waiting.
-    let second = Duration::from_secs(1);
-    for (height, expected) in [(5, second..second * 2), (6, Duration::ZERO..STEP)] {
+    for height in [5, 7] {
         let (verdict, took) = timed(&mut cluster, 1, height);
-        assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
-        assert!(expected.contains(&took), "{took:?}");
+        assert!(matches!(verdict, Verdict::NotNow(_)) && took.is_zero(), "{verdict:?} {took:?}");
         assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Denied(_)));
+        assert!(matches!(timed(&mut cluster, 1, height + 1).0, Verdict::Denied(_)));
         cluster.advance(KEEP_OPEN);
     }
+}
+
+/// The other cosigners may each have kept the node for seconds before it returns.
+#[test]
+fn node_that_returns_with_the_same_vote_gets_the_denial_however_late() {
+    let mut cluster = Cluster::with_ceilings(3, 5, &[(id(1), 4), (id(2), 4)]);
+    (3..=5).for_each(|member| cluster.kill(id(member)));
+
+    for at in [1, 2] {
+        assert!(matches!(timed(&mut cluster, at, 5).0, Verdict::NotNow(_)));
+        cluster.advance(KEEP_OPEN);
+    }
+    let (verdict, _) = timed(&mut cluster, 1, 5);
+    assert!(matches!(verdict, Verdict::Denied(Denial::CeilingReached { .. })), "{verdict:?}");
 }

@@ -13,33 +13,47 @@ const MAX_NOISE: Duration = Duration::from_millis(5);
 
 /// The round-trip times of the latest pings on one link.
 #[derive(Debug, Default)]
-pub(crate) struct RoundTrips(VecDeque<Duration>);
+pub(crate) struct RoundTrips {
+    pings: VecDeque<Duration>,
+    settled: Option<Duration>,
+}
 
 impl RoundTrips {
     pub(crate) fn record(&mut self, round_trip: Duration) {
-        if self.0.len() >= WINDOW {
-            self.0.pop_front();
+        if self.pings.len() >= WINDOW {
+            self.pings.pop_front();
         }
-        self.0.push_back(round_trip);
+        self.pings.push_back(round_trip);
+        self.settled = self.settle();
     }
 
     /// The shortest recent round trip, or zero before the first. Jitter, lost packets and a busy
     /// CPU only add to a round trip, so the minimum is the steadiest estimate.
     pub(crate) fn distance(&self) -> Duration {
-        self.0.iter().copied().min().unwrap_or_default()
+        self.pings.iter().copied().min().unwrap_or_default()
     }
 
-    /// The distance for placement, once there are enough pings. If they vary, even the shortest has
-    /// probably waited for a CPU. That part is left out, so that load alone moves nothing.
-    pub(crate) fn settled_distance(&self) -> Option<Duration> {
-        if self.0.len() < MIN_PINGS {
+    /// The distance for placement, once there are enough pings. It changes only as far as the pings
+    /// contradict it, so that neither jitter nor load moves anything.
+    pub(crate) const fn settled_distance(&self) -> Option<Duration> {
+        self.settled
+    }
+
+    fn settle(&self) -> Option<Duration> {
+        if self.pings.len() < MIN_PINGS {
             return None;
         }
 
-        let mut sorted: Vec<Duration> = self.0.iter().copied().collect();
+        let mut sorted: Vec<Duration> = self.pings.iter().copied().collect();
         sorted.sort_unstable();
-        let (shortest, median) = (*sorted.first()?, *sorted.get(sorted.len() / 2)?);
-        Some(shortest.saturating_sub((median - shortest).min(MAX_NOISE)))
+        // The longest ping may have lost a packet.
+        let [shortest, .., second_longest, _] = *sorted.as_slice() else { return None };
+        let median = *sorted.get(sorted.len() / 2)?;
+
+        // If the pings vary, even the shortest has probably waited for a CPU.
+        let first_estimate = shortest.saturating_sub((median - shortest).min(MAX_NOISE));
+        let lower_bound = shortest.saturating_sub((second_longest - shortest) * 2);
+        Some(self.settled.unwrap_or(first_estimate).max(lower_bound).min(shortest))
     }
 }
 
@@ -64,6 +78,21 @@ mod tests {
         assert_eq!(settled(&[20, 20, 220, 20, 21]), Some(20));
         assert_eq!(settled(&[31, 4, 12, 9, 48]), Some(0));
         assert_eq!(settled(&[70, 95, 88, 120, 81]), Some(65));
+    }
+
+    #[test]
+    fn settled_distance_stays_with_jitter_and_follows_a_new_route() {
+        let mut round_trips = RoundTrips::default();
+        let mut after = |millis: &[u64]| {
+            millis.iter().for_each(|&millis| round_trips.record(Duration::from_millis(millis)));
+            round_trips.settled_distance().unwrap().as_millis()
+        };
+        assert_eq!(after(&[20; WINDOW]), 20);
+        assert_eq!(after(&[21, 26, 27, 25, 26, 27, 22, 26, 27, 26]), 20);
+        assert_eq!(after(&[24, 25, 24, 27, 24, 26, 24, 25, 27, 24]), 20);
+
+        assert_eq!(after(&[130, 131, 130, 130, 430, 130, 131, 130, 130, 130]), 128);
+        assert_eq!(after(&[20]), 20);
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl RoundTrips {
     }
 
     /// The distance for placement, once there are enough pings. It changes only as far as the pings
-    /// contradict it, so that neither jitter nor load moves anything.
+    /// contradict it, so that jitter is not mistaken for a new route.
     pub(crate) const fn settled_distance(&self) -> Option<Duration> {
         self.settled
     }
@@ -46,7 +46,7 @@ impl RoundTrips {
 
         let mut sorted: Vec<Duration> = self.pings.iter().copied().collect();
         sorted.sort_unstable();
-        // The longest ping may have lost a packet.
+        // The longest ping is ignored, because it may include a retransmission.
         let [shortest, .., second_longest, _] = *sorted.as_slice() else { return None };
         let median = *sorted.get(sorted.len() / 2)?;
 
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn settled_distance_stays_with_jitter_and_follows_a_new_route() {
+    fn settled_distance_ignores_jitter_and_follows_a_new_route() {
         let mut round_trips = RoundTrips::default();
         let mut after = |millis: &[u64]| {
             millis.iter().for_each(|&millis| round_trips.record(Duration::from_millis(millis)));

@@ -591,7 +591,7 @@ impl Requests {
         }
     }
 
-    /// Combines the last coordinator's verdict with the denial for which it was asked, if any.
+    /// Weighs the last coordinator's verdict against an earlier coordinator's denial, if any.
     fn weigh_earlier_denial(
         &mut self,
         cx: &mut Context,
@@ -720,13 +720,13 @@ impl Requests {
         }
 
         pending.answered = true;
-        let (trace, vote) = (pending.trace(), pending.fields.hrs());
+        let trace = pending.trace();
         let coordinator = pending.forwarded.map_or(cx.me, |sent| sent.to);
         let reason = self.failure_timers.get(&pending.chain).map_or("", FailureTimer::last_reason);
         let verdict = Verdict::GivenUp(format!(
             "signing for this chain is still failing. Last error: {reason}"
         ));
-        let verdict = self.pace_failure(cx, &trace.chain, vote, verdict);
+        let verdict = self.pace_failure(cx, &trace.chain, trace.hrs, verdict);
         reply(cx, ticket, verdict, trace, coordinator, None);
     }
 

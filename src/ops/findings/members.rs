@@ -247,8 +247,8 @@ fn raft(status: &Status) -> Option<Finding> {
     ))
 }
 
-/// Reports cosigners that can sign but know of no leader. For the others, the missing leader is a
-/// reason not to be ready or a consequence of `state_fenced`, and `raft_stopped` has its own finding.
+/// Reports cosigners that can sign but know of no leader. A cosigner that cannot sign reports
+/// `no_quorum` or `state_fenced` as a reason code instead, and `raft_stopped` has its own finding.
 fn no_leader(view: &View) -> Vec<Finding> {
     let lacks_leader = |status: &&Status| {
         status.leader_id.is_none()

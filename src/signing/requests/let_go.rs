@@ -6,7 +6,8 @@
 //! whether its peers can sign.
 //!
 //! Each close uses up one of the node's 50 tries. Only the first close of an outage is quick, so
-//! that the tries still last for minutes when no cosigner can sign.
+//! that the tries still last for minutes when no cosigner can sign. A close in place of an error
+//! needs no delay, because it happens at most once for each vote.
 
 use std::time::{Duration, Instant};
 
@@ -40,8 +41,8 @@ impl LetGoPace {
     }
 
     /// Whether to let go instead of sending an error that a peer might not send. The node never
-    /// retries after an error. If it returns with the same vote, the peers have had their turn, so
-    /// it gets the error, and so do its next votes for a while.
+    /// retries after an error. If it returns with the same vote, the peers have had their turn, and
+    /// it gets the error. So does any vote within [`KEEP_OPEN`] of letting go.
     pub(super) fn replaces_error(self, vote: Hrs, now: Instant) -> bool {
         let has_returned = self.0.is_some_and(|(last, _)| last == vote);
         !has_returned && !self.was_within(KEEP_OPEN, now)
